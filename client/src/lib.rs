@@ -63,7 +63,7 @@ pub use lockstep_types::{
 pub use lockstep_wire::v1::{RestoreStatus, TlsStatus};
 pub use lockstep_wire::{
     ConnectionLimitSource, ConnectionsStatus, Corruption, Divergence, Leader, MemberStatus, Membership, ReplicaStatus,
-    Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage,
+    Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage, Warning, WarningKind,
 };
 pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
 pub use routes::{Routes, Way};

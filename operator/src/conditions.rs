@@ -185,14 +185,17 @@ fn conditions(
     let counted = format!("{ready} of {n} replicas are ready");
     let bootstrapped = service.recorded.is_some() && (!bootstrapping || ready >= quorum);
     if bootstrapped {
-        if ready >= quorum {
+        let is_stalled = ready >= quorum && health::is_stalled(service, observed, ready - quorum);
+        if is_stalled {
+            list.push(AVAILABLE, false, "NoProgress", &format!("{counted}, but they commit no blocks"));
+        } else if ready >= quorum {
             list.push(AVAILABLE, true, "QuorumReady", &format!("{counted}; {quorum} are enough"));
         } else {
             list.push(AVAILABLE, false, "NoQuorum", &format!("{counted}; {quorum} are needed"));
         }
         if n == 1 {
             list.push(FAULT_TOLERANT, false, "SingleReplica", "a single replica cannot tolerate a failure");
-        } else if ready > quorum {
+        } else if ready > quorum && !is_stalled {
             let spare = ready - quorum;
             list.push(FAULT_TOLERANT, true, "SpareReplicas", &format!("{counted}; {spare} more may fail"));
         } else {

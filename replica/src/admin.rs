@@ -246,6 +246,7 @@ impl v1::admin_server::Admin for AdminService {
         report.connections = Some(self.process.connections.status());
         report.tls = self.process.tls.as_ref().map(|tls| tls.status());
         report.restore = clients::restore_status(&self.process);
+        report.warnings = crate::warnings::current(&self.process);
         report.corruption = self.process.metrics.corruption();
         if self.process.args.is_byzantine() {
             report.byzantine.get_or_insert_default();

@@ -46,7 +46,7 @@
 //! | `etcd` | etcd's v3 API |
 //! | `access` | What each client certificate may do |
 //! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
-//! | `health`, `metrics` | Kubernetes probes and Prometheus metrics |
+//! | `health`, `metrics`, `warnings` | Kubernetes probes, Prometheus metrics, and the limits that are near |
 //! | `trace` | Debug logging of individual requests |
 //! | `listen`, `transport` | TCP listeners with connection limits, TLS and the reloading of certificates |
 //! | `messages` | The framing and decompression of gRPC requests |
@@ -88,6 +88,7 @@ mod signals;
 mod task_runner;
 mod trace;
 mod transport;
+mod warnings;
 
 use std::process::ExitCode;
 

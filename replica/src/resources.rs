@@ -101,8 +101,9 @@ impl Meter {
             _ => return,
         };
         let (active_segment, spare_segments) = self.allocator.spares();
-        let memory_bytes = self.memory_bytes;
-        let resources = Resources { memory_bytes, disk_total_bytes, disk_free_bytes, active_segment, spare_segments };
+        let (memory_bytes, free_inodes) = (self.memory_bytes, self.disk.free_inodes());
+        let resources =
+            Resources { memory_bytes, disk_total_bytes, disk_free_bytes, active_segment, spare_segments, free_inodes };
         // The core loop may have stopped already.
         let _ = self.control.send(Control::Measured(resources));
 

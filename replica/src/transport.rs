@@ -12,6 +12,7 @@
 //! | [`stream`] | A connection after its handshake |
 
 mod certificates;
+mod expiry;
 mod lease;
 mod raw_keys;
 mod refuse;

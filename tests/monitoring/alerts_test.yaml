@@ -350,6 +350,22 @@ tests:
         exp_samples:
           - { labels: '{alertname="LockstepArchiveStale"}', value: 1 }
 
+  - name: limits that come near and are reached
+    interval: 1m
+    input_series:
+      - { series: 'lockstep_warning{namespace="apps",service="kv",pod="kv-0",kind="inodes"}', values: "0x9 1x9 2x9" }
+      - { series: 'lockstep_warning{namespace="apps",service="kv",pod="kv-0",kind="sessions"}', values: "1x19 2x9" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname=~"LockstepLimit.*"}', eval_time: 9m, exp_samples: [] }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing",alertname=~"LockstepLimit.*"})'
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="LockstepLimitNear"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing",alertname=~"LockstepLimit.*"})'
+        eval_time: 23m
+        exp_samples:
+          - { labels: '{alertname="LockstepLimitReached"}', value: 2 }
+
   - name: a state that nears its quota, and a full volume
     interval: 1m
     input_series:

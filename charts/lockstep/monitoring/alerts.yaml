@@ -214,6 +214,27 @@ groups:
             The certificate or the CA of pod {{ $labels.pod }} has not been renewed, and has
             {{ $value | humanizeDuration }} left. Once the certificate has expired, peers and clients refuse the replica.
           runbook_url: docs/runbooks.md#lockstepcertificateexpiring
+      - alert: LockstepLimitNear
+        # Abandoned sessions fill the table of a healthy service too.
+        expr: lockstep_warning{namespace=~".*",kind!="sessions"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} is near a limit: {{ $labels.kind }}"
+          description: >-
+            Pod {{ $labels.pod }} has warned for five minutes that something is about to expire, fill up or drift too far.
+          runbook_url: docs/runbooks.md#locksteplimitnear
+      - alert: LockstepLimitReached
+        expr: lockstep_warning{namespace=~".*"} == 2
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} has reached a limit: {{ $labels.kind }}"
+          description: >-
+            Pod {{ $labels.pod }} reports that something has expired, filled up or drifted too far, or that nothing commits.
+          runbook_url: docs/runbooks.md#locksteplimitreached
   - name: lockstep-disk
     rules:
       - alert: LockstepLogDamaged

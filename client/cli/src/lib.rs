@@ -5,6 +5,7 @@
 
 mod agreement;
 mod arguments;
+mod availability;
 mod backup;
 mod bench;
 mod bootstrap;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use lockstep_client::proof::Evidence;
 use lockstep_client::{
     AdminClient, AdminError, ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus,
-    RestoreStatus, Role, Routes, TimerFailure, TlsStatus, Usage, Way,
+    RestoreStatus, Role, Routes, TimerFailure, TlsStatus, Usage, Warning, Way,
 };
 use lockstep_types::{Genesis, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
@@ -53,6 +53,8 @@ pub struct Row {
     pub tls: Option<TlsStatus>,
     /// Set if the replica is unreachable because a certificate was rejected, or only one end uses TLS.
     pub is_tls_failure: bool,
+    /// What is about to expire, fill up or drift too far, or has done so.
+    pub warnings: Vec<Warning>,
 }
 
 impl Row {
@@ -73,6 +75,7 @@ impl Row {
             evidence: Vec::new(),
             tls: None,
             is_tls_failure: false,
+            warnings: Vec::new(),
         }
     }
 
@@ -330,6 +333,7 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
             timer_failure: report.timer_failure,
             restore: report.restore,
             tls: report.tls,
+            warnings: report.warnings,
             ..Row::new(address, Some(report.status.replica), Ok(report.status))
         },
         Err(error) => {

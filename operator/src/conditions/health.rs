@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use lockstep_api::quantity::Amount;
-use lockstep_client::{ConnectionLimitSource, StatusReport, Usage};
+use lockstep_client::{ConnectionLimitSource, StatusReport, Usage, WarningKind};
 
 use super::Problem;
 use crate::build::CONTAINER;
@@ -25,6 +25,8 @@ pub const CONNECTION_LIMIT_REACHED: &str = "ConnectionLimitReached";
 pub const SNAPSHOTS_FAILING: &str = "SnapshotsFailing";
 /// The reason while a timer handler fails.
 pub const TIMERS_FAILING: &str = "TimersFailing";
+/// The reason while a replica warns of another limit.
+pub const REPLICA_WARNING: &str = "ReplicaWarning";
 /// The reason while one request could get every replica killed.
 pub const MEMORY_LIMIT_TOO_LOW: &str = "MemoryLimitTooLow";
 /// The reason while other pods have the replicas' labels.
@@ -45,6 +47,7 @@ pub fn warnings(service: &Service, observed: &Observed) -> Vec<Problem> {
         (CONNECTION_LIMIT_REACHED, connections(service, observed)),
         (SNAPSHOTS_FAILING, snapshots(service, observed)),
         (TIMERS_FAILING, timers(service, observed)),
+        (REPLICA_WARNING, limits(service, observed)),
         (MEMORY_LIMIT_TOO_LOW, memory(service, observed)),
         (FOREIGN_PODS, lookalikes(observed)),
     ]
@@ -144,6 +147,30 @@ fn snapshots(service: &Service, observed: &Observed) -> Option<String> {
 fn timers(service: &Service, observed: &Observed) -> Option<String> {
     pods_where(service, observed, |report| report.timer_failure.as_ref().is_some_and(|failure| failure.is_recent()))?;
     Some("a timer handler fails and is retried; kubectl lockstep why shows the error; upgrade the code".to_owned())
+}
+
+fn warns_of(report: &StatusReport, kind: WarningKind) -> bool {
+    report.warnings.iter().any(|warning| warning.kind == kind && warning.needs_action())
+}
+
+/// The replicas' own messages have figures that change, so they are not quoted.
+fn limits(service: &Service, observed: &Observed) -> Option<String> {
+    let describe = |kind: &WarningKind| {
+        let pods = pods_where(service, observed, |report| warns_of(report, *kind))?;
+        Some(format!("{pods} {}; {}", kind.summary(), kind.remedy()))
+    };
+    let found: Vec<String> = WarningKind::ALL.iter().filter_map(describe).collect();
+    (!found.is_empty()).then(|| found.join("; "))
+}
+
+/// Returns true if the ready voters commit nothing. `spare` is the number of them that the quorum can do without.
+pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool {
+    let Some(genesis) = &service.recorded else { return false };
+    let stalled = reports(service, observed).filter(|(_, report)| warns_of(report, WarningKind::Progress));
+    let stalled: Vec<usize> = stalled.map(|(at, _)| at).filter(|at| observed.is_ready(*at, genesis)).collect();
+    // A Byzantine leader may lie.
+    let leader = observed.leader(genesis).filter(|_| observed.byzantine.is_none());
+    stalled.len() > spare || leader.is_some_and(|leader| stalled.contains(&leader))
 }
 
 /// Every replica executes the same request, and executes it again after a restart. A limit that one call can exceed

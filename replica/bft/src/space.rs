@@ -1,8 +1,9 @@
 //! Keeps blocks out of the log while the local disk has no space for them.
 //!
-//! Each voter goes by its own disk alone, so there is no report to falsify. Without space it proposes no frames, expects
-//! none, and leaves a proposal waiting until the round times out. A block therefore needs a quorum that has space, and
-//! a leader that alone has none is replaced. A block that only asks for a snapshot always fits, because it frees the log.
+//! Each voter goes by its own disk alone, so there is no report to falsify. Without space it proposes no frames,
+//! expects none, and leaves a proposal waiting until the round times out. A block therefore needs a quorum that has
+//! space, and a leader that alone has none is replaced. A block that only asks for a snapshot always fits, because it
+//! frees the log.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ impl Space {
         self.left.wants_snapshot &= !body.snapshot;
     }
 
-    fn takes(&self, class: FrameClass) -> bool {
+    pub fn takes(&self, class: FrameClass) -> bool {
         self.left.bytes[class as usize] > 0
     }
 
@@ -97,8 +98,8 @@ impl Space {
         has_purpose && body.frames.iter().all(|frame| self.takes_frame(frame))
     }
 
-    /// Returns true if the replica stores what a quorum has accepted, whether it fits or not. It must, to reach the next
-    /// snapshot point. It pauses while it writes that snapshot, or faster voters would take the space for it.
+    /// Returns true if the replica stores what a quorum has accepted, whether it fits or not. It must, to reach the
+    /// next snapshot point. It pauses while it writes that snapshot, or faster voters would take the space for it.
     pub fn follows_quorum(&self) -> bool {
         self.takes(FrameClass::Large) || !self.left.is_writing_snapshot
     }

@@ -4,7 +4,7 @@ use lockstep_consensus::{Chain, Moment, RoleName, Standing};
 use lockstep_proof::{Evidence, History};
 use lockstep_types::{Configuration, Height, Slot};
 
-use crate::Replica;
+use crate::{FrameClass, Replica};
 
 impl Replica {
     /// Returns this replica's slot.
@@ -75,7 +75,7 @@ impl Replica {
         }
     }
 
-    /// Returns the proposer of round 0, if that round is under way and a quorum is reachable.
+    /// Returns the proposer of round 0, if that round is under way and a quorum is able to vote.
     pub fn leader(&self) -> Option<Slot> {
         let proposer = self.proposer(0);
         let is_reachable = match proposer == self.me {
@@ -84,7 +84,7 @@ impl Replica {
             false => self.peers.live(proposer, self.now).is_some(),
         };
         let is_established = self.chain.head().height > Height::ZERO && self.voting.round() == 0;
-        (is_established && is_reachable && self.has_quorum()).then_some(proposer)
+        (is_established && is_reachable && self.has_signing_quorum()).then_some(proposer)
     }
 
     /// Returns the role for status reports. A replica is a candidate while the voters replace a leader.
@@ -116,6 +116,18 @@ impl Replica {
         let configuration = self.chain.newest();
         let me = usize::from(configuration.voter(self.me).is_some());
         me + self.peers.live_voters(configuration, self.now).count() >= configuration.quorum()
+    }
+
+    /// Like [`Self::has_quorum`], without the voters that are silent because they may have lost ballots.
+    fn has_signing_quorum(&self) -> bool {
+        let others = self.peers.live_voters(self.chain.newest(), self.now).filter(|status| !status.wants_block);
+        usize::from(self.may_sign()) + others.count() >= self.chain.newest().quorum()
+    }
+
+    /// Returns true if a correct member is waiting for the next block, or the disk has no space even for a read.
+    pub fn awaits_decision(&self) -> bool {
+        let has_begun = self.voting.round() > 0 || self.voting.ballots.turnout(0) > self.chain.newest().liars_max();
+        has_begun || self.mempool.has_relayed() || !self.space.takes(FrameClass::Small)
     }
 
     /// Returns true if a voter may be expected to propose. Just after startup, peers have not had time to connect.

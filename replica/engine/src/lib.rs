@@ -37,6 +37,7 @@
 //! | [`scrubbing`] | Rereads idle files to find latent corruption |
 //! | [`rollback`] | Detects replicas whose disks lost data that was reported as durable |
 //! | `recovery` | Completes log recovery once the lost blocks have been fetched again |
+//! | `symptoms` | Notices for diagnosis that nothing commits, or that clients lose their sessions |
 //! | [`jobs`] | Performs slow disk work for the other components, off the consensus thread |
 //!
 //! The remaining modules define the data that crosses the engine's boundary ([`client`], [`message`], [`output`],
@@ -70,6 +71,7 @@ pub mod snapshot_files;
 pub mod snapshots;
 pub mod space;
 pub mod status;
+mod symptoms;
 mod ticker;
 
 pub use client::{Answer, FrameRefusal, Operation, Refusal, SessionState, Token};
@@ -88,3 +90,4 @@ pub use snapshot_files::SnapshotError;
 pub use snapshots::{BackupRefusal, SnapshotCounters, SnapshotOptions, SnapshotPin, SnapshotStatus, scaled_interval};
 pub use space::{DiskLevel, ReplicaCapacity, Resources, SpaceReport, Usage};
 pub use status::{ByzantineStatus, MemberStatus, MembershipStatus, Progress, Status};
+pub use symptoms::Symptoms;

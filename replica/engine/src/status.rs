@@ -9,6 +9,7 @@ use crate::divergence::{DivergenceCounters, DivergenceStatus};
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
 use crate::space::Usage;
+use crate::symptoms::Symptoms;
 
 /// The status of a replica at one moment. The heights satisfy `applied <= committed <= head`.
 #[derive(Clone, Debug)]
@@ -55,6 +56,8 @@ pub struct Status {
     pub machine: lockstep_machine::Stats,
     /// The quota, and the space on this replica's volume.
     pub usage: Usage,
+    /// Signs that the service makes no progress, or that its tables fill up.
+    pub symptoms: Symptoms,
     /// The feature level at `applied`.
     pub feature_level: FeatureLevel,
     /// The reason why this replica cannot execute blocks, if it cannot. Unlike `not_ready`, a standby reports it too.

@@ -62,7 +62,7 @@ pub mod transaction;
 
 pub use executor::{
     Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE,
-    StateReader, Stats,
+    StateReader, Stats, Tables,
 };
 pub use export::Export;
 pub use faults::KeyValueWithFaults;

@@ -64,6 +64,7 @@ async fn page(process: &Process, etcd: &EtcdApi) -> String {
     metrics.client_connections.set(signed(connections.open));
     metrics.client_connections_limit.set(signed(connections.limit));
     metrics.client_memory.set(signed((process.request_budget.used() + process.response_budget.used()) as u64));
+    metrics.usage.observe_warnings(&crate::warnings::current(process));
     metrics.page()
 }
 

@@ -1,6 +1,8 @@
-//! The metrics of the state's size and quota.
+//! The metrics of the state's size and quota, and of the other limits.
 
 use lockstep_engine::Status;
+use lockstep_wire::{Warning, WarningKind};
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
@@ -12,6 +14,7 @@ pub(super) struct UsageMetrics {
     quota_bytes: Gauge,
     capacity_bytes: Gauge,
     disk_low: Gauge,
+    warnings: Family<[(&'static str, &'static str); 1], Gauge>,
 }
 
 impl UsageMetrics {
@@ -31,6 +34,16 @@ impl UsageMetrics {
             ("disk_low", "1 if this replica's volume has only its reserve for deletes left", &self.disk_low),
         ] {
             registry.register(name, help, gauge.clone());
+        }
+        let help = "1 if a limit of this kind is near, and 2 if it has been reached";
+        registry.register("warning", help, self.warnings.clone());
+        self.observe_warnings(&[]);
+    }
+
+    pub fn observe_warnings(&self, warnings: &[Warning]) {
+        for kind in WarningKind::ALL {
+            let level = warnings.iter().find(|it| it.kind == *kind).map_or(0, |it| 1 + i64::from(it.is_reached));
+            self.warnings.get_or_create(&[("kind", kind.name())]).set(level);
         }
     }
 

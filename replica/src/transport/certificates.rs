@@ -2,10 +2,10 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use lockstep_tls::{CertificateInfo, Certificates, HANDSHAKE_BYTE, Material, Port};
-use lockstep_wire::v1;
+use lockstep_wire::{Warning, v1};
 use rustls::CertificateError;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -14,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use super::lease::{Holder, Leases};
 use super::stream::{Proof, Secured};
-use super::{HANDSHAKE_TIMEOUT, READ_BUFFER_BYTES, refuse, reload};
+use super::{HANDSHAKE_TIMEOUT, READ_BUFFER_BYTES, expiry, refuse, reload};
 use crate::args::{Args, TlsMode};
 use crate::error::RunError;
 use crate::listen::Connection;
@@ -92,6 +92,10 @@ impl Tls {
             reload_error: self.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_default(),
             plaintext_clients: self.metrics.plaintext_clients.get().unsigned_abs(),
         }
+    }
+
+    pub fn warnings(&self, now: SystemTime) -> [Option<Warning>; 2] {
+        [expiry::of_authorities(&self.certificates.current(), now), self.leases.client_warning(now)]
     }
 
     /// Returns whether a port refuses plaintext.

@@ -7,13 +7,18 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use lockstep_tls::{CertificateInfo, Material, Port};
+use lockstep_wire::Warning;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
+
+use super::expiry;
 
 /// The time in which a client must finish its calls once its certificate is not valid any more.
 const CLIENT_GRACE: Duration = Duration::from_secs(30);
 /// The time in which a peer connection must be replaced once its certificate is not valid any more.
 const PEER_GRACE: Duration = Duration::from_secs(5);
+/// The time for which a client's overdue certificate is reported after its last connection.
+const CLIENT_REMEMBERED: Duration = Duration::from_mins(10);
 
 /// The state of a lease. It only advances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,11 +67,17 @@ impl Lease {
 
 /// The leases of all open connections.
 #[derive(Default)]
-pub(super) struct Leases(Mutex<Vec<Entry>>);
+pub(super) struct Leases {
+    entries: Mutex<Vec<Entry>>,
+    /// The last client certificate whose renewal was overdue, and when it was in use.
+    overdue: Mutex<Option<(CertificateInfo, SystemTime)>>,
+}
 
 struct Entry {
     state: watch::Sender<LeaseState>,
     holder: Holder,
+    /// The certificate, if the holder is a client.
+    client: Option<CertificateInfo>,
     chain: Vec<CertificateDer<'static>>,
     /// The certificate files under which the chain was last verified.
     verified_with: Weak<Material>,
@@ -79,10 +90,12 @@ impl Leases {
     /// Returns the lease for a chain that a handshake has verified with `material`.
     pub fn grant(&self, holder: Holder, chain: &[CertificateDer<'static>], material: &Arc<Material>) -> Lease {
         let (state, lease) = watch::channel(LeaseState::Current);
-        let expiries = chain.iter().filter_map(|der| Some(CertificateInfo::from_der(der).ok()?.not_after)).collect();
+        let infos: Vec<_> = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok()).collect();
+        let expiries = infos.iter().map(|info| info.not_after).collect();
+        let client = infos.into_iter().next().filter(|_| holder == Holder::Caller(Port::Clients));
         let (chain, verified_with) = (chain.to_vec(), Arc::downgrade(material));
-        let entry = Entry { state, holder, chain, verified_with, expiries, closes_at: None };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
+        let entry = Entry { state, holder, client, chain, verified_with, expiries, closes_at: None };
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
         Lease(lease)
     }
 
@@ -90,11 +103,21 @@ impl Leases {
     /// must not run on an async thread.
     pub fn review(&self, material: &Arc<Material>, time: SystemTime, now: Instant) -> Vec<rustls::Error> {
         // Handshakes must not wait for the lock in the meantime.
-        let mut entries = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut entries = std::mem::take(&mut *self.entries.lock().unwrap_or_else(PoisonError::into_inner));
+        let clients = entries.iter().filter_map(|entry| entry.client.as_ref());
+        if let Some(info) = clients.filter(|info| time >= expiry::overdue_at(info)).min_by_key(|info| info.not_after) {
+            *self.overdue.lock().unwrap_or_else(PoisonError::into_inner) = Some((info.clone(), time));
+        }
         entries.retain(|entry| !entry.state.is_closed());
         let errors = entries.iter_mut().filter_map(|entry| entry.review(material, time, now).err()).collect();
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).append(&mut entries);
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner).append(&mut entries);
         errors
+    }
+
+    /// Returns a warning if a recent client's certificate is about to expire, or has expired.
+    pub fn client_warning(&self, time: SystemTime) -> Option<Warning> {
+        let overdue = self.overdue.lock().unwrap_or_else(PoisonError::into_inner);
+        expiry::of_client(&overdue.as_ref().filter(|(_, used)| time < *used + CLIENT_REMEMBERED)?.0, time)
     }
 }
 
@@ -178,7 +201,23 @@ mod tests {
         assert_eq!(after(second + CLIENT_GRACE), [Closed; 3]);
         drop(held);
         leases.review(&material, expiry, start);
-        assert!(leases.0.lock().unwrap().is_empty(), "the leases of closed connections are dropped");
+        assert!(leases.entries.lock().unwrap().is_empty(), "the leases of closed connections are dropped");
+    }
+
+    #[test]
+    fn authority_and_client_are_reported_before_and_after_they_expire() {
+        let (authority, leases, start) = (authority(), Leases::default(), SystemTime::now());
+        let (material, stages) = (material(&authority), [None, Some(false), Some(true)]);
+        let _held = leases.grant(Holder::Caller(Port::Clients), &chain(&authority), &material);
+        let of_client = |tenths: u32| {
+            let time = start + HOUR * tenths / 10;
+            leases.review(&material, time, Instant::now());
+            leases.client_warning(time).map(|warning| warning.is_reached)
+        };
+        assert_eq!([5, 9, 11].map(of_client), stages);
+        assert_eq!(leases.client_warning(start + 2 * HOUR), None);
+        let of_authority = |hours: u32| expiry::of_authorities(&material, start + HOUR * hours).map(|it| it.is_reached);
+        assert_eq!([7, 9, 11].map(of_authority), stages);
     }
 
     #[test]

@@ -65,7 +65,7 @@ failure_codes! {
     TooManyTimers = 11, "too_many_timers", "the state machine exceeded its limit of 262,144 timers";
     ReadOnly = 12, "read_only", "the state machine tried to change its state in a query";
     NoCode = 13, "no_code", "the service does not have the state machine's code; upload and activate it first";
-    Busy = 14, "busy", "the service is at its capacity and did not execute this attempt; send the request again";
+    Busy = 14, "busy", "a block or the table of idempotency keys is full, so this attempt was not executed; try again";
     KeyReused = 15, "key_reused", "the idempotency key was already used for a different request";
     Conflict = 16, "conflict", "another upload or activation of code interfered; start again";
     Unsupported = 17, "unsupported", "this service runs a built-in state machine, whose code cannot be replaced";

@@ -111,6 +111,11 @@ impl FileDisk {
         Ok(system.f_blocks.saturating_mul(system.f_frsize))
     }
 
+    /// Returns the number of further files that the file system can hold, if it reports a limit.
+    pub fn free_inodes(&self) -> Option<u64> {
+        rustix::fs::statvfs(&self.dir).ok().filter(|system| system.f_files > 0).map(|system| system.f_favail)
+    }
+
     /// Occupies `len` bytes of the file system until the returned file is dropped. The file has no name, so no crash
     /// can leave it behind.
     pub fn occupy(&self, len: u64) -> io::Result<File> {

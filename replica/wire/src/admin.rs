@@ -324,6 +324,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             byzantine: None,
             tls: None,
             restore: None,
+            warnings: Vec::new(),
             replica_id: convert::id_bytes(status.replica.as_bytes()),
             service_id: status.service.map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default(),
             version: status.version,

@@ -8,7 +8,7 @@
 //! | [`v1`] | Generated messages and, with the `grpc` feature, clients and servers |
 //! | [`limits`] | Size limits of frames and queues, and default ports |
 //! | [`convert`] | Conversions of commands, outcomes and identities |
-//! | [`admin`], `status_report`, `usage`, `host_status`, `timer_failure` | The typed form of [`v1::StatusResponse`] |
+//! | [`admin`], `status_report`, `usage`, `host_status`, `timer_failure`, `warning` | The typed form of a status |
 //! | `key_value` | Conversions of key-value requests and replies |
 //! | [`machine`] | Conversions of failures, events and code |
 //! | `codec` | The gRPC codec of the client and admin services |
@@ -27,6 +27,7 @@ mod sealed;
 mod status_report;
 mod timer_failure;
 mod usage;
+mod warning;
 
 pub use admin::{
     Divergence, MemberStatus, Membership, ReplicaStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt,
@@ -38,6 +39,7 @@ pub use host_status::{ConnectionLimitSource, ConnectionsStatus, Corruption};
 pub use status_report::StatusReport;
 pub use timer_failure::TimerFailure;
 pub use usage::Usage;
+pub use warning::{Warning, WarningKind};
 
 /// The generated code. Its documentation comes from the comments in `proto/lockstep/v1/`.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

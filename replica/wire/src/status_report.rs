@@ -8,6 +8,7 @@ use crate::host_status::{ConnectionsStatus, Corruption};
 use crate::timer_failure::TimerFailure;
 use crate::usage::Usage;
 use crate::v1;
+use crate::warning::Warning;
 
 /// The full response to a status call.
 ///
@@ -38,6 +39,8 @@ pub struct StatusReport {
     pub tls: Option<v1::TlsStatus>,
     /// Set if the service is being restored, waits to be restored, or has been restored.
     pub restore: Option<v1::RestoreStatus>,
+    /// What is about to expire, fill up or drift too far, or has done so.
+    pub warnings: Vec<Warning>,
 }
 
 impl StatusReport {
@@ -54,6 +57,7 @@ impl StatusReport {
             byzantine: None,
             tls: None,
             restore: None,
+            warnings: Vec::new(),
         }
     }
 }
@@ -72,6 +76,7 @@ impl From<StatusReport> for v1::StatusResponse {
             byzantine: report.byzantine,
             tls: report.tls,
             restore: report.restore,
+            warnings: report.warnings.into_iter().map(Into::into).collect(),
             ..report.status.into()
         }
     }
@@ -92,6 +97,7 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
             byzantine: response.byzantine.take(),
             tls: response.tls.take(),
             restore: response.restore.take(),
+            warnings: Warning::of_known_kinds(&response.warnings),
             status: response.try_into()?,
             not_ready_code,
             machine,

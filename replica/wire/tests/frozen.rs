@@ -152,6 +152,7 @@ fn v1_admin_calls_decode() {
         byzantine: None,
         tls: None,
         restore: None,
+        warnings: Vec::new(),
         replica_id: id(1),
         service_id: id(9),
         version: "0.1.0".to_owned(),

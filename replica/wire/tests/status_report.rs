@@ -1,7 +1,7 @@
 //! Tests of the not-ready code in status responses, including those of older and newer releases.
 
 use lockstep_types::{NotReadyCode, ReplicaId};
-use lockstep_wire::{ReplicaStatus, StatusReport, v1};
+use lockstep_wire::{ReplicaStatus, StatusReport, Warning, WarningKind, v1};
 use prost::Message;
 
 fn not_ready() -> ReplicaStatus {
@@ -47,4 +47,14 @@ fn status_from_a_release_without_codes_is_unknown() {
 fn code_from_a_newer_release_is_unknown() {
     let response = v1::StatusResponse { not_ready_code: 1_000, ..not_ready().into() };
     assert_eq!(receive(response), StatusReport::new(not_ready(), Some(NotReadyCode::Unknown)));
+}
+
+#[test]
+fn warnings_of_unknown_or_repeated_kinds_are_dropped() {
+    let mut report = StatusReport::new(not_ready(), None);
+    let warning = |kind: &WarningKind| Warning::new(*kind, true, kind.summary().to_owned());
+    report.warnings = WarningKind::ALL.iter().map(warning).collect();
+    let mut response = v1::StatusResponse::from(report.clone());
+    response.warnings.extend(["disk", "later"].map(|kind| v1::Warning { kind: kind.to_owned(), ..Default::default() }));
+    assert_eq!(StatusReport::try_from(response).expect("a status").warnings, report.warnings);
 }

@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::options::{ServiceOptions, duration};
 use crate::output::{Output, OutputOptions, has_colours};
 use crate::survey::{self, Row, STATUS_TIMEOUT, check_reachable, survey};
-use crate::{CliError, agreement, evidence};
+use crate::{CliError, agreement, availability, evidence};
 
 /// Arguments of `status`.
 #[derive(Debug, Args)]
@@ -76,9 +76,9 @@ fn check(args: &StatusArgs, rows: &[Row]) -> Result<(), CliError> {
     check_available(rows)
 }
 
-/// Checks that a replica is ready and that the leader is connected to a quorum. The leader itself may be unreachable
+/// Checks that a replica is ready and that a quorum makes progress. The leader itself may be unreachable
 /// from here, for example behind a port forward; a ready follower is then sufficient.
-fn check_available(rows: &[Row]) -> Result<(), CliError> {
+pub(crate) fn check_available(rows: &[Row]) -> Result<(), CliError> {
     if agreement::is_byzantine(rows) {
         agreement::require_membership(rows)?;
     }
@@ -88,20 +88,7 @@ fn check_available(rows: &[Row]) -> Result<(), CliError> {
         let subject = if ready == 0 { "no replica is" } else { "too few replicas are" };
         return Err(CliError::Failed(format!("{subject} ready; see the READY column")));
     }
-    let Some((row, status)) = survey::leader(rows) else { return Ok(()) };
-    let Some(membership) = &status.membership else { return Ok(()) };
-    let connected = status.members.iter().filter(|member| member.connected || member.replica == status.replica);
-    let connected = connected.filter(|member| membership.configuration.voter(member.slot).is_some()).count();
-    let needed = membership.configuration.quorum();
-    if connected >= needed {
-        return Ok(());
-    }
-    let voters = membership.configuration.voters().len();
-    let name = row.name();
-    Err(CliError::Failed(format!(
-        "leader {name} is connected to {connected} of {voters} voters, including itself, but a quorum is {needed}; \
-         restore the other voters"
-    )))
+    availability::outage(rows, Row::name).map_or(Ok(()), |outage| Err(CliError::Failed(outage)))
 }
 
 /// Returns a row for each member that `rows` lacks, so that a member without a known address does not go unnoticed.
@@ -213,7 +200,8 @@ mod tests {
         check_available(&[follower()]).expect("a ready follower implies a leader");
         assert_eq!(
             check_available(&[leader(&[])]).expect_err("one of three").to_string(),
-            "leader r1 is connected to 1 of 3 voters, including itself, but a quorum is 2; restore the other voters"
+            "no quorum makes progress (2 of 3 voters are needed); r2: is not connected to the leader; r3: is not \
+             connected to the leader"
         );
         let mut alone = follower();
         if let Ok(status) = &mut alone.response {

@@ -9,6 +9,7 @@ use crate::machine::file::short;
 use crate::replica_messages::{describe_storage_error, with_subject};
 use crate::survey::{self, Row};
 use crate::table::{Cell, Tone, lag_tone, render};
+use crate::text::one_line;
 use crate::{agreement, evidence, quota, restore_status};
 
 const COLUMNS: usize = 10;
@@ -49,7 +50,9 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
         let separator = if index == 0 { "\n" } else { "" };
         text += &format!("{separator}{}: {}\n", row.name(), describe_storage_error(error));
     }
-    for (index, warning) in quota::warnings(rows).into_iter().chain(tls::warnings(rows)).enumerate() {
+    let reported =
+        rows.iter().flat_map(|row| row.warnings.iter().map(|it| format!("{}: {}", row.name(), one_line(&it.message))));
+    for (index, warning) in quota::warnings(rows).into_iter().chain(tls::warnings(rows)).chain(reported).enumerate() {
         let separator = if index == 0 { "\n" } else { "" };
         text += &format!("{separator}{warning}\n");
     }

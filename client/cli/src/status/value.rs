@@ -1,6 +1,6 @@
 //! The structured (JSON and YAML) output of `lockstep status`.
 
-use lockstep_client::{Divergence, Membership, SnapshotsStatus, StateDoubt};
+use lockstep_client::{Divergence, Membership, SnapshotsStatus, StateDoubt, Warning};
 use serde_json::{Value, json};
 
 use crate::machine::status_value;
@@ -39,8 +39,13 @@ pub(crate) fn value(row: &Row, newest: Option<&Membership>) -> Value {
         "snapshots": snapshots_value(&status.snapshots),
         "divergence": status.divergence.as_ref().map(divergence_value),
         "tls": row.tls.as_ref().map(super::tls::value),
+        "warnings": row.warnings.iter().map(warning_value).collect::<Value>(),
         "uptimeMs": u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
     })
+}
+
+fn warning_value(warning: &Warning) -> Value {
+    json!({"kind": warning.kind.name(), "reached": warning.is_reached, "message": warning.message})
 }
 
 fn divergence_value(found: &Divergence) -> Value {

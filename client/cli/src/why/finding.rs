@@ -33,6 +33,8 @@ pub enum Reason {
     NoGenesis,
     /// A quorum is reachable, but there is no leader.
     NoLeader,
+    /// There is a leader, but no quorum commits its blocks.
+    NoProgress,
     /// The replicas' states differ, and no quorum agrees on one.
     StateInDoubt,
     /// A member of a Byzantine service signed conflicting ballots.
@@ -69,6 +71,10 @@ pub enum Reason {
     QuotaAboveCapacity,
     /// A replica refuses new connections.
     ConnectionLimit,
+    /// Something else that a replica depends on has expired, filled up or drifted too far.
+    LimitReached,
+    /// It is about to.
+    LimitNear,
     /// A replica cannot use its current certificate files.
     CertificateNotLoaded,
     /// A replica's certificate expires soon, or has expired.
@@ -174,6 +180,9 @@ pub struct Diagnosis {
     pub fine: bool,
     /// The findings.
     pub findings: Vec<Finding>,
+    /// Set if the replicas could not be asked, so that nothing shows the service to be available. A note says so too.
+    #[serde(skip)]
+    pub is_unconfirmed: bool,
 }
 
 impl Diagnosis {
@@ -188,7 +197,7 @@ impl Diagnosis {
             is_same
         });
         let fine = findings.iter().all(|finding| finding.severity == Severity::Note);
-        Diagnosis { service: service.to_owned(), fine, findings }
+        Diagnosis { service: service.to_owned(), fine, findings, is_unconfirmed: false }
     }
 
     /// Formats a summary line, followed by each finding and its next step.
@@ -200,6 +209,7 @@ impl Diagnosis {
         let mut text = match (down, problems.len()) {
             (true, _) => format!("{service} is unavailable\n"),
             (false, 0) => format!("{service} has no known problems\n"),
+            (false, _) if self.is_unconfirmed => format!("{service} has problems, and may be unavailable\n"),
             (false, 1) => format!("{service} is available, but has 1 problem\n"),
             (false, count) => format!("{service} is available, but has {count} problems\n"),
         };

@@ -4,16 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_client::{Membership, ReplicaStatus, Role, StateDoubt};
+use lockstep_client::{Membership, NotReadyCode, ReplicaStatus, Role, StateDoubt};
 use lockstep_types::Configuration;
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use super::redundancy::Redundancy;
 use super::{byzantine, machine, replacing, resources, tls};
-use crate::agreement;
 use crate::replica_messages::{describe_storage_error, is_disk_full, is_log_recovery};
 use crate::survey::{self, Row, is_voter};
+use crate::{agreement, availability};
 
 /// The lag in blocks from which a replica is reported as falling behind.
 const LAG_THRESHOLD: u64 = 1024;
@@ -34,7 +34,16 @@ pub fn findings(rows: &[Row], context: &Context, redundancy: &Redundancy) -> Vec
     found.extend(tls::findings(rows, context));
     found.extend(machine::findings(rows, context));
     found.extend(check_consistency(&reachable, context));
-    if agreement::is_byzantine(rows) { byzantine::complete(found, rows, context, redundancy) } else { found }
+    if agreement::is_byzantine(rows) {
+        found = byzantine::complete(found, rows, context, redundancy);
+    }
+    if found.iter().all(|finding| finding.severity != Severity::Down)
+        && let Some(outage) = availability::outage(rows, |row| context.name(row))
+    {
+        let next = "fix the problems of these voters; if none is listed, check the network between their peer ports";
+        found.push(Finding::new(Severity::Down, Reason::NoProgress, &context.service, outage, next));
+    }
+    found
 }
 
 fn all_unreachable(rows: &[Row], context: &Context) -> Finding {
@@ -272,7 +281,11 @@ fn check_replica(
         found.push(problem(Reason::ReplicaBehind, message, next).with_command(context.command("status")));
     } else if let Some(why) = &status.not_ready {
         // Without a leader no replica is ready. The finding about the service already covers that.
-        if status.leader.is_some() || status.role == Role::Leader {
+        let is_stuck = matches!(row.not_ready_code, Some(NotReadyCode::DiskStalled | NotReadyCode::Unresponsive));
+        if is_stuck {
+            let next = "check its disk, which may be full, failing or overloaded";
+            found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
+        } else if status.leader.is_some() || status.role == Role::Leader {
             let next = "check again; it becomes ready once it is connected to the leader and has caught up";
             found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
         }

@@ -1,6 +1,6 @@
 //! Derives findings about the replicas' disks, connections and files, and about the state quota.
 
-use lockstep_client::{ConnectionLimitSource, Usage};
+use lockstep_client::{ConnectionLimitSource, Usage, Warning, WarningKind};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
@@ -12,7 +12,20 @@ use crate::text::one_line;
 pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     let checks = [disk, connections, corruption];
     let of_replicas = rows.iter().flat_map(|row| checks.iter().filter_map(move |check| check(row, context)));
-    of_replicas.chain(quota(rows, context)).chain(capacity(rows, context)).collect()
+    let warnings = rows.iter().flat_map(|row| row.warnings.iter().filter_map(move |it| warning(it, row, context)));
+    of_replicas.chain(warnings).chain(quota(rows, context)).chain(capacity(rows, context)).collect()
+}
+
+fn warning(warning: &Warning, row: &Row, context: &Context) -> Option<Finding> {
+    let reason = match warning.kind {
+        WarningKind::Connections if connections(row, context).is_some() => return None,
+        // The verdict on the service covers a stall. If the others commit, this replica shows as lagging.
+        WarningKind::Progress => return None,
+        _ if warning.is_reached => Reason::LimitReached,
+        _ => Reason::LimitNear,
+    };
+    let severity = if warning.needs_action() { Severity::Wrong } else { Severity::Note };
+    Some(Finding::new(severity, reason, &context.name(row), one_line(&warning.message), warning.kind.remedy()))
 }
 
 fn disk(row: &Row, context: &Context) -> Option<Finding> {
@@ -107,6 +120,16 @@ mod tests {
         let finding = first(&diagnosis, Severity::Wrong, Reason::DiskFull);
         assert_eq!((finding.about.as_str(), diagnosis.findings.len()), ("kv-0, kv-1, kv-2", 1));
         assert!(finding.next.contains("spec.storage.size"), "{finding:?}");
+    }
+
+    #[test]
+    fn warnings_are_escaped_and_get_a_remedy() {
+        let with =
+            |kind, is_reached| diagnose(true, |row| row.warnings = vec![Warning::new(kind, is_reached, "a\nb".into())]);
+        let finding = first(&with(WarningKind::Inodes, false), Severity::Wrong, Reason::LimitNear);
+        assert_eq!((&*finding.message, &*finding.next), (r"a\nb", WarningKind::Inodes.remedy()));
+        first(&with(WarningKind::Sessions, false), Severity::Note, Reason::LimitNear);
+        first(&with(WarningKind::Sessions, true), Severity::Wrong, Reason::LimitReached);
     }
 
     #[test]

@@ -95,8 +95,12 @@ pub fn without_replicas(mut cluster: Vec<Finding>, state: &ClusterState, why: &s
     let status = state.resource.status.as_ref();
     let available = status.and_then(|status| status.condition("Available"));
     if let Some(available) = available.filter(|condition| condition.status == "False") {
-        let reason = if available.reason == "NoGenesis" { Reason::NoGenesis } else { Reason::QuorumLost };
         let next = "find out why the missing replicas are down";
+        let (reason, next) = match available.reason.as_str() {
+            "NoGenesis" => (Reason::NoGenesis, next),
+            "NoProgress" => (Reason::NoProgress, "check the replicas' disks, and the network between them"),
+            _ => (Reason::QuorumLost, next),
+        };
         cluster.push(Finding::new(Severity::Down, reason, &name, available.message.clone(), next));
     }
     cluster

@@ -72,6 +72,7 @@ fn of_degraded(
         | "ConnectionLimitReached"
         | "SnapshotsFailing"
         | "TimersFailing"
+        | "ReplicaWarning"
         | "ConflictingVotes" => (Reason::Degraded, "follow the message", on_resource("describe")),
         _ => (Reason::Refused, "follow the message; the operator is waiting for you", on_resource("describe")),
     };

@@ -25,7 +25,7 @@ pub fn of_cluster(state: &ClusterState, rows: Result<&[Row], &str>, context: &Co
         Err(why) => cluster::without_replicas(from_cluster, state, why),
     };
     let findings = if state.is_stopped() { findings } else { conditions::withdraw_waits(findings) };
-    Diagnosis::new(&context.service, findings)
+    Diagnosis { is_unconfirmed: rows.is_err(), ..Diagnosis::new(&context.service, findings) }
 }
 
 /// Returns `true` if a claim's data is lost, or will be deleted with its pod.

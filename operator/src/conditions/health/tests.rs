@@ -1,11 +1,11 @@
 //! Tests for the conditions of a service whose replicas are ready but report a problem.
 
-use lockstep_client::{ConnectionsStatus, ReplicaStatus};
+use lockstep_client::{ConnectionsStatus, ReplicaStatus, Warning};
 use lockstep_types::ReplicaId;
 
 use super::*;
 use crate::conditions::tests::{at, observed};
-use crate::conditions::{DEGRADED, add_problems, is_ready, status};
+use crate::conditions::{AVAILABLE, DEGRADED, add_problems, is_ready, status};
 use crate::decide::Decision;
 use crate::validate::tests::{example, genesis, service};
 
@@ -116,4 +116,26 @@ fn memory_limit_must_exceed_the_guest_memory_and_its_stack() {
 fn lookalike_pod_is_named() {
     let observed = Observed { lookalikes: [("copy".to_owned(), false)].into(), ..observed(3) };
     assert_starts(&degraded(example(), &observed), "True ForeignPods: pod copy is not a replica");
+}
+
+#[test]
+fn warnings_degrade_the_service_without_their_figures() {
+    let with = |kind| after(|report| report.warnings = vec![Warning::new(kind, false, "17 are left".to_owned())]);
+    assert_starts(&with(WarningKind::Inodes), "True ReplicaWarning: kv-1 is running out of inodes; remove");
+    assert_starts(&with(WarningKind::Sessions), "False AsExpected");
+}
+
+#[test]
+fn ready_replicas_that_commit_nothing_are_not_available() {
+    let service = Service { recorded: Some(genesis(3)), ..example() };
+    let reason = |observed: &Observed| {
+        let status = status(&service, observed, &Decision::Converged, None, &at(1));
+        status.condition(AVAILABLE).expect("a condition").reason.clone()
+    };
+    let mut observed = reporting(|it| it.warnings = vec![Warning::new(WarningKind::Progress, true, String::new())]);
+    let (report, leader) = (observed.details.reports[&1].clone(), observed.leader(&genesis(3)).expect("a leader"));
+    for (offsets, expected) in [(&[1][..], "QuorumReady"), (&[1, 2], "NoProgress"), (&[0], "NoProgress")] {
+        observed.details.reports = offsets.iter().map(|offset| ((leader + offset) % 3, report.clone())).collect();
+        assert_eq!(reason(&observed), expected);
+    }
 }

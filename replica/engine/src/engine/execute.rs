@@ -174,6 +174,7 @@ impl<D: Disk> Engine<D> {
             self.requests.on_outcomes_lost(reference.height, &mut self.outbox);
             return;
         }
+        self.observer.on_applied(now, &self.execution.summary().tables, &applied.outcomes);
         let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.consensus);
         self.snapshots.on_block_applied(block.body().len(), applied.steps, has_older_member);
         if let Some(state) = frozen {

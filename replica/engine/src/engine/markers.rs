@@ -44,8 +44,8 @@ impl<D: Disk> Engine<D> {
         }
     }
 
-    /// Returns whether a member's request needs no pause. Its disk may be filling up, and if it lies, the snapshot costs
-    /// no more than the log since the last one did.
+    /// Returns whether a member's request needs no pause. Its disk may be filling up, and if it lies, the snapshot
+    /// costs no more than the log since the last one did.
     pub(super) fn has_log_outgrown_snapshot(&self) -> bool {
         let cost = self.execution.summary().stats.snapshot_bytes.max(self.space.segment_bytes());
         self.is_byzantine() && self.snapshots.has_log_grown_by(cost)

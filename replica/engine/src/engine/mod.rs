@@ -63,6 +63,7 @@ use crate::rollback::{BootReport, Rollback, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::snapshots::Snapshots;
 use crate::space::Space;
+use crate::symptoms::Observer;
 use crate::ticker::Ticker;
 
 pub use backup::CommittedBlocks;
@@ -92,6 +93,7 @@ pub struct Engine<D: Disk> {
     ticker: Ticker,
     features: Features,
     space: Space,
+    observer: Observer,
 
     outbox: Outbox,
     /// Consensus messages that wait for a record to become durable.
@@ -158,6 +160,7 @@ impl<D: Disk> Engine<D> {
         //    among the files that remain.
         self.serve_blocks(now)?;
         self.poll_snapshots(now);
+        self.observe_progress(now);
         self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.outbox);
         if !self.is_byzantine() {
             self.poll_rollback(now);

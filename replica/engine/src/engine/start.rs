@@ -37,6 +37,7 @@ use crate::sealed;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
 use crate::snapshots::Snapshots;
 use crate::space::Space;
+use crate::symptoms::Observer;
 use crate::ticker::Ticker;
 
 /// Snapshots leave this fraction of a segment free for the small files that the log depends on. They may use the rest
@@ -164,6 +165,7 @@ impl<D: Disk> Engine<D> {
             consensus,
             writer: Some(log.writer()),
             log,
+            observer: Observer::new(now, election_timeout),
             space: Space::new(options.wal.segment_bytes, execution.summary()),
             execution,
             clock: Clock::default(),

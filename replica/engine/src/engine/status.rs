@@ -40,6 +40,7 @@ impl<D: Disk> Engine<D> {
             queued_bytes: self.log.queued_bytes(),
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
+            symptoms: self.observer.symptoms(now, self.execution.summary().tables),
             usage: self.usage(),
             feature_level: self.execution.summary().level,
             stall: self.execution.stall().map(ToString::to_string),
@@ -143,6 +144,17 @@ impl<D: Disk> Engine<D> {
     /// Returns this replica's rollback detection record for another replica.
     pub fn peer_record(&self, replica: ReplicaId) -> Option<PeerRecord> {
         self.rollback.records().get(replica)
+    }
+
+    /// Notes whether anything waits for a commit.
+    pub(super) fn observe_progress(&mut self, now: Moment) {
+        let committed = self.consensus.committed().height;
+        let is_waiting = match self.consensus.bft() {
+            // Byzantine voters wait for a slow state machine.
+            Some(bft) => bft.awaits_decision() && !self.execution.is_busy(),
+            None => self.consensus.chain().head().height > committed,
+        };
+        self.observer.poll(now, committed, is_waiting);
     }
 
     fn snapshot_status(&self) -> SnapshotStatus {

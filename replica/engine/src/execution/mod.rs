@@ -18,7 +18,7 @@ mod task;
 use std::collections::VecDeque;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::{Executor, MachineView, Stats, Unavailable};
+use lockstep_machine::{Executor, MachineView, Stats, Tables, Unavailable};
 use lockstep_types::{Digest, FeatureLevel, Height, ImportState, MachineStatus, Quota, planted};
 
 pub(crate) use task::{ExecutedBlock, ReadyRead, Results, Work};
@@ -58,6 +58,7 @@ pub(crate) struct Summary {
     pub applied: Height,
     pub digest: Digest,
     pub stats: Stats,
+    pub tables: Tables,
     pub level: FeatureLevel,
     pub quota: Quota,
     pub import: ImportState,
@@ -72,6 +73,7 @@ impl Summary {
             applied: executor.applied(),
             digest: executor.digest(),
             stats: executor.stats(),
+            tables: executor.tables(),
             level: executor.feature_level(),
             quota: executor.quota(),
             import: executor.import_state(),

@@ -98,7 +98,8 @@ impl DiskBudget {
         let (active, space) = storage.active_segment;
         // The engine assigns batches ahead of the log's writer.
         let promised = active.saturating_sub(resources.active_segment) * segment + storage.queued_bytes;
-        let unused = resources.disk_free_bytes.saturating_add(resources.spare_segments * segment + space);
+        let free_bytes = if resources.lacks_inodes() { 0 } else { resources.disk_free_bytes };
+        let unused = free_bytes.saturating_add(resources.spare_segments * segment + space);
         let unused = unused.saturating_sub(promised);
         let usable = unused.saturating_sub(RESERVE_SEGMENTS * segment);
 
@@ -116,7 +117,7 @@ impl DiskBudget {
         // Reads and refused writes go through a Byzantine log, so they get a part of the reserve too. Small frames may
         // start the last segment, because a snapshot frees only full ones.
         let is_low = self.level > DiskLevel::Normal;
-        let kept = (resources.disk_free_bytes % segment).max(if awaits_snapshot { for_snapshot } else { 0 });
+        let kept = (free_bytes % segment).max(if awaits_snapshot { for_snapshot } else { 0 });
         let floors = [for_snapshot + RESERVE_SEGMENTS * segment / 2, kept + segment / 2, kept + segment / 4];
         let bytes = floors.map(|floor| if is_low { unused.saturating_sub(floor) } else { writable_bytes });
         let for_frames = LogSpace { bytes, is_low, wants_snapshot, is_writing_snapshot };

@@ -50,6 +50,8 @@ const BLOCK_OVERHEAD: u64 = 4096;
 /// The segments of writable space that show a disk to be in a different situation than a full one. Equal volumes differ
 /// by less once snapshots have freed what they can.
 const AMPLE_SEGMENTS: u64 = 2;
+/// The inodes that ordinary writes leave free.
+const RESERVE_INODES: u64 = 16;
 
 /// A measurement of the host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,6 +66,15 @@ pub struct Resources {
     pub active_segment: u64,
     /// The number of allocated segments that the writer has not used yet.
     pub spare_segments: u64,
+    /// The number of further files that the volume can hold, if it has a limit.
+    pub free_inodes: Option<u64>,
+}
+
+impl Resources {
+    /// Returns true if the volume has only the inodes left that the log and a small snapshot need. It counts as full.
+    pub fn lacks_inodes(&self) -> bool {
+        self.free_inodes.is_some_and(|free| free < RESERVE_INODES)
+    }
 }
 
 /// A replica's report on its memory and its disk.

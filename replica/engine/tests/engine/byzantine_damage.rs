@@ -113,4 +113,5 @@ fn voters_whose_latest_ballots_are_damaged_stay_silent() {
     assert!(!has_saved_ballots(&group));
     group.run_for_ms(2_000);
     assert!(is_silent(&group));
+    assert_eq!(group.status(3).not_ready_code, Some(NotReadyCode::NoLeader), "the others are no quorum");
 }

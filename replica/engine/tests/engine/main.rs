@@ -33,5 +33,6 @@ mod snapshot_corruption;
 mod snapshot_disk_full;
 mod snapshot_restart;
 mod snapshots;
+mod symptoms;
 mod timers;
 mod unreadable_snapshots;

@@ -20,6 +20,7 @@ const LARGE: Resources = Resources {
     disk_free_bytes: 1 << 30,
     active_segment: u64::MAX,
     spare_segments: 0,
+    free_inodes: None,
 };
 /// A host that has only its reserve left.
 const FULL: Resources = Resources { disk_free_bytes: 2 * SEGMENT_BYTES, ..LARGE };

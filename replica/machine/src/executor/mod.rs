@@ -7,6 +7,7 @@ mod ordered_reads;
 mod reader;
 mod run;
 mod signed;
+mod tables;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,7 @@ use lockstep_types::{
 use filter::{Batch, merge_outcomes};
 pub use reader::StateReader;
 use run::{Activation, Instances, Run, Tally, Work};
+pub use tables::Tables;
 
 use crate::machine::{Context, Instance, MachineError, StateMachine, Unavailable, by_name};
 use crate::sessions::{Position, Sessions, Verdict};

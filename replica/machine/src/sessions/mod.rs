@@ -225,6 +225,12 @@ impl Sessions {
         all
     }
 
+    /// Returns the use of the limit that is closest to causing evictions.
+    pub fn percent_used(&self, table_bytes: u64) -> u64 {
+        let of_count = self.live.len() as u64 * 100 / u64::from(self.sessions_max).max(1);
+        of_count.max(self.reply_bytes * 100 / self.reply_bytes_max.min(table_bytes).max(1))
+    }
+
     fn too_many(&self) -> bool {
         self.live.len() as u64 > u64::from(self.sessions_max)
     }

@@ -42,12 +42,22 @@ impl System {
                 Recall::Refused(FailureCode::KeyReused.into())
             };
         }
-        while self.totals.key_bytes >= self.retention.key_bytes.min(self.registers.quota.table_bytes()) {
+        while self.totals.key_bytes >= self.key_bytes_max() {
             if !self.forget_oldest_key(self.retention.key_age_min) {
                 return Recall::Refused(FailureCode::Busy.into());
             }
         }
         Recall::New
+    }
+
+    pub fn key_bytes_max(&self) -> u64 {
+        self.retention.key_bytes.min(self.registers.quota.table_bytes())
+    }
+
+    /// Returns the microseconds until the oldest key reaches the minimum age, or since then if negative.
+    pub fn oldest_key_due(&self) -> Option<i64> {
+        let (since, _) = split_number(self.first(BY_AGE)?.1)?;
+        since.saturating_add(self.retention.key_age_min).checked_signed_diff(self.registers.clock)
     }
 
     /// Stores the outcome of a new key.

@@ -49,6 +49,10 @@ impl System {
         Some(name)
     }
 
+    pub fn timer_count(&self) -> u64 {
+        self.totals.timers
+    }
+
     /// Returns the size of the timers as the quota counts it.
     #[inline]
     pub fn timer_bytes(&self) -> u64 {

@@ -114,7 +114,8 @@ impl World {
         Ok(())
     }
 
-    /// Tells this percentage of the replicas that their disks have only the reserve left, and the rest that they are empty.
+    /// Tells this percentage of the replicas that their disks have only the reserve left, and the rest that they are
+    /// empty.
     fn measure_disks(&mut self, percent_full: u64) -> Result<(), Violation> {
         (0..self.hosts.len()).try_for_each(|host| {
             let disk_free_bytes =

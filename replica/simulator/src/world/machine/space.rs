@@ -55,6 +55,7 @@ impl World {
             // The log's writer is never behind the engine.
             active_segment: u64::MAX,
             spare_segments: 0,
+            free_inodes: None,
         };
         self.handle(replica, EngineEvent::Measured(resources))
     }

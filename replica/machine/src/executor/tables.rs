@@ -1,0 +1,30 @@
+//! Reports how full the bounded tables beside the store are. Execution does not depend on it.
+
+use super::Executor;
+
+/// The use of the sessions, the idempotency keys and the timers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tables {
+    /// The higher of the number of sessions and the size of their replies, in percent of its limit.
+    pub sessions_percent: u64,
+    /// The size of the idempotency keys and their replies, in percent of its limit.
+    pub keys_percent: u64,
+    /// The microseconds until the oldest key may make way for a new one, which is negative if it already may. It is set
+    /// once the table is half full.
+    pub oldest_key_due: Option<i64>,
+    /// The number of timers.
+    pub timers: u64,
+}
+
+impl Executor {
+    /// Returns the use of the tables.
+    pub fn tables(&self) -> Tables {
+        let keys_percent = self.system.key_bytes() * 100 / self.system.key_bytes_max().max(1);
+        Tables {
+            sessions_percent: self.sessions.percent_used(self.quota().table_bytes()),
+            keys_percent,
+            oldest_key_due: if keys_percent >= 50 { self.system.oldest_key_due() } else { None },
+            timers: self.system.timer_count(),
+        }
+    }
+}

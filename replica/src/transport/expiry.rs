@@ -1,0 +1,36 @@
+//! Warns of the end of the certificates that the status does not list: those of the CAs and of the clients.
+
+use std::time::{Duration, SystemTime};
+
+use lockstep_tls::{CertificateInfo, Material};
+use lockstep_wire::{Warning, WarningKind};
+
+/// The longest notice. A certificate is renewed after two thirds of its lifetime, so it gets at most the last sixth.
+const NOTICE_MAX: Duration = Duration::from_hours(30 * 24);
+
+/// Returns the time from which the renewal of a certificate is overdue.
+pub(super) fn overdue_at(info: &CertificateInfo) -> SystemTime {
+    info.not_after - (info.not_after.duration_since(info.not_before).unwrap_or_default() / 6).min(NOTICE_MAX)
+}
+
+/// Returns the warning about the trusted or intermediate CA that ends first, among the overdue ones.
+pub(super) fn of_authorities(material: &Material, now: SystemTime) -> Option<Warning> {
+    let intermediates = material.chain().iter().skip(1).filter_map(|der| CertificateInfo::from_der(der).ok());
+    let all = material.authorities().iter().cloned().chain(intermediates);
+    let first = all.filter(|info| now >= overdue_at(info)).min_by_key(|info| info.not_after)?;
+    Some(warning(WarningKind::Authority, &format!("CA {:.12}", first.fingerprint), &first, now))
+}
+
+pub(super) fn of_client(info: &CertificateInfo, now: SystemTime) -> Option<Warning> {
+    // The identity would show the client's prefixes to every other client.
+    let holder = format!("a client (SHA-256 {:.12})", info.fingerprint);
+    (now >= overdue_at(info)).then(|| warning(WarningKind::ClientCertificate, &holder, info, now))
+}
+
+fn warning(kind: WarningKind, holder: &str, info: &CertificateInfo, now: SystemTime) -> Warning {
+    let end = match info.not_after.duration_since(now) {
+        Ok(left) => format!("expires within {} h", left.as_secs() / 3600 + 1),
+        Err(_) => "has expired".to_owned(),
+    };
+    Warning::new(kind, now > info.not_after, format!("the certificate of {holder} {end}"))
+}
