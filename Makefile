@@ -35,7 +35,7 @@ crds: ## generates crds/, the chart's copy and docs/reference.md from operator/a
 	cargo run --quiet -p lockstep-api --bin crdgen
 
 scripts: ## updates the golden scripts of the consensus tests; review the diff
-	UPDATE_GOLDENFILES=1 cargo test --quiet -p lockstep-consensus --test scripts
+	UPDATE_GOLDENFILES=1 cargo test --quiet -p lockstep-consensus -p lockstep-bft --test scripts
 
 mutants: ## removes each consensus rule in turn and checks that its golden script fails
 	replica/consensus/tests/mutants

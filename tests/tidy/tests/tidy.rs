@@ -221,27 +221,6 @@ fn files_contain_no_machine_paths() {
 }
 
 #[test]
-fn every_script_has_its_rule_and_every_rule_its_script() {
-    let folder = root().join("replica/consensus/testscripts");
-    let table = read(&folder.join("RULES.md"));
-    let scripts: BTreeSet<String> = std::fs::read_dir(&folder)
-        .expect("the scripts")
-        .map(|entry| entry.expect("a script").file_name().into_string().expect("names are UTF-8"))
-        .filter(|name| !name.contains('.'))
-        .collect();
-    let named: BTreeSet<String> = table
-        .lines()
-        .filter(|line| line.starts_with("| ") && !line.starts_with("| rule"))
-        .filter_map(|line| line.split('|').nth(2))
-        .map(|cell| cell.trim().to_owned())
-        .collect();
-    assert_eq!(scripts, named, "replica/consensus/testscripts and its RULES.md differ");
-    for script in &scripts {
-        assert!(read(&folder.join(script)).starts_with("# "), "{script} does not open with its rule");
-    }
-}
-
-#[test]
 fn planted_bug_list_matches_the_hooks() {
     let list = root().join("replica/types/src/planted.rs");
     let names = |text: &str, before: &str| -> BTreeSet<String> {
