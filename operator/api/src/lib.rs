@@ -5,8 +5,12 @@
 //! [`resource::validate`] evaluates the same expressions without an API server, for the operator, `lockstep dev` and
 //! tests. This crate contains no Kubernetes client and depends on no other crate of the workspace.
 
+// Programs depend on this crate, so a new public type must be able to grow.
+#![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
+
 pub mod backup;
 pub mod crd;
+mod frozen;
 pub mod parse;
 pub mod quantity;
 pub mod reference;

@@ -1,143 +1,23 @@
-//! The spec of a `ReplicatedService` in release 0.1.0. These types cannot change: new fields go into [`resource`],
-//! which shares the nested types. Their doc comments become the field descriptions in the CRD.
+//! The spec of a `ReplicatedService` in release 0.1.0. [`resource`](crate::resource) shares the nested types that are
+//! defined here. They cannot change, and their doc comments become the field descriptions in the CRD.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use k8s_openapi::api::core::v1::{
-    Affinity, LocalObjectReference, ResourceRequirements, Toleration, TopologySpreadConstraint,
-};
+use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::{CustomResource, KubeSchema};
+use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use crate::frozen::{FaultModel, PodOptions, ReplicatedService, ReplicatedServiceSpec, StateMachine};
 use crate::quantity::Amount;
-use crate::status::ReplicatedServiceStatus;
-use crate::{resource, rules, schema};
-
-/// The fields of [`resource::Spec`] that release 0.1.0 had. They are documented there.
-#[allow(missing_docs)]
-#[derive(CustomResource, JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[kube(
-    group = "lockstep.dev",
-    version = "v1alpha1",
-    kind = "ReplicatedService",
-    plural = "replicatedservices",
-    shortname = "rsvc",
-    namespaced,
-    status = "ReplicatedServiceStatus",
-    derive = "PartialEq",
-    doc = "A replicated, deterministic state machine. Every replica executes the same requests in the same \
-           order, so the service survives the loss of a minority of replicas.",
-    scale(
-        spec_replicas_path = ".spec.replicas",
-        status_replicas_path = ".status.replicas",
-        label_selector_path = ".status.selector"
-    ),
-    printcolumn(
-        name = "Ready",
-        type_ = "string",
-        json_path = ".status.conditions[?(@.type==\"Ready\")].status",
-        description = "Whether every replica is up to date and ready"
-    ),
-    printcolumn(
-        name = "Replicas",
-        type_ = "integer",
-        json_path = ".spec.replicas",
-        description = "The desired number of voters"
-    ),
-    printcolumn(
-        name = "Voters",
-        type_ = "integer",
-        json_path = ".status.voters",
-        description = "The current number of voters"
-    ),
-    printcolumn(
-        name = "Leader",
-        type_ = "string",
-        json_path = ".status.leader",
-        description = "The pod of the current leader"
-    ),
-    printcolumn(
-        name = "Fault model",
-        type_ = "string",
-        json_path = ".spec.faultModel",
-        description = "The kind of failure that the service tolerates"
-    ),
-    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
-    printcolumn(
-        name = "Why",
-        type_ = "string",
-        json_path = ".status.conditions[?(@.type==\"Ready\")].message",
-        description = "The reason why the service is not ready",
-        priority = 1
-    ),
-    validation = rules::NAME_LENGTH,
-    validation = rules::NAME_DNS,
-    validation = rules::GENESIS_ONCE,
-    validation = rules::backup::RESTORE_OR_ADOPT,
-    validation = rules::backup::RESTORE_AT_CREATION,
-    validation = rules::backup::RESTORE_FIXED,
-    validation = rules::backup::RESTORE_KEPT,
-    validation = rules::backup::CHAIN,
-    validation = rules::on_replicas(rules::REPLICAS_ODD),
-    validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
-    validation = rules::on_field(rules::ETCD_CRASH_ONLY, ".spec.faultModel"),
-    validation = rules::on_field(rules::ETCD_SETTINGS, ".spec.etcd"),
-    validation = rules::SIZE_GROWS,
-    validation = rules::storage_class_fixed()
-)]
-#[serde(rename_all = "camelCase")]
-#[schemars(with = "resource::Spec", description = "")]
-pub struct ReplicatedServiceSpec {
-    pub replicas: i32,
-    #[serde(default)]
-    pub fault_model: FaultModel,
-    pub state_machine: StateMachine,
-    pub storage: Storage,
-    #[serde(default)]
-    pub snapshots: Snapshots,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub service_id: Option<String>,
-    #[serde(default, deserialize_with = "schema::empty_as_none", skip_serializing_if = "Option::is_none")]
-    pub image: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub image_pull_policy: Option<ImagePullPolicy>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub log_level: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub pod: Option<PodOptions>,
-}
-
-/// The kind of failure that a service tolerates.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum FaultModel {
-    /// f of 2f+1 replicas may stop, but none is malicious.
-    #[default]
-    Crash,
-}
-
-impl fmt::Display for FaultModel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FaultModel::Crash => f.write_str("Crash"),
-        }
-    }
-}
-
-/// The fields of [`resource::StateMachine`] that release 0.1.0 had.
-#[derive(JsonSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[schemars(with = "resource::StateMachine", description = "")]
-pub struct StateMachine {
-    /// The name of a built-in state machine, or [`resource::WASM`].
-    pub builtin: String,
-}
+use crate::{rules, schema};
 
 /// The volumes that hold each replica's log and snapshots.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Storage {
     /// The size of each replica's volume, such as 1Gi. It can grow if the storage class allows expansion. It cannot
     /// shrink, but an increase that no volume has received can be reverted. Any size is accepted while
@@ -175,6 +55,7 @@ pub struct Storage {
 /// Snapshot frequency and log retention.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Snapshots {
     /// The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
     /// values keep more log on each volume. In the crash model, the default of 64Mi is a minimum: the interval grows to
@@ -230,6 +111,7 @@ impl Default for Snapshots {
 
 /// What happens to the volumes when the resource is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OnDelete {
     /// The volumes are retained.
     #[default]
@@ -240,6 +122,7 @@ pub enum OnDelete {
 
 /// The image pull policy, as in a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ImagePullPolicy {
     /// Pull whenever a pod starts.
     Always,
@@ -255,56 +138,10 @@ impl fmt::Display for ImagePullPolicy {
     }
 }
 
-/// Settings for the replicas' pods.
-#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[x_kube(validation = rules::POD_LABELS, validation = rules::POD_ANNOTATIONS)]
-pub struct PodOptions {
-    /// The CPU and memory requests and limits of each replica. Defaults to a small request of both, with more memory
-    /// for a WebAssembly state machine.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub resources: Option<Resources>,
-
-    /// The labels that a node must have.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub node_selector: Option<BTreeMap<String, String>>,
-
-    /// The node taints that the pods tolerate.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tolerations: Option<Vec<Toleration>>,
-
-    /// The pods' affinity and anti-affinity rules.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub affinity: Option<Affinity>,
-
-    /// The spread of the pods over zones and nodes. Replaces the default, a best-effort spread over nodes. A constraint
-    /// without a label selector selects this service's pods.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
-
-    /// The priority class of the pods.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 253))]
-    pub priority_class_name: Option<String>,
-
-    /// Image pull secrets in this namespace.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub image_pull_secrets: Option<Vec<LocalObjectReference>>,
-
-    /// Additional pod labels.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("maxProperties" = 32))]
-    pub labels: Option<BTreeMap<String, String>>,
-
-    /// Additional pod annotations.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(extend("maxProperties" = 32))]
-    pub annotations: Option<BTreeMap<String, String>>,
-}
-
 /// The CPU and memory of each replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Resources {
     /// The resources that the scheduler reserves for each replica.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,54 +1,16 @@
-//! The status of a `ReplicatedService` in release 0.1.0. These types cannot change: new fields go into [`resource`],
-//! which shares the nested types. Their doc comments become the field descriptions in the CRD.
+//! The status of a `ReplicatedService` in release 0.1.0. [`resource`](crate::resource) shares the nested types that are
+//! defined here. They cannot change, and their doc comments become the field descriptions in the CRD.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::resource;
-
-/// The fields of [`resource::Status`] that release 0.1.0 had. They are documented there.
-#[allow(missing_docs)]
-#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[schemars(with = "resource::Status", description = "")]
-pub struct ReplicatedServiceStatus {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub observed_generation: Option<i64>,
-    #[serde(default)]
-    pub replicas: i32,
-    #[serde(default)]
-    pub ready_replicas: i32,
-    #[serde(default)]
-    pub voters: i32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub selector: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub service_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub genesis: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub leader: Option<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub members: Vec<Member>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub operation: Option<Operation>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub volume_size: Option<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub conditions: Vec<Condition>,
-}
-
-impl ReplicatedServiceStatus {
-    /// Returns the condition of this type.
-    pub fn condition(&self, type_: &str) -> Option<&Condition> {
-        self.conditions.iter().find(|condition| condition.type_ == type_)
-    }
-}
+pub use crate::frozen::ReplicatedServiceStatus;
 
 /// A voter or standby.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Member {
     /// The pod that runs the member. Absent if none is known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,6 +27,7 @@ pub struct Member {
 /// An operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Operation {
     /// The kind of operation.
     pub kind: OperationKind,
@@ -90,6 +53,7 @@ pub struct Operation {
 
 /// The next step of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OperationStep {
     /// Add the new replica as a non-voting member.
     AddStandby,
@@ -107,6 +71,7 @@ pub enum OperationStep {
 
 /// The kind of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OperationKind {
     /// Creating the service and sending the genesis to all replicas.
     Bootstrap,

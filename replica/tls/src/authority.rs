@@ -22,6 +22,7 @@ use crate::{CERTIFICATE_FILE, KEY_FILE};
 
 /// The time during which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Validity {
     /// The start.
     pub not_before: SystemTime,
@@ -40,6 +41,7 @@ impl Validity {
 }
 
 /// A new certificate and its key, in PEM.
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Issued {
     /// The certificate.
     pub certificate: String,

@@ -9,6 +9,9 @@
 //! [`Certificates`] holds a process's certificate, key and trusted CAs in the layout of a cert-manager Secret, and
 //! picks up new files without a restart. With the feature `authority`, `Authority` issues certificates.
 
+// Programs depend on this crate, so a new public type must be able to grow.
+#![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
+
 #[cfg(feature = "authority")]
 mod authority;
 mod certificates;

@@ -22,6 +22,7 @@ use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 
 /// The contents of the three files. `Debug` omits them.
 #[derive(Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Pem {
     /// The holder's certificate, followed by any intermediate certificates.
     pub certificate: Vec<u8>,
