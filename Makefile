@@ -43,10 +43,10 @@ mutants: ## removes each consensus rule in turn and checks that its golden scrip
 exhaustive: ## explores all states of three replicas within bounds (3 minutes, 2.2 GiB)
 	LOCKSTEP_TO_THE_END=1 cargo test --release -p lockstep-consensus --test exhaustive -- --nocapture --test-threads 1
 
-simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 BYZANTINE=1 COLLUDE=1 TRACE=1 SHRINK=1 PLANTED=name
+simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 BYZANTINE=1 COLLUDE=1 OLD_KEYS=1 TRACE=1 SHRINK=1 PLANTED=name
 	@$(if $(PLANTED),RUSTFLAGS="--cfg planted") cargo run --quiet --profile $(PROFILE) -p lockstep-simulator $(if $(PLANTED),--target-dir $(PLANTED_DIR)) -- \
 		$(if $(filter command%,$(origin SEEDS)),--seeds $(SEEDS),--seed $(SEED)) $(if $(LIFE),--life) $(if $(SHORT),--short) \
-		$(if $(ETCD),--etcd) $(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) \
+		$(if $(ETCD),--etcd) $(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) $(if $(OLD_KEYS),--old-keys) \
 		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 
 campaign: ## runs SEEDS=100000 new short seeds and adds them to the totals in docs/testing.md

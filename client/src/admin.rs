@@ -374,6 +374,7 @@ impl AdminClient {
 
 /// The leader and the members known to one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Located {
     /// The service's identity. `None` before bootstrap.
     pub service: Option<ServiceId>,
@@ -415,6 +416,7 @@ pub enum Activation {
 
 /// The result of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Health {
     /// The replica is ready.
     Serving,

@@ -25,6 +25,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The configuration of a [`Client`].
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClientOptions {
     /// The `host:port` addresses of replicas or of the service. If a name resolves to several addresses, all are used.
     pub endpoints: Vec<String>,
@@ -54,11 +55,11 @@ impl ClientOptions {
         self
     }
 
-    /// Makes the client use mutual TLS. The certificates are part of the [`routes`](Self::routes), so set those first.
-    /// See [`Routes::with_tls`].
+    /// Makes the client use mutual TLS. The certificates are part of the [`routes`](Self::routes), so a later
+    /// assignment to that field discards them, and logs an error. [`Client::builder`] has no such order.
     #[must_use]
     pub fn with_tls(mut self, certificates: Certificates) -> Self {
-        self.routes = self.routes.with_tls(certificates);
+        self.routes = self.routes.with_tls(certificates).expecting_use();
         self
     }
 }
@@ -80,6 +81,7 @@ pub struct Client {
 
 /// The result of resolving a request whose outcome was unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Resolution {
     /// The request was executed, with this reply.
     Executed(Bytes),

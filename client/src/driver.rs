@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lockstep_session::signed::{Proof, SignedSession, Submission};
+use lockstep_session::signed::{Obstacle, Proof, SignedSession, Submission};
 use lockstep_session::{
     Action, Answer, AttemptId, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Session, Target,
     Ticket, UnknownReason,
@@ -86,7 +86,7 @@ pub(crate) struct Reply {
     pub(crate) request: Option<RequestId>,
     /// The proof of the outcome, if the call asked for it.
     pub(crate) proof: Option<Box<Proof>>,
-    /// True if the call ended before its deadline, because TLS failed with every replica.
+    /// True if the call ended before its deadline, because TLS failed with every replica or their histories fork.
     pub(crate) is_denied: bool,
     /// The start of such a call. The handle sets it.
     pub(crate) started: Option<Instant>,
@@ -182,7 +182,11 @@ impl Driver {
                 () = sleep => {}
             }
             for event in events.drain(..) {
+                let concerns_pool = !matches!(event, Event::Signed { .. } | Event::Answers { .. });
                 self.on_event(event);
+                if concerns_pool {
+                    self.describe_endpoints();
+                }
             }
             if !calls.is_empty() && matches!(self.protocol, Protocol::Signed(..)) {
                 self.gather(&mut calls).await;
@@ -405,9 +409,13 @@ impl Driver {
     fn complete(&mut self, ticket: Ticket, outcome: Outcome, mut proof: Option<Box<Proof>>) -> Option<Ticket> {
         let tried = match outcome {
             Outcome::Committed { .. } => String::new(),
-            Outcome::Rejected { .. } | Outcome::Unknown { .. } => self.pool.tried(),
+            Outcome::Rejected { .. } | Outcome::Unknown { .. } => match self.obstacle() {
+                Some(obstacle) => format!("{}; {obstacle}", self.pool.tried()),
+                None => self.pool.tried(),
+            },
         };
-        let is_denied = !tried.is_empty() && self.pool.is_denied();
+        let is_denied =
+            !tried.is_empty() && (self.pool.is_denied() || matches!(self.obstacle(), Some(Obstacle::Fork(_))));
         let resolvable = matches!(outcome, Outcome::Unknown { reason: UnknownReason::Unconfirmed });
         let request = if resolvable { self.protocol.session().request_id(ticket) } else { None };
         let resolvers = self.resolving.remove(&ticket);

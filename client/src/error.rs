@@ -11,6 +11,7 @@ use crate::endpoint;
 
 /// The reason why a call returned no reply. [`is_certain`](Self::is_certain) says whether it is safe to call again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ClientError {
     /// No attempt reached a replica's log, so the request was not executed and never will be. It is safe to call again.
     #[error(
@@ -111,6 +112,7 @@ impl ClientError {
 
 /// The reason why an admin or health call failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AdminError {
     /// The replica could not be reached or did not respond in time. The call may or may not have taken effect, and it
     /// is safe to repeat.

@@ -13,6 +13,7 @@ pub struct Kv(Client);
 
 /// The outcome of a compare-and-set.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CasOutcome {
     /// The key matched the expectation and was written.
     Written {

@@ -5,19 +5,21 @@
 //! [`ClientError::is_certain`]. [`Machine`] calls, queries and watches your own state machine. [`Kv`] has typed calls
 //! for the built-in key-value state machine. [`AdminClient`] makes admin calls to a single replica.
 //!
-//! For a service with the Byzantine fault model, create the client with [`Client::connect_signed`]. It signs its
-//! requests, and accepts an answer only with a valid receipt. [`ClientOptions::with_tls`] and [`Routes::with_tls`]
-//! select mutual TLS.
+//! [`Client::builder`] has all settings, including mutual TLS. For a service with the Byzantine fault model, give it
+//! [`Credentials`]. The client then signs its requests, and accepts an answer only with a valid receipt.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), lockstep_client::ClientError> {
-//! use lockstep_client::{Client, ClientOptions};
+//! use lockstep_client::Client;
 //!
-//! let client = Client::connect(ClientOptions::new(["config.default.svc:7400"]))?;
+//! let client = Client::builder(["config.default.svc:7400"]).connect()?;
 //! let version = client.kv().put("colour", "blue").await?;
 //! # Ok(())
 //! # }
 //! ```
+
+// Programs depend on this crate, so a new public type must be able to grow.
+#![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
 /// Compiles the examples in the client API page as doctests.
 #[cfg(doctest)]
@@ -26,6 +28,7 @@ mod documented {}
 
 mod admin;
 mod backup;
+mod builder;
 mod client;
 mod connection;
 mod denial;
@@ -46,6 +49,7 @@ pub use admin::{
     SET_QUOTA_TIMEOUT, TAKE_SNAPSHOT_TIMEOUT, UPLOAD_CODE_TIMEOUT, health,
 };
 pub use backup::{LogPage, SnapshotReader};
+pub use builder::ClientBuilder;
 pub use client::{Client, ClientOptions, Resolution, TIMEOUT};
 pub use error::{AdminError, ClientError};
 pub use kv::{CasOutcome, Kv};
@@ -68,7 +72,7 @@ pub use lockstep_wire::{
 pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
 pub use routes::{Routes, Way};
 pub use signed::{
-    Blocks, Credentials, CredentialsError, Proven, ReceiptError, SavedReceipt, SignedAdmin, SignedAdminError,
+    Blocks, Credentials, CredentialsError, Epochs, Proven, ReceiptError, SavedReceipt, SignedAdmin, SignedAdminError,
     SigningOptions, genesis_from_json, genesis_to_json,
 };
 pub use tonic::Code;

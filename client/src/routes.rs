@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use lockstep_tls::Certificates;
 
@@ -19,10 +20,40 @@ pub struct Routes {
     destinations: Arc<BTreeMap<String, SocketAddr>>,
     exclusive: bool,
     tls: Option<Certificates>,
+    reminder: Reminder,
 }
+
+/// Reports certificates that [`ClientOptions::with_tls`](crate::ClientOptions::with_tls) has set and nothing has used.
+///
+/// The released options have only public fields, so they cannot remember TLS outside of their routes. An assignment to
+/// that field shows only in the drop of its old value.
+#[derive(Clone, Debug, Default)]
+struct Reminder {
+    is_used: Option<Arc<AtomicBool>>,
+}
+
+impl Drop for Reminder {
+    fn drop(&mut self) {
+        if self.is_used.take().and_then(Arc::into_inner).is_some_and(|is_used| !is_used.into_inner()) {
+            tracing::error!(
+                "TLS certificates were dropped unused; if `routes` was assigned after `with_tls`, the client uses \
+                 plaintext; use `Client::builder`"
+            );
+        }
+    }
+}
+
+impl PartialEq for Reminder {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Reminder {}
 
 /// The routing decision for one address, as returned by [`Routes::way`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Way {
     /// Connect to this socket address instead.
     Route(SocketAddr),
@@ -35,7 +66,7 @@ pub enum Way {
 impl Routes {
     /// Creates routes from pairs of a replica's reported `host:port` and the socket address to connect to.
     pub fn new(routes: impl IntoIterator<Item = (String, SocketAddr)>) -> Self {
-        Routes { destinations: Arc::new(routes.into_iter().collect()), exclusive: false, tls: None }
+        Routes { destinations: Arc::new(routes.into_iter().collect()), ..Routes::default() }
     }
 
     /// Forbids connections to addresses that have no route. Outside the cluster, an internal name may resolve to an
@@ -55,7 +86,14 @@ impl Routes {
 
     /// Returns the certificates, or `None` if connections use plaintext.
     pub fn tls(&self) -> Option<&Certificates> {
+        self.reminder.is_used.iter().for_each(|is_used| is_used.store(true, Ordering::Relaxed));
         self.tls.as_ref()
+    }
+
+    /// Logs an error if these routes and their clones are dropped before anything has asked for their certificates.
+    pub(crate) fn expecting_use(mut self) -> Self {
+        self.reminder.is_used.get_or_insert_default();
+        self
     }
 
     /// Returns the routing decision for `address`.

@@ -151,3 +151,28 @@ async fn damaged_files_leave_the_loaded_certificate_in_use() {
     std::fs::write(directory.path().join("tls.key"), "half a key").unwrap();
     assert_eq!(admin(secure(&replica, &ca).await, certificates).health().await, Ok(Health::Serving));
 }
+
+#[tokio::test]
+async fn builder_keeps_tls_when_routes_follow() {
+    let certificates = Certificates::from_pem(issue(&authority(), &writer())).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let routes = Routes::new([("kv.invalid:1".to_owned(), listener.local_addr().unwrap())]).exclusive();
+    let _client = Client::builder(["kv.invalid:1"]).tls(certificates).routes(routes).connect().unwrap();
+    let first_byte = listener.accept().await.unwrap().0.read_u8().await.unwrap();
+    assert_eq!(first_byte, 22, "the type of a TLS handshake record");
+}
+
+#[test]
+fn assignment_that_discards_certificates_is_logged() {
+    let certificates = Certificates::from_pem(issue(&authority(), &writer())).unwrap();
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let _default =
+        tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish());
+    for is_kept in [true, false] {
+        let mut options = ClientOptions::new(["127.0.0.1:1"]).with_tls(certificates.clone());
+        options.routes = if is_kept { options.routes.clone().exclusive() } else { Routes::default() };
+        assert_eq!(options.routes.tls().is_some(), is_kept);
+        drop(options);
+        assert_eq!(std::fs::read_to_string(&log).unwrap().contains("uses plaintext"), !is_kept);
+    }
+}

@@ -163,6 +163,10 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     if may_create && state.try_retry(now) {
         executor.retry_creation().await;
     }
+    // Both patches of the Secret require its observed version.
+    if !matches!(decision, Decision::Act(Action::StoreAdminKey { .. })) {
+        executor.store_epochs().await;
+    }
     match decision {
         Decision::Act(action) => {
             let result = executor.apply(&action, &desired, state).await;

@@ -439,7 +439,7 @@ impl<D: Disk> Core<D> {
         }
         self.inspector.serve(self.engine.state());
         self.callers.answer(now, replies, &mut self.trace);
-        self.frames.answer(now, receipts);
+        self.frames.answer(now, receipts, self.engine.history());
     }
 
     /// Publishes the engine's status, updates the metrics and logs what changed since the last update.

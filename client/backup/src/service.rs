@@ -1,6 +1,6 @@
 //! The running service, as a backup sees it.
 
-use lockstep_client::{AdminClient, AdminError, Code, ReplicaStatus, Role};
+use lockstep_client::{AdminClient, AdminError, Code, Epochs, ReplicaStatus, Role};
 use lockstep_types::{Configuration, FaultModel, Genesis, Height};
 
 use crate::BackupError;
@@ -20,6 +20,8 @@ pub trait Service {
 pub struct Survey {
     pub(crate) genesis: Genesis,
     pub(crate) configuration: Configuration,
+    /// The membership changes that are known without asking these voters.
+    pub(crate) epochs: Epochs,
     /// The followers come first, because the leader has the most other work.
     pub(crate) voters: Vec<(AdminClient, ReplicaStatus)>,
 }
@@ -36,7 +38,13 @@ impl Survey {
                 .is_some()
         });
         voters.sort_by_key(|(_, status)| (!status.is_ready(), status.role == Role::Leader));
-        Survey { genesis, configuration, voters }
+        Survey { epochs: Epochs::new(&genesis), genesis, configuration, voters }
+    }
+
+    /// Adds the membership changes of the credentials. The voters of earlier epochs can then vouch for nothing.
+    #[must_use]
+    pub fn with_epochs(self, epochs: Epochs) -> Self {
+        Survey { epochs, ..self }
     }
 
     pub(crate) fn is_byzantine(&self) -> bool {

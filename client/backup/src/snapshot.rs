@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use lockstep_client::proof::{Ed25519, History, is_endorsed, verify};
+use lockstep_client::proof::{Ed25519, History, is_endorsed};
 use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, SnapshotReader};
 use lockstep_engine::snapshot_files::manifest::Manifest;
 use lockstep_types::{Height, ReplicaId};
@@ -92,7 +92,7 @@ pub(crate) async fn open(
     let mut voters: Vec<&AdminClient> = survey.voters.iter().map(|(replica, _)| replica).collect();
     voters.sort_by_key(|replica| failures.get(replica.address()));
     let mut errors = Vec::new();
-    let certified = if survey.is_byzantine() { Some(certified_history(survey).await.newest().clone()) } else { None };
+    let certified = if survey.is_byzantine() { Some(certified_history(survey).await?.newest().clone()) } else { None };
     // Under load the newest snapshot changes quickly, so the voters that must match are asked at the same time.
     for group in voters.chunks(if survey.is_byzantine() { voters.len().max(1) } else { 1 }) {
         let results = join_all(group.iter().map(|replica| open_on(replica, survey, height))).await;
@@ -113,21 +113,11 @@ pub(crate) async fn open(
 }
 
 /// Returns the membership changes of a Byzantine service that certificates prove, whichever replica delivers them.
-pub(crate) async fn certified_history(survey: &Survey) -> History {
-    let (service, mut history) = (survey.genesis.service, History::new(&survey.genesis));
-    loop {
-        let known = history.newest().epoch();
-        let pages = join_all(survey.voters.iter().map(|(replica, _)| replica.epochs(known))).await;
-        for page in pages.into_iter().flatten() {
-            // The rest of a page cannot follow an invalid change.
-            let _ = page
-                .into_iter()
-                .try_for_each(|change| history.extend(&*verify(service, &Ed25519::default(), change)?).map(drop));
-        }
-        if history.newest().epoch() == known {
-            return history;
-        }
-    }
+pub(crate) async fn certified_history(survey: &Survey) -> Result<History, BackupError> {
+    let replicas: Vec<_> = survey.voters.iter().map(|(replica, _)| replica.clone()).collect();
+    let mut epochs = survey.epochs.clone();
+    epochs.update(&replicas).await.map_err(|fork| BackupError::Refused(fork.to_string()))?;
+    Ok(epochs.history().clone())
 }
 
 async fn open_on(

@@ -66,7 +66,9 @@ fn load(directory: &Path) -> Result<Credentials, CliError> {
         )));
     }
     // Unlike `Credentials::load`, these functions also read UTF-16, and their errors name the file.
-    Ok(Credentials::new(genesis::read(&directory.join(Credentials::GENESIS_FILE))?, key::read_key(directory)?))
+    let genesis = genesis::read(&directory.join(Credentials::GENESIS_FILE))?;
+    let epochs = genesis::read_epochs(directory, &genesis)?;
+    Ok(Credentials::new(genesis, key::read_key(directory)?).with_epochs(epochs).storing_epochs_in(directory))
 }
 
 /// Returns the error for a command that must sign and has no key.

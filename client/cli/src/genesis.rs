@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use lockstep_client::{Credentials, genesis_from_json, genesis_to_json};
+use lockstep_client::{Credentials, Epochs, genesis_from_json, genesis_to_json};
 use lockstep_types::{FaultModel, Genesis};
 
 use crate::options::ServiceOptions;
@@ -15,7 +15,7 @@ use crate::{CliError, agreement, credentials, input};
 #[derive(Debug, Args)]
 pub struct GenesisFile {
     /// The service's genesis.json, or a credentials directory. All trust rests on it, so get it from the service's
-    /// owner.
+    /// owner. An epochs.json beside it or in $LOCKSTEP_CREDENTIALS adds the known membership changes.
     #[arg(long, value_name = "FILE")]
     genesis: PathBuf,
 }
@@ -24,6 +24,29 @@ impl GenesisFile {
     /// See [`read`].
     pub fn read(&self) -> Result<Genesis, CliError> {
         read(&self.genesis)
+    }
+
+    /// Returns the membership changes beside the genesis, or those of the user's credentials if they reach further.
+    pub fn epochs(&self, genesis: &Genesis) -> Result<Epochs, CliError> {
+        let beside = read_epochs(&self.genesis, genesis)?;
+        let directory = std::env::var_os("LOCKSTEP_CREDENTIALS").map(PathBuf::from).filter(|path| path.is_dir());
+        let own = directory.map(|directory| read_epochs(&directory, genesis)).transpose()?;
+        let last = |epochs: &Epochs| epochs.history().configuration(beside.newest()).cloned();
+        Ok(own.filter(|own| last(own) == last(&beside)).unwrap_or_else(|| beside.clone()))
+    }
+}
+
+/// Reads the membership changes that are stored beside a genesis file, or in a credentials directory.
+///
+/// # Errors
+/// Fails if their file exists, but is unreadable or invalid.
+pub fn read_epochs(path: &Path, genesis: &Genesis) -> Result<Epochs, CliError> {
+    let name = Credentials::EPOCHS_FILE;
+    let file = if path.is_dir() { path.join(name) } else { path.with_file_name(name) };
+    match input::text(&file) {
+        Ok(text) => Epochs::from_json(genesis, text).map_err(|error| unusable(&file, error)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Epochs::new(genesis)),
+        Err(error) => Err(unusable(&file, error)),
     }
 }
 
@@ -88,6 +111,12 @@ pub async fn of(service: &ServiceOptions, command: &str) -> Result<Genesis, CliE
         "lockstep: warning: the genesis comes from the replicas; compare it with the copy of the service's owner"
     );
     Ok(genesis)
+}
+
+/// Returns the membership changes that the credentials hold for `genesis`.
+pub fn known_epochs(service: &ServiceOptions, genesis: &Genesis) -> Epochs {
+    let credentials = service.credentials.as_ref().filter(|credentials| credentials.genesis() == genesis);
+    credentials.map_or_else(|| Epochs::new(genesis), |credentials| credentials.epochs())
 }
 
 /// Prints the genesis file.

@@ -144,7 +144,11 @@ async fn create(args: &CreateArgs, output: Output) -> Result<(), CliError> {
     let key = SecretKey::generate();
     match genesis.clone() {
         Some(genesis) => {
-            let saved = Credentials::new(genesis, key.clone()).save(&args.directory);
+            let epochs = match &args.genesis {
+                Some(file) => genesis::read_epochs(file, &genesis)?,
+                None => genesis::known_epochs(&args.service, &genesis),
+            };
+            let saved = Credentials::new(genesis, key.clone()).with_epochs(epochs).save(&args.directory);
             saved.map_err(|error| CliError::Usage(error.to_string()))?;
         }
         None => write_key(&args.directory, &key)?,

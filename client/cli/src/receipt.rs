@@ -75,6 +75,10 @@ enum ReceiptCommand {
         file: PathBuf,
         #[command(flatten)]
         genesis: GenesisFile,
+        /// Fail unless a quorum has signed, and f+1 of the signers are voters in the newest known epoch. Use it for a
+        /// receipt from someone whom you do not trust.
+        #[arg(long)]
+        strict: bool,
     },
 }
 
@@ -83,12 +87,18 @@ enum ReceiptCommand {
 /// # Errors
 /// Fails if a file is unreadable, or the receipt proves nothing.
 pub fn run(
-    ReceiptArgs { output, command: ReceiptCommand::Verify { file, genesis } }: &ReceiptArgs,
+    ReceiptArgs { output, command: ReceiptCommand::Verify { file, genesis: trusted, strict } }: &ReceiptArgs,
 ) -> Result<(), CliError> {
-    let (genesis, name) = (genesis.read()?, input::name(file));
+    let (genesis, name) = (trusted.read()?, input::name(file));
+    let epochs = trusted.epochs(&genesis)?;
     let text = input::text(file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
-    let proven = SavedReceipt::from_json(text).and_then(|receipt| receipt.verify(&genesis));
+    let proven = SavedReceipt::from_json(text).and_then(|receipt| receipt.verify_with(&genesis, &epochs));
     let proven = proven.map_err(|error| CliError::Failed(format!("{name}: {error}")))?;
+    match doubt(&proven) {
+        Some(doubt) if *strict => return Err(CliError::Failed(format!("{name}: {doubt}"))),
+        Some(doubt) => eprintln!("lockstep: warning: {doubt}; trust it only if you got it before its epoch ended"),
+        None => {}
+    }
     let (request, reply) = describe(&proven, &genesis);
     let slots = proven.signers.iter().filter_map(|signer| proven.configuration.slot_of(*signer));
     let text = format!(
@@ -103,6 +113,20 @@ pub fn run(
     let mut value = value(&proven);
     (value["requestText"], value["replyText"]) = (json!(request), json!(reply));
     output.output.print(text.as_bytes(), &value)
+}
+
+/// Says why no more than f faulty voters could have forged a receipt. Nothing tells such a forgery from an old receipt.
+fn doubt(proven: &Proven) -> Option<String> {
+    let (epoch, newest) = (proven.epoch.get(), proven.newest_epoch.get());
+    if !proven.has_current_signers {
+        return Some(format!(
+            "the receipt is from epoch {epoch}, which has ended, and all its signers may be faulty or removed in epoch \
+             {newest}"
+        ));
+    }
+    (!proven.has_quorum).then(|| {
+        format!("only f+1 voters signed the receipt, and all may be faulty if the members changed after epoch {newest}")
+    })
 }
 
 /// Returns the kind of a request to the state machine, and its body.
@@ -142,6 +166,9 @@ fn value(proven: &Proven) -> Value {
         ("block".to_owned(), json!(proven.block.to_hex())),
         ("executionDigest".to_owned(), json!(proven.execution.to_hex())),
         ("signers".to_owned(), proven.signers.iter().map(ToString::to_string).collect()),
+        ("newestEpoch".to_owned(), json!(proven.newest_epoch.get())),
+        ("hasQuorum".to_owned(), json!(proven.has_quorum)),
+        ("hasCurrentSigners".to_owned(), json!(proven.has_current_signers)),
     ]);
     if let Some((kind, body)) = body(&proven.request) {
         fields.extend([("kind".to_owned(), json!(kind)), text_or_hex("request", body)]);

@@ -48,6 +48,8 @@ pub struct Session {
     /// session looks for the cause. It is 0 in the crash model.
     pub(crate) repeat_after: Micros,
     pub(crate) is_overdue: bool,
+    /// The time at which the signed session needs a tick of its own.
+    pub(crate) alarm: Option<Micros>,
     /// The time at which `is_overdue` was last set.
     overdue_at: Micros,
     wake_at: Option<Micros>,
@@ -156,6 +158,7 @@ impl Session {
             used_at: 0,
             repeat_after: 0,
             is_overdue: false,
+            alarm: None,
             overdue_at: 0,
             wake_at: None,
             closing: Closing::No,
@@ -426,7 +429,7 @@ impl Session {
         }
     }
 
-    fn schedule_wake(&mut self, now: Micros, out: &mut Vec<Action>) {
+    pub(crate) fn schedule_wake(&mut self, now: Micros, out: &mut Vec<Action>) {
         if self.closing == Closing::Ended {
             return;
         }
@@ -438,7 +441,8 @@ impl Session {
             Closing::Until(deadline) => Some(deadline),
             Closing::No | Closing::Ended => None,
         };
-        let wake_at = [deadline, attempt, self.hedge_at(), resume, closing].into_iter().flatten().min();
+        let alarm = self.alarm.filter(|at| *at > now);
+        let wake_at = [deadline, attempt, self.hedge_at(), resume, closing, alarm].into_iter().flatten().min();
         if let Some(at) = wake_at
             && wake_at != self.wake_at
         {

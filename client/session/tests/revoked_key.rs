@@ -23,10 +23,21 @@ fn session() -> SignedSession {
     SignedSession::new(&genesis, Arc::new(key(9)), Arc::new(Ed25519::default()), options)
 }
 
+/// Flushes the session, and tells it that the members have not changed.
+fn flush(session: &mut SignedSession, now: u64) -> Vec<SignedAction> {
+    let actions = session.flush(now);
+    for action in &actions {
+        if let SignedAction::FetchEpochs { target, number, .. } = *action {
+            session.receive(now, target, Response::Epochs(number, Some(Vec::new())));
+        }
+    }
+    actions
+}
+
 /// Submits a read, and returns the replica and a hint that refuses its frame.
 fn read(session: &mut SignedSession, now: u64, ticket: u64) -> (Target, Response) {
     session.step(now, Input::SubmitRead { ticket: Ticket(ticket), body: "read".into(), deadline: u64::MAX / 2 });
-    let sent = session.flush(now).into_iter().rev().find_map(|action| match action {
+    let sent = flush(session, now).into_iter().rev().find_map(|action| match action {
         SignedAction::Send { target, number, .. } => Some((target, Response::Hint(number, Hint::Unauthorized))),
         _ => None,
     });
@@ -40,12 +51,12 @@ fn rejected_read_leaves_no_attempt_behind() {
     let (first, hint) = read(&mut session, 0, 1);
     session.receive(0, first, hint);
     session.step(600_000, Input::Tick);
-    session.flush(600_000);
+    flush(&mut session, 600_000);
     // The second read times out, so the hint for its first frame does not concern the current replica.
     let (second, late_hint) = read(&mut session, 600_000, 2);
     session.step(35_000_000, Input::Tick);
     session.step(35_600_000, Input::Tick);
-    session.flush(35_600_000);
+    flush(&mut session, 35_600_000);
     let (third, hint) = read(&mut session, 35_600_000, 3);
     assert!(first != second && second != third);
 

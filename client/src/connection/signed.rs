@@ -7,11 +7,14 @@ use lockstep_proof::{FRAME_BYTES_MAX, RECEIPT_BYTES_TARGET};
 use lockstep_session::Target;
 use lockstep_session::signed::{FrameNumber, Hint, Response};
 use lockstep_types::Epoch;
+use lockstep_wire::limits::ACCEPT_QUORUM;
 use lockstep_wire::v1;
 use lockstep_wire::v1::byzantine_client::ByzantineClient;
 use lockstep_wire::v1::submit_response::{Hint as WireHint, Result as WireResult};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Request;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use super::{Event, Link, Located, Outbound, describe_status};
@@ -36,14 +39,19 @@ impl Link {
     }
 
     /// Starts a `GetEpochs` call, whose result arrives as [`Event::Signed`].
-    pub(crate) fn fetch_epochs(&self, target: Target, epoch: Epoch, events: mpsc::UnboundedSender<Event>) {
+    pub(crate) fn fetch_epochs(
+        &self,
+        target: Target,
+        number: FrameNumber,
+        epoch: Epoch,
+        events: mpsc::UnboundedSender<Event>,
+    ) {
         let mut client = ByzantineClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         tokio::spawn(async move {
             let call = client.get_epochs(v1::GetEpochsRequest { epoch: epoch.get() });
-            if let Ok(Ok(response)) = tokio::time::timeout(EPOCHS_TIMEOUT, call).await {
-                let response = Response::Epochs(response.into_inner().changes);
-                let _ = events.send(Event::Signed { target, response, status: None, permit: None });
-            }
+            let page = tokio::time::timeout(EPOCHS_TIMEOUT, call).await.ok().and_then(Result::ok);
+            let response = Response::Epochs(number, page.map(|page| page.into_inner().changes));
+            let _ = events.send(Event::Signed { target, response, status: None, permit: None });
         });
     }
 }
@@ -58,7 +66,9 @@ pub(super) async fn exchange(
     let mut client = ByzantineClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let (frames, outbound) = mpsc::channel(QUEUED_FRAMES_MAX);
     let _ = events.send(Event::Up { target, link: Link { outbound: Outbound::Signed(frames), channel }, located });
-    let response = client.submit(ReceiverStream::new(outbound)).await;
+    let mut request = Request::new(ReceiverStream::new(outbound));
+    request.metadata_mut().insert(ACCEPT_QUORUM, MetadataValue::from_static("true"));
+    let response = client.submit(request).await;
     let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
     let permits = Arc::new(Semaphore::new(QUEUED_RESPONSES_MAX));
     while let Some(message) = inbound.message().await.map_err(|status| describe_status(&status))? {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockstep_session::signed::{Hint, Response, SignedAction, SignedSession};
+use lockstep_session::signed::{Obstacle, Response, SignedAction, SignedSession};
 use lockstep_session::{Input, Micros, Target};
 use lockstep_wire::{convert, v1};
 use tracing::warn;
@@ -21,28 +21,42 @@ impl Driver {
         self.active = true;
         match status {
             Some(status) => self.pool.record_status(target, status),
+            None if matches!(response, Response::Epochs(..)) => {}
             None => self.pool.answered_signed(target),
         }
-        if let (Protocol::Signed(session, _), Response::Hint(_, Hint::Unauthorized)) = (&mut self.protocol, &response) {
+        self.with_signed(|session, now| session.receive(now, target, response));
+    }
+
+    /// Tells a signed session what the pool knows about the endpoints.
+    pub(super) fn describe_endpoints(&mut self) {
+        if let Protocol::Signed(session, _) = &mut self.protocol {
             session.set_connecting(self.pool.is_connecting());
+            session.set_untried(self.pool.untried_endpoints());
             session.set_suggested(self.pool.suggested_targets());
         }
-        self.with_signed(|session, now| session.receive(now, target, response));
+    }
+
+    /// Returns the reason why a signed session does not accept valid receipts.
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        let Protocol::Signed(session, _) = &self.protocol else { return None };
+        session.obstacle()
     }
 
     /// Calls the signed session and carries out its actions. It does nothing in the crash model.
     pub(super) fn with_signed(&mut self, call: impl FnOnce(&mut SignedSession, Micros) -> Vec<SignedAction>) {
         let now = self.micros(Instant::now());
-        let Protocol::Signed(session, _) = &mut self.protocol else { return };
-        let mut forgotten = Vec::new();
-        for action in call(session, now) {
+        let Protocol::Signed(session, signing) = &mut self.protocol else { return };
+        let (actions, mut forgotten) = (call(session, now), Vec::new());
+        // A program may exit as soon as its call completes.
+        signing.remember(session);
+        for action in actions {
             match action {
                 SignedAction::Send { target, number, timeout, frame } => {
                     let service_id = self.pool.service().map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default();
                     let (timeout_ms, frame) = (timeout_ms(timeout), frame.as_bytes().clone());
                     self.pool.submit(target, v1::SubmitRequest { id: number.0, service_id, timeout_ms, frame });
                 }
-                SignedAction::FetchEpochs { target, epoch } => self.pool.fetch_epochs(target, epoch),
+                SignedAction::FetchEpochs { target, number, epoch } => self.pool.fetch_epochs(target, number, epoch),
                 SignedAction::Complete { ticket, outcome, proof } => {
                     forgotten.extend(self.complete(ticket, outcome, proof));
                 }

@@ -4,16 +4,29 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use lockstep_session::Target;
+use lockstep_session::signed::FrameNumber;
 use lockstep_types::Epoch;
 use lockstep_types::limits::BYZANTINE_VOTERS_MAX;
 use lockstep_wire::v1;
 
-use super::{CONNECTED, Peer, Pool, State};
+use super::{CONNECTED, Name, Peer, Pool, State};
 use crate::connection::signed::UNAUTHORIZED;
 use crate::connection::{Link, Located};
 
 /// The number of addresses that are used of a reported name: one for each IP version.
 pub(super) const ADDRESSES_PER_NAME_MAX: usize = 2;
+
+impl Name {
+    fn is_untried(&self) -> bool {
+        self.addresses.is_empty() && self.error.is_none()
+    }
+}
+
+impl Peer {
+    fn is_untried(&self) -> bool {
+        self.failures == 0 && !matches!(self.state, State::Up { .. })
+    }
+}
 
 impl Pool {
     /// Records the voters that a replica reported.
@@ -53,8 +66,13 @@ impl Pool {
 
     /// Returns true while a name or an address is being tried for the first time.
     pub(crate) fn is_connecting(&self) -> bool {
-        self.names.values().any(|name| name.addresses.is_empty() && name.error.is_none())
-            || self.peers.values().any(|peer| peer.failures == 0 && !matches!(peer.state, State::Up { .. }))
+        self.names.values().any(Name::is_untried) || self.peers.values().any(Peer::is_untried)
+    }
+
+    /// Returns the number of configured names and addresses that are being tried for the first time.
+    pub(crate) fn untried_endpoints(&self) -> usize {
+        self.names.values().filter(|name| name.configured && name.is_untried()).count()
+            + self.peers.iter().filter(|(target, peer)| peer.is_untried() && self.is_configured(**target)).count()
     }
 
     /// Records a response that is not a refusal. Earlier refusals of the key are then outdated, whoever sent them.
@@ -78,9 +96,9 @@ impl Pool {
     }
 
     /// Asks a peer for the membership changes from `epoch` on.
-    pub(crate) fn fetch_epochs(&self, target: Target, epoch: Epoch) {
+    pub(crate) fn fetch_epochs(&self, target: Target, number: FrameNumber, epoch: Epoch) {
         if let Some(link) = self.link(target) {
-            link.fetch_epochs(target, epoch, self.events.clone());
+            link.fetch_epochs(target, number, epoch, self.events.clone());
         }
     }
 

@@ -19,6 +19,9 @@ use super::compilation::prepare;
 use crate::client::outcome_of;
 use crate::{ACTIVATE_CODE_TIMEOUT, Activation, Client, ClientError};
 
+/// How long a membership change waits for the first receipt of its new epoch.
+const NEW_EPOCH_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The reason why a call of [`SignedAdmin`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -133,17 +136,21 @@ impl SignedAdmin {
             _ if before.configuration.holds(&change) => before,
             Err(error) => return Err(refused(format!("the membership change is not allowed: {error}"))),
             Ok(_) if before.configuration.epoch() != expected => before,
-            Ok(configuration) => match self
-                .send(Request::ChangeMembers { change, epoch: expected }, self.client.timeout())
-                .await?
-            {
-                (Ok(()), proof) => Membership { configuration, height: proof.receipt.statement.height, settled: true },
-                // The receipt may be that of a repetition.
-                (Err(failure), proof) if proof.receipt.statement.epoch == expected => {
-                    return Err(SignedAdminError::Failed(failure));
+            Ok(configuration) => {
+                match self.send(Request::ChangeMembers { change, epoch: expected }, self.client.timeout()).await? {
+                    (Ok(()), proof) => {
+                        // A receipt of the new epoch adds the change to the credentials, which the admin hands out.
+                        let client = self.client.with_timeout(self.client.timeout().min(NEW_EPOCH_TIMEOUT));
+                        let _ = client.inspect(Request::MachineStatus, Ok).await;
+                        Membership { configuration, height: proof.receipt.statement.height, settled: true }
+                    }
+                    // The receipt may be that of a repetition.
+                    (Err(failure), proof) if proof.receipt.statement.epoch == expected => {
+                        return Err(SignedAdminError::Failed(failure));
+                    }
+                    (Err(_), proof) => self.membership_in(&proof),
                 }
-                (Err(_), proof) => self.membership_in(&proof),
-            },
+            }
         };
         let slot = match change {
             Change::AddStandby { replica } => after.configuration.slot_of(replica),

@@ -1,14 +1,18 @@
-//! The genesis that a client trusts and the key with which it signs, and their files.
+//! The genesis and the membership changes that a client trusts, the key with which it signs, and their files.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use lockstep_proof::{AdminPin, KeyError, SecretKey, Signer};
+use lockstep_proof::{AdminPin, History, KeyError, SecretKey, Signer};
 use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 use thiserror::Error;
+use tracing::warn;
+
+use crate::Epochs;
 
 /// The reason why credentials cannot be read or saved. It never quotes the key.
 #[derive(Debug, Error)]
@@ -34,35 +38,69 @@ pub enum CredentialsError {
     /// Saving would destroy another key.
     #[error("{} already holds another key; choose another directory", .0.display())]
     OtherKey(PathBuf),
+    /// The stored membership changes are malformed, or do not follow from the genesis.
+    #[error("invalid epochs.json: {0}; replace the file with that of the service's owner")]
+    Epochs(String),
 }
 
 /// What a client needs to use a service with the Byzantine fault model. Its `Debug` output does not show the secret.
-#[derive(Clone, Debug, PartialEq, Eq)]
+///
+/// Clients add the membership changes that they learn, and clones share them. They do not affect equality.
+#[derive(Clone, Debug)]
 pub struct Credentials {
     genesis: Genesis,
     key: SecretKey,
+    epochs: Arc<Mutex<Option<Epochs>>>,
+    /// Where clients store the changes that they learn.
+    directory: Option<Arc<Path>>,
 }
+
+impl PartialEq for Credentials {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.genesis, &self.key) == (&other.genesis, &other.key)
+    }
+}
+
+impl Eq for Credentials {}
 
 impl Credentials {
     /// The name of the genesis in a credentials directory or Secret.
     pub const GENESIS_FILE: &'static str = "genesis.json";
     /// The name of the key in a credentials directory or Secret.
     pub const KEY_FILE: &'static str = "key.pem";
+    /// The name of the known membership changes in a credentials directory or Secret. The file is optional.
+    pub const EPOCHS_FILE: &'static str = "epochs.json";
 
     /// Combines a genesis from a trusted source with the admin key or an authorized client key.
     pub fn new(genesis: Genesis, key: SecretKey) -> Self {
-        Credentials { genesis, key }
+        Credentials { genesis, key, epochs: Arc::default(), directory: None }
     }
 
-    /// Parses the content of the two files.
+    /// Makes clients start from these membership changes. Those of another service are ignored.
+    #[must_use]
+    pub fn with_epochs(self, epochs: Epochs) -> Self {
+        if epochs.service != self.genesis.service {
+            return self;
+        }
+        Credentials { epochs: Arc::new(Mutex::new(Some(epochs))), ..self }
+    }
+
+    /// Makes clients store the membership changes that they learn in `directory`. If that fails, they log a warning.
+    #[must_use]
+    pub fn storing_epochs_in(self, directory: impl AsRef<Path>) -> Self {
+        let directory = std::path::absolute(Path::new(".").join(directory));
+        Credentials { directory: directory.ok().map(Arc::from), ..self }
+    }
+
+    /// Parses the content of `genesis.json` and `key.pem`.
     ///
     /// # Errors
     /// One of them is malformed.
     pub fn from_files(genesis_json: &[u8], key_pem: &[u8]) -> Result<Self, CredentialsError> {
-        Ok(Credentials { genesis: genesis_from_json(genesis_json)?, key: parse_key(key_pem)? })
+        Ok(Self::new(genesis_from_json(genesis_json)?, parse_key(key_pem)?))
     }
 
-    /// Reads a credentials directory.
+    /// Reads a credentials directory. Clients [store](Self::storing_epochs_in) later membership changes there.
     ///
     /// # Errors
     /// A file is missing, unreadable or malformed.
@@ -71,10 +109,15 @@ impl Credentials {
             let path = directory.as_ref().join(name);
             fs::read(&path).map_err(|error| CredentialsError::Io { action: "read", path, error })
         };
-        Self::from_files(&read(Self::GENESIS_FILE)?, &read(Self::KEY_FILE)?)
+        let credentials = Self::from_files(&read(Self::GENESIS_FILE)?, &read(Self::KEY_FILE)?)?;
+        let epochs = match read(Self::EPOCHS_FILE) {
+            Err(CredentialsError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => credentials.epochs(),
+            json => Epochs::from_json(&credentials.genesis, json?)?,
+        };
+        Ok(credentials.with_epochs(epochs).storing_epochs_in(directory))
     }
 
-    /// Writes a credentials directory durably, and creates it if necessary. Only the owner can read the files.
+    /// Writes a credentials directory durably, and creates it if necessary. Only the owner can read the key.
     ///
     /// # Errors
     /// The directory cannot be written, or it holds another key.
@@ -93,6 +136,7 @@ impl Credentials {
             Err(_) if fs::read(&path).is_ok_and(|pem| parse_key(&pem).is_ok_and(|key| key == self.key)) => {}
             Err(_) => return Err(CredentialsError::OtherKey(path)),
         }
+        self.epochs().store(directory).map_err(|error| failed(&directory.join(Self::EPOCHS_FILE), error))?;
         let path = directory.join(Self::GENESIS_FILE);
         let saved = stage(directory, &genesis_to_json(&self.genesis)).and_then(|file| Ok(file.persist(&path)?));
         saved.and_then(|_| File::open(directory)?.sync_all()).map_err(|error| failed(&path, error))
@@ -101,6 +145,27 @@ impl Credentials {
     /// Returns the genesis, from which the client verifies every answer.
     pub fn genesis(&self) -> &Genesis {
         &self.genesis
+    }
+
+    /// Returns the known membership changes, including those that clients with these credentials have learned.
+    pub fn epochs(&self) -> Epochs {
+        let known = self.epochs.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        known.unwrap_or_else(|| Epochs::new(&self.genesis))
+    }
+
+    /// Keeps a history that a client has verified, if it is longer than the known one.
+    pub(super) fn remember(&self, history: &History) {
+        let mut known = self.epochs.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.as_ref().is_some_and(|known| known.newest() >= history.newest().epoch()) {
+            return;
+        }
+        let epochs = known.insert(Epochs { service: self.genesis.service, history: Arc::new(history.clone()) });
+        if let Some(directory) = &self.directory
+            && let Err(error) = epochs.store(directory)
+        {
+            let (directory, epoch) = (directory.display(), epochs.newest().get());
+            warn!(%directory, epoch, %error, "failed to store the membership changes; supply a current epochs.json");
+        }
     }
 
     /// Returns the secret key.
@@ -115,7 +180,7 @@ impl Credentials {
 }
 
 /// Writes a temporary file with the mode 0600.
-fn stage(directory: &Path, content: &str) -> io::Result<NamedTempFile> {
+pub(super) fn stage(directory: &Path, content: &str) -> io::Result<NamedTempFile> {
     let mut file = NamedTempFile::new_in(directory)?;
     file.write_all(content.as_bytes())?;
     file.as_file().sync_all().map(|()| file)

@@ -4,10 +4,12 @@ mod admin;
 mod chain;
 mod compilation;
 mod credentials;
+mod epochs;
 mod receipt;
 mod recording;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -20,6 +22,7 @@ use lockstep_types::{DecodeError, Failure, FaultModel};
 pub use self::admin::{SignedAdmin, SignedAdminError};
 pub use self::chain::Blocks;
 pub use self::credentials::{Credentials, CredentialsError, genesis_from_json, genesis_to_json};
+pub use self::epochs::Epochs;
 pub use self::receipt::{Proven, ReceiptError, SavedReceipt};
 pub(crate) use self::recording::Recording;
 use crate::client::outcome_of;
@@ -52,6 +55,8 @@ impl SigningOptions {
 pub(crate) struct Signing {
     credentials: Credentials,
     options: SigningOptions,
+    /// The last epoch that was passed to the credentials, whose lock all clients share.
+    remembered: AtomicU64,
     invalid_receipts: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -62,7 +67,17 @@ impl Signing {
             options.frame_requests_max = 1;
         }
         let (signer, verifier) = (Arc::new(self.credentials.key().clone()), Arc::<Ed25519>::clone(&VERIFIER));
-        SignedSession::new(self.credentials.genesis(), signer, verifier, options)
+        let history = self.credentials.epochs().history().clone();
+        SignedSession::new(self.credentials.genesis(), signer, verifier, options).with_history(history)
+    }
+
+    /// Adds the membership changes that a session has learned to the credentials.
+    pub(crate) fn remember(&self, session: &SignedSession) {
+        let Some(history) = session.settled_history() else { return };
+        let epoch = history.newest().epoch().get();
+        if self.remembered.swap(epoch, Ordering::Relaxed) != epoch {
+            self.credentials.remember(history);
+        }
     }
 
     /// Counts an invalid receipt, and returns the endpoint's new count.
@@ -80,7 +95,7 @@ impl Client {
     /// `credentials`, and accepts only answers that it can verify from their genesis. Must be called within a Tokio
     /// runtime.
     ///
-    /// Give it the addresses of more than f replicas, or a name that resolves to them. A faulty replica can hide the
+    /// Give it the addresses of all replicas, or a name that resolves to them. A faulty replica can hide the
     /// others from a client that knows no other address.
     ///
     /// # Errors
@@ -110,7 +125,12 @@ impl Client {
                 reason: format!("the credentials are for service {service}, not {wanted}"),
             });
         }
-        let signing = Signing { credentials, options: signing, invalid_receipts: Mutex::default() };
+        let signing = Signing {
+            credentials,
+            options: signing,
+            remembered: AtomicU64::new(0),
+            invalid_receipts: Mutex::default(),
+        };
         Client::start(options, Some(Arc::new(signing)))
     }
 

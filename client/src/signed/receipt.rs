@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::credentials::{from_json, to_json};
+use crate::Epochs;
 
 /// The version of the JSON format.
 const VERSION: u32 = 1;
@@ -18,7 +19,8 @@ const VERSION: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SavedReceipt(pub(super) Box<Proof>);
 
-/// What a valid [`SavedReceipt`] proves: the service executed this request with this outcome.
+/// What a valid [`SavedReceipt`] proves: the service executed this request with this outcome, unless the keys of
+/// all its signers were compromised before the verifier received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Proven {
@@ -41,6 +43,13 @@ pub struct Proven {
     pub signers: Vec<ReplicaId>,
     /// The members in the block's epoch.
     pub configuration: Configuration,
+    /// The newest epoch that the verifier knew.
+    pub newest_epoch: Epoch,
+    /// True if a quorum of the block's epoch has signed, and not only f+1 voters.
+    pub has_quorum: bool,
+    /// True if f+1 of the signers are voters in the newest epoch, by that epoch's f. Otherwise its faulty voters and
+    /// the removed ones together could have made the receipt at any time.
+    pub has_current_signers: bool,
 }
 
 /// The reason why a saved receipt proves nothing.
@@ -107,11 +116,21 @@ impl SavedReceipt {
         })))
     }
 
-    /// Verifies the receipt from the genesis alone, without contacting the service.
+    /// Verifies the receipt from the genesis alone, without contacting the service. Prefer
+    /// [`verify_with`](Self::verify_with) if you know later membership changes.
     ///
     /// # Errors
     /// The receipt was altered, or it belongs to another service.
     pub fn verify(&self, genesis: &Genesis) -> Result<Proven, ReceiptError> {
+        self.verify_with(genesis, &Epochs::new(genesis))
+    }
+
+    /// Like [`verify`](Self::verify), but also holds the receipt against known membership changes, such as those of
+    /// [`Credentials::epochs`](crate::Credentials::epochs).
+    ///
+    /// # Errors
+    /// The receipt was altered, belongs to another service, or contradicts `known`.
+    pub fn verify_with(&self, genesis: &Genesis, known: &Epochs) -> Result<Proven, ReceiptError> {
         let Proof { request, receipt, changes } = &*self.0;
         let (service, verifier, mut history) = (genesis.service, Ed25519::default(), History::new(genesis));
         for change in changes {
@@ -124,6 +143,15 @@ impl SavedReceipt {
         }
         let verified = verify(service, &verifier, receipt.clone());
         verified.and_then(|receipt| receipt.check(history.newest())).map_err(ReceiptError::Invalid)?;
+        let configuration = history.newest().clone();
+        let mut history = known.history().clone();
+        for change in changes {
+            let learned = history.learn(known.service(), &verifier, change.clone());
+            learned.map_err(|error| ReceiptError::Change { epoch: change.header.epoch, error })?;
+        }
+        history.check_within_epoch(&receipt.statement).map_err(ReceiptError::Invalid)?;
+        let newest = history.newest();
+        let current_signers = receipt.signatures.iter().filter(|it| it.signer.voter_in(newest).is_ok()).count();
         let digest = Digest::of(request);
         let reply = receipt.replies.iter().find(|reply| reply.request == digest).ok_or(ReceiptError::OtherRequest)?;
         if !is_final(&reply.outcome) {
@@ -138,7 +166,10 @@ impl SavedReceipt {
             block: receipt.statement.block,
             execution: receipt.statement.execution,
             signers: receipt.signatures.iter().map(|signature| signature.signer.replica_id()).collect(),
-            configuration: history.newest().clone(),
+            newest_epoch: newest.epoch(),
+            has_quorum: receipt.signatures.len() >= configuration.quorum(),
+            has_current_signers: current_signers > newest.liars_max(),
+            configuration,
         })
     }
 }

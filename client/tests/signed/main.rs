@@ -1,5 +1,6 @@
 //! Tests of the client library against a Byzantine service whose replicas can lie.
 
+mod epochs;
 mod fake;
 #[path = "../../session/tests/signed/service.rs"]
 mod service;
@@ -37,7 +38,8 @@ async fn concurrent_calls_share_a_signature_unless_each_is_to_be_signed() {
     for (sign_each_request, largest) in [(false, 10), (true, 1)] {
         let fake = Fake::start().await;
         let signing = SigningOptions::default().with_sign_each_request(sign_each_request);
-        let client = Client::connect_signed_with(fake.options(), fake.credentials(ADMIN), signing).unwrap();
+        let builder = Client::builder(&fake.addresses).signing(signing).credentials(fake.credentials(ADMIN));
+        let client = builder.timeout(fake.options().timeout).connect().unwrap();
         try_join_all((0..10).map(|_| client.execute(ADD))).await.unwrap();
         let state = fake.state();
         assert_eq!((state.frames.iter().max(), state.service.executed()), (Some(&largest), 10));

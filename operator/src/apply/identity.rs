@@ -4,10 +4,10 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, Patch};
 use lockstep_api::resource::GENESIS_ENTRY;
-use lockstep_client::genesis_to_json;
 use lockstep_client::proof::SecretKey;
+use lockstep_client::{Credentials, genesis_to_json};
 use lockstep_types::{Genesis, ReplicaId};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::objects::by_operator;
 use super::{Executor, owners};
@@ -25,11 +25,32 @@ impl Executor<'_> {
     /// observed. The key itself is never written again.
     pub(super) async fn store_admin_key(&self, genesis: &Genesis) -> Result<(), Error> {
         let AdminKey::Present(secret) = &self.observed.admin_key else { return Ok(()) };
-        let (service, name) = (self.service, self.service.admin_key_name());
+        let service = self.service;
         let unwanted = Vec::from_iter((secret.is_owned && service.keep_volumes).then(|| service.owner.uid.clone()));
         let mut patch = owners(service, &unwanted, !service.keep_volumes);
         patch["metadata"]["resourceVersion"] = json!(secret.version);
         patch["data"] = json!({ GENESIS_ENTRY: ByteString(genesis_to_json(genesis).into()) });
+        self.patch_admin_key(patch).await
+    }
+
+    /// Stores new membership changes beside the admin key. This is not an action, because a failure must not hold up
+    /// the replacement of a member. The next reconcile tries again.
+    pub async fn store_epochs(&self) {
+        let (AdminKey::Present(secret), Some(genesis)) = (&self.observed.admin_key, &self.service.recorded) else {
+            return;
+        };
+        let Some(epochs) = secret.epochs.unstored().filter(|_| secret.genesis.as_ref() == Some(genesis)) else {
+            return;
+        };
+        let data = json!({ Credentials::EPOCHS_FILE: ByteString(epochs.into()) });
+        let patch = json!({ "metadata": { "resourceVersion": secret.version }, "data": data });
+        if let Err(error) = self.patch_admin_key(patch).await {
+            tracing::warn!(%error, "failed to store the membership changes");
+        }
+    }
+
+    async fn patch_admin_key(&self, patch: Value) -> Result<(), Error> {
+        let (service, name) = (self.service, self.service.admin_key_name());
         let api: Api<Secret> = Api::namespaced(self.context.client.clone(), &service.namespace);
         self.context.metrics.count_write(Kind::Secret);
         let patched = api.patch(&name, &by_operator(), &Patch::Strategic(patch)).await;

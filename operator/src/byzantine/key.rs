@@ -1,12 +1,15 @@
-//! The Secret that holds the admin key and the genesis of a Byzantine service.
+//! The Secret that holds the admin key, the genesis and the membership changes of a Byzantine service.
 
 use k8s_openapi::api::core::v1::Secret;
 use lockstep_api::resource::{ADMIN_KEY_ENTRY, GENESIS_ENTRY};
 use lockstep_client::proof::{AdminPin, SecretKey, Signer};
-use lockstep_client::{Credentials, genesis_from_json};
-use lockstep_types::{Genesis, ServiceId};
+use lockstep_client::{Credentials, Epochs, genesis_from_json};
+use lockstep_types::{Epoch, Genesis, ServiceId};
 
 use crate::validate::Service;
+
+/// The size above which the membership changes are no longer stored. A Secret holds 1 MiB.
+const EPOCHS_BYTES_MAX: usize = 1_000_000;
 
 /// The state of the Secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,16 +32,38 @@ pub struct KeySecret {
     pub key: SecretKey,
     /// The genesis beside it.
     pub genesis: Option<Genesis>,
+    /// The membership changes.
+    pub epochs: SecretEpochs,
     /// True if the Secret is deleted with the resource.
     pub is_owned: bool,
     /// The Secret's resource version.
     pub version: Option<String>,
 }
 
+/// The membership changes that the Secret has, and those that it should have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SecretEpochs {
+    /// The content of the entry, which is not verified.
+    pub stored: Option<Vec<u8>>,
+    /// What the operator has verified.
+    pub proven: Option<Epochs>,
+    /// True if the Secret cannot be changed.
+    pub is_immutable: bool,
+}
+
+impl SecretEpochs {
+    /// Returns the new content of the entry, if it should be written.
+    pub fn unstored(&self) -> Option<String> {
+        let json = self.proven.as_ref().filter(|it| it.newest() > Epoch::FIRST || self.stored.is_some())?.to_json();
+        let is_storable = !self.is_immutable && json.len() <= EPOCHS_BYTES_MAX;
+        (is_storable && self.stored.as_deref() != Some(json.as_bytes())).then_some(json)
+    }
+}
+
 impl AdminKey {
     /// Reads the Secret of `service`.
     pub fn read(service: &Service, secret: Option<&Secret>) -> Self {
-        let Some(Secret { metadata, data, .. }) = secret else { return AdminKey::Missing };
+        let Some(Secret { metadata, data, immutable, .. }) = secret else { return AdminKey::Missing };
         let owners = || metadata.owner_references.iter().flatten().filter(|owner| owner.kind == lockstep_api::KIND);
         let is_owned = owners().any(|owner| owner.uid == service.owner.uid);
         if metadata.deletion_timestamp.is_some() || (!is_owned && owners().next().is_some()) {
@@ -48,7 +73,15 @@ impl AdminKey {
         let key = entry(ADMIN_KEY_ENTRY).and_then(|pem| SecretKey::from_pem(str::from_utf8(pem).ok()?).ok());
         let Some(key) = key else { return AdminKey::Malformed };
         let genesis = entry(GENESIS_ENTRY).and_then(|json| genesis_from_json(json).ok());
-        AdminKey::Present(Box::new(KeySecret { key, genesis, is_owned, version: metadata.resource_version.clone() }))
+        let stored = entry(Credentials::EPOCHS_FILE).map(<[u8]>::to_vec);
+        let epochs = SecretEpochs { stored, proven: None, is_immutable: *immutable == Some(true) };
+        AdminKey::Present(Box::new(KeySecret {
+            key,
+            genesis,
+            epochs,
+            is_owned,
+            version: metadata.resource_version.clone(),
+        }))
     }
 
     /// Returns the genesis of the service `id`, if the Secret holds it together with its admin key.
@@ -60,7 +93,8 @@ impl AdminKey {
     /// Returns the admin's credentials, if the Secret holds the admin key of `genesis`.
     pub fn credentials(&self, genesis: &Genesis) -> Option<Credentials> {
         let AdminKey::Present(secret) = self else { return None };
-        secret.signs_for(genesis).then(|| Credentials::new(genesis.clone(), secret.key.clone()))
+        let epochs = secret.epochs.proven.clone().unwrap_or_else(|| Epochs::new(genesis));
+        secret.signs_for(genesis).then(|| Credentials::new(genesis.clone(), secret.key.clone()).with_epochs(epochs))
     }
 }
 

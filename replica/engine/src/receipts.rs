@@ -1,4 +1,8 @@
-//! Signs a statement about each executed block, and answers a client's frame once f+1 statements match.
+//! Signs a statement about each executed block, and answers a client's frame once a quorum of statements match.
+//!
+//! f+1 statements would prove a reply only to a client that knows the current epoch. Forging a quorum of them takes as
+//! many keys as forging a membership change. If the quorum is late, the receipt gets f+1 signatures, and the client
+//! confirms the epoch itself. The quorum may never come, for example for a block that removes a voter.
 //!
 //! Statements are not repeated. If too many are lost, the client sends its requests again in a new frame.
 
@@ -17,6 +21,9 @@ use crate::output::{NEVER, Outbox};
 const WINDOW: usize = 128;
 /// Microseconds between two searches for clients whose deadline has passed.
 const SCAN_INTERVAL: u64 = 100_000;
+/// Microseconds for which a block with f+1 statements waits for a quorum. A service that is merely slow should not
+/// exceed it, because the confirmations of its clients would add to its load.
+const QUORUM_WAIT: u64 = 2_000_000;
 
 /// An executed block with a frame for which a client waits.
 #[derive(Debug)]
@@ -26,6 +33,18 @@ struct Unproven {
     /// The configuration of the block's epoch.
     configuration: Configuration,
     own: Option<Signature>,
+    wait: Wait,
+}
+
+/// What an unproven block waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    /// It has fewer than f+1 statements.
+    Statements,
+    /// It has f+1 statements. The next scan sets the time.
+    Quorum { until: Option<Moment> },
+    /// f+1 statements are enough.
+    Over,
 }
 
 /// The receipts component.
@@ -67,6 +86,16 @@ impl Receipts {
         if now < self.scan_at {
             return;
         }
+        let mut overdue = Vec::new();
+        for (height, block) in &mut self.unproven {
+            if let Wait::Quorum { until } = &mut block.wait
+                && now >= *until.get_or_insert(now.plus(QUORUM_WAIT))
+            {
+                block.wait = Wait::Over;
+                overdue.push(*height);
+            }
+        }
+        overdue.into_iter().for_each(|height| self.prove(height, out));
         for ((_, token), _) in self.waiting.extract_if(.., |_, deadline| now >= *deadline) {
             out.answer_frame(token, Err(FrameRefusal::Deadline));
         }
@@ -89,11 +118,15 @@ impl Receipts {
         }
         if is_awaited(&self.waiting, &replies) {
             let (configuration, own) = (configuration.clone(), own.map(|own| own.signature));
-            self.unproven.insert(height, Unproven { statement, replies, configuration, own });
+            self.unproven.insert(height, Unproven { statement, replies, configuration, own, wait: Wait::Statements });
             self.prove(height, out);
         }
-        if self.unproven.len() > WINDOW {
-            self.unproven.pop_first();
+        if self.unproven.len() > WINDOW
+            && let Some((&oldest, block)) = self.unproven.iter_mut().next()
+        {
+            block.wait = Wait::Over;
+            self.prove(oldest, out);
+            self.unproven.remove(&oldest);
         }
         let lowest = self.unproven.keys().next().copied().unwrap_or(height.next());
         self.statements.retain(|_, statements| {
@@ -122,15 +155,20 @@ impl Receipts {
 
     /// Answers the clients of a block, if enough voters have signed the same statement as this replica.
     fn prove(&mut self, height: Height, out: &mut Outbox) {
-        let Some(Unproven { statement, replies, configuration, own }) = self.unproven.get(&height) else { return };
+        let Some(Unproven { statement, replies, configuration, own, wait }) = self.unproven.get_mut(&height) else {
+            return;
+        };
         let of_voters = self.statements.iter().filter(|(slot, _)| configuration.voter(**slot).is_some());
         let matching = of_voters.filter_map(|(_, signed)| signed.get(&height)).filter(|it| it.statement == *statement);
-        let needed = configuration.liars_max() + 1;
-        let mut signatures: Vec<Signature> =
-            own.iter().copied().chain(matching.map(|it| it.signature)).take(needed).collect();
+        let mut signatures: Vec<Signature> = own.iter().copied().chain(matching.map(|it| it.signature)).collect();
+        let needed = if *wait == Wait::Over { configuration.liars_max() + 1 } else { configuration.quorum() };
         if signatures.len() < needed {
+            if *wait == Wait::Statements && signatures.len() > configuration.liars_max() {
+                *wait = Wait::Quorum { until: None };
+            }
             return;
         }
+        signatures.truncate(needed);
         signatures.sort_unstable_by_key(|signature| signature.signer);
         for (index, frame) in replies.frames().enumerate() {
             for ((_, token), _) in self.waiting.extract_if(clients_of(frame), |_, _| true) {

@@ -10,6 +10,7 @@ use crate::{Check, Encoding, ProofError, Signature, Signed, Signer};
 
 /// A step of a Tendermint round. A correct voter signs at most one ballot in each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Step {
     /// The round's proposer names a block.
     Propose = 1,
@@ -46,6 +47,7 @@ impl fmt::Display for Step {
 
 /// The content of a proposal or a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Ballot {
     /// The height that is being decided.
     pub height: Height,
@@ -114,6 +116,7 @@ impl fmt::Display for Ballot {
 
 /// A ballot with its voter's signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SignedBallot {
     /// The ballot.
     pub ballot: Ballot,
@@ -142,6 +145,7 @@ impl Encoding for SignedBallot {
 /// The votes of a quorum for one block. Precommits decide the block. Prevotes, which Tendermint calls a *polka*, allow
 /// it to be proposed again.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Certificate {
     /// The vote that all signers cast.
     pub ballot: Ballot,
@@ -210,6 +214,7 @@ impl Encoding for Certificate {
 
 /// A block and the certificate that decided it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CertifiedBlock {
     /// The block.
     pub block: Block,

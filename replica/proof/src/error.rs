@@ -49,4 +49,18 @@ pub enum ProofError {
     /// Two ballots do not contradict each other.
     #[error("the two ballots do not conflict")]
     NoConflict,
+    /// Two different membership changes of one epoch have valid certificates.
+    #[error("two different membership changes end epoch {}, so keys of its voters are compromised", epoch.get())]
+    #[non_exhaustive]
+    Fork {
+        /// The epoch that both changes end.
+        epoch: Epoch,
+    },
+    /// A statement contradicts the blocks that began and ended its epoch.
+    #[error("its block does not belong to epoch {}, according to the known membership changes", epoch.get())]
+    #[non_exhaustive]
+    OutsideEpoch {
+        /// The epoch that the statement names.
+        epoch: Epoch,
+    },
 }

@@ -23,6 +23,7 @@ const SEEN_HEIGHT_BYTES: usize = 5;
 
 /// The fields of a frame, without its digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FrameParts<B = Bytes> {
     /// The client's signature.
     pub signature: Signature,
@@ -170,6 +171,7 @@ impl Encoding for Frame {
 
 /// The body of a block in the Byzantine model, without its [tick](Self::tick_of).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Body {
     /// Distinct frames with at most [`BLOCK_COMMANDS_MAX`] requests in total.
     pub frames: Vec<Frame>,

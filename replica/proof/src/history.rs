@@ -3,10 +3,11 @@
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{BlockHeader, Configuration, DecodeError, Epoch, Genesis, ServiceId};
 
-use crate::{Certificate, Check, Encoding, ProofError, Signed};
+use crate::{Certificate, Check, Encoding, ProofError, Signed, Statement, Verifier, verify};
 
 /// The header of a block that ends an epoch, and the certificate with which that epoch's voters decided it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct EpochChange {
     /// The header, which contains the change.
     pub header: BlockHeader,
@@ -77,5 +78,66 @@ impl History {
         self.configurations.push(next);
         self.changes.push(change.clone());
         Ok(true)
+    }
+
+    /// Verifies a change from an untrusted source, and adds it if it ends the newest epoch. Returns false if the change
+    /// is already known.
+    ///
+    /// # Errors
+    /// [`ProofError::Fork`] if the change is valid and contradicts a known one. Otherwise as for [`Self::extend`].
+    pub fn learn(
+        &mut self,
+        service: ServiceId,
+        verifier: &dyn Verifier,
+        change: EpochChange,
+    ) -> Result<bool, ProofError> {
+        let epoch = change.header.epoch;
+        let Some((known, voters)) = self.end_of(epoch).zip(self.configuration(epoch)) else {
+            return self.extend(&*verify(service, verifier, change)?);
+        };
+        // Replicas may hold different certificates for one block.
+        if known.header == change.header {
+            return Ok(false);
+        }
+        // Every block of the epoch has a certificate, but only one has a change.
+        change.header.change.ok_or(ProofError::Change)?;
+        change.certificate.check_decides(&change.header, voters)?;
+        verify(service, verifier, change).and(Err(ProofError::Fork { epoch }))
+    }
+
+    /// [Learns](Self::learn) consecutive changes, the first of which must end the epoch `from`. Returns the epoch after
+    /// them. The keys of earlier epochs therefore cannot even cause a [`ProofError::Fork`].
+    ///
+    /// # Errors
+    /// As for [`Self::learn`]. The changes before the invalid one remain.
+    pub fn learn_page(
+        &mut self,
+        service: ServiceId,
+        verifier: &dyn Verifier,
+        from: Epoch,
+        page: Vec<EpochChange>,
+    ) -> Result<Epoch, ProofError> {
+        page.into_iter().try_fold(from, |expected, change| match change.header.epoch {
+            found if found != expected => Err(ProofError::Epoch { found, expected }),
+            found => self.learn(service, verifier, change).map(|_| Epoch::new(found.get() + 1)),
+        })
+    }
+
+    /// Returns the change that ended an epoch, if it is known.
+    pub fn end_of(&self, epoch: Epoch) -> Option<&EpochChange> {
+        self.changes_from(epoch).first().filter(|change| change.header.epoch == epoch)
+    }
+
+    /// Checks that the block of a statement lies within its epoch. Voters can still sign after their epoch has ended.
+    ///
+    /// # Errors
+    /// The known changes contradict the statement.
+    pub fn check_within_epoch(&self, statement: &Statement) -> Result<(), ProofError> {
+        let Statement { epoch, height, block, .. } = *statement;
+        let start = self.end_of(Epoch::new(epoch.get().saturating_sub(1)));
+        let is_last = |end: &EpochChange| (end.header.height, end.certificate.ballot.block) == (height, Some(block));
+        let is_within = start.is_none_or(|start| height > start.header.height)
+            && self.end_of(epoch).is_none_or(|end| height < end.header.height || is_last(end));
+        if is_within { Ok(()) } else { Err(ProofError::OutsideEpoch { epoch }) }
     }
 }

@@ -8,12 +8,15 @@
 //! 2. A quorum of voters decides a block by signing [`Ballot`]s, which form a [`Certificate`].
 //! 3. The certificates of the blocks that change the membership form the [`History`] of the voters.
 //! 4. A client signs a [`Frame`] of requests. After executing a block, each voter signs a [`Statement`] about its
-//!    replies. A [`Receipt`] proves a reply with the statements of f+1 voters, one of which must be correct.
+//!    replies. A [`Receipt`] proves a reply with the statements of a quorum, or of f+1 voters of the current epoch.
 //! 5. Two conflicting ballots of one voter are [`Evidence`] that the voter is faulty.
 //!
 //! Verification has two halves. [`verify`] checks that the signatures are valid, which is slow but needs no state. The
 //! `check` methods test that the signers are the right ones, which is fast but needs the membership. A replica runs the
 //! first half on any thread and the second on its consensus thread. See `docs/protocol-byzantine.md`.
+
+// Programs depend on this crate, so a new public type must be able to grow.
+#![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
 mod ballot;
 mod ed25519;

@@ -16,6 +16,7 @@ const PATH_MAX: usize = 32;
 
 /// What a voter signs after it has executed a block. All correct voters sign the same statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Statement {
     /// The epoch of the block. Only the voters of this epoch count.
     pub epoch: Epoch,
@@ -62,6 +63,7 @@ impl Encoding for Statement {
 
 /// A statement with one voter's signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SignedStatement {
     /// The statement.
     pub statement: Statement,
@@ -87,6 +89,7 @@ impl Encoding for SignedStatement {
 
 /// The outcome of one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Reply {
     /// The digest of the encoded [`Request`](crate::Request).
     pub request: Digest,
@@ -114,10 +117,12 @@ impl Reply {
 
 /// Proves the replies to consecutive requests of one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Receipt {
     /// The statement about the block that contains the frame.
     pub statement: Statement,
-    /// The signatures of exactly f+1 voters, in the order of their keys.
+    /// The signatures of exactly a quorum or exactly f+1 voters, in the order of their keys. f+1 signatures prove the
+    /// replies only to someone who knows that the epoch has not ended, because its keys may leak afterwards.
     pub signatures: Vec<Signature>,
     /// The id of the frame.
     pub frame: Digest,
@@ -142,7 +147,11 @@ impl Receipt {
         if statement.epoch != configuration.epoch() {
             return Err(ProofError::Epoch { found: statement.epoch, expected: configuration.epoch() });
         }
-        let needed = if planted!("one-statement-suffices") { signatures.len() } else { configuration.liars_max() + 1 };
+        let needed = match signatures.len() {
+            found if planted!("one-statement-suffices") => found,
+            found if found > configuration.liars_max() + 1 => configuration.quorum(),
+            _ => configuration.liars_max() + 1,
+        };
         Signature::check_list(signatures, needed, configuration)?;
         let leaves = (*offset as usize..).zip(replies).map(|(index, reply)| reply.leaf(*frame, index)).collect();
         let root = merkle::root_of(leaves, *position as usize, statement.reply_count as usize, path);

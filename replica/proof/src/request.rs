@@ -22,6 +22,7 @@ const REPORT_CAPACITY: u8 = 72;
 
 /// One request in a frame. A faulty replica can put a frame into the log again, so no request has an effect twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Request<B = Bytes> {
     /// A session command, or one of the admin commands `Snapshot`, `UploadCode`, `ActivateCode`, `SetQuota` and
     /// `Import`. Other commands are invalid.
@@ -139,6 +140,7 @@ impl<B: ByteString> Request<B> {
 
 /// The reply to [`Request::Events`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct EventPage {
     /// The sequence number of the newest event that was dropped from the history. If the request named a lower number,
     /// the page is empty.

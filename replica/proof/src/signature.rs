@@ -41,6 +41,7 @@ pub trait Encoding: Sized {
 
 /// An Ed25519 public key. It is displayed as 64 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PublicKey(pub [u8; 32]);
 
 impl PublicKey {
@@ -88,6 +89,7 @@ pub(crate) fn signed_digest(purpose: &str, service: ServiceId, content: &[u8]) -
 
 /// A signature together with the key that made it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Signature {
     /// The public key.
     pub signer: PublicKey,
@@ -144,6 +146,7 @@ pub trait Signer: fmt::Debug + Send + Sync {
 
 /// A signature and the digest that it claims to sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Check {
     /// The digest.
     pub digest: Digest,

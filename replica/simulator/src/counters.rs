@@ -263,6 +263,7 @@ kinds! {
         KeysListed "lists of client keys checked",
         EpochsFetched "requests of clients for membership changes",
         ReceiptRefused "receipts refused by a client",
+        OldReceipt "receipts of an ended epoch forged for a new client",
         Grown "services grown from four voters to seven",
         Idle "services seen idle",
     }
@@ -325,7 +326,9 @@ const SHARED_WITH_ETCD: &[Kind] = &[
 /// Returns the kinds that a scenario is expected to cause, in groups with their titles.
 fn groups(scenario: Scenario) -> &'static [(&'static str, &'static [Kind])] {
     match scenario {
-        Scenario::Byzantine | Scenario::Collusion => &[("both models", SHARED), ("Byzantine model", Kind::BYZANTINE)],
+        Scenario::Byzantine | Scenario::Collusion | Scenario::OldKeys => {
+            &[("both models", SHARED), ("Byzantine model", Kind::BYZANTINE)]
+        }
         Scenario::Etcd => &[("any machine", SHARED_WITH_ETCD), ("etcd machine", Kind::ETCD)],
         Scenario::Chaos | Scenario::Life | Scenario::Short => &[
             ("ordinary", Kind::ORDINARY),

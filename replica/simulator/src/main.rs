@@ -19,7 +19,8 @@ use lockstep_tally::{Ledger, Origin, Run, machine};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "\
-usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short | --etcd | --byzantine | --collude]
+usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B]
+                [--life | --short | --etcd | --byzantine | --collude | --old-keys]
                 [--check-determinism K] [--keep-going] [--jobs J]
        simulate --campaign N [--seeds A..B] [--jobs J]
        simulate --hunt PART [--seeds 0..B] [--short] | --planted NAME …      (built with --cfg planted)
@@ -35,6 +36,7 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B] [--life | --short
   --etcd                 use runs with the etcd machine, its watches and its leases
   --byzantine            use short runs of the Byzantine model, with up to f faulty replicas
   --collude              use such runs with f+1 colluding replicas, which must break agreement
+  --old-keys             use such runs with a quorum of old keys, which must deceive an isolated client
   --keep-going           do not stop at a violation, and print one line for each
   --check-determinism K  run every Kth seed twice and compare the digests of the two traces
   --campaign N           run up to N consecutive short seeds that have not passed yet, starting at A or later,
@@ -82,6 +84,7 @@ impl Arguments {
             Scenario::Etcd => " ETCD=1",
             Scenario::Byzantine => " BYZANTINE=1",
             Scenario::Collusion => " COLLUDE=1",
+            Scenario::OldKeys => " OLD_KEYS=1",
         };
         let without = if without.is_empty() { String::new() } else { format!(" WITHOUT={}", without.join(",")) };
         let planted = self.planted.as_ref().map_or(String::new(), |name| format!(" PLANTED={name}"));
@@ -163,7 +166,7 @@ fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<Str
     }
     let enough = match scenario {
         Scenario::Chaos | Scenario::Life => COVERAGE_SEEDS,
-        Scenario::Short | Scenario::Collusion => SHORT_COVERAGE_SEEDS,
+        Scenario::Short | Scenario::Collusion | Scenario::OldKeys => SHORT_COVERAGE_SEEDS,
         Scenario::Etcd => ETCD_COVERAGE_SEEDS,
         Scenario::Byzantine => BYZANTINE_COVERAGE_SEEDS,
     };
@@ -217,6 +220,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             "--etcd" => parsed.scenario = Scenario::Etcd,
             "--byzantine" => parsed.scenario = Scenario::Byzantine,
             "--collude" => parsed.scenario = Scenario::Collusion,
+            "--old-keys" => parsed.scenario = Scenario::OldKeys,
             "--keep-going" => parsed.keep_going = true,
             "--check-determinism" => parsed.twice_every = parse(&value()?)?.max(1),
             "--jobs" => parsed.jobs = parse(&value()?)?.max(1) as usize,

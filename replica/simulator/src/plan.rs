@@ -35,12 +35,14 @@ pub enum Scenario {
     Byzantine,
     /// The control for [`Scenario::Byzantine`]: f+1 replicas collude, which must break agreement.
     Collusion,
+    /// The control for forged receipts: a quorum of old keys must deceive a new client that reaches no correct replica.
+    OldKeys,
 }
 
 impl Scenario {
     /// Returns true if the service has the Byzantine fault model.
     pub fn is_byzantine(self) -> bool {
-        matches!(self, Scenario::Byzantine | Scenario::Collusion)
+        matches!(self, Scenario::Byzantine | Scenario::Collusion | Scenario::OldKeys)
     }
 }
 
@@ -240,6 +242,7 @@ impl Plan {
             Scenario::Etcd => plan.into_short(random).into_etcd(random),
             Scenario::Byzantine => plan.into_short(random).into_byzantine(random),
             Scenario::Collusion => plan.into_short(random).into_byzantine(random).into_collusion(),
+            Scenario::OldKeys => plan.into_short(random).into_byzantine(random).into_collusion().into_old_keys(),
         }
     }
 

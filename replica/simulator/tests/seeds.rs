@@ -142,3 +142,10 @@ fn one_colluder_too_many_breaks_agreement() {
     let failure = (0..20).find_map(|seed| try_without(seed, Scenario::Collusion, &[]).failure);
     assert_eq!(failure.map(|failure| failure.violation.property), Some("agreement"));
 }
+
+/// The control for the receipts that faulty voters forge for an earlier epoch.
+#[test]
+fn one_old_key_too_many_deceives_an_isolated_client() {
+    let failure = (0..20).find_map(|seed| try_without(seed, Scenario::OldKeys, &[]).failure);
+    assert_eq!(failure.map(|failure| failure.violation.property), Some("linearizable"));
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_engine::{Event, FrameRefusal, Token};
-use lockstep_proof::{Encoding, Frame, PublicKey, Receipt, Verified};
+use lockstep_proof::{Encoding, Frame, History, PublicKey, Receipt, Verified};
 use lockstep_wire::v1::submit_response::Hint;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
@@ -44,6 +44,8 @@ pub(crate) struct FrameSink {
     pub answers: mpsc::UnboundedSender<FrameAnswer>,
     /// The stream's budget for unread responses.
     pub response_budget: ResponseBudget,
+    /// False for a client of release 0.1.1, which refuses a receipt with more than f+1 signatures.
+    pub accepts_quorum: bool,
 }
 
 /// The encoded receipts of a frame, or the reason why it has none.
@@ -98,7 +100,12 @@ impl FrameCallers {
     }
 
     /// Delivers the engine's answers.
-    pub fn answer(&mut self, now: Moment, answers: Vec<(Token, Result<Vec<Receipt>, FrameRefusal>)>) {
+    pub fn answer(
+        &mut self,
+        now: Moment,
+        answers: Vec<(Token, Result<Vec<Receipt>, FrameRefusal>)>,
+        history: Option<&History>,
+    ) {
         for (token, answer) in answers {
             let Caller { reply, key, since, bytes } =
                 self.waiting.remove(&token).expect("the engine answers a frame once");
@@ -108,7 +115,10 @@ impl FrameCallers {
             if *key_bytes == 0 {
                 self.key_bytes.remove(&key);
             }
-            let result = answer.map_err(hint).and_then(|receipts| {
+            let result = answer.map_err(hint).and_then(|mut receipts| {
+                if let Some(history) = history.filter(|_| !reply.sink.accepts_quorum) {
+                    receipts.iter_mut().for_each(|receipt| shorten(receipt, history));
+                }
                 self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
                 receipts.iter().map(|receipt| self.encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
             });
@@ -134,6 +144,13 @@ impl FrameCallers {
     }
 }
 
+/// Leaves f+1 signatures.
+fn shorten(receipt: &mut Receipt, history: &History) {
+    if let Some(configuration) = history.configuration(receipt.statement.epoch) {
+        receipt.signatures.truncate(configuration.liars_max() + 1);
+    }
+}
+
 fn hint(refusal: FrameRefusal) -> Hint {
     match refusal {
         FrameRefusal::Unauthorized => Hint::Unauthorized,
@@ -156,7 +173,7 @@ mod tests {
         let (service, now, budget) = (ServiceId::from_bytes([1; 16]), Moment::default(), ResponseBudget::new(0));
         let mut callers = FrameCallers::new(10_000, budget.clone(), Arc::new(Metrics::new()));
         let (answers, mut answered) = mpsc::unbounded_channel();
-        let sink = Arc::new(FrameSink { answers, response_budget: budget });
+        let sink = Arc::new(FrameSink { answers, response_budget: budget, accepts_quorum: true });
         let admit = |callers: &mut FrameCallers, id: u64, key: u8| {
             let frame = Frame::sign(service, &SecretKey::from_seed([key; 32]), [0; 16], 0, &[vec![0; 3000].into()]);
             let frame = Box::new(verify(service, &Ed25519::default(), frame.unwrap()).unwrap());
@@ -167,7 +184,7 @@ mod tests {
         let admitted = [(0, 1), (1, 1), (2, 2), (3, 3)].map(|(id, key)| admit(&mut callers, id, key));
         assert_eq!(admitted, [true, false, true, false]);
         assert_eq!(answered.try_recv().unwrap().result, Err(Hint::Overloaded));
-        callers.answer(now, vec![(Token(0), Err(FrameRefusal::Deadline))]);
+        callers.answer(now, vec![(Token(0), Err(FrameRefusal::Deadline))], None);
         assert!(admit(&mut callers, 4, 1));
     }
 }

@@ -99,7 +99,9 @@ impl SigningClient {
         .await;
         let receipt = verify(self.genesis.service, &Ed25519::default(), receipt).expect("valid signatures");
         let history = self.history(replica).await;
-        receipt.check(history.configuration(receipt.statement.epoch).expect("a known epoch")).expect("a valid receipt");
+        let voters = history.configuration(receipt.statement.epoch).expect("a known epoch");
+        receipt.check(voters).expect("a valid receipt");
+        assert_eq!(receipt.signatures.len(), voters.liars_max() + 1, "this client, like release 0.1.1, takes no more");
         assert_eq!(receipt.frame, frame.id());
         receipt.replies[0].outcome.clone()
     }

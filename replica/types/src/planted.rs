@@ -142,6 +142,7 @@ pub const BUGS: &[Bug] = &[
     byzantine_bug("certificate-for-other-block", "a certificate need not name its block", "rule: certificates"),
     byzantine_bug("one-statement-suffices", "a receipt needs fewer than f+1 statements", "rule: receipts"),
     byzantine_bug("path-unchecked", "a receipt's replies are not checked against its root", "rule: receipts"),
+    byzantine_bug("old-epoch-trusted", "a client accepts f+1 statements of an epoch that has ended", "rule: receipts"),
     // Byzantine model: persistence and progress.
     byzantine_bug("ballot-unsynced", "a ballot is sent before it is durable", "rule: journal"),
     byzantine_bug("journal-ignored", "a restart forgets the ballots of the current height", "rule: journal"),

@@ -8,6 +8,9 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The metadata entry by which a caller of the `Client` service says that it knows `Response.failure`.
 pub const ACCEPT_FAILURES: &str = "lockstep-accept-failures";
 
+/// The metadata entry by which a caller of `Byzantine.Submit` says that it accepts receipts that a quorum has signed.
+pub const ACCEPT_QUORUM: &str = "lockstep-accept-quorum";
+
 /// The maximum size of a gRPC message, in either direction and on every service. Set it on clients *and* servers,
 /// because tonic's default limit for decoding is 4 MiB.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;

@@ -151,7 +151,7 @@ impl<'a, S: Service> Keeper<'a, S> {
             ));
         }
         self.write(end).await?;
-        let history = certified_history(survey).await;
+        let history = certified_history(survey).await?;
         let mut starts = Vec::new();
         for (block, certificate) in Tail::new(survey).oldest(after).await {
             let position = position_after(service, &history, &block, certificate.clone());

@@ -5,6 +5,7 @@ use lockstep_types::{Genesis, Height};
 use tokio::time::Instant;
 
 use super::args::Connection;
+use crate::genesis::known_epochs;
 use crate::options::ServiceOptions;
 use crate::survey::{self, Row, STATUS_TIMEOUT};
 use crate::{CliError, agreement, snapshot};
@@ -28,7 +29,8 @@ impl Source {
             let Ok(status) = response else { continue };
             voters.push((self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?, status));
         }
-        Ok(Survey::new(genesis, configuration, voters))
+        let epochs = known_epochs(&self.options, &genesis);
+        Ok(Survey::new(genesis, configuration, voters).with_epochs(epochs))
     }
 
     async fn commit_snapshot_point(&self) -> Result<Height, CliError> {

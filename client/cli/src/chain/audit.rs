@@ -11,6 +11,8 @@ pub struct Audit {
     service: ServiceId,
     verifier: Ed25519,
     history: History,
+    /// The membership changes that the auditor knew beforehand. A quorum of old keys can sign others.
+    pub known: History,
     first: Option<Height>,
     /// The header and the hash of the last block.
     last: Option<(BlockHeader, Digest)>,
@@ -21,7 +23,7 @@ pub struct Audit {
 impl Audit {
     pub fn new(genesis: &Genesis) -> Self {
         let (service, verifier, history) = (genesis.service, Ed25519::default(), History::new(genesis));
-        Audit { service, verifier, history, first: None, last: None, frames: 0, requests: 0 }
+        Audit { service, verifier, known: history.clone(), history, first: None, last: None, frames: 0, requests: 0 }
     }
 
     /// Returns the verified membership changes.
@@ -33,6 +35,9 @@ impl Audit {
     pub fn add_change(&mut self, change: &EpochChange) -> Result<(), String> {
         let epoch = self.history.newest().epoch().get();
         let invalid = |cause: String| format!("the membership change that ends epoch {epoch} is invalid: {cause}");
+        if self.known.end_of(change.header.epoch).is_some_and(|known| known.header != change.header) {
+            return Err(invalid("it contradicts epochs.json".to_owned()));
+        }
         let verified = verify(self.service, &self.verifier, change.clone());
         match verified.and_then(|change| self.history.extend(&change)) {
             Ok(true) => Ok(()),
@@ -81,7 +86,7 @@ impl Audit {
             _ => {}
         }
         // The voters of an epoch can still sign after it has ended, so the heights of the changes bound them.
-        let end_of = |epoch: Epoch| self.history.changes_from(epoch).first().map(|change| change.header);
+        let end_of = |epoch: Epoch| self.history.end_of(epoch).or(self.known.end_of(epoch)).map(|change| change.header);
         let began = (header.epoch > Epoch::FIRST).then(|| end_of(Epoch::new(header.epoch.get() - 1))).flatten();
         let is_late = |end: BlockHeader| end != *header && (header.height >= end.height || header.change.is_some());
         if began.is_some_and(|began| header.height <= began.height) || end_of(header.epoch).is_some_and(is_late) {

@@ -7,6 +7,7 @@ use lockstep_client::{AdminClient, AdminError, Code};
 use lockstep_types::{Genesis, Height};
 
 use super::audit::Audit;
+use crate::genesis::known_epochs;
 use crate::options::ServiceOptions;
 use crate::survey::{self, Row};
 use crate::text::one_line;
@@ -40,6 +41,8 @@ impl Source {
             head: agreement::head(rows).unwrap_or_default(),
             audit: Audit::new(genesis),
         };
+        source.audit.known = known_epochs(service, genesis).history().clone();
+        let epoch = epoch.max(source.audit.known.newest().epoch());
         for row in rows.iter().filter(|row| row.status().is_some_and(|status| status.genesis.is_some())) {
             let replica = service.admin(&row.address, token).map_err(CliError::failed)?;
             source.replicas.push(replica.with_timeout(service.timeout));

@@ -86,6 +86,17 @@ fn export_verifies_across_a_membership_change() {
 }
 
 #[test]
+fn old_keys_cannot_extend_an_epoch_whose_end_the_auditor_knows() {
+    let known = verify(&export(true, &blocks()), &genesis(), false).expect("valid").history().clone();
+    let header = BlockHeader { change: None, ..*blocks()[1].block.header() };
+    let forged = export(false, &[certify(header, frame(&Request::ClientKeys), [1, 2, 3])]);
+    assert!(verify(&forged, &genesis(), false).is_ok());
+    let mut progress = Progress::new(&genesis(), false).expect("no replay");
+    progress.audit.known = known;
+    assert_eq!(progress.read(&*forged), Err("block 2 is invalid: it lies outside of its epoch 1".to_owned()));
+}
+
+#[test]
 fn consecutive_exports_are_replayed_as_one() {
     let replay = |second: &[CertifiedBlock]| {
         let mut progress = Progress::new(&genesis(), true)?;

@@ -58,6 +58,7 @@ pub fn run(args: &VerifyArgs) -> Result<Printed, CliError> {
     let (genesis, runtime) = (args.genesis.read()?, Handle::current());
     let work = || {
         let mut progress = Progress { wanted, ..Progress::new(&genesis, args.replay).map_err(CliError::Failed)? };
+        progress.audit.known = args.genesis.epochs(&genesis)?.history().clone();
         if let Some(url) = &args.store {
             let missing = runtime.block_on(read_store(url, args.to, &mut progress))?;
             return Ok((missing, progress));

@@ -6,6 +6,7 @@ use lockstep_client::Credentials;
 use lockstep_types::Genesis;
 
 use crate::CliError;
+use crate::genesis::read_epochs;
 use crate::key::read_key;
 
 /// Returns the admin credentials, and writes the genesis beside the key.
@@ -17,5 +18,5 @@ pub fn complete(genesis: &Genesis, directory: &Path) -> Result<Credentials, CliE
         return Err(CliError::Failed(format!("{} holds another key than the admin's; {remedy}", directory.display())));
     }
     credentials.save(directory).map_err(CliError::failed)?;
-    Ok(credentials)
+    Ok(credentials.with_epochs(read_epochs(directory, genesis)?).storing_epochs_in(directory))
 }

@@ -87,7 +87,7 @@ impl Service {
     }
 
     #[track_caller]
-    fn fails(&self, line: &str, code: i32, message: &str) {
+    pub fn fails(&self, line: &str, code: i32, message: &str) {
         let result = self.run(line);
         let stderr = String::from_utf8(result.stderr).unwrap();
         assert!(result.status.code() == Some(code) && stderr.contains(message), "{line}: {}: {stderr}", result.status);
@@ -209,6 +209,9 @@ fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
     assert_eq!(verified["evidence"][0]["removed"], true);
     service.ok("lockstep kv get demo/balance --receipt get.json");
     assert_eq!(service.json("lockstep receipt verify get.json --genesis genesis.json")["epoch"], 4);
+    service.ok("lockstep key create late");
+    let stored: Value = serde_json::from_slice(&service.read("late/epochs.json")).unwrap();
+    assert_eq!(stored["epochChanges"].as_array().unwrap().len(), 3);
     service.assert_replay_matches("get.json", None);
 
     // An archiver follows the membership changes from the genesis, and the next one continues after them.

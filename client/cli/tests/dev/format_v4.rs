@@ -84,6 +84,7 @@ fn files_of_version_4_are_verified_offline() {
     });
     assert_eq!(first_blocks["executionDigest"], first_receipt["executionDigest"]);
     assert_eq!(last_block["lastHash"], last_receipt["block"]);
+    service.fails("lockstep receipt verify first.json --genesis genesis.json --strict", 1, "only f+1 voters signed");
 
     // A store keeps the chain as exports, under names of this form.
     let (id, last) = (first_blocks["service"].as_str().unwrap(), first_blocks["last"].as_u64().unwrap());

@@ -10,7 +10,7 @@ use lockstep_api::resource::{ADMIN_KEY_ENTRY, GENESIS_ENTRY, ReplicatedService, 
 use lockstep_cli::CliError;
 use lockstep_cli::plugin::duration;
 use lockstep_cli::plugin::why::Tools;
-use lockstep_client::Credentials;
+use lockstep_client::{Credentials, Epochs};
 
 use super::kubeconfig::{self, Selected};
 use super::oidc::{Oidc, RefreshError};
@@ -162,7 +162,12 @@ impl Access {
                  bootstraps the service"
             ))
         })?;
+        let add_epochs = |credentials: Credentials| match data.get(Credentials::EPOCHS_FILE) {
+            Some(json) => Epochs::from_json(credentials.genesis(), &json.0).map(|it| credentials.with_epochs(it)),
+            None => Ok(credentials),
+        };
         Credentials::from_files(&genesis.0, &key.0)
+            .and_then(add_epochs)
             .map_err(|error| CliError::failed(format!("Secret {name} in namespace {namespace} is invalid: {error}")))
     }
 }

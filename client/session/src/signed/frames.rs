@@ -27,7 +27,9 @@ pub(super) struct Sent {
     pub frame: Frame,
     /// The attempt of each request. It is empty for a probe.
     pub attempts: Vec<AttemptId>,
-    /// The number of requests that have a receipt.
+    /// The number of requests that have a valid receipt.
+    pub verified: usize,
+    /// The number of requests whose receipts have been accepted.
     pub answered: usize,
     /// The newest epoch that was known at the time of signing. The frame cannot be executed in an earlier one.
     pub epoch: Epoch,
@@ -46,6 +48,10 @@ impl Sent {
 impl SignedSession {
     /// Signs the pending attempts, in as few frames as possible.
     pub fn flush(&mut self, now: Micros) -> Vec<SignedAction> {
+        self.accept_receipts(now);
+        if self.survey.fork().is_some() {
+            self.advance(now, Input::Expire);
+        }
         if self.session.closing == Closing::Ended {
             self.queued.clear();
             self.session.is_overdue = false;
@@ -65,6 +71,7 @@ impl SignedSession {
             self.forget_useless_frames(now);
         }
         self.probe_if_needed(now, is_sending);
+        self.seek_acceptance(now, is_sending);
         std::mem::take(&mut self.out)
     }
 
@@ -149,16 +156,27 @@ impl SignedSession {
         admin_sequence: u64,
         requests: &[Bytes],
     ) -> (FrameNumber, Sent) {
-        let number = FrameNumber(self.next_frame);
-        self.next_frame += 1;
+        let number = self.next_number();
         let nonce = Digest::of_parts(&[b"lockstep frame nonce", &self.options.secret, &number.0.to_be_bytes()]);
-        let seen = self.verified.as_ref().map(|(statement, _)| statement.height).unwrap_or_default();
-        let nonce = Frame::nonce(seen, *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes"));
+        let nonce = Frame::nonce(self.seen, *nonce.as_bytes().first_chunk().expect("a digest has 32 bytes"));
         let frame = Frame::sign(self.service, &*self.signer, nonce, admin_sequence, requests)
             .expect("the size of each request was checked when it was submitted");
         self.out.push(SignedAction::Send { target, number, timeout, frame: frame.clone() });
         let (epoch, attempts) = (self.history.newest().epoch(), Vec::new());
-        (number, Sent { target, frame, attempts, answered: 0, epoch, admin_sequence, alone: None, sent_at: now })
+        (
+            number,
+            Sent {
+                target,
+                frame,
+                attempts,
+                verified: 0,
+                answered: 0,
+                epoch,
+                admin_sequence,
+                alone: None,
+                sent_at: now,
+            },
+        )
     }
 
     /// Bounds the memory for frames that a replica never answers. The slack keeps the search rare.

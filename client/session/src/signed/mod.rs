@@ -21,17 +21,32 @@
 //! A write counts as proposed from the moment at which it is signed. Hints change only the choice of the replica.
 //! Claims of leadership are ignored, because every replica accepts frames.
 //!
+//! # Old epochs
+//!
+//! At most f voters of the *current* epoch are faulty. The session may know only an earlier one, of whose keys the
+//! adversary has more: f grows with the service, and a removed voter can keep its key. Two independent rules protect
+//! the session, and a forgery must defeat both.
+//!
+//! 1. A quorum of the epoch's voters must vouch for each receipt (`acceptance`). This needs no trust in any endpoint,
+//!    network or clock. No rule on signatures can do better, because a quorum can also sign a membership change.
+//! 2. The epoch must be the newest one that any endpoint has recently proved (`survey`). This holds against any number
+//!    of old keys, if one correct endpoint answers in time.
+//!
 //! | Module | Contents |
 //! |---|---|
 //! | `frames` | Packing attempts into frames |
-//! | `receipts` | Verifying receipts, and following the membership |
+//! | `receipts` | Verifying receipts |
+//! | `survey` | Asking the endpoints for membership changes |
+//! | `acceptance` | Holding valid receipts until their epoch is known to be current |
 //! | `outcomes` | Turning proven outcomes and hints into answers for the session |
 //! | `pace` | Telling a slow replica from a slow service, and leaving it |
 
+mod acceptance;
 mod frames;
 mod outcomes;
 mod pace;
 mod receipts;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -43,12 +58,14 @@ use lockstep_proof::{
     Statement, Verifier,
 };
 use lockstep_types::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
-use lockstep_types::{DecodeError, Epoch, FailureCode, Genesis, ServiceId};
+use lockstep_types::{DecodeError, Epoch, FailureCode, Genesis, Height, ServiceId};
 use thiserror::Error;
 
+use self::acceptance::Acceptance;
 use self::frames::{Queued, Sent};
 use self::pace::{Pace, REPEAT_TIMEOUTS};
 use self::receipts::Postponed;
+use self::survey::Survey;
 use crate::{Action, Input, Micros, Options, Outcome, Rejection, Session, Target, Ticket, UnknownReason};
 
 /// The default of [`SignedOptions::frame_bytes`].
@@ -56,7 +73,7 @@ const FRAME_BYTES_TARGET: usize = 256 << 10;
 /// The default of [`SignedOptions::slow`].
 const SLOW: Micros = 100_000;
 
-/// Identifies one transmission of a frame. Unique within a session.
+/// Identifies one transmission of a frame, or one request for membership changes. It increases within a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FrameNumber(pub u64);
 
@@ -117,8 +134,8 @@ pub enum Response {
     Receipt(FrameNumber, Bytes),
     /// The reason why the replica returns no receipt for a frame.
     Hint(FrameNumber, Hint),
-    /// The encoded [`EpochChange`]s that answer [`SignedAction::FetchEpochs`].
-    Epochs(Vec<Bytes>),
+    /// The encoded [`EpochChange`]s that answer [`SignedAction::FetchEpochs`], or `None` if the call failed.
+    Epochs(FrameNumber, Option<Vec<Bytes>>),
 }
 
 /// A class of hints that are handled in the same way.
@@ -146,12 +163,13 @@ pub enum SignedAction {
         /// The frame.
         frame: Frame,
     },
-    /// Ask a replica for the membership changes from `epoch` on, and report them as [`Response::Epochs`]. A failure
-    /// needs no report.
+    /// Ask a replica for the membership changes from `epoch` on, and report them as [`Response::Epochs`].
     FetchEpochs {
         /// The replica.
         target: Target,
-        /// The newest known epoch.
+        /// The number under which to report the response.
+        number: FrameNumber,
+        /// The epoch that the first change must end.
         epoch: Epoch,
     },
     /// Report a request's outcome to the application.
@@ -204,6 +222,24 @@ pub enum InvalidReceipt {
     UnprovenEpoch(Epoch),
 }
 
+/// The reason why a session does not accept valid receipts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Obstacle {
+    /// The endpoints have proved conflicting histories. The session fails all requests from then on.
+    #[error("{0}; get a current epochs.json from the service's owner")]
+    Fork(ProofError),
+    /// The session waits for the endpoints' membership changes.
+    #[error("a reply has arrived, but some endpoints have not reported their membership changes yet")]
+    Surveying,
+    /// Too few voters have vouched for the epoch of a receipt.
+    #[error(
+        "a reply has arrived, but no quorum has confirmed that epoch {} is current; if the replicas run release 0.1.1, \
+         the client must reach a quorum of them directly",
+        .0.get()
+    )]
+    Unconfirmed(Epoch),
+}
+
 /// The parts of a submission that the inner session does not know.
 #[derive(Debug, Default)]
 struct Extra {
@@ -236,11 +272,15 @@ pub struct SignedSession {
     admin_sequence: u64,
     /// The last statement whose signatures were verified. The receipts of one block arrive together.
     verified: Option<(Statement, Vec<Signature>)>,
+    /// The height of the last accepted receipt. One that is only verified may be a forgery with any height.
+    seen: Height,
     postponed: BTreeMap<Target, Postponed>,
     /// The replicas that have called the key unauthorized since the last valid receipt.
     doubters: BTreeSet<Target>,
     /// The targets that only a replica has named.
     suggested: BTreeSet<Target>,
+    survey: Survey,
+    acceptance: Acceptance,
     pace: Pace,
     out: Vec<SignedAction>,
 }
@@ -271,12 +311,21 @@ impl SignedSession {
             next_frame: 1,
             admin_sequence: 0,
             verified: None,
+            seen: Height::ZERO,
             postponed: BTreeMap::new(),
             doubters: BTreeSet::new(),
             suggested: BTreeSet::new(),
+            survey: Survey::new(Epoch::FIRST),
+            acceptance: Acceptance::default(),
             pace: Pace::default(),
             out: Vec::new(),
         }
+    }
+
+    /// Makes a new session start from the verified membership changes of its genesis.
+    #[must_use]
+    pub fn with_history(self, history: History) -> Self {
+        SignedSession { survey: Survey::new(history.newest().epoch()), history, ..self }
     }
 
     /// Returns the inner session.
@@ -313,12 +362,14 @@ impl SignedSession {
             }
             Input::Prefer { .. } | Input::Answered { .. } | Input::Unsent { .. } => {}
             Input::Targets(targets) => {
-                self.targets.clone_from(&targets);
+                let before = std::mem::replace(&mut self.targets, targets.clone());
+                self.on_targets(now, &before);
                 self.advance(now, Input::Targets(targets));
             }
             Input::Disconnected { target, .. } => {
                 self.sent.retain(|_, sent| sent.target != target);
                 self.postponed.remove(&target);
+                self.survey.forget(target);
                 let unsent = self.queued.extract_if(.., |queued| queued.target == target).map(|it| it.id).collect();
                 self.advance(now, Input::Disconnected { target, unsent });
             }
@@ -368,8 +419,9 @@ impl SignedSession {
         match response {
             Response::Receipt(number, receipt) => self.on_receipt(now, target, number, receipt),
             Response::Hint(number, hint) => self.on_hint(now, target, number, hint),
-            Response::Epochs(changes) => self.on_epochs(now, target, changes),
+            Response::Epochs(number, changes) => self.on_epochs(now, target, number, changes),
         }
+        self.accept_receipts(now);
         std::mem::take(&mut self.out)
     }
 
@@ -388,6 +440,11 @@ impl SignedSession {
             0..=REQUEST_BYTES_MAX => Ok(()),
             _ => invalid(format!("the request has {bytes} bytes; the limit is {REQUEST_BYTES_MAX}")),
         }
+    }
+
+    fn next_number(&mut self) -> FrameNumber {
+        self.next_frame += 1;
+        FrameNumber(self.next_frame - 1)
     }
 
     /// Steps the inner session.

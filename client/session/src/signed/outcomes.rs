@@ -9,16 +9,11 @@ use crate::session::{Closing, Subject, complete};
 use crate::{Answer, AttemptId, Input, Micros, Outcome, Refusal, RefusalKind, Target, Ticket, UnknownReason};
 
 impl SignedSession {
-    /// Answers the attempts that a valid receipt covers.
+    /// Answers the attempts that an accepted receipt covers.
     pub(super) fn on_proven(&mut self, now: Micros, number: FrameNumber, receipt: Receipt) {
         let mut sent = self.sent.remove(&number).expect("the receipt was checked against its frame");
         self.doubters.clear();
-        if sent.is_probe() {
-            return self.on_probe(now, number, &sent);
-        }
-        if sent.answered == 0 {
-            self.pace.answered(now, number, now - sent.sent_at);
-        }
+        self.seen = receipt.statement.height;
         let proof = sent.alone.map(|ticket| (ticket, self.proof(sent.frame.requests()[0].clone(), &receipt)));
         for reply in receipt.replies {
             let id = sent.attempts[sent.answered];
@@ -105,7 +100,9 @@ impl SignedSession {
         if hint == Hint::Unauthorized && !self.is_admin && self.session.closing != Closing::Ended {
             self.doubters.insert(target);
             let are_all = !self.is_connecting && self.targets.iter().all(|target| self.doubters.contains(target));
-            if are_all || self.doubters.difference(&self.suggested).count() > self.history.newest().liars_max() {
+            let are_many = self.doubters.difference(&self.suggested).count() > self.history.newest().liars_max();
+            // An earlier epoch may have a smaller f.
+            if are_all || (are_many && self.survey.is_current(now)) {
                 self.give_up(now);
             }
         }

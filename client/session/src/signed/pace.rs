@@ -64,7 +64,7 @@ impl SignedSession {
 
     /// Iterates over the unanswered frames of a stay, oldest first.
     fn unanswered(&self, stay: Stay) -> impl Iterator<Item = &Sent> {
-        self.sent.range(stay.first..).map(|(_, sent)| sent).filter(|sent| !sent.is_probe())
+        self.sent.range(stay.first..).map(|(_, sent)| sent).filter(|sent| sent.verified < sent.attempts.len())
     }
 
     /// Returns the latency with which a probe through `other` competes.

@@ -1,9 +1,10 @@
-//! Verifies receipts, and fetches the membership changes that they depend on.
+//! Verifies receipts, and postpones those that name an unknown epoch.
 
 use bytes::Bytes;
-use lockstep_proof::{Encoding, EpochChange, ProofError, Receipt, verify};
+use lockstep_proof::{Encoding, ProofError, Receipt, verify};
 use lockstep_types::{Digest, Epoch};
 
+use super::survey::Page;
 use super::{FrameNumber, InvalidReceipt, SignedAction, SignedSession};
 use crate::{Micros, RefusalKind, Target};
 
@@ -15,9 +16,8 @@ const POSTPONED_BYTES_MAX: usize = 8 << 20;
 pub(super) struct Postponed {
     /// The epoch of the first receipt.
     epoch: Epoch,
-    /// The newest known epoch when the replica was asked.
-    known: Epoch,
-    asked_at: Micros,
+    /// The first number that was unused when that receipt arrived.
+    arrived: FrameNumber,
     receipts: Vec<(FrameNumber, Bytes)>,
     bytes: usize,
 }
@@ -37,16 +37,16 @@ impl SignedSession {
             return self.postpone(now, target, number, receipt.statement.epoch, bytes);
         }
         match self.check_receipt(number, receipt) {
-            Ok(receipt) => self.on_proven(now, number, receipt),
+            Ok(receipt) => self.on_verified(now, number, receipt),
             Err(error) => self.refuse_receipt(now, target, number, error),
         }
     }
 
     fn check_receipt(&mut self, number: FrameNumber, receipt: Receipt) -> Result<Receipt, InvalidReceipt> {
         let sent = &self.sent[&number];
-        let requests = &sent.frame.requests()[sent.answered..];
+        let requests = &sent.frame.requests()[sent.verified..];
         let is_next = receipt.frame == sent.frame.id()
-            && receipt.offset as usize == sent.answered
+            && receipt.offset as usize == sent.verified
             && (1..=requests.len()).contains(&receipt.replies.len())
             && receipt.replies.iter().zip(requests).all(|(reply, request)| reply.request == Digest::of(request));
         if !is_next {
@@ -71,44 +71,31 @@ impl SignedSession {
     }
 
     fn postpone(&mut self, now: Micros, target: Target, number: FrameNumber, epoch: Epoch, receipt: Bytes) {
-        let (known, timeout) = (self.history.newest().epoch(), self.options.session.attempt_timeout);
-        let fetch = SignedAction::FetchEpochs { target, epoch: known };
-        let postponed = self.postponed.entry(target).or_insert_with(|| {
-            self.out.push(fetch.clone());
-            Postponed { epoch, known, asked_at: now, receipts: Vec::new(), bytes: 0 }
-        });
-        // The caller does not report a failed fetch.
-        if now >= postponed.asked_at + timeout {
-            self.out.push(fetch);
-            (postponed.known, postponed.asked_at) = (known, now);
-        }
+        let arrived = FrameNumber(self.next_frame);
+        let postponed =
+            self.postponed.entry(target).or_insert(Postponed { epoch, arrived, receipts: Vec::new(), bytes: 0 });
         if postponed.bytes + receipt.len() <= POSTPONED_BYTES_MAX {
             postponed.bytes += receipt.len();
             postponed.receipts.push((number, receipt));
         }
+        self.ask(now, target, now);
     }
 
-    pub(super) fn on_epochs(&mut self, now: Micros, target: Target, changes: Vec<Bytes>) {
-        let Some(Postponed { epoch, known, receipts, .. }) = self.postponed.remove(&target) else { return };
-        let mut result = changes.into_iter().try_for_each(|change| self.learn(change));
-        // After progress, the receipts are postponed again if they need another page.
-        if result.is_ok() && self.history.newest().epoch() == known {
-            result = Err(InvalidReceipt::UnprovenEpoch(epoch));
+    /// Returns to a replica's postponed receipts, after it has answered the question `asked` with this page.
+    pub(super) fn resume(&mut self, now: Micros, target: Target, asked: FrameNumber, page: Page) {
+        let Some(&Postponed { epoch, arrived, .. }) = self.postponed.get(&target) else { return };
+        let is_known = epoch <= self.history.newest().epoch();
+        // The replica may have reached the epoch after it answered.
+        if !is_known && (asked < arrived || matches!(page, Page::More)) {
+            return self.ask(now, target, now);
         }
-        for (number, receipt) in receipts {
-            match &result {
-                Ok(()) => self.on_receipt(now, target, number, receipt),
-                Err(error) => self.refuse_receipt(now, target, number, error.clone()),
+        for (number, receipt) in self.postponed.remove(&target).into_iter().flat_map(|it| it.receipts) {
+            match &page {
+                _ if is_known => self.on_receipt(now, target, number, receipt),
+                Page::Last => self.refuse_receipt(now, target, number, InvalidReceipt::UnprovenEpoch(epoch)),
+                Page::Invalid(error) => self.refuse_receipt(now, target, number, error.clone()),
+                Page::More | Page::Missing => self.refuse_frame(now, number, RefusalKind::Unavailable),
             }
         }
-    }
-
-    fn learn(&mut self, change: Bytes) -> Result<(), InvalidReceipt> {
-        let change = EpochChange::decode(change)?;
-        if change.header.epoch >= self.history.newest().epoch() {
-            let change = verify(self.service, &*self.verifier, change)?;
-            self.history.extend(&change)?;
-        }
-        Ok(())
     }
 }

@@ -10,6 +10,7 @@ use lockstep_session::signed::{
     FrameNumber, Hint, InvalidReceipt, Response, SignedAction, SignedOptions, SignedSession, Submission,
 };
 use lockstep_session::{Input, Micros, Options, Outcome, Target, Ticket};
+use lockstep_types::Epoch;
 
 use crate::service::{Service, key};
 
@@ -38,6 +39,8 @@ pub struct Harness {
     pub now: Micros,
     pub outcomes: BTreeMap<u64, Outcome>,
     pub invalid: Vec<InvalidReceipt>,
+    /// If it is set, requests for membership changes collect here and get no answer.
+    pub questions: Option<Vec<(Target, FrameNumber, Epoch)>>,
     sent: VecDeque<Sent>,
     wake_at: Micros,
 }
@@ -48,8 +51,9 @@ impl Harness {
         let (service, verifier) = (Service::new(), Arc::new(CountingVerifier::default()));
         let options = SignedOptions::new(Options::new([7; 16]), [8; 32]);
         let session = SignedSession::new(&service.genesis, Arc::new(key(seed)), verifier.clone(), options);
-        let (outcomes, invalid, sent) = Default::default();
-        let mut harness = Harness { service, session, verifier, now: 0, outcomes, invalid, sent, wake_at: 0 };
+        let (outcomes, invalid, questions, sent) = Default::default();
+        let mut harness =
+            Harness { service, session, verifier, now: 0, outcomes, invalid, questions, sent, wake_at: 0 };
         harness.step(Input::Targets((0..4).map(Target).collect()));
         harness
     }
@@ -139,9 +143,10 @@ impl Harness {
                 SignedAction::Send { target, number, timeout, frame } => {
                     self.sent.push_back(Sent { target, number, frame, expires_at: self.now + timeout });
                 }
-                SignedAction::FetchEpochs { target, epoch } => {
-                    self.receive(target, Response::Epochs(self.service.epochs(epoch)));
-                }
+                SignedAction::FetchEpochs { target, number, epoch } => match &mut self.questions {
+                    Some(questions) => questions.push((target, number, epoch)),
+                    None => self.receive(target, Response::Epochs(number, Some(self.service.epochs(epoch)))),
+                },
                 SignedAction::Complete { ticket, outcome, .. } => {
                     assert_eq!(self.outcomes.insert(ticket.0, outcome), None, "{ticket} completed twice");
                 }

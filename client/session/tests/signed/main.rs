@@ -1,6 +1,7 @@
 //! Tests of the signed session against the real executor and a replica that lies.
 
 mod harness;
+mod old_epochs;
 mod overload;
 mod service;
 
@@ -33,14 +34,14 @@ fn reply(text: &'static str) -> LogOutcome {
     LogOutcome::Replied { reply: text.into() }
 }
 
-/// Returns receipts from one block with any outcome, which replicas 1 and 2 have signed.
+/// Returns receipts from one block with any outcome, which replicas 1 to 3 have signed.
 fn attest(service: ServiceId, sent: &[&Sent], epoch: Epoch, outcome: LogOutcome) -> Vec<Receipt> {
     let frames: Vec<Frame> = sent.iter().map(|sent| sent.frame.clone()).collect();
     let replies = Replies::new(&frames, &vec![outcome; frames.len()]);
     let (view, height, parent, log_time) = (View::ZERO, Height::new(9), Digest::ZERO, LogTime::from_millis(0));
     let header = BlockHeader { service, epoch, view, height, parent, body: parent, log_time, change: None };
     let statement = replies.statement(&Block::new(header, Bytes::new()), Digest::ZERO);
-    let signatures = signatures(service, statement, &[1, 2]);
+    let signatures = signatures(service, statement, &[1, 2, 3]);
     (0..frames.len()).flat_map(|index| replies.receipts(index, statement, &signatures)).collect()
 }
 
@@ -64,21 +65,21 @@ fn receipts_of_one_block_share_the_check_of_their_signatures() {
     let receipts = attest(harness.service.genesis.service, &sent.each_ref(), Epoch::FIRST, reply("0"));
     sent.iter().zip(&receipts).for_each(|(sent, receipt)| harness.show(sent, receipt));
     assert_eq!(harness.outcomes, [(1, committed(0)), (2, committed(0))].into());
-    assert_eq!(harness.verifier.1.load(Ordering::Relaxed), 2);
+    assert_eq!(harness.verifier.1.load(Ordering::Relaxed), 3);
 }
 
 #[test]
 fn invalid_receipt_is_reported_and_moves_the_session() {
     type Forgery = fn(&mut Receipt, ServiceId);
-    let count = |found| ProofError::SignatureCount { found, needed: 2 }.into();
+    let count = |found, needed| ProofError::SignatureCount { found, needed }.into();
     let stranger = ProofError::NotVoter { replica: key(9).public_key().replica_id(), epoch: Epoch::FIRST };
     let forgeries: [(Forgery, InvalidReceipt); 12] = [
         (|it, _| it.replies[0].outcome = reply("7"), ProofError::Replies.into()),
         (|it, _| it.path.push(it.frame), ProofError::Replies.into()),
         (|it, _| it.signatures[0].bytes[0] ^= 1, ProofError::Signature.into()),
         (|it, _| it.signatures[0] = it.signatures[1], ProofError::SignerOrder.into()),
-        (|it, _| it.signatures.truncate(1), count(1)),
-        (|it, service| it.signatures = signatures(service, it.statement, &[1, 2, 3]), count(3)),
+        (|it, _| it.signatures.truncate(1), count(1, 2)),
+        (|it, service| it.signatures = signatures(service, it.statement, &[1, 2, 3, 4]), count(4, 3)),
         (|it, service| it.signatures = signatures(service, it.statement, &[1, 9]), stranger.into()),
         (
             |it, _| it.signatures = signatures(ServiceId::from_bytes([1; 16]), it.statement, &[1, 2]),

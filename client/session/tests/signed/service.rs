@@ -47,7 +47,7 @@ impl Instance for Counter {
 pub struct Service {
     pub genesis: Genesis,
     pub executor: Executor,
-    history: History,
+    pub history: History,
     counter: Counter,
 }
 
@@ -91,7 +91,11 @@ impl Service {
         }
         let replies = Replies::new(&frames, &outcomes);
         let statement = replies.statement(&block, self.executor.digest());
-        replies.receipts(0, statement, &signatures(service, statement, &voters[voters.len() - 2..]))
+        replies.receipts(
+            0,
+            statement,
+            &signatures(service, statement, &voters[voters.len() - configuration.quorum()..]),
+        )
     }
 
     /// Executes a request of the admin.
@@ -102,10 +106,20 @@ impl Service {
 
     /// Replaces replica 1 with replica 5, which takes the service to epoch 4.
     pub fn replace_voter(&mut self) {
-        let (replica, [old, new]) = (key(5).public_key().replica_id(), [1, 5].map(Slot::new));
-        for change in [Change::AddStandby { replica }, Change::Promote { slot: new }, Change::Remove { slot: old }] {
-            self.admin(Request::ChangeMembers { change, epoch: self.history.newest().epoch() });
+        self.grow_to(5);
+        self.change(Change::Remove { slot: Slot::new(1) });
+    }
+
+    /// Adds voters until the last one has this number.
+    pub fn grow_to(&mut self, last: u8) {
+        for number in self.history.newest().voters().keys().last().unwrap().get() as u8 + 1..=last {
+            self.change(Change::AddStandby { replica: key(number).public_key().replica_id() });
+            self.change(Change::Promote { slot: Slot::new(number.into()) });
         }
+    }
+
+    pub fn change(&mut self, change: Change) {
+        self.admin(Request::ChangeMembers { change, epoch: self.history.newest().epoch() });
     }
 
     /// Returns a page of two changes, so that clients need several.

@@ -3,7 +3,7 @@
 //! 1. The host verifies a client's frame and passes it in. Consensus spreads it, and `receipts` remembers its client.
 //! 2. The voters decide a block with the frame. Their messages arrive verified, too.
 //! 3. A task executes the block. `receipts` signs a statement about it, and sends that to the other members.
-//! 4. Once f+1 statements match, the replica that has the client returns the receipts.
+//! 4. Once a quorum of statements match, the replica that has the client returns the receipts.
 
 use lockstep_bft::{BLOCKS_MAX, Effects, Message, NotAdmitted};
 use lockstep_consensus::{Moment, Serve};

@@ -51,6 +51,21 @@ fn every_replica_returns_receipts_and_an_idle_service_decides_nothing() {
 }
 
 #[test]
+fn receipt_has_a_quorum_of_signatures_unless_statements_are_lost() {
+    let mut group = start();
+    let signatures = |group: &mut Group| {
+        let frame = group.frame(ADMIN, &[Request::MachineStatus]);
+        let token = group.submit(1, &frame);
+        group.until("the frame is answered", |group| group.byzantine.receipts.contains_key(&token));
+        group.byzantine.receipts.remove(&token).unwrap().unwrap()[0].signatures.len()
+    };
+    assert_eq!(signatures(&mut group), 3);
+    group.byzantine.drops =
+        Some(|it| matches!(it, Message::Statement(it) if it.signature.signer != signer(2).public_key()));
+    assert_eq!(signatures(&mut group), 2);
+}
+
+#[test]
 fn next_voter_takes_over_and_stays() {
     let mut group = start();
     let mut session = group.open_session(3, ADMIN);

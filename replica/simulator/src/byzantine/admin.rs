@@ -78,6 +78,7 @@ impl World {
 
     pub(super) fn administer(&mut self) -> Result<(), Violation> {
         self.after(INTERVAL, Event::Admin);
+        self.end_eclipse()?;
         while let Some(goal) = self.admin.goals.front().cloned() {
             if !self.is_reached(&goal) {
                 if self.now >= self.admin.retry_at {
@@ -162,9 +163,13 @@ impl World {
                     self.plan.replicas == 4 && self.checkers.configuration().voters().len() == 7,
                     Kind::Grown,
                 );
+                self.start_eclipse()?;
             }
             Goal::Remove(_) => self.counters.add(Kind::Removed),
-            Goal::ShutDown(slot) => self.shut_down(slot),
+            Goal::ShutDown(slot) => {
+                self.shut_down(slot);
+                self.start_eclipse()?;
+            }
         }
         self.update_targets()
     }

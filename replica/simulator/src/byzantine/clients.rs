@@ -6,6 +6,7 @@ use lockstep_session::{Input, Options, Outcome, Target, Ticket};
 use lockstep_types::kv::KvRequest;
 
 use super::machine::TIMER_KEY;
+use super::old_epochs::Eclipse;
 use super::*;
 use crate::client::{Request, RequestKind};
 use crate::generator::{Generator, probe_body};
@@ -18,6 +19,7 @@ pub(super) struct SigningClient {
     pub key: Arc<dyn Signer>,
     pub session: SignedSession,
     pub generation: u64,
+    pub eclipse: Option<Eclipse>,
     /// The requests whose final outcome is not known yet.
     open: BTreeMap<Ticket, Request>,
     last_ticket: u64,
@@ -53,22 +55,32 @@ impl World {
         let secret = *lockstep_types::Digest::of(&self.random.bytes()).as_bytes();
         let (verifier, options) = (Arc::clone(&self.scheme), SignedOptions::new(options, secret));
         let session = SignedSession::new(&self.genesis, Arc::clone(&key), verifier, options);
-        SigningClient { key, session, generation, open: BTreeMap::new(), last_ticket: 0, wake_at: 0, probes: 0 }
+        SigningClient {
+            key,
+            session,
+            generation,
+            eclipse: None,
+            open: BTreeMap::new(),
+            last_ticket: 0,
+            wake_at: 0,
+            probes: 0,
+        }
     }
 
     pub(super) fn replace_client(&mut self, client: usize) -> Result<(), Violation> {
         let old = &self.clients[client];
         self.clients[client] = self.new_client(Arc::clone(&old.key), old.generation + 1);
-        self.step_client(client, self.targets())
+        self.step_client(client, self.targets(client))
     }
 
-    fn targets(&self) -> Input {
-        Input::Targets(self.member_hosts().into_iter().map(|host| Target(host as u32)).collect())
+    fn targets(&self, client: usize) -> Input {
+        let hosts = self.clients[client].eclipse.as_ref().map_or_else(|| self.member_hosts(), |it| vec![it.host]);
+        Input::Targets(hosts.into_iter().map(|host| Target(host as u32)).collect())
     }
 
     /// Tells every client the hosts of the current members.
     pub(super) fn update_targets(&mut self) -> Result<(), Violation> {
-        (0..self.clients.len()).try_for_each(|client| self.step_client(client, self.targets()))
+        (0..self.clients.len()).try_for_each(|client| self.step_client(client, self.targets(client)))
     }
 
     pub(super) fn wake_client(&mut self, client: usize) -> Result<(), Violation> {
@@ -91,7 +103,9 @@ impl World {
                     let origin = Origin::Client { client, generation, number };
                     self.send_frame(origin, target.0 as usize, frame, timeout);
                 }
-                SignedAction::FetchEpochs { target, epoch } => self.fetch_epochs(client, target.0 as usize, epoch),
+                SignedAction::FetchEpochs { target, number, epoch } => {
+                    self.fetch_epochs(client, target.0 as usize, number, epoch)
+                }
                 SignedAction::Complete { ticket, outcome, .. } => {
                     inputs.extend(self.complete(client, ticket, outcome)?)
                 }
@@ -188,7 +202,7 @@ impl World {
         Ok(())
     }
 
-    fn submit(&mut self, client: usize, kind: RequestKind, probe: bool) -> Vec<SignedAction> {
+    pub(super) fn submit(&mut self, client: usize, kind: RequestKind, probe: bool) -> Vec<SignedAction> {
         let (least, most) = self.plan.clients.deadline;
         let deadline = self.now + if probe { PROBE_TIMEOUT } else { self.random.between(least, most) };
         let this = &mut self.clients[client];

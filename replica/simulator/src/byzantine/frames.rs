@@ -27,7 +27,8 @@ impl World {
     }
 
     pub(super) fn send_frame(&mut self, origin: Origin, host: usize, frame: Frame, timeout: Micros) {
-        self.over_client_link(Event::Frame { origin, host, frame, timeout });
+        let forged = self.forge_old_receipt(origin, &frame);
+        self.over_client_link(forged.unwrap_or(Event::Frame { origin, host, frame, timeout }));
     }
 
     /// Verifies a frame as the real host does, and passes it to the engine.
@@ -89,13 +90,15 @@ impl World {
     }
 
     /// Answers a client's request for the membership changes from `epoch` on.
-    pub(super) fn fetch_epochs(&mut self, client: usize, host: usize, epoch: Epoch) {
-        if let Some(history) = self.hosts[host].engine().and_then(|engine| engine.history()) {
-            self.counters.add(Kind::EpochsFetched);
-            let changes = history.changes_from(epoch).iter().map(Encoding::encode).collect();
-            let (generation, responses) = (self.clients[client].generation, Some(vec![Response::Epochs(changes)]));
-            self.over_client_link(Event::ToClient { client, generation, host, responses });
-        }
+    pub(super) fn fetch_epochs(&mut self, client: usize, host: usize, number: FrameNumber, epoch: Epoch) {
+        let history = self.hosts[host].engine().and_then(|engine| engine.history());
+        let changes = match self.clients[client].eclipse {
+            Some(_) => Some(Vec::new()),
+            None => history.map(|history| history.changes_from(epoch).iter().map(Encoding::encode).collect()),
+        };
+        self.count_if(changes.as_ref().is_some_and(|changes| !changes.is_empty()), Kind::EpochsFetched);
+        let (generation, responses) = (self.clients[client].generation, Some(vec![Response::Epochs(number, changes)]));
+        self.over_client_link(Event::ToClient { client, generation, host, responses });
     }
 
     /// Passes a replica's responses to a client. `None` means that the connection has broken.

@@ -10,6 +10,7 @@
 //! | `host`, `replicas` | machines, and the replica processes on them |
 //! | `network` | messages between replicas, and partitions that change with the round |
 //! | `clients`, `admin`, `frames` | signed requests, client keys and membership changes |
+//! | `old_epochs` | forged receipts of the first epoch, for new clients |
 //! | `faults` | crashes, partitions, clocks and damaged disks |
 //! | `liveness` | the checks after the fault phase |
 //!
@@ -24,6 +25,7 @@ mod keys;
 mod liveness;
 mod machine;
 mod network;
+mod old_epochs;
 mod plan;
 mod replicas;
 

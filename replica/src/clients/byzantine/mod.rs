@@ -9,6 +9,7 @@ use std::sync::Arc;
 use lockstep_proof::Encoding;
 use lockstep_types::{Epoch, Height};
 use lockstep_wire::convert::id_bytes;
+use lockstep_wire::limits::ACCEPT_QUORUM;
 use lockstep_wire::v1;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -33,8 +34,14 @@ pub(crate) struct ByzantineService {
 
 impl ByzantineService {
     /// Serves `Submit` in place of the generated server. [`framing`] explains why.
-    pub fn serve_submit(&self, requests: Messages, account: &Account) -> http::Response<Body> {
-        framing::response(submit::serve(Arc::clone(&self.process), requests, account))
+    pub fn serve_submit(
+        &self,
+        headers: &http::HeaderMap,
+        requests: Messages,
+        account: &Account,
+    ) -> http::Response<Body> {
+        let accepts_quorum = headers.get(ACCEPT_QUORUM).is_some_and(|value| value == "true");
+        framing::response(submit::serve(Arc::clone(&self.process), requests, account, accepts_quorum))
     }
 
     fn running(&self) -> Result<(&Running, &ByzantinePeers), Status> {

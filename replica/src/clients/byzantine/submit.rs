@@ -33,13 +33,22 @@ const PENDING_BYTES_MAX: usize = 2 << 20;
 const _: () = assert!(lockstep_proof::FRAME_BYTES_MAX <= PENDING_BYTES_MAX);
 
 /// Starts a task that reads frames, and returns the stream of responses.
-pub(super) fn serve(process: Arc<Process>, requests: Messages, account: &Account) -> Responses<SubmitResponse> {
+pub(super) fn serve(
+    process: Arc<Process>,
+    requests: Messages,
+    account: &Account,
+    accepts_quorum: bool,
+) -> Responses<SubmitResponse> {
     let (sender, answers) = mpsc::unbounded_channel();
     let (end, ended) = oneshot::channel();
     let slots = Arc::new(Slots::new(process.args.max_stream_requests, account));
     let open = OpenStream::new(&process.metrics.client_streams);
     let reader = Reader {
-        sink: Arc::new(FrameSink { answers: sender, response_budget: process.response_budget.per_stream() }),
+        sink: Arc::new(FrameSink {
+            answers: sender,
+            response_budget: process.response_budget.per_stream(),
+            accepts_quorum,
+        }),
         process,
         account: account.clone(),
         slots: Arc::clone(&slots),

@@ -24,7 +24,13 @@ pub fn sealed(voters: u8) -> Genesis {
 
 /// Returns a Secret with the admin key of [`sealed`].
 pub fn secret(genesis: Option<Genesis>) -> AdminKey {
-    AdminKey::Present(Box::new(KeySecret { key: KEY.clone(), genesis, is_owned: false, version: None }))
+    AdminKey::Present(Box::new(KeySecret {
+        key: KEY.clone(),
+        genesis,
+        epochs: Default::default(),
+        is_owned: false,
+        version: None,
+    }))
 }
 
 impl Model {

@@ -1,0 +1,184 @@
+//! Asks all replicas for their membership changes, so that the fastest one cannot hide them.
+//!
+//! A new or idle session accepts no receipt until a survey has ended. Its requests do not wait, so the survey normally
+//! costs no time. A busy session repeats the survey in the background.
+//!
+//! A survey cannot require a fixed number of answers. The session does not know the current f, and any number of its
+//! endpoints may have been removed. It therefore waits for all of them, up to a time limit.
+//!
+//! Each replica is asked from the *settled* epoch, and not from the newest one. A quorum of old keys could otherwise
+//! invent a longer history, which the correct replicas would never get to contradict.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lockstep_proof::{Encoding, EpochChange, History, ProofError};
+use lockstep_types::Epoch;
+
+use super::{FrameNumber, InvalidReceipt, SignedAction, SignedSession};
+use crate::{Micros, Target};
+
+/// The pause between two surveys of a busy session.
+const SURVEY_PAUSE: Micros = 1_000_000;
+/// The time after a survey for which its result counts as current.
+const SURVEY_LIFETIME: Micros = 2_000_000;
+/// How long a survey waits for the last third of the configured endpoints, all of which may be faulty.
+const WAIT_FOR_FEW: Micros = 500_000;
+/// How long it waits if more are missing.
+const WAIT_FOR_MANY: Micros = 2_000_000;
+/// The time after which an unanswered question is repeated. Until then, later surveys do not wait for it again.
+const QUESTION_TIMEOUT: Micros = 5_000_000;
+
+/// What the session has asked, and how recent its knowledge is.
+#[derive(Debug)]
+pub(super) struct Survey {
+    questions: BTreeMap<Target, Question>,
+    /// The number of configured endpoints that are being tried for the first time.
+    untried: usize,
+    /// Set while a survey runs: its start, or the last time at which it found a new change.
+    since: Option<Micros>,
+    due_at: Micros,
+    current_until: Micros,
+    /// The newest epoch that the session was given, or that it knew while its knowledge was current.
+    settled: Epoch,
+    fork: Option<ProofError>,
+}
+
+/// An unanswered request for the changes from `epoch` on.
+#[derive(Clone, Copy, Debug)]
+struct Question {
+    number: FrameNumber,
+    epoch: Epoch,
+    /// The time from which the wait for the answer is measured.
+    since: Micros,
+}
+
+/// The kind of a replica's answer.
+#[derive(Debug)]
+pub(super) enum Page {
+    /// It has valid changes, and more may follow.
+    More,
+    /// The replica knows no further change.
+    Last,
+    Invalid(InvalidReceipt),
+    /// There is no usable answer, but the replica may be correct.
+    Missing,
+}
+
+impl Survey {
+    pub fn new(settled: Epoch) -> Self {
+        Survey { questions: BTreeMap::new(), untried: 0, since: None, due_at: 0, current_until: 0, settled, fork: None }
+    }
+
+    /// Returns true if the replicas have recently had the chance to prove a later epoch.
+    pub fn is_current(&self, now: Micros) -> bool {
+        now < self.current_until && self.fork.is_none()
+    }
+
+    pub fn fork(&self) -> Option<ProofError> {
+        self.fork
+    }
+
+    pub fn forget(&mut self, target: Target) {
+        self.questions.remove(&target);
+    }
+}
+
+impl SignedSession {
+    /// States how many configured endpoints are not targets yet, because their first connection is under way.
+    pub fn set_untried(&mut self, count: usize) {
+        self.survey.untried = count;
+    }
+
+    /// Returns the history, unless an endpoint may still contradict it. Only such a history may be stored.
+    pub fn settled_history(&self) -> Option<&History> {
+        (self.survey.settled == self.history.newest().epoch() && self.survey.fork.is_none()).then_some(&self.history)
+    }
+
+    pub(super) fn start_survey_if_due(&mut self, now: Micros) {
+        if self.survey.since.is_some() || now < self.survey.due_at {
+            return;
+        }
+        self.survey.since = Some(now);
+        if self.survey.is_current(now) {
+            self.survey.current_until = now + WAIT_FOR_MANY;
+        }
+        self.on_targets(now, &[]);
+    }
+
+    /// Includes the targets that were not there `before` in a running survey. They do not prolong it.
+    pub(super) fn on_targets(&mut self, now: Micros, before: &[Target]) {
+        self.survey.questions.retain(|target, _| self.targets.contains(target));
+        let Some(since) = self.survey.since else { return };
+        for target in self.targets.clone().into_iter().filter(|target| !before.contains(target)) {
+            self.ask(now, target, since);
+        }
+    }
+
+    /// Returns the time at which the running survey stops waiting.
+    pub(super) fn survey_deadline(&self) -> Option<Micros> {
+        let Survey { questions, untried, since, .. } = &self.survey;
+        let since = (*since)?;
+        let configured = || self.targets.iter().filter(|target| !self.suggested.contains(target));
+        let missing = untried + configured().filter(|target| questions.contains_key(target)).count();
+        let wait = if 3 * missing <= untried + configured().count() { WAIT_FOR_FEW } else { WAIT_FOR_MANY };
+        let starts = questions.values().map(|question| question.since.min(since));
+        Some(starts.chain((*untried > 0).then_some(since)).max().map_or(since, |start| start + wait))
+    }
+
+    pub(super) fn end_survey_if_due(&mut self, now: Micros) {
+        let is_over = self.survey_deadline().is_some_and(|deadline| now >= deadline);
+        if let Some(since) = self.survey.since.take_if(|_| is_over) {
+            // The session may have been idle or suspended since then.
+            let ended = now.min(since + WAIT_FOR_MANY);
+            (self.survey.due_at, self.survey.current_until) = (ended + SURVEY_PAUSE, ended + SURVEY_LIFETIME);
+        }
+        if self.survey.is_current(now) {
+            self.survey.settled = self.history.newest().epoch();
+        }
+    }
+
+    /// Asks a replica for its changes, unless it still owes an answer.
+    pub(super) fn ask(&mut self, now: Micros, target: Target, since: Micros) {
+        if self.survey.questions.get(&target).is_none_or(|question| now >= question.since + QUESTION_TIMEOUT) {
+            self.ask_from(target, self.survey.settled, since);
+        }
+    }
+
+    fn ask_from(&mut self, target: Target, epoch: Epoch, since: Micros) {
+        let number = self.next_number();
+        self.survey.questions.insert(target, Question { number, epoch, since });
+        self.out.push(SignedAction::FetchEpochs { target, number, epoch });
+    }
+
+    pub(super) fn on_epochs(&mut self, now: Micros, target: Target, number: FrameNumber, changes: Option<Vec<Bytes>>) {
+        self.end_survey_if_due(now);
+        let Some(&question) = self.survey.questions.get(&target).filter(|it| it.number == number) else { return };
+        self.survey.forget(target);
+        let known = self.history.newest().epoch();
+        let page = match changes.map(|changes| self.learn(question.epoch, changes)) {
+            Some(Ok(next)) if next == question.epoch => Page::Last,
+            Some(Ok(next)) => {
+                // A long history gets the time that it needs, but repeating known changes gains a replica none.
+                if next > known {
+                    self.survey.since = self.survey.since.and(Some(now));
+                }
+                self.ask_from(target, next, if next > known { now } else { question.since });
+                Page::More
+            }
+            Some(Err(InvalidReceipt::Proof(fork @ ProofError::Fork { .. }))) => {
+                self.survey.fork = Some(fork);
+                Page::Missing
+            }
+            Some(Err(error)) => Page::Invalid(error),
+            None => Page::Missing,
+        };
+        self.resume(now, target, number, page);
+    }
+
+    /// Verifies a page that starts at the epoch `from`. Returns the epoch after it.
+    fn learn(&mut self, from: Epoch, changes: Vec<Bytes>) -> Result<Epoch, InvalidReceipt> {
+        let page = changes.into_iter().map(EpochChange::decode).collect::<Result<_, _>>()?;
+        Ok(self.history.learn_page(self.service, &*self.verifier, from, page)?)
+    }
+}
