@@ -140,6 +140,11 @@ pub async fn restore(
             return Err(RestoreError::OtherMachine { service: machine, state: export.machine().to_owned() });
         }
         Err(RestoreError::Refused(ImportRefusal::Malformed)) if skips => return Err(RestoreError::CannotSkip),
+        Err(RestoreError::Refused(refusal @ ImportRefusal::OtherImport)) if skips => {
+            let advice =
+                "a restore that began with --keep-revisions, or with release 0.1.1, continues only with that option";
+            return Err(RestoreError::Call(format!("{refusal}; {advice}")));
+        }
         begun => begun?,
     };
     progress(done, parts);

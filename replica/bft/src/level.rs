@@ -58,8 +58,10 @@ impl Replica {
     }
 
     /// Returns true if this replica puts a tick into its blocks. It first gives the others time to learn what it knows.
-    pub(crate) fn proposes_ticks(&self) -> bool {
-        self.may_raise(if self.level.is_founder { 0 } else { self.options.timeout.saturating_mul(4) })
+    /// Only round 0 attempts the raise, so the height is decided even if it needs the vote of an older release.
+    pub(crate) fn proposes_ticks(&self, round: u32) -> bool {
+        let margin = if self.level.is_founder { 0 } else { self.options.timeout.saturating_mul(4) };
+        self.level.is_raised || (round == 0 && self.may_raise(margin))
     }
 
     pub(crate) fn accepts_ticks(&self) -> bool {
@@ -79,11 +81,11 @@ impl Replica {
             || self.has_waited(margin)
     }
 
-    /// Returns true if the patience of a quorum ended `margin` ago.
+    /// Returns true if the patience of a live quorum ended `margin` ago.
     fn has_waited(&self, margin: u64) -> bool {
         let wait = if self.level.is_founder { margin } else { PATIENCE.saturating_add(margin) };
-        self.config().voters().keys().filter(|voter| self.has_supported(**voter, wait)).count()
-            >= self.config().quorum()
+        let live = self.config().voters().keys().filter(|voter| self.progress(**voter).is_some());
+        live.filter(|voter| self.has_supported(**voter, wait)).count() >= self.config().quorum()
     }
 
     fn has_supported(&self, member: Slot, duration: u64) -> bool {

@@ -83,7 +83,7 @@ impl Replica {
     /// Returns the timestamp and the tick for a new block. A block with a membership change has no other entry.
     pub(crate) fn next_times(&self, wall: LogTime, round: u32, has_change: bool) -> (LogTime, Option<u64>) {
         let is_leader = round == 0 && self.chain.head().view.leader == self.me;
-        let tick = (!has_change && self.proposes_ticks()).then(|| self.ticks.next(self.now, is_leader));
+        let tick = (!has_change && self.proposes_ticks(round)).then(|| self.ticks.next(self.now, is_leader));
         // Rounds also fail on a slow network, where the wall clock is still the better time.
         let blames_clocks = self.is_clock_disputed || self.voting.has_refused_timestamp;
         let continued = self.timestamp_without_clocks(round, tick).filter(|_| blames_clocks);

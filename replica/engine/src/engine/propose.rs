@@ -92,7 +92,8 @@ impl<D: Disk> Engine<D> {
         let common = || self.features.common_level(current, &self.consensus).min(highest);
         let needed = self.requests.level_to_raise(current, common);
         // A restored service is new, so it has no earlier release to go back to.
-        let needed = if needed > current && needed == FeatureLevel::IMPORTS { common() } else { needed };
+        let begins_import = state.import == ImportState::Possible && self.requests.has_queued(FeatureLevel::IMPORTS);
+        let needed = if begins_import && needed == FeatureLevel::IMPORTS { common().max(needed) } else { needed };
         let level = if plan.capacity.is_some() { needed.max(FeatureLevel::QUOTAS) } else { needed };
         let mut commands = Vec::new();
         let mut add = |command: Command| commands.push(command.encode());

@@ -196,6 +196,11 @@ impl Requests {
         self.commands.has_queued()
     }
 
+    /// Returns whether a command of this feature level is queued.
+    pub fn has_queued(&self, level: FeatureLevel) -> bool {
+        self.commands.required_levels().any(|required| required == level)
+    }
+
     /// Queues a command that makes all replicas take a snapshot.
     pub fn queue_snapshot_command(&mut self) {
         self.commands.enqueue(Submitter::Internal, Command::Snapshot.encode());

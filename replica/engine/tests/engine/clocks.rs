@@ -167,3 +167,13 @@ fn upgraded_byzantine_service_waits_for_its_last_member_but_not_for_ever() {
         assert_eq!(group.byzantine.faults, []);
     }
 }
+
+#[test]
+fn level_stays_while_the_quorum_needs_a_member_of_the_older_release() {
+    let mut group = old_byzantine_service();
+    restart_all(&mut group, 4, 0);
+    group.announce_latest_level(1..=3);
+    group.down(3);
+    skip(&mut group, 2 * HOUR);
+    assert_eq!(level_after_a_block(&mut group), FeatureLevel::QUOTAS);
+}

@@ -87,3 +87,15 @@ fn silent_standby_keeps_the_level_down() {
     group.deliver(leader, Event::PeerConnected(slot(4), FeatureLevel::LATEST));
     assert_eq!(put_with_key(&mut group, leader), written_once());
 }
+
+#[test]
+fn import_that_skips_numbers_succeeds_once_the_last_member_is_upgraded() {
+    let (mut group, leader, follower) = group_with_unknown_follower();
+    let begin = Command::Import(Export::renumbered(&Executor::new(&group.genesis).unwrap()).begin());
+    for level in [FeatureLevel::IMPORTS, FeatureLevel::CLOCKS] {
+        group.deliver(leader, Event::PeerConnected(slot(follower), level));
+        group.ask(leader, Operation::Command(begin.encode()));
+        assert_eq!(levels(&mut group), [level; 3]);
+        assert_eq!(group.running(leader).view.import().is_running(), level == FeatureLevel::CLOCKS);
+    }
+}
