@@ -16,6 +16,7 @@ pub const CONDITIONS: [(&str, &str); 8] = [
 pub const REASONS: &[(&str, &str)] = &[
     ("AllReplicasReady", "all voters are ready and their pods are up to date"),
     ("QuorumReady", "enough voters are ready for requests to commit"),
+    ("NoProgress", "enough voters are ready, but they commit no blocks"),
     ("NoQuorum", "too few voters are ready for requests to commit"),
     ("NoGenesis", "the service is not bootstrapped yet"),
     ("SingleReplica", "the service has one replica and tolerates no failure"),
@@ -48,6 +49,7 @@ pub const REASONS: &[(&str, &str)] = &[
     ("QuotaNotApplied", "the service refuses `spec.quota`, for example because its release has no quotas"),
     ("ConnectionLimitReached", "a replica is at its connection limit, or has refused a client within a minute"),
     ("SnapshotsFailing", "a replica cannot write, read or fetch snapshots"),
+    ("ReplicaWarning", "a replica [warns of a limit](diagnosis.md#what-can-expire-fill-up-or-drift)"),
     ("TimersFailing", "a timer handler of the state machine fails"),
     ("MemoryLimitTooLow", "the pods' memory limit is below what one call of the WebAssembly code may use"),
     ("ForeignPods", "pods that are not replicas have the replicas' labels"),
