@@ -33,7 +33,9 @@ pub(crate) enum Readiness {
 
 /// Makes this replica compile stored code, unless it has already done so. Never blocks.
 pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) -> Readiness {
-    let code = running.core.view().and_then(|view| view.code(id));
+    // Code is named by its hash, so a state that is being rebuilt has the right one too.
+    let view = running.core.views.borrow().clone();
+    let code = view.and_then(|view| view.code(id));
     let (Some(machine), Some(code)) = (&running.wasm, code) else { return Readiness::NotStored };
     match machine.prepare(&Code { limits, ..code }) {
         Preparation::Ready => Readiness::Ready,
