@@ -15,6 +15,7 @@ pub const KIND: &str = "ReplicatedServiceBackup";
 /// The backup to take.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
+    attr = "allow(clippy::exhaustive_structs, reason = \"released\")",
     group = "lockstep.dev",
     version = "v1alpha1",
     kind = "ReplicatedServiceBackup",

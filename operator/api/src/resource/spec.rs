@@ -14,6 +14,7 @@ use crate::{rules, schema};
 /// The desired state of the service.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[kube(
+    attr = "allow(clippy::exhaustive_structs, reason = \"released\")",
     group = "lockstep.dev",
     version = "v1alpha1",
     kind = "ReplicatedService",
