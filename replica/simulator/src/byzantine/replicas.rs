@@ -133,7 +133,7 @@ impl World {
     fn poll(&mut self, host: usize) -> Result<(), Violation> {
         let this = &mut self.hosts[host];
         let (now, wall) = (this.local(self.now), this.wall_ms(self.now));
-        self.checkers.latest_clock = self.checkers.latest_clock.max(wall);
+        self.checkers.on_clock(self.now, wall, self.plan.drift);
         let Some(process) = &mut this.running else { return Ok(()) };
         let polled = match &mut process.faulty {
             Some(faulty) => faulty.poll(&mut process.engine, now, LogTime::from_millis(wall)),

@@ -32,8 +32,10 @@ pub(crate) struct SignedCheckers {
     pub clients: Checkers,
     /// The members that may sign anything: faulty replicas, twins, and replicas that were rolled back.
     pub untrusted: BTreeSet<Slot>,
-    /// The highest reading of a correct wall clock so far, in milliseconds.
-    pub latest_clock: u64,
+    /// The highest time that a correct replica can have, in milliseconds.
+    latest_clock: u64,
+    /// The reading of a wall clock from which that time derives, and when it was taken.
+    leading_clock: (u64, crate::Micros),
     /// Whether a block with a tick has raised the feature level.
     pub has_ticks: bool,
     /// The applied blocks with their execution digests. The block at height h is at index h − 1.
@@ -52,6 +54,7 @@ impl SignedCheckers {
             clients: Checkers::new(Vec::new(), None, None),
             untrusted: BTreeSet::new(),
             latest_clock: 0,
+            leading_clock: (0, 0),
             has_ticks: false,
             log: Vec::new(),
             headers: BTreeMap::new(),
@@ -84,6 +87,16 @@ impl SignedCheckers {
     fn configuration_at(&self, height: Height) -> Option<&Configuration> {
         let found = self.configurations.iter().rfind(|(since, _)| *since < height);
         found.map(|(_, configuration)| configuration).filter(|_| height <= self.height().next())
+    }
+
+    /// Records a reading of a wall clock. After that clock steps back, a replica carries its time on with a monotonic
+    /// clock, which gains up to `drift` per thousand.
+    pub fn on_clock(&mut self, now: crate::Micros, wall: u64, drift: u64) {
+        let (leading, since) = self.leading_clock;
+        self.latest_clock = leading + ((now - since) * (1_000 + drift)).div_ceil(1_000_000);
+        if wall > self.latest_clock {
+            (self.latest_clock, self.leading_clock) = (wall, (wall, now));
+        }
     }
 
     /// Records a block that any replica sends.
