@@ -412,5 +412,7 @@ fn long_backup_includes_code_and_replays_its_calls() {
     assert_eq!(target.run(&["watch", "--after", "0", "--count", "1"])["payload"], "saved");
     let mut resume = crate::program();
     resume.args(["watch", "--after", "2", "--count", "1"]);
-    fails(target.at(resume), 1, "compacted");
+    let resumed = target.at(resume).output().unwrap();
+    assert_eq!(resumed.status.code(), Some(1), "{resumed:?}");
+    assert!(String::from_utf8_lossy(&resumed.stderr).contains("skipped by a restore"), "{resumed:?}");
 }
