@@ -21,7 +21,11 @@ fuzz_target!(|data: &[u8]| {
     check::<Evidence>(data);
     check::<EventPage>(data);
     assert_rejected_or_canonical(data, Frame::from_bytes, |frame| frame.as_bytes().to_vec());
-    assert_rejected_or_canonical(data, |bytes| Body::from_bytes(&bytes), |body| body.to_bytes_with_tick(Body::tick_of(data)).into());
+    assert_rejected_or_canonical(
+        data,
+        |bytes| Body::from_bytes(&bytes),
+        |body| body.to_bytes_with_tick(Body::tick_of(data)).into(),
+    );
     assert_rejected_or_canonical(data, Request::decode, |request| request.encode().into());
     // The type of a note is private. This call compares the two encodings itself if debug assertions are enabled.
     let _ = Recovered::default().note(Bytes::copy_from_slice(data));
