@@ -52,9 +52,9 @@ simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 BYZ
 campaign: ## runs SEEDS=100000 new short seeds and adds them to the totals in docs/testing.md
 	@replica/simulator/campaign --campaign $(if $(filter command%,$(origin SEEDS)),$(SEEDS),100000)
 
-torture: ## injects faults into real replicas under load; options: MINUTES=10 GROUPS=3 SEED=n PLANTED=no-fsync
+torture: ## injects faults into real replicas under load; options: MINUTES=10 GROUPS=4 SERVICES=etcd,wasm SEED=n PLANTED=no-fsync
 	@MINUTES=$(MINUTES) PLANTED=$(PLANTED) tests/torture/run $(if $(GROUPS),--groups $(GROUPS)) \
-		$(if $(filter command line,$(origin SEED)),--seed $(SEED))
+		$(if $(SERVICES),--services $(SERVICES)) $(if $(filter command line,$(origin SEED)),--seed $(SEED))
 
 fuzz: ## fuzzes the decoders and consensus; options: TARGET=wal SECONDS=600
 	@tests/fuzz/run $(SECONDS) $(TARGET)

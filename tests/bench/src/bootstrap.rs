@@ -60,7 +60,10 @@ pub async fn send_byzantine_genesis(
 }
 
 /// Sends the replicas the genesis that `adapt` makes from one with their identities and the default settings.
-async fn send(
+///
+/// # Errors
+/// See [`send_genesis`].
+pub async fn send(
     routes: &Routes,
     clients: &[SocketAddr],
     token: Option<&str>,

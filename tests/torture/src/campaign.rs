@@ -5,29 +5,29 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use lockstep_bench::BenchError;
-use rustix::process::Signal;
-use tokio::time::sleep;
 
+use crate::changes::Changes;
 use crate::clients::{Clients, FinishedRounds};
 use crate::count::{Count, count};
-use crate::group::{Group, REPLICAS};
+use crate::group::{Group, Programs};
 use crate::history::{self, Operation, Outcome};
+use crate::inject::inject;
 use crate::linearizable::{self, Flaw};
-use crate::plan::{Fault, Plan, Target};
+use crate::observers::Observers;
+use crate::plan::Plan;
+use crate::service::Service;
 use crate::tally::Tally;
 
 /// The number of faults in a round.
 const FAULTS: u32 = 20;
-/// An outage of at least this length continues until the other replicas have acknowledged a write. A shorter one may
-/// end at any point of an election.
-const LONG_OUTAGE: Duration = Duration::from_millis(800);
 
 /// The settings for one group's run.
 pub(crate) struct Campaign {
-    pub(crate) replica: PathBuf,
+    pub(crate) programs: Programs,
+    pub(crate) service: Service,
     pub(crate) folder: PathBuf,
     pub(crate) group: u8,
     pub(crate) seed: u64,
@@ -38,8 +38,21 @@ impl Campaign {
     /// Injects faults until `is_over` returns true, which is checked after each fault. `tally` holds the results so
     /// far, even if the run fails.
     pub(crate) async fn run(&self, is_over: impl Fn() -> bool, tally: &mut Tally) -> Result<(), BenchError> {
-        let mut group = Group::start(&self.replica, &self.folder, self.group, self.own_namespaces).await?;
-        let result = self.inject_faults(&mut group, is_over, tally).await.and_then(|()| group.check_for_panics());
+        let mut group =
+            Group::start(&self.programs, self.service, &self.folder, self.group, self.own_namespaces).await?;
+        let result = match Observers::new(&group.endpoints) {
+            None => self.inject_faults(&mut group, None, is_over, tally).await,
+            Some(observers) => {
+                let result = tokio::select! {
+                    result = self.inject_faults(&mut group, Some(&observers.changes), is_over, tally) => result,
+                    Err(violation) = observers.run() => Err(violation),
+                };
+                tally.checked("watched events", observers.changes.count());
+                tally.checked("local reads and statuses", observers.local_reads.get());
+                result
+            }
+        };
+        let result = result.and_then(|()| group.check_for_panics()).and_then(|()| tally.check());
         if result.is_err()
             && let Err(error) = group.save()
         {
@@ -51,14 +64,15 @@ impl Campaign {
     async fn inject_faults(
         &self,
         group: &mut Group,
+        changes: Option<&Changes>,
         is_over: impl Fn() -> bool,
         tally: &mut Tally,
     ) -> Result<(), BenchError> {
-        let mut plan = Plan::new(self.seed, self.group, self.own_namespaces);
+        let mut plan = Plan::new(self.seed, self.group, self.service, self.own_namespaces);
         let mut fault_log = File::create(self.folder.join("faults.log")).map_err(write_error)?;
         let (began, mut finished) = (Instant::now(), FinishedRounds::default());
         for round in 1.. {
-            let mut clients = Clients::start(group.clients(), round)?;
+            let mut clients = Clients::start(&group.endpoints, round)?;
             let mut injected = Vec::new();
             let done = async {
                 for fault in plan.by_ref().take(FAULTS as usize) {
@@ -81,19 +95,27 @@ impl Campaign {
                 if let Err(client_error) = complete {
                     return Err(BenchError::Failed(format!("{error}\n{client_error}")));
                 }
+                // Without the events, it has too many unknown outcomes for the checkers.
+                if changes.is_some() {
+                    return Err(error);
+                }
                 return Err(match self.check_round(&history, &BTreeMap::new(), round, tally) {
                     Ok(()) => error,
                     Err(violation) => BenchError::Failed(format!("{violation}\n{error}")),
                 });
             }
-            let (history, last) = clients.end(&mut finished).await?;
+            let (mut history, last) = clients.end(&mut finished, tally).await?;
+            let reconciled = match changes {
+                Some(changes) => clients.reconcile(&mut history, &last, changes).await,
+                None => Ok(()),
+            };
             injected.into_iter().for_each(|fault| tally.injected(fault));
-            self.check_round(&history, &last, round, tally)?;
+            reconciled.and(self.check_round(&history, &last, round, tally))?;
             if is_over() {
                 break;
             }
         }
-        match finished.changed(group.clients()).await? {
+        match finished.changed(&group.endpoints).await? {
             0 => Ok(()),
             changed => {
                 tally.lost += changed;
@@ -115,7 +137,6 @@ impl Campaign {
         let Count { lost, duplicated } = count(history, last);
         let flaws = linearizable::check(history);
         tally.operations += history.iter().filter(|operation| operation.outcome != Outcome::Rejected).count() as u64;
-        tally.unknown += history.iter().filter(|operation| operation.outcome == Outcome::Unknown).count() as u64;
         tally.lost += lost;
         tally.duplicated += duplicated;
         tally.histories += 1;
@@ -142,107 +163,4 @@ impl Campaign {
 
 fn write_error(error: std::io::Error) -> BenchError {
     BenchError::Failed(format!("failed to write a log or history file: {error}"))
-}
-
-/// Injects a fault, ends it, and waits until a write that began afterwards is acknowledged.
-async fn inject(
-    fault: Fault,
-    leader: usize,
-    group: &mut Group,
-    clients: &mut Clients,
-    tally: &mut Tally,
-) -> Result<(), BenchError> {
-    let number = |target| match target {
-        Target::Leader => leader,
-        Target::Follower(which) => (leader + 1 + which) % REPLICAS,
-    };
-    let mut outage = async |lasts: Duration, hits_leader: bool| {
-        let began = Instant::now();
-        if lasts >= LONG_OUTAGE {
-            let again = clients.written_after(began).await?;
-            tally.silent.extend(hits_leader.then(|| again - began));
-        }
-        sleep(lasts.saturating_sub(began.elapsed())).await;
-        Ok(())
-    };
-    match fault {
-        Fault::Kill(target) => {
-            let began = Instant::now();
-            group.signal(number(target), Signal::KILL)?;
-            if target == Target::Leader {
-                let again = clients.written_after(began).await?;
-                tally.killed.push(again - began);
-            }
-            group.restart(number(target)).await?;
-        }
-        Fault::KillTwice(target, after) => {
-            group.signal(number(target), Signal::KILL)?;
-            group.restart(number(target)).await?;
-            sleep(after).await;
-            // A replica that failed to start would accept the signal too, so check first.
-            group.check()?;
-            group.signal(number(target), Signal::KILL)?;
-            group.restart(number(target)).await?;
-        }
-        Fault::KillAll => {
-            (0..REPLICAS).try_for_each(|replica| group.signal(replica, Signal::KILL))?;
-            for replica in 0..REPLICAS {
-                group.restart(replica).await?;
-            }
-        }
-        Fault::Pause(target, lasts) => {
-            group.signal(number(target), Signal::STOP)?;
-            outage(lasts, target == Target::Leader).await?;
-            group.signal(number(target), Signal::CONT)?;
-        }
-        Fault::Isolate(target, lasts) => {
-            cut(group, |from, to| [from, to].contains(&number(target)), outage(lasts, target == Target::Leader)).await?
-        }
-        Fault::BlockInbound(target, lasts) => {
-            cut(group, |_, to| to == number(target), outage(lasts, target == Target::Leader)).await?
-        }
-        Fault::BlockOutbound(target, lasts) => {
-            cut(group, |from, _| from == number(target), outage(lasts, target == Target::Leader)).await?
-        }
-        Fault::CutLink(which, lasts) => {
-            let ends = [leader, number(Target::Follower(which))];
-            cut(group, |from, to| ends.contains(&from) && ends.contains(&to), outage(lasts, false)).await?;
-        }
-        Fault::Delay { by, lasts } => {
-            group.network.change(|_| true, |faults| faults.delay = by);
-            sleep(lasts).await;
-            group.network.heal();
-        }
-        Fault::Reset => group.network.change(|_| true, |faults| faults.resets += 1),
-        Fault::Garble(how) => {
-            group.network.change(|_| true, |faults| (faults.garble, faults.garbled) = (how, faults.garbled + 1))
-        }
-        Fault::FillDisk(target, lasts) => group.fill_disk(number(target), sleep(lasts)).await?,
-        Fault::BreakDisk(target) => group.break_disk(number(target)).await?,
-        Fault::CutPower(target) => {
-            let began = Instant::now();
-            let others = async { clients.written_after(began).await.map(drop) };
-            group.cut_power(&[number(target)], others).await?;
-        }
-        Fault::CutAllPower => {
-            let all: [usize; REPLICAS] = std::array::from_fn(|replica| replica);
-            group.cut_power(&all, async { Ok(()) }).await?;
-        }
-        Fault::Unplug(target, lasts) => group.unplug(number(target), outage(lasts, target == Target::Leader)).await?,
-        Fault::CorruptFile(target) => {
-            group.signal(number(target), Signal::KILL)?;
-            group.corrupt_a_file(number(target)).await?;
-            group.restart(number(target)).await?;
-        }
-    }
-    clients.written_after(Instant::now()).await?;
-    Ok(())
-}
-
-/// Blocks the selected directions until `meanwhile` completes.
-async fn cut<T>(group: &Group, which: impl Fn(usize, usize) -> bool, meanwhile: impl Future<Output = T>) -> T {
-    group.network.change(|(from, to)| which(from, to), |faults| faults.cut = true);
-    let seen = meanwhile.await;
-    group.network.heal();
-    seen
 }

@@ -1,5 +1,5 @@
-//! The workload. Several clients, each with its own session, run put, get and compare-and-set on the same few keys.
-//! They record every call and its outcome.
+//! The workload. Several clients run put, get and compare-and-set on the same few keys, and record every call and its
+//! outcome.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -8,14 +8,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use lockstep_bench::BenchError;
-use lockstep_client::{CasOutcome, Client, ClientError, ClientOptions, Expected, Resolution, Ticket, Versioned};
-use lockstep_types::kv::KvReply;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::api::Api;
+use crate::changes::{Changes, reconcile};
 use crate::group::RECOVERY_TIMEOUT;
 use crate::history::{Call, Operation, Outcome};
+use crate::service::Endpoints;
+use crate::tally::Tally;
 
 /// The number of concurrent clients.
 const CLIENTS: u32 = 6;
@@ -23,13 +25,6 @@ const CLIENTS: u32 = 6;
 const KEYS: u32 = 4;
 /// The longest pause between two calls of a client. The pauses leave CPU time for the other groups.
 const PAUSE_MICROS: u64 = 6000;
-/// The timeout of a call. It is short enough that some outcomes are unknown.
-const CALL_TIMEOUT: Duration = Duration::from_millis(700);
-/// The timeout for resolving an unknown outcome.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The length to which values are padded, so that logs grow and snapshots are taken.
-const PADDING: usize = 1024;
 
 /// An acknowledged write.
 struct Acknowledged {
@@ -51,26 +46,37 @@ struct FinalState {
 
 impl FinishedRounds {
     /// Reads all keys again and returns the number that have changed unexpectedly.
-    pub(crate) async fn changed(&self, endpoints: Vec<String>) -> Result<u64, BenchError> {
-        let client = connect(endpoints, RECOVERY_TIMEOUT)?;
+    pub(crate) async fn changed(&self, endpoints: &Endpoints) -> Result<u64, BenchError> {
+        let mut api = Api::connect(endpoints, CLIENTS)?;
         let mut changed = 0;
         for (key, FinalState { versions, value }) in &self.0 {
-            let found = client.kv().get(key.clone()).await;
-            let found = found.map_err(|error| BenchError::Failed(format!("failed to read {key} again: {error}")))?;
-            let Outcome::Found { version, found } = found_of(found)? else {
-                unreachable!("found_of returns only Found")
-            };
+            let (version, found) = read(&mut api, key).await?;
             let same = versions.contains(&version) && (version > *versions.start() || found == *value);
             changed += u64::from(!same);
         }
-        client.close().await;
+        api.close().await;
         Ok(changed)
     }
+}
+
+/// Reads a key until the service answers. Returns its version and its value.
+async fn read(api: &mut Api, key: &str) -> Result<(u64, u64), BenchError> {
+    let began = Instant::now();
+    while began.elapsed() < RECOVERY_TIMEOUT {
+        if let Outcome::Found { version, found } = api.request(key, &Call::Get).await? {
+            return Ok((version, found));
+        }
+        sleep(Duration::from_micros(PAUSE_MICROS)).await;
+    }
+    Err(BenchError::Failed(format!("no read of {key} was answered for {RECOVERY_TIMEOUT:?}")))
 }
 
 /// The clients of one round.
 pub(crate) struct Clients {
     round: Arc<Round>,
+    endpoints: Endpoints,
+    /// The [`Api::name`] of each client.
+    apis: Vec<&'static str>,
     acknowledged: UnboundedReceiver<Acknowledged>,
     tasks: JoinSet<Result<Vec<Operation>, BenchError>>,
 }
@@ -78,7 +84,6 @@ pub(crate) struct Clients {
 /// The state that the clients of a round share.
 struct Round {
     number: u32,
-    endpoints: Vec<String>,
     /// The start of the history's clock.
     zero: Instant,
     /// The highest version of each key that any client has seen.
@@ -90,24 +95,22 @@ struct Round {
 
 impl Clients {
     /// Starts the clients of round `number`. Each round uses its own keys.
-    pub(crate) fn start(endpoints: Vec<String>, number: u32) -> Result<Self, BenchError> {
+    pub(crate) fn start(endpoints: &Endpoints, number: u32) -> Result<Self, BenchError> {
         let round = Arc::new(Round {
             number,
-            endpoints,
             zero: Instant::now(),
             versions: Default::default(),
             values: AtomicU64::new(1),
             stop: AtomicBool::new(false),
         });
         let (sender, acknowledged) = unbounded_channel();
-        let mut tasks = JoinSet::new();
+        let (mut tasks, mut apis) = (JoinSet::new(), Vec::new());
         for number in 0..CLIENTS {
-            tasks.spawn(call(
-                Caller { number, client: connect(round.endpoints.clone(), CALL_TIMEOUT)?, round: Arc::clone(&round) },
-                sender.clone(),
-            ));
+            let api = Api::connect(endpoints, number)?;
+            apis.push(api.name());
+            tasks.spawn(call(number, api, Arc::clone(&round), sender.clone()));
         }
-        Ok(Clients { round, acknowledged, tasks })
+        Ok(Clients { round, endpoints: endpoints.clone(), apis, acknowledged, tasks })
     }
 
     /// Waits until a write that began after `moment` is acknowledged, and returns the time of the acknowledgement.
@@ -155,32 +158,52 @@ impl Clients {
     /// Ends the round: stops the clients, reads all keys and records them in `finished`. Returns the history and the
     /// final version of each key.
     pub(crate) async fn end(
-        mut self,
+        &mut self,
         finished: &mut FinishedRounds,
+        tally: &mut Tally,
     ) -> Result<(Vec<Operation>, BTreeMap<u32, u64>), BenchError> {
         let (mut history, result) = self.stop().await;
         result?;
-        let reader = Caller {
-            number: CLIENTS,
-            client: connect(self.round.endpoints.clone(), RECOVERY_TIMEOUT)?,
-            round: Arc::clone(&self.round),
-        };
-        let mut last = BTreeMap::new();
-        for key in 0..KEYS {
-            let begin = self.round.now();
-            let found = reader.client.kv().get(self.round.key(key)).await;
-            let found = found.map_err(|error| BenchError::Failed(format!("failed to read at the end: {error}")))?;
-            let outcome = found_of(found)?;
-            if let Outcome::Found { version, found: value } = outcome {
-                last.insert(key, version);
-                let is_unknown = |one: &&Operation| one.key == key && one.outcome == Outcome::Unknown;
-                let later = history.iter().filter(is_unknown).count() as u64;
-                finished.0.insert(self.round.key(key), FinalState { versions: version..=version + later, value });
-            }
-            history.push(reader.operation(key, begin, Call::Get, outcome));
+        for (client, api) in (0..).zip(&self.apis) {
+            let is_answered = |one: &&Operation| matches!(one.outcome, Outcome::Written { .. } | Outcome::Found { .. });
+            tally.checked(api, history.iter().filter(|one| one.client == client).filter(is_answered).count() as u64);
         }
-        reader.client.close().await;
+        let (mut api, mut last) = (Api::connect(&self.endpoints, CLIENTS)?, BTreeMap::new());
+        for key in 0..KEYS {
+            let begin = Instant::now();
+            let (version, value) = read(&mut api, &self.round.key(key)).await?;
+            last.insert(key, version);
+            let later = history.iter().filter(|one| one.key == key && one.outcome == Outcome::Unknown).count() as u64;
+            tally.unknown += later;
+            finished.0.insert(self.round.key(key), FinalState { versions: version..=version + later, value });
+            history.push(self.round.operation(
+                CLIENTS,
+                key,
+                begin,
+                Call::Get,
+                Outcome::Found { version, found: value },
+            ));
+        }
+        api.close().await;
         Ok((history, last))
+    }
+
+    /// Waits until the watcher has seen the `last` version of each key, and [`reconcile`]s the history with its events.
+    pub(crate) async fn reconcile(
+        &self,
+        history: &mut [Operation],
+        last: &BTreeMap<u32, u64>,
+        changes: &Changes,
+    ) -> Result<(), BenchError> {
+        for (&key, &last) in last {
+            let name = self.round.key(key);
+            let versions = timeout(RECOVERY_TIMEOUT, changes.versions(&name, last)).await;
+            let versions =
+                versions.map_err(|_| BenchError::Failed(format!("no watch shows version {last} of {name}")))?;
+            let versions: Vec<_> = versions.into_iter().map(|(value, at)| (value, self.round.micros(at))).collect();
+            history.iter_mut().filter(|one| one.key == key).try_for_each(|one| reconcile(one, &versions))?;
+        }
+        Ok(())
     }
 }
 
@@ -189,115 +212,48 @@ impl Round {
         format!("round-{}/{key}", self.number)
     }
 
-    fn now(&self) -> u64 {
-        u64::try_from(self.zero.elapsed().as_micros()).expect("a run's microseconds fit in 64 bits")
+    fn value(&self) -> u64 {
+        self.values.fetch_add(1, Ordering::Relaxed)
     }
-}
 
-fn connect(endpoints: Vec<String>, timeout: Duration) -> Result<Client, BenchError> {
-    let options = ClientOptions::new(endpoints).with_timeout(timeout);
-    Client::connect(options).map_err(|error| BenchError::Failed(error.to_string()))
-}
+    fn micros(&self, moment: Instant) -> u64 {
+        u64::try_from((moment - self.zero).as_micros()).expect("a run's microseconds fit in 64 bits")
+    }
 
-/// One client.
-struct Caller {
-    number: u32,
-    client: Client,
-    round: Arc<Round>,
+    /// Describes a call that has just ended.
+    fn operation(&self, client: u32, key: u32, begin: Instant, call: Call, outcome: Outcome) -> Operation {
+        Operation { client, key, begin: self.micros(begin), end: self.micros(Instant::now()), call, outcome }
+    }
 }
 
 /// Makes random calls until the round ends, and returns them with their outcomes.
-async fn call(caller: Caller, acknowledged: UnboundedSender<Acknowledged>) -> Result<Vec<Operation>, BenchError> {
+async fn call(
+    client: u32,
+    mut api: Api,
+    round: Arc<Round>,
+    acknowledged: UnboundedSender<Acknowledged>,
+) -> Result<Vec<Operation>, BenchError> {
     let mut history = Vec::new();
-    while !caller.round.stop.load(Ordering::Relaxed) {
+    while !round.stop.load(Ordering::Relaxed) {
         let key = rand::random_range(0..KEYS);
-        let seen = &caller.round.versions[key as usize];
+        let seen = &round.versions[key as usize];
         let call = match rand::random_range(0..10) {
             0..3 => Call::Get,
-            3..7 => Call::Put { value: caller.value() },
-            _ => Call::CompareAndSet { expected: seen.load(Ordering::Relaxed), value: caller.value() },
+            3..7 => Call::Put { value: round.value() },
+            _ => Call::CompareAndSet { expected: seen.load(Ordering::Relaxed), value: round.value() },
         };
-        let (moment, begin) = (Instant::now(), caller.round.now());
-        if let Some(outcome) = caller.request(key, &call).await? {
-            if let Outcome::Written { version } | Outcome::Found { version, .. } = outcome {
-                seen.fetch_max(version, Ordering::Relaxed);
-            }
-            if matches!(outcome, Outcome::Written { .. }) {
-                // The receiver is gone only when the round is ending.
-                let _ = acknowledged.send(Acknowledged { begin: moment, end: Instant::now() });
-            }
-            history.push(caller.operation(key, begin, call, outcome));
+        let begin = Instant::now();
+        let outcome = api.request(&round.key(key), &call).await?;
+        if let Outcome::Written { version } | Outcome::Found { version, .. } = outcome {
+            seen.fetch_max(version, Ordering::Relaxed);
         }
+        if matches!(outcome, Outcome::Written { .. }) {
+            // The receiver is gone only when the round is ending.
+            let _ = acknowledged.send(Acknowledged { begin, end: Instant::now() });
+        }
+        history.push(round.operation(client, key, begin, call, outcome));
         sleep(Duration::from_micros(rand::random_range(0..PAUSE_MICROS))).await;
     }
-    caller.client.close().await;
+    api.close().await;
     Ok(history)
-}
-
-impl Caller {
-    fn value(&self) -> u64 {
-        self.round.values.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn operation(&self, key: u32, begin: u64, call: Call, outcome: Outcome) -> Operation {
-        Operation { client: self.number, key, begin, end: self.round.now(), call, outcome }
-    }
-
-    /// Makes one call. Returns `None` for an unanswered read, which carries no information.
-    async fn request(&self, key: u32, call: &Call) -> Result<Option<Outcome>, BenchError> {
-        let (kv, key) = (self.client.kv(), self.round.key(key));
-        let result = match call {
-            Call::Get => match kv.get(key).await {
-                Ok(found) => return found_of(found).map(Some),
-                Err(ClientError::Unanswered { .. } | ClientError::NeverSent { .. }) => return Ok(None),
-                Err(error) => Err(error),
-            },
-            Call::Put { value } => kv.put(key, padded(*value)).await.map(|version| Outcome::Written { version }),
-            Call::CompareAndSet { expected, value } => {
-                match kv.cas(key, Expected::Version(*expected), padded(*value)).await {
-                    Ok(CasOutcome::Written { version }) => Ok(Outcome::Written { version }),
-                    Ok(CasOutcome::Mismatch { current }) => return found_of(current).map(Some),
-                    Err(error) => Err(error),
-                }
-            }
-        };
-        match result {
-            Ok(outcome) => Ok(Some(outcome)),
-            Err(ClientError::NeverSent { .. } | ClientError::Rejected { .. }) => Ok(Some(Outcome::Rejected)),
-            // Leave a quarter of the unknown outcomes unresolved. Those writes may still execute at any time.
-            Err(ClientError::Unknown { ticket, .. }) if rand::random_ratio(3, 4) => {
-                self.resolve(ticket).await.map(Some)
-            }
-            Err(ClientError::Unknown { .. }) => Ok(Some(Outcome::Unknown)),
-            Err(error) => Err(BenchError::Failed(format!("a client received an unexpected error: {error}"))),
-        }
-    }
-
-    /// Resolves the unknown outcome of a write.
-    async fn resolve(&self, ticket: Ticket) -> Result<Outcome, BenchError> {
-        match self.client.with_timeout(RESOLVE_TIMEOUT).resolve(ticket).await {
-            Ok(Resolution::Cancelled) => Ok(Outcome::Rejected),
-            Ok(Resolution::Executed(reply)) => match KvReply::decode(reply) {
-                Ok(KvReply::Written { version }) => Ok(Outcome::Written { version }),
-                Ok(KvReply::Mismatch { current }) => found_of(current),
-                other => Err(BenchError::Failed(format!("a resolved write was answered by {other:?}"))),
-            },
-            Err(ClientError::Unknown { .. }) => Ok(Outcome::Unknown),
-            // No session or reply is ever evicted here: there are far fewer clients than sessions, and each waits for
-            // its answers.
-            Err(error) => Err(BenchError::Failed(format!("failed to resolve the outcome of a write: {error}"))),
-        }
-    }
-}
-
-/// Formats a value with padding.
-fn padded(value: u64) -> String {
-    format!("{value:<PADDING$}")
-}
-
-fn found_of(found: Option<Versioned>) -> Result<Outcome, BenchError> {
-    let Some(Versioned { value, version }) = found else { return Ok(Outcome::Found { version: 0, found: 0 }) };
-    let number = std::str::from_utf8(&value).ok().and_then(|text| text.trim_end().parse().ok());
-    let found = number.ok_or_else(|| BenchError::Failed(format!("read a value that no client wrote: {value:?}")))?;
-    Ok(Outcome::Found { version, found })
 }

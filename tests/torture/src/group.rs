@@ -1,4 +1,4 @@
-//! A group: three replica processes of one service, each with its own address, connected through faultable proxies.
+//! A group: the replica processes of one service, each with its own address, connected through faultable proxies.
 
 use std::fs;
 use std::io;
@@ -9,20 +9,26 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use lockstep_bench::process::{Process, loopback};
 use lockstep_bench::{BenchError, bootstrap};
-use lockstep_client::{AdminClient, ReplicaStatus, Role};
-use lockstep_types::ServiceId;
+use lockstep_client::proof::{AdminPin, SecretKey, Signer as _};
+use lockstep_client::{AdminClient, Credentials, ReplicaStatus, Role, Routes};
+use lockstep_types::{Genesis, ReplicaId, ServiceId};
 use lockstep_wal::is_segment_in_use;
 use lockstep_wire::limits;
 use rustix::process::Signal;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use crate::admin::Admin;
+use crate::api::guest::REQUESTED_FAILURE;
 use crate::disk::Disk;
 use crate::network::Network;
+use crate::service::{Endpoints, Service};
 use crate::switch::{self, Cable};
 
-/// The number of replicas in a group.
-pub(crate) const REPLICAS: usize = 3;
+/// The number of addresses that each group has for its replicas.
+const REPLICAS_MAX: usize = 4;
+/// The port of the first group's gateway.
+const GATEWAY_PORT: u16 = 7300;
 /// The time that a group may take to recover after a fault. It is generous for busy machines, and still detects a hang.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval between two status polls.
@@ -39,10 +45,31 @@ const FULL_DISK_TIME: Duration = Duration::from_millis(500);
 /// The time to wait for a replica with a failed disk to exit before its status is queried.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The programs under test.
+#[derive(clap::Args, Clone)]
+pub(crate) struct Programs {
+    /// The release build of lockstep-replica
+    #[arg(long, value_name = "FILE", default_value = "target/release/lockstep-replica")]
+    replica: PathBuf,
+
+    /// The release build of lockstep
+    #[arg(long, value_name = "FILE", default_value = "target/release/lockstep")]
+    cli: PathBuf,
+
+    /// The two modules between which the WebAssembly services change
+    #[arg(long, value_name = "FILE", num_args = 2)]
+    #[arg(default_values = ["target/machines/registers-rust.wasm", "target/machines/registers-typescript.wasm"])]
+    guests: Vec<PathBuf>,
+}
+
 /// A running group. Dropping it ends its processes.
 pub(crate) struct Group {
     replicas: Vec<Replica>,
+    gateway: Option<Process>,
     pub(crate) network: Network,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) admin: Admin,
+    pub(crate) guests: Vec<PathBuf>,
 }
 
 struct Replica {
@@ -63,7 +90,8 @@ struct Replica {
 impl Group {
     /// Creates `folder` and starts a new service in it. `number` is the zero-based index of the group in this run.
     pub(crate) async fn start(
-        program: &Path,
+        programs: &Programs,
+        service: Service,
         folder: &Path,
         number: u8,
         own_namespaces: bool,
@@ -80,20 +108,22 @@ impl Group {
         };
         // Each directed link has its own proxy port, which is unique across all groups.
         let entrance = |(from, to): (usize, usize)| {
-            let link = (usize::from(number) * REPLICAS + from) * REPLICAS + to;
+            let link = (usize::from(number) * REPLICAS_MAX + from) * REPLICAS_MAX + to;
             let host = if own_namespaces { switch::ADDRESS } else { address(to, 0).ip() };
             SocketAddr::from((host, limits::PEER_PORT + 100 + u16::try_from(link).expect("there are few groups")))
         };
-        let network = Network::start(REPLICAS, entrance, |to| address(to, limits::PEER_PORT))
+        let network = Network::start(service.replicas(), entrance, |to| address(to, limits::PEER_PORT))
             .await
             .map_err(|error| failed("start the proxies between the replicas", error))?;
         let mut replicas = Vec::new();
-        for replica in 0..REPLICAS {
+        for replica in 0..service.replicas() {
             let name = format!("r{}", replica + 1);
             let data = folder.join(&name);
             let disk = own_namespaces.then(|| Disk::new(&format!("g{number}{name}"), &data)).transpose()?;
-            let peers: Vec<String> =
-                (0..REPLICAS).filter(|&to| to != replica).map(|to| entrance((replica, to)).to_string()).collect();
+            let peers: Vec<String> = (0..service.replicas())
+                .filter(|&to| to != replica)
+                .map(|to| entrance((replica, to)).to_string())
+                .collect();
             let client = address(replica, limits::CLIENT_PORT);
             let cable = own_namespaces.then(|| Cable::create(number, replica, client.ip())).transpose()?;
             let data = data.join("data");
@@ -107,7 +137,8 @@ impl Group {
                 format!("--segment-bytes={SEGMENT_BYTES}"),
                 format!("--retain-bytes={RETAIN_BYTES}"),
             ];
-            let mut program = program.to_owned();
+            options.extend((service == Service::Byzantine).then(|| "--fault-model=byzantine".to_owned()));
+            let mut program = programs.replica.clone();
             if let Some(cable) = &cable {
                 let [enter, end @ ..] = cable.enter();
                 options.splice(..0, end.into_iter().chain([program.display().to_string()]));
@@ -120,30 +151,35 @@ impl Group {
                 .with_timeout(STATUS_TIMEOUT);
             replicas.push(Replica { name, program, options, log, process, client, admin, data, disk, cable });
         }
-        let mut group = Group { replicas, network };
-        let clients: Vec<SocketAddr> = group.replicas.iter().map(|replica| replica.client).collect();
-        let service = ServiceId::from_bytes(rand::random());
-        bootstrap::send_genesis(&clients, &token, service, "KeyValue", SNAPSHOT_BYTES, || group.check()).await?;
+        let credentials = create_service(service, &mut replicas, &token).await?;
+        let gateway = credentials.as_ref().map(|_| (loopback(1), GATEWAY_PORT + u16::from(number)).into());
+        let clients = replicas.iter().map(|replica| replica.client).collect();
+        let endpoints = Endpoints { service, replicas: clients, gateway, credentials };
+        let admin = Admin::new(&programs.cli, folder, &endpoints, token)?;
+        let mut group = Group { replicas, gateway: None, network, endpoints, admin, guests: programs.guests.clone() };
+        if service.has_guest() {
+            group.admin.deploy(&group.guests[0]).await?;
+        }
+        group.restart_gateway()?;
         Ok(group)
     }
 
-    /// Returns the client addresses of the replicas.
-    pub(crate) fn clients(&self) -> Vec<String> {
-        self.replicas.iter().map(|replica| replica.client.to_string()).collect()
-    }
-
-    /// Returns an error if a replica has exited unexpectedly.
+    /// Returns an error if a process has exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<(), BenchError> {
+        self.gateway.iter_mut().try_for_each(Process::check)?;
         self.replicas.iter_mut().try_for_each(|replica| replica.process.check())
     }
 
-    /// Returns an error if any replica's log contains a panic, even one that its process survived.
+    /// Returns an error if any log contains a panic, even one that its process survived.
     pub(crate) fn check_for_panics(&self) -> Result<(), BenchError> {
-        for Replica { name, log, .. } in &self.replicas {
+        let gateway = self.gateway.as_ref().map(|_| self.admin.gateway_log());
+        for log in self.replicas.iter().map(|replica| &replica.log).chain(&gateway) {
             let text = fs::read(log).map_err(|error| BenchError::Failed(format!("failed to read a log: {error}")))?;
             let text = String::from_utf8_lossy(&text);
-            if let Some(line) = text.lines().find(|line| line.contains("panicked at")) {
-                return Err(BenchError::Failed(format!("{name}: {line}")));
+            if let Some(line) =
+                text.lines().find(|line| line.contains("panicked at") && !line.contains(REQUESTED_FAILURE))
+            {
+                return Err(BenchError::Failed(format!("{}: {line}", log.display())));
             }
         }
         Ok(())
@@ -198,6 +234,33 @@ impl Group {
         replica.wait_for_exit().await?;
         replica.process = Process::start(&replica.name, &replica.program, &replica.options, &replica.log)?;
         Ok(())
+    }
+
+    /// Kills a replica and restarts it.
+    pub(crate) async fn crash(&mut self, replica: usize) -> Result<(), BenchError> {
+        self.signal(replica, Signal::KILL)?;
+        self.restart(replica).await
+    }
+
+    /// Kills the gateway, if it runs, and starts it again.
+    pub(crate) fn restart_gateway(&mut self) -> Result<(), BenchError> {
+        self.gateway = None;
+        self.gateway = self.endpoints.gateway.map(|address| self.admin.start_gateway(address)).transpose()?;
+        Ok(())
+    }
+
+    /// Returns the identity of a replica that is ready.
+    pub(crate) async fn identity(&self, replica: usize) -> Result<ReplicaId, BenchError> {
+        let status = self.replicas[replica].admin.clone().with_timeout(RECOVERY_TIMEOUT).status().await;
+        status.map(|status| status.replica).map_err(|error| BenchError::Failed(error.to_string()))
+    }
+
+    /// Kills a replica, and starts an empty one at its address.
+    pub(crate) async fn wipe(&mut self, replica: usize) -> Result<(), BenchError> {
+        let Replica { process, data, .. } = &mut self.replicas[replica];
+        process.kill()?;
+        fs::remove_dir_all(data).map_err(|error| BenchError::Failed(format!("failed to delete data: {error}")))?;
+        self.restart(replica).await
     }
 
     /// Waits for a killed replica to exit, then flips one bit of a nonzero byte in one of its files.
@@ -318,7 +381,11 @@ impl Group {
 impl Replica {
     /// Waits until the process has exited.
     async fn wait_for_exit(&mut self) -> Result<(), BenchError> {
+        let began = Instant::now();
         while !self.process.has_ended()? {
+            if began.elapsed() > RECOVERY_TIMEOUT {
+                return Err(BenchError::Failed(format!("{} does not exit", self.name)));
+            }
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())
@@ -341,6 +408,27 @@ impl Replica {
             }
         }
     }
+}
+
+/// Makes empty replicas a service. Returns the admin's credentials in the Byzantine model.
+async fn create_service(
+    service: Service,
+    replicas: &mut [Replica],
+    token: &str,
+) -> Result<Option<Credentials>, BenchError> {
+    let key = (service == Service::Byzantine).then(SecretKey::generate);
+    let adapt = |genesis| {
+        let (id, machine) = (ServiceId::from_bytes(rand::random()), service.machine().to_owned());
+        let genesis = Genesis { service: id, machine, snapshot_bytes: SNAPSHOT_BYTES, ..genesis };
+        match &key {
+            Some(key) => AdminPin::seal(genesis, &key.public_key()),
+            None => genesis,
+        }
+    };
+    let clients: Vec<SocketAddr> = replicas.iter().map(|replica| replica.client).collect();
+    let check = || replicas.iter_mut().try_for_each(|replica| replica.process.check());
+    let genesis = bootstrap::send(&Routes::default(), &clients, Some(token), adapt, check).await?;
+    Ok(key.map(|key| Credentials::new(genesis, key)))
 }
 
 /// Describes a state that no injected fault may cause: a retired identity, or a divergence from a peer. A state with a

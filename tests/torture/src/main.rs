@@ -5,27 +5,39 @@
 //! |---|---|
 //! | [`plan`] | draws a group's faults from a seed |
 //! | [`campaign`] | injects the faults one at a time and checks each round |
-//! | [`group`] | three replica processes |
+//! | [`inject`] | what each fault does |
+//! | [`service`] | the kinds of service |
+//! | [`group`] | the processes of one service |
+//! | [`admin`] | changes members and code with the CLI |
 //! | [`disk`] | a file system for each replica |
 //! | [`network`] | the proxies between replicas |
 //! | [`switch`] | a network namespace for each replica |
 //! | [`command`] | runs the system commands that set up disks and namespaces |
 //! | [`clients`] | the workload |
+//! | [`api`] | the workload's calls through the Rust library, HTTP and etcd's API |
+//! | [`observers`] | watches, local reads and statuses |
+//! | [`changes`] | checks the watched events |
 //! | [`history`] | the recorded operations and their file format |
 //! | [`count`] | counts lost and duplicated writes |
 //! | [`linearizable`] | the linearizability checker |
 //! | [`tally`] | the results of a run |
 
+mod admin;
+mod api;
 mod campaign;
+mod changes;
 mod clients;
 mod command;
 mod count;
 mod disk;
 mod group;
 mod history;
+mod inject;
 mod linearizable;
 mod network;
+mod observers;
 mod plan;
+mod service;
 mod switch;
 mod tally;
 
@@ -41,6 +53,8 @@ use lockstep_tally::machine::describe;
 use lockstep_tally::{Ledger, Origin};
 
 use crate::campaign::Campaign;
+use crate::group::Programs;
+use crate::service::Service;
 use crate::tally::Tally;
 
 /// The number of groups for which there are addresses.
@@ -54,9 +68,8 @@ struct Cli {
     #[arg(long, value_name = "FILE", num_args = 1.., exclusive = true)]
     check: Vec<PathBuf>,
 
-    /// The release build of lockstep-replica
-    #[arg(long, value_name = "FILE", default_value = "target/release/lockstep-replica")]
-    replica: PathBuf,
+    #[command(flatten)]
+    programs: Programs,
 
     /// Directory for the replicas' data; removed at the end unless the run fails
     #[arg(long, value_name = "DIR", default_value = "target/torture")]
@@ -66,8 +79,12 @@ struct Cli {
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// Number of three-replica groups to run in parallel
-    #[arg(long, value_name = "COUNT", default_value_t = 3)]
+    /// Kinds of service, which the groups take in turn
+    #[arg(long, value_name = "KIND", value_delimiter = ',', default_value = "key-value,etcd,wasm,byzantine")]
+    services: Vec<Service>,
+
+    /// Number of services to run in parallel
+    #[arg(long, value_name = "COUNT", default_value_t = 4)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=GROUPS_MAX))]
     groups: u8,
 
@@ -142,9 +159,8 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     if let Err(error) = result {
         let kept = folder.keep();
         return Err(BenchError::Failed(format!(
-            "{error}\nlogs, faults and histories: {}\nrepeat the same faults: make torture SEED={seed} GROUPS={}",
-            kept.display(),
-            cli.groups
+            "{error}\nlogs, faults and histories: {}\nto repeat the same faults, add SEED={seed} to the same `make torture`",
+            kept.display()
         )));
     }
     Ok(())
@@ -155,7 +171,8 @@ fn all_groups(cli: &Cli, seed: u64, folder: &Path, interrupted: &AtomicBool) -> 
     let (until, failed) = (Instant::now() + Duration::from_secs(cli.seconds), AtomicBool::new(false));
     let one = |group: u8| {
         let campaign = Campaign {
-            replica: cli.replica.clone(),
+            programs: cli.programs.clone(),
+            service: cli.services[usize::from(group) % cli.services.len()],
             folder: folder.join(format!("group-{}", group + 1)),
             group,
             seed,
@@ -176,7 +193,9 @@ fn all_groups(cli: &Cli, seed: u64, folder: &Path, interrupted: &AtomicBool) -> 
         });
         let result = result.map_err(|error| match error {
             BenchError::Interrupted => error,
-            BenchError::Failed(reason) => BenchError::Failed(format!("group {}: {reason}", group + 1)),
+            BenchError::Failed(reason) => {
+                BenchError::Failed(format!("group {} ({:?}): {reason}", group + 1, campaign.service))
+            }
         });
         failed.fetch_or(result.is_err(), Ordering::Relaxed);
         (tally, result)

@@ -7,6 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::network::Garble;
+use crate::service::Service;
 
 /// The target of a fault, by its role at the time of the fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,19 @@ pub(crate) enum Fault {
     Unplug(Target, Duration),
     /// SIGKILL, and one bit of the replica's files is flipped before the restart.
     CorruptFile(Target),
+    /// SIGKILL to all replicas, which then start this far apart, beginning with the target. The first has no quorum.
+    StaggeredStart(Target, Duration),
+    /// SIGTERM and a restart for each replica in turn, this far apart, whether or not the previous one is ready.
+    RollingRestart(Target, Duration),
+    /// The replica loses its data, and a new member takes its place. After the given time, another replica is killed
+    /// and restarted, possibly in the middle of a membership change.
+    Replace(Target, Duration),
+    /// The running replica is removed from the members, and joins again without its data.
+    Rejoin(Target),
+    /// One of the guests is activated, and the target is killed after the given time.
+    Upgrade { guest: usize, target: Target, after: Duration },
+    /// SIGKILL to the gateway.
+    KillGateway,
 }
 
 impl Fault {
@@ -79,6 +93,12 @@ impl Fault {
             Fault::CutAllPower => "power cut of all replicas",
             Fault::Unplug(..) => "cable pulled",
             Fault::CorruptFile(_) => "killed and a file corrupted",
+            Fault::StaggeredStart(..) => "all killed and started one by one",
+            Fault::RollingRestart(..) => "rolling restart",
+            Fault::Replace(..) => "lost member replaced",
+            Fault::Rejoin(_) => "member removed and added",
+            Fault::Upgrade { .. } => "killed during a code upgrade",
+            Fault::KillGateway => "gateway killed",
         }
     }
 
@@ -90,7 +110,10 @@ impl Fault {
             | Fault::KillAll
             | Fault::CutPower(_)
             | Fault::CutAllPower
-            | Fault::CorruptFile(_) => true,
+            | Fault::CorruptFile(_)
+            | Fault::StaggeredStart(..)
+            | Fault::Replace(..)
+            | Fault::Upgrade { .. } => true,
             Fault::Pause(..)
             | Fault::Isolate(..)
             | Fault::BlockInbound(..)
@@ -101,7 +124,10 @@ impl Fault {
             | Fault::Garble(_)
             | Fault::FillDisk(..)
             | Fault::BreakDisk(_)
-            | Fault::Unplug(..) => false,
+            | Fault::Unplug(..)
+            | Fault::RollingRestart(..)
+            | Fault::Rejoin(_)
+            | Fault::KillGateway => false,
         }
     }
 }
@@ -115,16 +141,17 @@ impl fmt::Display for Fault {
 /// The endless sequence of faults for one group.
 pub(crate) struct Plan {
     random: StdRng,
+    service: Service,
     /// Whether disk faults and pulled cables are available.
     own_namespaces: bool,
 }
 
 impl Plan {
     /// Creates the plan for one group of the run with this seed.
-    pub(crate) fn new(seed: u64, group: u8, own_namespaces: bool) -> Self {
+    pub(crate) fn new(seed: u64, group: u8, service: Service, own_namespaces: bool) -> Self {
         // Spread the seeds, so that consecutive seeds do not share group plans.
         let random = StdRng::seed_from_u64(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(u64::from(group)));
-        Plan { random, own_namespaces }
+        Plan { random, service, own_namespaces }
     }
 
     fn target(&mut self) -> Target {
@@ -149,6 +176,16 @@ impl Iterator for Plan {
             (self.random.random_range(0..100), self.target(), self.millis(0, 300), self.millis(100, 1500));
         Some(match kind {
             0..10 if self.own_namespaces => Fault::CutPower(target),
+            10..16 => Fault::StaggeredStart(target, long),
+            16..20 => Fault::RollingRestart(target, short),
+            // Three voters are too few for the Byzantine model.
+            20..23 if self.service != Service::Byzantine => Fault::Rejoin(target),
+            20..27 => Fault::Replace(target, short),
+            // The second guest takes seconds to compile at each start, so it runs less often.
+            27..32 if self.service.has_guest() => {
+                Fault::Upgrade { guest: usize::from(kind == 27), target, after: long }
+            }
+            32..35 if self.service == Service::Byzantine => Fault::KillGateway,
             0..40 => Fault::Kill(Target::Leader),
             40..50 => Fault::Kill(Target::Follower(kind % 2)),
             50..60 => Fault::KillTwice(target, short),
@@ -178,7 +215,8 @@ mod tests {
     use super::*;
 
     fn drawn(seed: u64, group: u8) -> Vec<Fault> {
-        Plan::new(seed, group, true).take(1000).collect()
+        let plan = |service| Plan::new(seed, group, service, true).take(1000);
+        plan(Service::Wasm).chain(plan(Service::Byzantine)).collect()
     }
 
     #[test]
@@ -191,6 +229,6 @@ mod tests {
     #[test]
     fn all_kinds_of_faults_are_drawn() {
         let kinds: BTreeSet<&str> = drawn(1, 1).into_iter().map(Fault::kind).collect();
-        assert_eq!(kinds.len(), 20, "{kinds:?}");
+        assert_eq!(kinds.len(), 26, "{kinds:?}");
     }
 }

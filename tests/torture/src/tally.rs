@@ -18,6 +18,8 @@ pub(crate) struct Tally {
     /// The number of faults that killed a replica.
     pub(crate) kills: u64,
     pub(crate) faults: BTreeMap<&'static str, u64>,
+    /// The number of answers that were checked, by their source.
+    checked: BTreeMap<&'static str, u64>,
     pub(crate) histories: u64,
     pub(crate) operations: u64,
     pub(crate) unknown: u64,
@@ -38,12 +40,18 @@ impl Tally {
         *self.faults.entry(fault.kind()).or_default() += 1;
     }
 
+    /// Counts checked answers. A source that stays at zero fails the run.
+    pub(crate) fn checked(&mut self, source: &'static str, count: u64) {
+        *self.checked.entry(source).or_default() += count;
+    }
+
     /// Adds the results of another group.
     pub(crate) fn add(&mut self, other: Tally) {
         self.kills += other.kills;
         for (kind, count) in other.faults {
             *self.faults.entry(kind).or_default() += count;
         }
+        other.checked.into_iter().for_each(|(source, count)| self.checked(source, count));
         self.histories += other.histories;
         self.operations += other.operations;
         self.unknown += other.unknown;
@@ -55,9 +63,12 @@ impl Tally {
         self.silent.extend(other.silent);
     }
 
-    /// Fails if too many leader outages had no visible effect, which means that the fault injection is not working. A
-    /// few are expected, because leadership sometimes moves just before the fault.
+    /// Fails if the test itself is not working: an API has never answered, or too many leader outages had no visible
+    /// effect. A few of those are expected, because leadership sometimes moves just before the fault.
     pub(crate) fn check(&self) -> Result<(), BenchError> {
+        if let Some((source, _)) = self.checked.iter().find(|(_, count)| **count == 0) {
+            return Err(BenchError::Failed(format!("there were no {source}")));
+        }
         let (too_fast, all) = (self.silent.iter().filter(|time| **time < FAILOVER_MIN).count(), self.silent.len());
         if too_fast > 2 + all / 20 {
             return Err(BenchError::Failed(format!(
@@ -67,8 +78,8 @@ impl Tally {
         Ok(())
     }
 
-    fn figures(&self) -> [(&'static str, u64); 8] {
-        [
+    fn figures(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let totals = [
             ("kill cycles", self.kills),
             ("operations", self.operations),
             ("writes lost", self.lost),
@@ -77,7 +88,8 @@ impl Tally {
             ("histories", self.histories),
             ("histories not linearizable", self.illegal),
             ("keys undecided", self.undecided),
-        ]
+        ];
+        totals.into_iter().chain(self.checked.clone())
     }
 
     fn faults(&self) -> Counts {
@@ -90,7 +102,7 @@ impl Tally {
         let mut line =
             |name: &str, value: String| writeln!(text, "{name:<52} {value}").expect("writing to a string cannot fail");
         line("faults", self.faults().to_string());
-        self.figures().into_iter().for_each(|(name, count)| line(name, count.to_string()));
+        self.figures().for_each(|(name, count)| line(name, count.to_string()));
         line("leader killed to next write: p50; p99; longest", percentiles(&self.killed));
         line("leader unresponsive to next write: p50; p99; longest", percentiles(&self.silent));
         text
@@ -102,7 +114,7 @@ impl Tally {
             origin,
             seeds: seed..seed.saturating_add(1),
             seconds: took.as_secs(),
-            figures: self.figures().into_iter().map(|(name, count)| (name.to_owned(), count)).collect(),
+            figures: self.figures().map(|(name, count)| (name.to_owned(), count)).collect(),
             faults: self.faults(),
             killed: histogram(&self.killed),
             silent: histogram(&self.silent),
