@@ -234,7 +234,7 @@ pub enum Obstacle {
     /// Too few voters have vouched for the epoch of a receipt.
     #[error(
         "a reply has arrived, but no quorum has confirmed that epoch {} is current; if the replicas run release 0.1.1, \
-         the client must reach a quorum of them directly",
+         the client must reach a quorum of them",
         .0.get()
     )]
     Unconfirmed(Epoch),

@@ -64,6 +64,8 @@ impl SignedSession {
             (Subject::Sequence(_), _) if matches!(outcome, LogOutcome::Gap { expected } if expected > acknowledged) => {
                 refused(RefusalKind::Unavailable)
             }
+            // The session table is full, and takes only a frame that shows a recent block. The next one does.
+            (Subject::Open, _) if matches!(outcome, LogOutcome::OverWindow { .. }) => refused(RefusalKind::Unavailable),
             (Subject::Open, Some(FailureCode::NotAuthorized)) => {
                 self.reject_unsent_writes();
                 refused(RefusalKind::Unavailable)

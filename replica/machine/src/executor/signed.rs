@@ -7,6 +7,7 @@
 //! Frames never expire, so a faulty replica can fill a block with old reads and retries. From feature level 5 on, those
 //! have budgets apart from that of new writes. If one runs out, the *fresher* frames are served: those whose client had
 //! seen a later block. A client that is turned away has seen this block, so its next frame outranks every replay.
+//! In the same way, only a fresh frame opens a session in a full table.
 
 use std::cmp::Reverse;
 
@@ -107,7 +108,7 @@ impl Executor {
                 };
                 match &verdict {
                     Verdict::Cached(outcome) if prefers_fresh => {
-                        retries.push((Reverse(freshness), verdicts.len(), outcome_bytes(outcome)));
+                        retries.push((Reverse(freshness.unwrap_or_default()), verdicts.len(), outcome_bytes(outcome)));
                     }
                     Verdict::Cached(outcome) => recalled_bytes += outcome_bytes(outcome),
                     _ => {}
@@ -167,7 +168,7 @@ impl Executor {
         at: Position,
         request: Request<&'a [u8]>,
         authority: &Authority,
-        freshness: Height,
+        seen: Option<Height>,
         header: &BlockHeader,
         batch: &mut Batch<'a>,
     ) -> Verdict {
@@ -183,12 +184,14 @@ impl Executor {
         if session_of(&request).and_then(|id| self.sessions.nonce(id)).is_some_and(|nonce| !nonce.starts_with(&owner)) {
             return decided(Err(FailureCode::NotAuthorized));
         }
-        let needs_admin = request.needs_admin();
+        let (needs_admin, freshness) = (request.needs_admin(), seen.unwrap_or_default());
         match request {
             // The nonce records the owner, so that no client can use or guess the session of another.
             Request::Command(Command::OpenSession { mut nonce }) => {
                 nonce[..owner.len()].copy_from_slice(&owner);
-                Verdict::Decided(self.sessions.open(at, nonce))
+                let is_stale = self.system.level() >= FeatureLevel::CLOCKS
+                    && seen.is_some_and(|seen| self.sessions.is_stale_open(&nonce, seen));
+                Verdict::Decided(if is_stale { RETRY } else { self.sessions.open(at, nonce) })
             }
             Request::Command(
                 command @ (Command::CloseSession { .. } | Command::Execute { .. } | Command::Resolve { .. }),
@@ -216,8 +219,8 @@ impl Executor {
 }
 
 /// Returns the last block that the signer of a frame had seen. An impossible height stems from a random nonce.
-fn freshness(frame: &[u8], header: &BlockHeader) -> Height {
-    Frame::seen_height(frame).filter(|seen| *seen < header.height).unwrap_or_default()
+fn freshness(frame: &[u8], header: &BlockHeader) -> Option<Height> {
+    Frame::seen_height(frame).filter(|seen| *seen < header.height)
 }
 
 /// Replaces the verdicts of the duplicates within a block whose replies exceed [`REPEATED_BYTES_MAX`].

@@ -89,6 +89,18 @@ impl Sessions {
         Outcome::SessionOpened { session }
     }
 
+    /// Returns true if opening would evict a session, although the client has not `seen` the blocks in which the recent
+    /// sessions were opened. Such an open may be a replay, and enough of those would evict a session before its first use.
+    pub fn is_stale_open(&self, nonce: &[u8; 16], seen: Height) -> bool {
+        self.live.len() as u64 >= u64::from(self.sessions_max)
+            && !self.by_nonce.contains_key(nonce)
+            && self
+                .live
+                .keys()
+                .nth_back(self.newcomers_max().saturating_sub(1))
+                .is_some_and(|recent| seen < recent.height)
+    }
+
     /// Returns the nonce with which a live session was opened.
     pub fn nonce(&self, session: SessionId) -> Option<&[u8; 16]> {
         self.live.get(&session).map(|live| &live.nonce)

@@ -104,6 +104,26 @@ fn replayed_retries_displace_neither_a_write_nor_a_new_retry() {
 }
 
 #[test]
+fn replayed_opens_evict_no_session_and_keep_no_client_out() {
+    let open = |nonce| Request::Command(Command::OpenSession { nonce: [nonce; 16] });
+    let opened = |outcome: &Outcome| match outcome {
+        Outcome::SessionOpened { session } => Some(*session),
+        _ => None,
+    };
+    let replays = frame(1, &(10..200).map(open).collect::<Vec<_>>());
+    for (tick, served) in [(None, 0), (Some(1), 1)] {
+        let mut service = Service::new(tick);
+        service.session = opened(&service.apply(&[frame(0, &[open(2)]), replays.clone()])[0]).unwrap();
+        assert_eq!(replies(&service.apply(&[frame(3, &[service.execute(1, put("new", 1))])])), served);
+
+        // The table is full. A new client gets in with its second frame, and one of release 0.1.1 with its first.
+        assert_eq!(opened(&service.apply(&[frame(0, &[open(3)])])[0]).is_some(), tick.is_none());
+        let outcomes = service.apply(&[replays.clone(), frame(5, &[open(3)]), frame(0x77_7777_7777, &[open(4)])]);
+        assert_eq!(outcomes[190..].iter().filter_map(opened).count(), 2);
+    }
+}
+
+#[test]
 fn second_membership_change_cannot_share_the_success_of_the_first() {
     let changes = [5, 6].map(|seed| Change::AddStandby { replica: key(seed).public_key().replica_id() });
     let requests = changes.map(|change| Request::ChangeMembers { change, epoch: Epoch::FIRST });
