@@ -200,6 +200,7 @@ impl Driver {
             }
             self.pool.flush();
             self.with_signed(SignedSession::flush);
+            self.seek_quorum();
         }
         self.calls.close();
         while let Ok(call) = self.calls.try_recv() {

@@ -47,6 +47,8 @@ const CONNECTED: &str = "connected, no answer yet";
 #[derive(Debug)]
 struct Peer {
     address: SocketAddr,
+    /// True for a further connection to the address of another peer.
+    is_extra: bool,
     state: State,
     failures: u32,
     /// The number of consecutive TLS failures.
@@ -295,17 +297,18 @@ impl Pool {
         let wanted: BTreeSet<SocketAddr> =
             self.names.values().flat_map(|name| name.addresses.iter().copied()).collect();
         for address in wanted.difference(&known) {
-            let target = Target(self.next_target);
-            self.next_target += 1;
-            let state = State::Down { retry_at: now };
-            self.peers.insert(
-                target,
-                Peer { address: *address, state, failures: 0, denials: 0, last_status: "not tried yet".to_owned() },
-            );
+            self.add_peer(*address, false, now);
         }
         // An address to which no name resolves any more stays in use until its connection fails.
         self.peers.retain(|_, peer| wanted.contains(&peer.address) || matches!(peer.state, State::Up { .. }));
         self.plan_lookup(name, now);
+    }
+
+    fn add_peer(&mut self, address: SocketAddr, is_extra: bool, now: Instant) {
+        let (state, last_status) = (State::Down { retry_at: now }, "not tried yet".to_owned());
+        let peer = Peer { address, is_extra, state, failures: 0, denials: 0, last_status };
+        self.peers.insert(Target(self.next_target), peer);
+        self.next_target += 1;
     }
 
     fn plan_lookup(&mut self, name: &str, now: Instant) {
@@ -381,7 +384,7 @@ impl Pool {
                 let _ = write!(text, "{}{name} ({error})", separator(&text));
             }
         }
-        for peer in self.peers.values() {
+        for peer in self.peers.values().filter(|peer| !peer.is_extra) {
             let separator = separator(&text);
             let _ = match self.routes.address_of(peer.address) {
                 Some(address) => write!(text, "{separator}{address} ({})", peer.last_status),

@@ -42,6 +42,16 @@ impl Driver {
         session.obstacle()
     }
 
+    /// Looks for more voters while a receipt lacks a quorum, as those of release 0.1.1 do.
+    pub(super) fn seek_quorum(&mut self) {
+        if let (Protocol::Signed(session, _), Some(Obstacle::Unconfirmed(_))) = (&self.protocol, self.obstacle())
+            && !self.pool.is_connecting()
+        {
+            self.pool.fan_out(session.history().newest().quorum(), Instant::now());
+            self.describe_endpoints();
+        }
+    }
+
     /// Calls the signed session and carries out its actions. It does nothing in the crash model.
     pub(super) fn with_signed(&mut self, call: impl FnOnce(&mut SignedSession, Micros) -> Vec<SignedAction>) {
         let now = self.micros(Instant::now());

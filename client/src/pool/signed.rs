@@ -15,6 +15,8 @@ use crate::connection::{Link, Located};
 
 /// The number of addresses that are used of a reported name: one for each IP version.
 pub(super) const ADDRESSES_PER_NAME_MAX: usize = 2;
+/// The number of further connections for each voter of a quorum. A balancer that picks at random then rarely misses one.
+const FAN_OUT: usize = 4;
 
 impl Name {
     fn is_untried(&self) -> bool {
@@ -54,8 +56,21 @@ impl Pool {
         }
     }
 
+    /// Opens further connections to the endpoints, unless a `quorum` of addresses is connected. Behind a load balancer,
+    /// they lead to further replicas. They may also all lead to one, so they count only as suggestions.
+    pub(crate) fn fan_out(&mut self, quorum: usize, now: Instant) {
+        let connected = self.targets();
+        if connected.len() >= quorum || self.peers.values().any(|peer| peer.is_extra) {
+            return;
+        }
+        let endpoints = connected.iter().filter(|it| self.is_configured(**it)).map(|it| self.peers[it].address);
+        for address in endpoints.cycle().take(FAN_OUT * quorum).collect::<Vec<_>>() {
+            self.add_peer(address, true, now);
+        }
+    }
+
     fn is_configured(&self, target: Target) -> bool {
-        let Some(peer) = self.peers.get(&target) else { return false };
+        let Some(peer) = self.peers.get(&target).filter(|peer| !peer.is_extra) else { return false };
         self.names.values().any(|name| name.configured && name.addresses.contains(&peer.address))
     }
 

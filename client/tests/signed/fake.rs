@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::service::{Service, key};
+use crate::service::{Service, key, signatures};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
@@ -25,6 +25,8 @@ pub enum Lie {
     Silence,
     /// Executes each frame twice, and returns the second receipt.
     Replay,
+    /// Delivers only f+1 signatures, as release 0.1.1 does, and names no address.
+    OldRelease,
 }
 
 pub struct State {
@@ -106,6 +108,10 @@ impl Replica {
             Some(Lie::WrongReply) => receipts[0].replies[0].outcome = Outcome::Replied { reply: "lie".into() },
             Some(Lie::Silence) => receipts.clear(),
             Some(Lie::Replay) => receipts = state.service.execute(&frame),
+            Some(Lie::OldRelease) => {
+                let (service, signers) = (state.service.genesis.service, [1, 2.max(self.index as u8 + 1)]);
+                receipts.iter_mut().for_each(|it| it.signatures = signatures(service, it.statement, &signers));
+            }
             Some(Lie::Hint(_)) | None => {}
         }
         receipts.iter().map(|receipt| Submitted::Receipt(receipt.encode())).collect()
@@ -164,6 +170,9 @@ impl client_server::Client for Replica {
     /// Every replica claims to lead. One that lies also claims to be the only voter.
     async fn locate(&self, _: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
         let state = self.fake.state();
+        if state.lie == Some(Lie::OldRelease) {
+            return Ok(Response::new(v1::LocateResponse::default()));
+        }
         let hint = |index: usize| {
             let (replica, address) = (state.service.genesis.voters[index], self.fake.addresses[index].clone());
             v1::LeaderHint::from(lockstep_wire::Leader { replica, address })

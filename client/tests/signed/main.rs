@@ -64,6 +64,25 @@ async fn one_liar_neither_deceives_nor_holds_the_client() {
 }
 
 #[tokio::test]
+async fn client_reaches_a_quorum_of_old_replicas_through_one_load_balancer() {
+    let fake = Fake::start().await;
+    fake.lie_next(Lie::OldRelease);
+    fake.state().all_lie = true;
+    let balancer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, replicas) = (balancer.local_addr().unwrap(), fake.addresses.clone());
+    tokio::spawn(async move {
+        for replica in replicas.iter().cycle() {
+            let mut near = balancer.accept().await.unwrap().0;
+            let mut far = tokio::net::TcpStream::connect(replica).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    let options = ClientOptions { endpoints: vec![address.to_string()], ..fake.options() };
+    let client = Client::connect_signed(options, fake.credentials(ADMIN)).unwrap();
+    assert_eq!(client.execute(ADD).await.unwrap(), "1");
+}
+
+#[tokio::test]
 async fn client_finds_the_other_replicas_through_one_endpoint() {
     let fake = Fake::start().await;
     let options = ClientOptions { endpoints: fake.addresses[..1].to_vec(), ..fake.options() };
