@@ -118,7 +118,8 @@ impl AdminService {
     async fn status_of(&self, running: &Running, base: ReplicaStatus, access: &Access) -> StatusReport {
         let mut status = running.core.fresh_status().await;
         access.redact_status(&mut status);
-        let usage = quota::usage(&status);
+        // The size and the quota of an old state would mislead. A low disk may be the reason why the rebuild lasts.
+        let usage = (!status.is_rebuilding || status.usage.disk_low).then(|| quota::usage(&status));
         let byzantine = status.byzantine.as_ref().map(|byzantine| v1::ByzantineStatus {
             round: byzantine.round,
             evidence: byzantine.evidence.iter().map(Encoding::encode).collect(),
@@ -169,7 +170,7 @@ impl AdminService {
             ..base
         };
         let mut report = StatusReport::new(status, code);
-        report.usage = Some(usage);
+        report.usage = usage;
         report.byzantine = byzantine;
         report.timer_failure = running.core.timer_failure.get();
         report.machine = running.core.view().map(|view| view.status().clone());

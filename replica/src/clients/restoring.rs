@@ -36,6 +36,9 @@ pub(crate) fn check_restored(process: &Process, running: &Running) -> Result<(),
         return Ok(());
     }
     let message = match import_state(running) {
+        _ if running.core.status.borrow().is_rebuilding => {
+            return Err(process.refuse(Reason::NotStarted, "this replica is rebuilding its state; retry".to_owned()));
+        }
         ImportState::Begun(it) => format!("the service is being restored ({} of {} parts)", it.parts_done, it.parts),
         _ => "the service is waiting to be restored".to_owned(),
     };
@@ -56,9 +59,14 @@ pub(super) fn uses_machine(frame: &Frame) -> bool {
     })
 }
 
-/// Returns the status of the restore, if the service waits for one, is in one or has had one.
+/// Returns the status of the restore, if the service waits for one, is in one or has had one. A state that is being
+/// rebuilt may predate the restore, and so proves nothing.
 pub(crate) fn restore_status(process: &Process) -> Option<v1::RestoreStatus> {
-    match process.running().map(import_state).unwrap_or_default() {
+    let state = match process.running() {
+        Some(running) => running.core.view()?.import(),
+        None => ImportState::default(),
+    };
+    match state {
         ImportState::Possible => process.args.await_restore.then(v1::RestoreStatus::default),
         ImportState::RuledOut => None,
         ImportState::Begun(progress) => Some(v1::RestoreStatus {

@@ -192,3 +192,17 @@ async fn watchers_are_limited_and_released_when_clients_leave() {
     exports(replica, "lockstep_watchers 0").await;
     watch(replica, None, "").await.expect("the permits are free again");
 }
+
+#[tokio::test]
+async fn replica_that_returns_alone_serves_neither_a_watch_nor_its_machine_status() {
+    let mut service = with_probe(3).await;
+    call(&service.replicas[0], "emit t first").await;
+    service.replicas.iter_mut().for_each(Replica::kill);
+    service.replicas[0].start();
+    let alone = &service.replicas[0];
+    alone.reports(Some(lockstep_types::NotReadyCode::NoLeader)).await;
+    assert_eq!(send(alone, "GET /v1/status", &[], b"").await.json().await["machine"], Value::Null);
+    for after in [None, Some(0), Some(1)] {
+        assert_eq!(watch(alone, after, "").await.unwrap_err().code(), Code::Unavailable);
+    }
+}

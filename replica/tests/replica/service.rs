@@ -113,10 +113,9 @@ impl Replica {
         Replica { ip, data, program, log, options, disk: None, ulimit: None, credentials: None, child: None }
     }
 
-    /// Sets an option, given as `--name=value`, for the next start.
+    /// Sets an option, given as `--name` or `--name=value`, for the next start.
     pub fn option(&mut self, option: &str) {
-        let (name, _) = option.split_once('=').expect("the option has a value");
-        self.options.retain(|other| other.split_once('=').is_none_or(|(other, _)| other != name));
+        self.options.retain(|other| other.split('=').next() != option.split('=').next());
         self.options.push(option.to_owned());
     }
 
