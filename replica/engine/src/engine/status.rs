@@ -152,6 +152,8 @@ impl<D: Disk> Engine<D> {
         let is_waiting = match self.consensus.bft() {
             // Byzantine voters wait for a slow state machine.
             Some(bft) => bft.awaits_decision() && !self.execution.is_busy(),
+            // A halted leader proposes nothing, so its requests never reach the log.
+            None if self.divergence.is_halted() && self.consensus.is_leader() => true,
             None => self.consensus.chain().head().height > committed,
         };
         self.observer.poll(now, committed, is_waiting);

@@ -58,6 +58,7 @@ fn repeated_divergence_waits_for_third_replica() {
     (0..2_000).for_each(|_| group.turn());
     assert!(!group.answers.contains_key(&late));
     assert_eq!(group.status(leader).applied, applied);
+    group.until("the leader reports the stall", |group| group.status(leader).symptoms.stalled_for.is_some());
     group.up(laggard);
     group.until("the waiting request is answered", |group| group.answers.contains_key(&late));
     group.until("the diverged replica is fenced", |group| has_state(group, diverged, StateDoubt::FencedAgain));

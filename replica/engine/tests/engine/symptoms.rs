@@ -33,7 +33,10 @@ fn leader_whose_followers_cannot_write_reports_a_stall() {
     let leader = group.leader().unwrap();
     group.hosts.iter_mut().for_each(|(at, host)| host.stalled = *at != slot(leader));
     group.send(leader, Operation::Command(Command::Plain { body: put().encode() }.encode()));
-    group.until("the leader reports the stall", |group| is_stalled(group, leader));
+    group.run_for_ms(2_900);
+    assert!(!is_stalled(&group, leader));
+    group.run_for_ms(200);
+    assert!(is_stalled(&group, leader));
     group.hosts.values_mut().for_each(|host| host.stalled = false);
     group.until("the stall has ended", |group| !is_stalled(group, leader));
 }
