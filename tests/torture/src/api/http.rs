@@ -132,6 +132,7 @@ impl Http {
                         changes.record(sequence, serde_json::from_str(payload).map_err(|_| unexpected(data))?)?;
                     }
                     None if event["code"] == "unavailable" => return Ok(()),
+                    None if event["code"] == "no_leader" && self.endpoints.gateway.is_some() => return Ok(()),
                     None => return Err(unexpected(data)),
                 }
             }
