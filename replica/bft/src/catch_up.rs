@@ -2,6 +2,10 @@
 //!
 //! A certificate proves a block and a membership change, so a replica takes them from any peer. A snapshot has no
 //! certificate. The host installs one only if f+1 voters of the newest proven epoch announce it.
+//!
+//! f+1 keys of an epoch that has ended may all be faulty. Unless a quorum of other voters confirms its epoch, a replica
+//! therefore first waits for a correct peer to prove a later one. It cannot insist on that quorum: with f voters down,
+//! the service needs this replica's vote.
 
 use lockstep_consensus::{Chain, Moment};
 use lockstep_proof::{CertifiedBlock, EpochChange, ProofError, Verified};
@@ -14,6 +18,8 @@ use crate::{EPOCHS_MAX, Fault, Message, Record, Replica, Status};
 
 /// The microseconds between two replies with blocks to one peer. It bounds the reads that a faulty peer can cause.
 const SERVE_PAUSE: u64 = 10_000;
+/// The number of election timeouts for which a replica waits for membership changes before it fetches a snapshot.
+const EPOCH_WAIT: u64 = 4;
 
 /// The state of this replica's requests for blocks.
 #[derive(Debug, Default)]
@@ -21,6 +27,8 @@ pub(crate) struct CatchUp {
     /// The time from which blocks are requested. A peer that is just ahead is normal, so the first request waits.
     due_at: Option<Moment>,
     request: Option<Request>,
+    /// The time since which this replica has needed a snapshot, and has learned of no membership change.
+    stranded_since: Option<Moment>,
 }
 
 /// A request that has not been answered yet.
@@ -81,6 +89,7 @@ impl Replica {
             // A member that this change removes is still a peer, and should learn of it.
             self.broadcast(Message::Epochs(vec![change.clone()]));
             self.update_peers();
+            self.catch_up.stranded_since = None;
         }
         Ok(())
     }
@@ -148,10 +157,16 @@ impl Replica {
         {
             peer.avoid(now, timeout);
         }
+        if !self.is_behind() {
+            self.catch_up.stranded_since = None;
+        } else if self.needs_snapshot() {
+            self.catch_up.stranded_since.get_or_insert(now);
+        }
         match self.best_source().filter(|_| self.catch_up.request.is_none() && self.takes_decided_blocks()) {
             Some(source) if now >= *self.catch_up.due_at.get_or_insert(now.plus(self.options.heartbeat / 4)) => {
                 let after = self.chain.head().height;
-                self.catch_up = CatchUp { request: Some(Request { peer: source, sent_at: now, after }), due_at: None };
+                self.catch_up.request = Some(Request { peer: source, sent_at: now, after });
+                self.catch_up.due_at = None;
                 // Every peer gets another chance eventually, so that one that trickles blocks does not stay the best.
                 self.peers.iter_mut().for_each(|(_, peer)| peer.fetch_cost -= peer.fetch_cost.div_ceil(4));
                 self.send(source, Message::Fetch(after));
@@ -173,16 +188,28 @@ impl Replica {
         serving.chain(reply).chain(self.catch_up.due_at).min()
     }
 
+    fn is_behind(&self) -> bool {
+        let ahead = self.peers.live_voters(self.config(), self.now).filter(|it| it.head > self.chain.head().height);
+        ahead.count() > self.config().liars_max()
+    }
+
+    /// Returns true if f+1 voters of the newest known epoch may vouch for a snapshot.
+    pub fn trusts_epoch(&self) -> bool {
+        let (configuration, wait) = (self.config(), self.options.timeout.saturating_mul(EPOCH_WAIT));
+        let confirming = self.peers.live_voters(configuration, self.now).filter(|it| it.epoch == configuration.epoch());
+        confirming.count() >= configuration.quorum()
+            || self.catch_up.stranded_since.is_some_and(|since| self.now.since(since) >= wait)
+    }
+
     /// Returns true if this replica is behind and cannot expect to get its next block from a log.
     pub fn needs_snapshot(&self) -> bool {
         let (configuration, head) = (self.config(), self.chain.head().height);
-        let voters = || self.peers.live_voters(configuration, self.now);
-        let compacted = voters().filter(|status| status.base > head).count();
-        let is_behind = voters().filter(|status| status.head > head).count() > configuration.liars_max();
+        let compacted = self.peers.live_voters(configuration, self.now).filter(|status| status.base > head).count();
         // A voter of the genesis may have been removed and compromised since, so a new member waits for its own epoch.
         let is_member = configuration.member(self.me).is_some();
         is_member
-            && (compacted > configuration.liars_max() || (is_behind && compacted > 0 && self.best_source().is_none()))
+            && (compacted > configuration.liars_max()
+                || (compacted > 0 && self.is_behind() && self.best_source().is_none()))
     }
 
     /// Moves the chain onto a snapshot that the host has installed, unless the chain has reached it in the meantime.

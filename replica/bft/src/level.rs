@@ -13,7 +13,7 @@ use crate::Replica;
 use crate::journal::Note;
 
 /// The microseconds for which an upgraded quorum waits for the other members.
-const PATIENCE: u64 = 3_600_000_000;
+const WAIT_FOR_ALL: u64 = 3_600_000_000;
 /// The further microseconds after which voters replace a leader that does not raise the level.
 const GRACE: u64 = 60_000_000;
 
@@ -83,7 +83,7 @@ impl Replica {
 
     /// Returns true if the patience of a live quorum ended `margin` ago.
     fn has_waited(&self, margin: u64) -> bool {
-        let wait = if self.level.is_founder { margin } else { PATIENCE.saturating_add(margin) };
+        let wait = if self.level.is_founder { margin } else { WAIT_FOR_ALL.saturating_add(margin) };
         let live = self.config().voters().keys().filter(|voter| self.progress(**voter).is_some());
         live.filter(|voter| self.has_supported(**voter, wait)).count() >= self.config().quorum()
     }

@@ -22,6 +22,7 @@
 //! | `time`, `level` | State and check a block's timestamp and tick, and decide when blocks start to have ticks |
 //! | `pacemaker` | Runs timeouts only while there is work, and retransmits |
 //! | `mempool` | Holds signed frames until a block includes them, and notices censorship |
+//! | `barrier` | Finds a height above everything that was decided before this process started |
 //! | `space` | Holds blocks back while the local disk has no space for them |
 //! | `catch_up`, `peers` | Fetch decided blocks and membership changes by their certificates |
 //!
@@ -34,6 +35,7 @@
 //! `docs/protocol-byzantine.md` specifies the protocol.
 
 mod ballots;
+mod barrier;
 mod catch_up;
 mod driver;
 mod effects;

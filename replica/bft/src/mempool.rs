@@ -23,14 +23,17 @@ const RECENT_MAX: usize = 16_384;
 /// The bytes of a body that are not frames: their count, the tick and the snapshot marker.
 const BODY_OVERHEAD: usize = 22;
 
-/// The number of blocks by which a replica may lag and still know whether its last capacity report is outdated.
-const REPORT_LAG_MAX: u64 = 8;
+/// The number of blocks by which a replica may lag and still submit frames of its own.
+const LAG_MAX: u64 = 8;
 
 // These times are in units of the propose timeout.
 /// A relayed frame is overdue after this time, if a block had space for it.
 const OVERDUE: u64 = 2;
-/// It is overdue after this time in any case, because a leader can fill its blocks with other frames.
-const OVERDUE_WHEN_FULL: u64 = 20;
+/// Full blocks excuse a leader for this time in total, because it can fill them with replays. A limit for each frame
+/// would let it hold every request back until its client gives up. Under real overload, the voters take turns to lead.
+const EXCUSED_MAX: u64 = 4;
+/// A leader earns its excuse back this many times more slowly than it uses it.
+const EXCUSE_RECOVERY: u64 = 16;
 /// A frame is dropped after this time. Its client has long since sent a new one.
 const EXPIRY: u64 = 30;
 
@@ -69,7 +72,10 @@ pub(crate) struct Mempool {
     included: BTreeMap<Digest, Height>,
     included_order: VecDeque<(Digest, Height)>,
     /// The time since which the current leader has led. It is not blamed for its predecessors.
-    pub leader_since: Moment,
+    leader_since: Moment,
+    /// The microseconds for which the current leader has left overdue frames pending, as of `excused_at`.
+    excused: u64,
+    excused_at: Moment,
     /// The position of the first frame that has not been sent to `sent_to`.
     unsent: u64,
     sent_to: Option<Slot>,
@@ -92,6 +98,8 @@ impl Mempool {
             included: BTreeMap::new(),
             included_order: VecDeque::new(),
             leader_since: now,
+            excused: 0,
+            excused_at: now,
             unsent: 0,
             sent_to: None,
             scan_at: now,
@@ -142,7 +150,26 @@ impl Mempool {
         unwanted.into_iter().for_each(|id| self.remove(id));
     }
 
-    pub fn on_decided(&mut self, height: Height, body: &Body) {
+    /// Stops blaming the leader for any delay so far.
+    pub fn forgive(&mut self, now: Moment) {
+        (self.leader_since, self.excused) = (now, 0);
+    }
+
+    /// Returns the microseconds for which a frame has been overdue.
+    fn overdue_for(&self, now: Moment, pending: &Pending) -> u64 {
+        let due_at = |relayed_at: Moment| relayed_at.max(self.leader_since).plus(self.timeout.saturating_mul(OVERDUE));
+        pending.relayed_at.map_or(0, |at| now.since(due_at(at)))
+    }
+
+    /// Returns how much of its excuse the leader has used.
+    fn excused(&self, now: Moment) -> u64 {
+        let elapsed = now.since(self.excused_at);
+        let late = self.queue.values().next().map_or(0, |oldest| self.overdue_for(now, oldest)).min(elapsed);
+        self.excused.saturating_sub((elapsed - late) / EXCUSE_RECOVERY).saturating_add(late)
+    }
+
+    pub fn on_decided(&mut self, now: Moment, height: Height, body: &Body) {
+        (self.excused, self.excused_at) = (self.excused(now).min(self.timeout.saturating_mul(EXCUSED_MAX)), now);
         for id in body.frames.iter().map(Frame::id) {
             self.remove(id);
             self.included.insert(id, height);
@@ -179,9 +206,11 @@ impl Mempool {
 
     /// Returns true if a new block omits a frame that is overdue.
     pub fn is_censored(&self, now: Moment, body: &Body, is_full: bool) -> bool {
-        let limit = self.timeout.saturating_mul(if is_full { OVERDUE_WHEN_FULL } else { OVERDUE });
-        let is_overdue =
-            |pending: &&Pending| pending.relayed_at.is_some_and(|at| now.since(at.max(self.leader_since)) > limit);
+        let has_excuse = self.excused(now) < self.timeout.saturating_mul(EXCUSED_MAX);
+        if is_full && has_excuse {
+            return false;
+        }
+        let is_overdue = |pending: &&Pending| self.overdue_for(now, pending) > 0;
         let mut overdue: BTreeSet<Digest> =
             self.queue.values().take_while(is_overdue).map(|it| it.frame.id()).collect();
         body.frames.iter().for_each(|frame| _ = overdue.remove(&frame.id()));
@@ -241,10 +270,15 @@ impl Replica {
         revoked.into_iter().for_each(|id| self.mempool.remove(id));
     }
 
+    /// Returns true if there is a leader, and `height` is close to the network's head.
+    pub(crate) fn is_current(&self, height: Height) -> bool {
+        self.leader().is_some() && self.network_head().above(height) <= LAG_MAX
+    }
+
     /// Submits this replica's capacity, unless it has just done so or lags. The host repeats this until it is executed.
     pub fn report_capacity(&mut self, now: Moment, capacity: Capacity) {
         self.now = now;
-        if now < self.report_at || self.leader().is_none() || self.network_head().above(self.applied) > REPORT_LAG_MAX {
+        if now < self.report_at || !self.is_current(self.applied) {
             return;
         }
         self.report_at = now.plus(self.options.timeout.saturating_mul(2));
@@ -338,9 +372,9 @@ mod tests {
         assert!(!mempool.is_censored(at(OVERDUE), &with, false));
         // Full blocks excuse the leader only for a while.
         assert!(!mempool.is_censored(at(OVERDUE), &without, true));
-        assert!(mempool.is_censored(at(OVERDUE_WHEN_FULL), &without, true));
+        assert!(mempool.is_censored(at(OVERDUE + EXCUSED_MAX), &without, true));
 
-        mempool.leader_since = at(OVERDUE_WHEN_FULL);
-        assert!(!mempool.is_censored(at(OVERDUE_WHEN_FULL + 1), &without, false));
+        mempool.forgive(at(20));
+        assert!(!mempool.is_censored(at(21), &without, false));
     }
 }

@@ -9,6 +9,7 @@ use lockstep_types::limits::BLOCK_BYTES_MAX;
 use lockstep_types::{FeatureLevel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
 
 use crate::ballots::Ballots;
+use crate::barrier::Barrier;
 use crate::catch_up::CatchUp;
 use crate::journal::WriteQueue;
 use crate::level::Level;
@@ -67,6 +68,7 @@ pub struct Replica {
     pub(crate) previous: Ballots,
     pub(crate) evidence: BTreeMap<ReplicaId, Evidence>,
     pub(crate) mempool: Mempool,
+    pub(crate) barrier: Barrier,
     pub(crate) demand: Demand,
     pub(crate) peers: Peers,
     pub(crate) catch_up: CatchUp,
@@ -129,6 +131,7 @@ impl Replica {
             previous: Ballots::default(),
             evidence: recovered.evidence.iter().map(|evidence| (evidence.offender(), *evidence)).collect(),
             mempool: Mempool::new(now, options.timeout),
+            barrier: Barrier::default(),
             demand: Demand::new(now),
             peers: Peers::new(options.timeout),
             catch_up: CatchUp::default(),
@@ -275,7 +278,8 @@ impl Replica {
     }
 
     pub(crate) fn on_leader_changed(&mut self) {
-        (self.is_handing_over, self.mempool.leader_since) = (false, self.now);
+        self.is_handing_over = false;
+        self.mempool.forgive(self.now);
     }
 
     pub(crate) fn declines(&self) -> bool {

@@ -118,7 +118,7 @@ impl Replica {
         }
         if self.space.is_exhausted() {
             // The leader is not to blame for this delay.
-            self.mempool.leader_since = self.now;
+            self.mempool.forgive(self.now);
         }
         self.retry_proposals(self.voting.round());
     }

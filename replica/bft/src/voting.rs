@@ -415,7 +415,8 @@ impl Replica {
         }
         self.chain.put(&header, hash);
         self.space.on_decided(&body);
-        self.mempool.on_decided(header.height, &body);
+        self.mempool.on_decided(self.now, header.height, &body);
+        self.barrier.on_decided(header.height, &body);
         self.demand.on_decided(self.now, &body);
         self.start_height();
     }

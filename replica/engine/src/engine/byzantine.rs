@@ -15,6 +15,7 @@ use super::Engine;
 use crate::client::{FrameRefusal, Token};
 use crate::consensus::ConsensusView;
 use crate::log::ReadError;
+use crate::rollback::BootReport;
 use crate::ticker;
 
 /// The number of blocks by which the execution of a healthy replica follows the decisions of a busy service.
@@ -121,10 +122,17 @@ impl<D: Disk> Engine<D> {
         bft.set_tick(state.next_timer.filter(|_| state.applied == bft.chain().head().height).map(ticker::idle_pause));
         let clock = self.clock.read(now);
         bft.set_clock_disputed(clock.is_disputed);
-        bft.poll(now, clock.time);
-        if self.execution.lacks_floor() && bft.leader().is_some() {
-            self.execution.set_floor(bft.network_head());
+        if self.execution.lacks_floor() {
+            let BootReport { boot, nonce, .. } = self.rollback.own_report();
+            // At its first start, a voter of the genesis has no past, not even that of a member which it replaces.
+            let floor = if boot == 1 && self.snapshots.spec().genesis.configuration().voter(bft.me()).is_some() {
+                bft.leader().map(|_| bft.network_head())
+            } else {
+                bft.barrier(now, (u128::from(boot) << 64 | u128::from(nonce)).to_be_bytes())
+            };
+            floor.into_iter().for_each(|height| self.execution.set_floor(height));
         }
+        bft.poll(now, clock.time);
         receipts.poll(now, &mut self.outbox);
         self.apply_byzantine_effects();
     }
@@ -165,6 +173,6 @@ impl<D: Disk> Engine<D> {
     }
 
     pub(super) fn needs_vouched_snapshot(&self) -> bool {
-        self.consensus.bft().is_some_and(lockstep_bft::Replica::needs_snapshot)
+        self.consensus.bft().is_some_and(|bft| bft.needs_snapshot() && bft.trusts_epoch())
     }
 }

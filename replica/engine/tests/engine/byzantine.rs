@@ -13,6 +13,7 @@ use lockstep_types::{
 use lockstep_wal::FileDisk;
 
 use crate::group::byzantine::{ADMIN, put, signer};
+use crate::group::machine::EMIT;
 use crate::group::{Group, slot};
 
 const DONE: Outcome = Outcome::Replied { reply: Bytes::new() };
@@ -122,6 +123,53 @@ fn lagging_replica_installs_a_snapshot_and_votes_again() {
     group.down(2);
     assert_eq!(group.version(4), 40);
     assert_eq!(group.status(4).snapshots.counters.installed, 1);
+}
+
+#[test]
+fn two_old_keys_cannot_outrun_the_news_of_a_membership_change() {
+    let mut group = start();
+    group.down(4);
+    group.signed_change(1, Change::AddStandby { replica: signer(5).public_key().replica_id() });
+    group.up(5);
+    group.until("the standby has caught up", |group| group.status(5).head == group.status(1).head);
+    group.signed_change(1, Change::Promote { slot: slot(5) });
+    let changes = group.history(1).changes_from(Epoch::FIRST).to_vec();
+    [1, 2, 3, 5].into_iter().for_each(|number| group.down(number));
+    group.up(4);
+
+    let head = Height::new(1_000);
+    let status = Status { head, base: head, epoch: Epoch::FIRST, declines: false, wants_block: false };
+    let kept = vec![SnapshotRef { block: BlockRef { height: head, ..BlockRef::GENESIS }, manifest: Digest::ZERO }];
+    let is_fetching_after = |group: &mut Group, tenths| {
+        (0..tenths).any(|_| {
+            for from in [1, 2] {
+                let message = PeerMessage::Snapshots { kept: kept.clone(), wants_reply: false, wants_snapshot: false };
+                group.inject(from, 4, Message::Status(status));
+                group.deliver(4, Event::Peer { from: slot(from), epoch: Epoch::FIRST, message });
+            }
+            run(group, 100);
+            group.status(4).snapshots.fetching.is_some()
+        })
+    };
+    assert!(!is_fetching_after(&mut group, 19));
+    // The news may be incomplete, so the wait starts again.
+    group.inject(3, 4, Message::Epochs(changes));
+    assert!(!is_fetching_after(&mut group, 19));
+    assert!(is_fetching_after(&mut group, 3), "f+1 voters must suffice while the others are down");
+}
+
+#[test]
+fn diverged_voter_rebuilds_its_state() {
+    let mut group = Group::stopped_byzantine(EngineOptions::default());
+    let machines: Vec<_> = (1..=4).map(|number| group.up_with_background(number)).collect();
+    group.until_ready(&[1, 2, 3, 4]);
+    let session = group.open_session(1, ADMIN).id;
+    machines[3].miswrite_event();
+    let emit = Command::Execute { session, sequence: 1, acknowledged: 0, body: EMIT.into() };
+    group.signed(1, ADMIN, Request::Command(emit)).unwrap();
+    group.until("the voter rebuilds", |group| group.status(4).divergences.rebuilds == 1);
+    group.until_ready(&[4]);
+    assert_eq!(group.topics(4), ["right"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lockstep_engine::{Answer, EngineOptions, Operation};
 use lockstep_proof::Request;
-use lockstep_types::{FeatureLevel, Outcome};
+use lockstep_types::{Command, FeatureLevel, Outcome};
 
 use crate::group::byzantine::ADMIN;
 use crate::group::machine::{EMIT, SET_TIMER, TIME, TIMER_MS, plain, start};
@@ -115,8 +115,13 @@ fn step_of_all_clocks_counts_only_if_it_lasts() {
     assert_eq!(group.status(1).clock.log_ahead_ms.div_ceil(3_600_000), 24);
 }
 
-/// Makes a call with an idempotency key, in a new session.
+/// Makes a call with an idempotency key, outside of any earlier session.
 fn keyed(group: &mut Group, key: String, body: &'static [u8]) {
+    if !group.running(1).engine.is_byzantine() {
+        let answer =
+            group.ask(1, Operation::Command(Command::Idempotent { key: key.into(), body: body.into() }.encode()));
+        return assert!(matches!(answer, Answer::Outcome(Outcome::Replied { .. })), "{answer:?}");
+    }
     let (session, body) = (group.open_session(1, ADMIN).id, Bytes::from(body));
     let outcome =
         group.signed(1, ADMIN, Request::Keyed { session, sequence: 1, acknowledged: 0, key: key.into(), body });
@@ -125,8 +130,9 @@ fn keyed(group: &mut Group, key: String, body: &'static [u8]) {
 
 #[test]
 fn no_step_of_any_number_of_clocks_expires_a_key_or_freezes_a_timer() {
-    for stepped in 1..=4 {
-        let (mut group, mut expected) = (byzantine_service(), vec!["right"]);
+    let crash = (1..=3).map(|stepped| (crash_service(), stepped, vec!["right"; 2]));
+    let byzantine = (1..=4).map(|stepped| (byzantine_service(), stepped, vec!["right"]));
+    for (mut group, stepped, mut expected) in crash.chain(byzantine) {
         keyed(&mut group, "once".into(), EMIT);
         for offset_ms in [STEP_MS, 0, -STEP_MS] {
             set_clocks(&mut group, 1..=stepped, offset_ms);

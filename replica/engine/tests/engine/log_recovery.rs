@@ -106,6 +106,18 @@ fn lose_log_tail(group: &Group, number: u32, how: &str) {
 }
 
 #[test]
+fn majority_without_its_log_tails_elects_no_leader() {
+    let mut group = Group::start(3);
+    group.write(3);
+    group.until_quiescent();
+    (1..=3).for_each(|number| group.down(number));
+    (1..=2).for_each(|number| lose_log_tail(&group, number, "removed"));
+    (1..=3).for_each(|number| group.up(number));
+    group.run_for_ms(5_000);
+    assert_eq!(group.leader(), None);
+}
+
+#[test]
 fn lost_tail_and_hard_state_recover_via_round_reservation() {
     for how in ["removed", "truncated"] {
         let mut group = Group::start(3);

@@ -1,8 +1,11 @@
 //! A replica serves nothing from a state that is older than one that it has served before.
 
-use lockstep_engine::{Answer, Operation, Refusal};
+use lockstep_engine::{Answer, EngineOptions, Operation, Refusal};
+use lockstep_proof::Request;
 use lockstep_types::Height;
 
+use crate::byzantine::has_precommit;
+use crate::group::byzantine::ADMIN;
 use crate::group::machine::{TIME, start};
 use crate::group::{Group, slot, with_laggard};
 
@@ -45,6 +48,40 @@ fn follower_does_not_go_back_to_what_its_own_disk_had() {
     group.up(follower);
     assert!(group.status(follower).head < before);
     assert!(first_served(&mut group, follower) >= before);
+}
+
+#[test]
+fn byzantine_voter_does_not_take_its_floor_from_the_heads_that_peers_claim() {
+    let mut group = Group::byzantine(EngineOptions::default());
+    group.hosts.get_mut(&slot(4)).unwrap().stalled = true;
+    group.signed(4, ADMIN, Request::MachineStatus).unwrap();
+    let before = served(&group, 4).unwrap();
+    (1..=4).for_each(|number| group.down(number));
+    group.hosts.get_mut(&slot(4)).unwrap().stalled = false;
+    group.up(4);
+    let head = group.status(4).head;
+    assert!(head < before);
+
+    // One voter lags or has lost its last decision, and one lies.
+    let (base, epoch) = (Height::ZERO, lockstep_types::Epoch::FIRST);
+    let status = lockstep_bft::Status { head, base, epoch, declines: false, wants_block: false };
+    (1..=2).for_each(|from| group.inject(from, 4, lockstep_bft::Message::Status(status)));
+    group.run_for_ms(100);
+    assert_eq!(served(&group, 4), None);
+    (1..=3).for_each(|number| group.up(number));
+    assert!(first_served(&mut group, 4) >= before);
+}
+
+#[test]
+fn restarted_byzantine_voter_is_ready_only_after_a_new_block() {
+    let mut group = Group::byzantine(EngineOptions::default());
+    group.down(4);
+    group.byzantine.drops = Some(has_precommit);
+    group.up(4);
+    group.run_for_ms(1_000);
+    assert_eq!(served(&group, 4), None);
+    group.byzantine.drops = None;
+    group.until_ready(&[4]);
 }
 
 #[test]
