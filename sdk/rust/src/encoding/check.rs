@@ -103,7 +103,8 @@ macro_rules! containers {
         fn $method(self, $($name: $type),*) -> Result<Self::$state, S::Error> {
             self.1.descend($levels)?;
             let keys = $may_repeat.then(BTreeSet::new);
-            Ok(Container { inner: self.0.$method($($name),*)?, at: self.1, count: 0, key: String::new(), keys })
+            let inner = self.0.$method($($name),*)?;
+            Ok(Container { inner, at: self.1, count: 0, first_field: None, key: String::new(), keys })
         }
     )*};
 }
@@ -173,6 +174,8 @@ struct Container<'a, S> {
     inner: S,
     at: At<'a>,
     count: usize,
+    /// `#[serde(tag)]` adds a first field, whose name the struct in a variant can repeat.
+    first_field: Option<Name>,
     /// The key whose value comes next.
     key: String,
     /// The keys so far, if one can repeat.
@@ -186,6 +189,11 @@ macro_rules! parts {
             type Error = S::Error;
 
             fn $method<T: Serialize + ?Sized>(&mut self, $($name: Name,)? value: &T) -> Result<(), S::Error> {
+                $(
+                    if *self.first_field.get_or_insert($name) == $name && self.count > 0 {
+                        return Err(Error::custom(format_args!("it has the key {:?} twice", $name)));
+                    }
+                )?
                 let path = $path(self.at.path, self.count);
                 self.count += 1;
                 self.inner.$method($($name,)? &Checked(value, self.at.part(&path)))

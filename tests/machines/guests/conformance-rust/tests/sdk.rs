@@ -86,6 +86,16 @@ fn value_that_could_not_be_read_is_not_stored() {
     for key in ["id", "other"] {
         check(Flat { id: 1, more: [(key.to_owned(), 2)].into() }, key != "id");
     }
+    #[derive(Debug, Deserialize, Serialize)]
+    struct Order {
+        kind: String,
+    }
+    #[derive(Debug, Deserialize, Serialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        Order(Order),
+    }
+    check(Tagged::Order(Order { kind: "gift".to_owned() }), false);
     for depth in [124, 125] {
         check((0..depth).fold(json!(0), |inner, _| json!([inner])), depth == 124);
     }
