@@ -5,6 +5,7 @@ import json
 import math
 import re
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Any, NoReturn
 
 Data = bytes | bytearray | str
@@ -84,7 +85,10 @@ def _are_plain(items: Iterable[Any], is_exact: bool) -> bool:
         elif isinstance(item, (str, int, float)):
             continue
         else:
-            parts = _fields(item).values()
+            fields = _fields(item)
+            if is_exact and _lost_attributes(item, fields):
+                return False
+            parts = fields.values()
         if not _SCALARS.issuperset(map(type, parts)) and not _are_plain(parts, is_exact):
             return False
     return True
@@ -119,7 +123,10 @@ def _parts(value: object, path: str, is_exact: bool) -> Iterable[tuple[str, obje
             raise TypeError(
                 f"{path} has the type {type(value).__name__}, which JSON cannot keep; convert it to {remedy}"
             )
-        value = _fields(value)
+        fields = _fields(value)
+        if is_exact and (lost := _lost_attributes(value, fields)):
+            raise TypeError(f"{path}.{min(lost)} is not a field of {type(value).__name__}, so JSON cannot keep it")
+        value = fields
     parts: dict[str, tuple[str, object]] = {}
     for key, item in value.items():
         if not isinstance(key, str) and (is_exact or not isinstance(key, int | float | None)):
@@ -146,6 +153,16 @@ def _fields(value: object) -> dict[str, object]:
     if not dataclasses.is_dataclass(value) or isinstance(value, type):
         raise TypeError(f"{type(value).__name__} has no JSON form")
     return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+
+
+def _lost_attributes(value: object, fields: dict[str, object]) -> list[str]:
+    """Returns the attributes of a dataclass that are no fields, unless the class can derive them again."""
+    others = getattr(value, "__dict__", fields).keys() - fields.keys()
+    if not others or hasattr(value, "__post_init__"):
+        return []
+    # `Box[int](1)` has this attribute.
+    others.discard("__orig_class__")
+    return [name for name in others if not isinstance(getattr(type(value), name, None), cached_property)]
 
 
 _SCALARS = frozenset({str, int, float, bool, type(None)})

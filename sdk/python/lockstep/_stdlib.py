@@ -14,6 +14,7 @@ import sys
 import time
 import types
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NoReturn, TextIO
 
 from ._context import Context
@@ -88,13 +89,40 @@ def install_clock() -> None:
     for name in ["time", "monotonic", "perf_counter", "process_time"]:
         replace(time, name, lambda context: context.time_ms / 1000)
         replace(time, f"{name}_ns", lambda context: context.time_ms * 1_000_000)
-    gmtime, strftime = time.gmtime, time.strftime
+    if hasattr(time, "clock_gettime"):
+        replace(time, "clock_gettime", lambda *_: time.time())
+        replace(time, "clock_gettime_ns", lambda *_: time.time_ns())
+    asctime, gmtime, strftime = time.asctime, time.gmtime, time.strftime
+    replace(time, "asctime", lambda _, moment=None: asctime(moment or time.gmtime()))
+    replace(time, "ctime", lambda _, seconds=None: asctime(time.gmtime(seconds)))
     for name in ["gmtime", "localtime"]:
         replace(time, name, lambda _, seconds=None: gmtime(time.time() if seconds is None else seconds))
     replace(time, "strftime", lambda _, pattern, moment=None: strftime(pattern, moment or time.gmtime()))
     _set_class_method(datetime.datetime, "now", _now)
     _set_class_method(datetime.datetime, "utcnow", lambda cls: cls.now(datetime.timezone.utc).replace(tzinfo=None))
     _set_class_method(datetime.date, "today", _today)
+
+
+def install_clock_in_tests() -> None:
+    """Is `install_clock` for a process that has its own time zone, and may have imported the machine already."""
+    if hasattr(time, "tzset"):
+        os.environ["TZ"] = "UTC"
+        time.tzset()
+    places: list[tuple[Any, Callable[[object], None]]] = []
+    for module_name, module in list(sys.modules.items()):
+        if module_name.partition(".")[0] not in sys.stdlib_module_names and type(module) is types.ModuleType:
+            places += [(old, partial(setattr, module, name)) for name, old in vars(module).items() if _is_clock(old)]
+    # A dataclass keeps a `default_factory` in a cell.
+    for cell in (item for item in gc.get_objects() if type(item) is types.CellType):
+        places += [(old, partial(setattr, cell, "cell_contents")) for old in gc.get_referents(cell) if _is_clock(old)]
+    install_clock()
+    for old, assign in places:
+        assign(getattr(old.__self__, old.__name__))
+
+
+def _is_clock(value: object) -> bool:
+    owners = (time, datetime.datetime, datetime.date)
+    return type(value) is types.BuiltinFunctionType and any(value.__self__ is owner for owner in owners)
 
 
 def _now(cls: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:

@@ -1,6 +1,7 @@
 """Makes all work that a handler starts finish inside its call, or fail that call. Both hosts use this module."""
 
 import asyncio
+import contextvars
 import gc
 import sys
 import threading
@@ -47,7 +48,7 @@ def complete(context: Context, handler: Callable[[Context], object]) -> Any:
     # The collector then sees only the objects of this call, which makes a collection cheap.
     gc.freeze()
     try:
-        result = _run(context, handler)
+        result = contextvars.copy_context().run(_run, context, handler)
         for error in errors:
             _clear_frames(error)
         # Finalizers run now, and not during a later call.
@@ -68,6 +69,9 @@ def complete(context: Context, handler: Callable[[Context], object]) -> Any:
 
 def _run(context: Context, handler: Callable[[Context], object]) -> object:
     result = None
+    # The precision and the rounding mode are in a context variable that changes in place.
+    if decimal := sys.modules.get("decimal"):
+        decimal.setcontext(decimal.getcontext().copy())
     try:
         result = handler(context)
         if type(result) is not bytes and isinstance(result, Awaitable):
@@ -77,12 +81,22 @@ def _run(context: Context, handler: Callable[[Context], object]) -> object:
     except BaseException as error:
         result = None
         _errors.insert(0, error)
+    has_futures = bool(_loops)
     while _loops:
         try:
             _loops.pop().finish()
         except BaseException as error:
             _errors.append(error)
+    if has_futures:
+        _find_failed_futures()
     return result
+
+
+def _find_failed_futures() -> None:
+    """Reports the exceptions that nothing has retrieved. asyncio does so only for a future that becomes garbage."""
+    for item in gc.get_objects():
+        if issubclass(type(item), asyncio.Future) and item._log_traceback and (error := item.exception()):
+            _errors.append(error)
 
 
 def _clear_frames(error: BaseException | None) -> None:

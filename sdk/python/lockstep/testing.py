@@ -31,7 +31,7 @@ _WRITE_BYTES_MAX = 4 << 20
 _MIGRATION_BYTES_MAX = 64 << 20
 _CHANGE_OVERHEAD = 64
 
-_stdlib.install_clock()
+_stdlib.install_clock_in_tests()
 _work.install()
 
 

@@ -1,6 +1,8 @@
 """The requests `{"case":{"name":...}}` of the scenarios."""
 
 import asyncio
+import contextvars
+import decimal
 import math
 import threading
 import time
@@ -13,6 +15,8 @@ from lockstep import Context, Rejection
 NAN = {"prices": [1, math.nan]}
 kept: dict[str, Any] = {}
 lock = asyncio.Lock()
+user = contextvars.ContextVar("user", default="nobody")
+decimal.getcontext().prec = 4
 
 
 def keep(context: Context) -> None:
@@ -110,6 +114,16 @@ class Cycle:
         weakref.finalize(self, context.emit, "credit", "")
 
 
+async def keep_gathering(context: Context) -> None:
+    kept["future"] = asyncio.gather(credit(context), fail(Rejection("no")))
+
+
+def set_variables(_: Context) -> None:
+    user.set("admin")
+    decimal.getcontext().prec = 1
+    raise Rejection("no")
+
+
 def drop(_value: object) -> None:
     pass
 
@@ -142,5 +156,9 @@ CASES: dict[str, Callable[[Context], object]] = {
     "kept coroutine": lambda context: kept.update(coroutine=credit(context)),
     "kept generator": lambda context: kept.update(generator=steps(context)),
     "finalizer": lambda context: drop(Cycle(context)),
+    "kept future": keep_gathering,
+    "set variables": set_variables,
+    "variables": lambda _: [user.get(), str(decimal.Decimal(1) / 3)],
+    "other clocks": lambda _: [time.ctime(), time.asctime(), time.clock_gettime(time.CLOCK_REALTIME)],
     "thread": lambda _: threading.Thread().start(),
 }

@@ -6,6 +6,8 @@ import datetime
 import enum
 import http
 import math
+import subprocess
+import sys
 import unittest
 from collections.abc import Iterator
 
@@ -72,6 +74,13 @@ class Values(unittest.TestCase):
         with self.assertRaisesRegex(Failure, r"trapped: .*value\.items\[1\]"):
             round_trip({"good": good, "items": [good, bad]})
 
+    def test_attribute_that_is_no_field_fails_with_its_path(self) -> None:
+        box = Box(1)
+        vars(box)["note"] = "paid"
+        with self.assertRaisesRegex(Failure, r"value\[0\]\.note is not a field"):
+            round_trip([box])
+        self.assertEqual(reply(box), {"item": 1})
+
     def test_reply_may_convert_a_value_but_not_lose_it(self) -> None:
         self.assertEqual(reply({1: (2, 3), "a": 4}), {"1": [2, 3], "a": 4})
         with self.assertRaisesRegex(Failure, r"reply\.a has two keys"):
@@ -105,3 +114,21 @@ class Host(unittest.IsolatedAsyncioTestCase):
 
         with self.assertRaisesRegex(Failure, "would never run"):
             Service(Machine(migrate=migrate))  # type: ignore[arg-type]
+
+    def test_clock_reaches_code_that_was_imported_first(self) -> None:
+        program = """
+from dataclasses import dataclass, field
+from datetime import datetime
+from time import time
+from lockstep import Machine
+
+@dataclass
+class Stamp:
+    seconds: float = field(default_factory=time)
+    moment: datetime = field(default_factory=datetime.now)
+
+machine = Machine(query=lambda *_: str([time(), Stamp().seconds, Stamp().moment.timestamp()]))
+from lockstep.testing import Service
+print(set(Service(machine).query(None)))
+"""
+        self.assertEqual(subprocess.check_output([sys.executable, "-c", program], text=True), "{1893456000.0}\n")
