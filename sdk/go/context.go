@@ -61,7 +61,7 @@ func (c *Context) Put(key string, value []byte) { c.live().Put(key, value) }
 func (c *Context) Delete(key string) { c.live().Delete(key) }
 
 // GetJSON decodes the value of a key into target, and returns whether the key exists. It panics if the value does not
-// fit the target.
+// fit the target. As with json.Unmarshal, fields and map entries that the value lacks stay as they are in the target.
 func (c *Context) GetJSON(key string, target any) bool {
 	value, ok := c.Get(key)
 	if ok {

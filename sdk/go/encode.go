@@ -46,25 +46,45 @@ func encode(value any, p purpose) []byte {
 	return bytes.TrimSuffix(out.Bytes(), []byte("\n"))
 }
 
-func (p purpose) check(v reflect.Value, depth int) *loss {
+func (p purpose) check(v reflect.Value, depth int) (lost *loss) {
 	kind := v.Kind()
 	switch {
-	case kind <= reflect.Uintptr: // nil, a boolean or an integer
+	case kind == reflect.Invalid:
 		return nil
-	case kind == reflect.String && utf8.ValidString(v.String()):
-		return nil
+	case kind <= reflect.Uintptr || kind == reflect.String && utf8.ValidString(v.String()):
+		return p.checkOwnForm(v)
 	case depth > depthMax:
 		return lose(tooDeep)
-	case kind == reflect.Pointer && p == forStore && v.Elem().Kind() == reflect.Pointer && v.Elem().IsNil() && depth > 0:
-		return lose("points to a nil pointer")
+	case kind == reflect.Pointer && p == forStore && depth > 0 && isNull(v.Elem()):
+		return lose("points to a nil %s", v.Elem().Type())
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return p.check(v.Elem(), depth+1)
 	}
 	layout := layoutOf(v.Type())
 	if layout.marshals || layout.pointerMarshals && v.CanAddr() {
-		return checkMarshaler(v)
+		lost = checkMarshaler(v)
+	} else {
+		lost = p.checkParts(v, layout, depth)
 	}
-	switch kind {
+	if lost == nil && layout.pointerMarshals {
+		return p.checkOwnForm(v)
+	}
+	return lost
+}
+
+func isNull(v reflect.Value) bool {
+	kind := v.Kind()
+	isContainer := (kind == reflect.Slice || kind == reflect.Map) && !hasOwnForm(v.Type())
+	return (kind == reflect.Pointer || isContainer) && v.IsNil()
+}
+
+func hasOwnForm(t reflect.Type) bool { return t.PkgPath() != "" && layoutOf(t).pointerMarshals }
+
+// isAlwaysKept tells whether a type is a boolean or an integer without a form of its own.
+func isAlwaysKept(t reflect.Type) bool { return t.Kind() <= reflect.Uintptr && !hasOwnForm(t) }
+
+func (p purpose) checkParts(v reflect.Value, layout *layout, depth int) *loss {
+	switch v.Kind() {
 	case reflect.String:
 		return lose("is not valid UTF-8")
 	case reflect.Float32, reflect.Float64:
@@ -72,7 +92,7 @@ func (p purpose) check(v reflect.Value, depth int) *loss {
 			return lose("is %v", number)
 		}
 	case reflect.Slice, reflect.Array:
-		if v.Type().Elem().Kind() <= reflect.Uintptr {
+		if isAlwaysKept(v.Type().Elem()) {
 			return nil
 		}
 		for index := range v.Len() {
@@ -97,7 +117,7 @@ func (p purpose) checkMap(v reflect.Value, depth int) (first *loss) {
 	if kind != reflect.String && !key.CanInt() && !key.CanUint() && !layoutOf(key.Type()).marshals {
 		return lose("has keys of the type %s", key.Type())
 	}
-	hasIntegers := v.Type().Elem().Kind() <= reflect.Uintptr
+	hasIntegers := isAlwaysKept(v.Type().Elem())
 	for entries := v.MapRange(); entries.Next(); {
 		key.SetIterKey(entries)
 		lost := p.check(key, depth+1)
@@ -140,7 +160,58 @@ func (p purpose) checkStruct(v reflect.Value, layout *layout, depth int) *loss {
 
 func isKept(f field) bool { return f.dropped == "" }
 
-// checkMarshaler trusts a type that defines its own JSON form, except for two known cases.
+// checkOwnForm requires that a stored type with its own JSON form reads that form, and then writes it again. The values
+// themselves can differ in ways that do not matter, as the decimals 1.10 and 1.1 do. A zero value may never be written.
+func (p purpose) checkOwnForm(v reflect.Value) *loss {
+	t := v.Type()
+	if p != forStore || !hasOwnForm(t) || t == reflect.TypeFor[time.Time]() || !v.CanInterface() || v.IsZero() {
+		return nil
+	}
+	// encoding/json calls a pointer's method only if it can take the value's address.
+	marshal := func(value reflect.Value) ([]byte, error) {
+		if v.CanAddr() {
+			value = value.Addr()
+		}
+		return json.Marshal(value.Interface())
+	}
+	first, err := marshal(v)
+	if err != nil {
+		return lose("cannot be encoded (%v)", err)
+	}
+	second, err := readAndWrite(first, t, marshal)
+	// A set may list its elements in any order.
+	if err == nil && (bytes.Equal(first, second) || countBytes(first) == countBytes(second)) {
+		return nil
+	} else if !layoutOf(t).marshals && !v.CanAddr() {
+		return lose("is a %s and not a pointer to one", t)
+	} else if err != nil {
+		return lose("cannot be decoded again (%v)", err)
+	}
+	return lose("would change from %.64s to %.64s", first, second)
+}
+
+func readAndWrite(data []byte, t reflect.Type, marshal func(reflect.Value) ([]byte, error)) (again []byte, err error) {
+	// A type that needs a constructor, such as a set around a map, panics here. The machine reads into a prepared one.
+	defer func() {
+		if recover() != nil {
+			again, err = data, nil
+		}
+	}()
+	decoded := reflect.New(t)
+	if err := newDecoder(data).Decode(decoded.Interface()); err != nil {
+		return nil, err
+	}
+	return marshal(decoded.Elem())
+}
+
+func countBytes(data []byte) (counts [256]int32) {
+	for _, b := range data {
+		counts[b]++
+	}
+	return counts
+}
+
+// checkMarshaler finds two losses that the JSON form of a type does not show.
 func checkMarshaler(v reflect.Value) *loss {
 	if v.Kind() != reflect.Struct || !v.CanInterface() {
 		return nil

@@ -12,6 +12,8 @@ const (
 	// firstJump is 146 years, and nextJump is 4. All jumps together must not overflow the clock.
 	firstJump, nextJump = 1 << 62, 1 << 57
 	jumpsMax            = 16
+	// nap is five hours. It leaves room for jumpsMax of them in each call of a full block.
+	nap, napsMax = 1 << 44, 1 << 16
 )
 
 // pollOneoff only adds the timeout of its subscription to the monotonic clock of the WASI stub.
@@ -24,6 +26,8 @@ var (
 	counts       = make(chan int)
 	// residents counts the goroutines at the start of the call: its own, and those that init functions started.
 	residents int
+	// naps counts those of all calls. The next call jumps past them, to reach a resident that went to sleep there.
+	naps int64
 )
 
 // runGoroutines returns the number of goroutines once all others have ended or are blocked.
@@ -39,7 +43,7 @@ func runGoroutines() int {
 func settle(ctx *Context) {
 	requireFinished()
 	ctx.End(func(string) {
-		abortUnfinished("time.AfterFunc cannot use the context later; call ctx.SetTimer instead")
+		abortUnfinished("time.AfterFunc or a sleeping worker cannot use the context later; call ctx.SetTimer instead")
 	})
 	expireTimers()
 	ctx.End(hostAbort)
@@ -49,7 +53,7 @@ func settle(ctx *Context) {
 // list them, and many are harmless, such as that of context.WithTimeout. So the clock jumps ahead and then returns.
 func expireTimers() {
 	var total int64
-	jump := int64(firstJump)
+	jump := firstJump + min(naps, napsMax)*nap
 	for range jumpsMax {
 		before := runtime.NumGoroutine()
 		// On WebAssembly, goroutines run in the order of their creation. This one thus sees those that timers start.
@@ -59,11 +63,25 @@ func expireTimers() {
 		fired := <-counts > before
 		requireFinished()
 		if !fired {
-			moveClock(-total)
+			moveClock(-total - wakeResidents())
 			return
 		}
 	}
 	abortUnfinished("time.AfterFunc keeps setting timers; call ctx.SetTimer instead")
+}
+
+// wakeResidents lets a worker that an init function started go on with a job in which it sleeps or waits for a tick. If
+// the job then uses the context, the call fails and does not commit without it. The result is the time that has passed.
+func wakeResidents() int64 {
+	if residents == 1 {
+		return 0
+	}
+	for range jumpsMax {
+		moveClock(nap)
+		requireFinished()
+	}
+	naps += jumpsMax
+	return jumpsMax * nap
 }
 
 func moveClock(nanoseconds int64) {

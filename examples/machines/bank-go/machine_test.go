@@ -8,7 +8,7 @@ import (
 )
 
 func TestTransferMovesMoney(t *testing.T) {
-	bank := machinetest.New(machine)
+	bank := machinetest.Start(t, machine)
 	reply, err := bank.Call(`{"transfer":{"from":"a","to":"b","amount":5}}`)
 	if err != nil || reply != `{"from":95,"to":105}` {
 		t.Fatalf("got %s, %v", reply, err)
@@ -19,7 +19,7 @@ func TestTransferMovesMoney(t *testing.T) {
 }
 
 func TestFailedTransferChangesNothing(t *testing.T) {
-	bank := machinetest.New(machine)
+	bank := machinetest.Start(t, machine)
 	_, err := bank.Call(`{"transfer":{"from":"a","to":"nobody","amount":5}}`)
 	if err == nil || !strings.Contains(err.Error(), "account nobody does not exist") {
 		t.Fatalf("got error %v", err)

@@ -6,10 +6,14 @@ package machinetest
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"runtime/pprof"
 	"strings"
 	"sync/atomic"
+	"testing"
 	"time"
+
+	"lockstep.dev/lockstep"
 )
 
 // patience is how long goroutines may outlast their handler before they count as blocked. A call's steps last less.
@@ -17,10 +21,21 @@ const patience = 2 * time.Second
 
 var lastLabel atomic.Uint64
 
-// complete runs a handler until it and its goroutines have ended, or until the transaction has failed.
-func (t *transaction) complete(handler func()) {
-	label := fmt.Sprint(lastLabel.Add(1))
-	returned := make(chan struct{})
+// These are the functions of package synctest, if Go has it.
+var (
+	inBubble     func(*testing.T, func(*testing.T))
+	waitInBubble func()
+)
+
+const blocked = "a goroutine is still blocked or sleeping"
+
+func (t *transaction) failUnfinished(reason string) {
+	t.fail("trapped", "the call left unfinished work: "+reason)
+}
+
+// start runs a handler in a goroutine with a new label.
+func (t *transaction) start(handler func()) (label string, returned chan struct{}) {
+	label, returned = fmt.Sprint(lastLabel.Add(1)), make(chan struct{})
 	go func() {
 		defer close(returned)
 		exited := true
@@ -34,6 +49,12 @@ func (t *transaction) complete(handler func()) {
 		pprof.Do(context.Background(), pprof.Labels("lockstep", label), func(context.Context) { handler() })
 		exited = false
 	}()
+	return label, returned
+}
+
+// complete runs a handler until it and its goroutines have ended, or until the transaction has failed.
+func (t *transaction) complete(handler func()) {
+	label, returned := t.start(handler)
 	select {
 	case <-returned:
 	case <-t.failed:
@@ -44,8 +65,42 @@ func (t *transaction) complete(handler func()) {
 			return
 		}
 		if sleep || time.Now().After(deadline) {
-			t.fail("trapped", "the call left unfinished work: a goroutine is still blocked or sleeping")
+			t.failUnfinished(blocked)
 		}
+	}
+}
+
+// completeInBubble is complete with a simulated clock. Each call has its own bubble, as it may have its own instance.
+func (t *transaction) completeInBubble(test *testing.T, ctx *lockstep.Context, handler func()) {
+	hasReturned := make(chan struct{})
+	run := func(*testing.T) {
+		time.Sleep(time.Until(ctx.Time))
+		label, returned := t.start(handler)
+		<-returned
+		close(hasReturned)
+		waitInBubble()
+		if exist, _ := findGoroutines(label); exist {
+			t.failUnfinished(blocked)
+		}
+		ctx.End(func(string) {
+			t.failUnfinished("time.AfterFunc cannot use the context later; call ctx.SetTimer instead")
+			runtime.Goexit()
+		})
+		// The steps are small at first, so that an endless series of timers stops soon after the call has failed.
+		for delay := time.Millisecond; delay < 1<<60 && t.failure.Load() == nil; delay *= 2 {
+			time.Sleep(delay)
+		}
+	}
+	// The bubble panics if its goroutines are deadlocked.
+	_, ended := t.start(func() { inBubble(test, run) })
+	select {
+	case <-hasReturned:
+	case <-t.failed:
+	}
+	select {
+	case <-ended:
+	case <-time.After(patience):
+		t.failUnfinished(blocked)
 	}
 }
 

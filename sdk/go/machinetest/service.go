@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"slices"
 	"sync/atomic"
+	"testing"
 	"time"
 
 	"lockstep.dev/lockstep"
@@ -50,11 +51,23 @@ type Service struct {
 	fraction  time.Duration
 	// running is the transaction of the current call.
 	running atomic.Pointer[transaction]
+	// test is nil if package time uses the computer's clock.
+	test *testing.T
 }
 
-// New starts an empty service and runs the machine's migration. It panics if the migration fails.
-func New(machine lockstep.Machine) *Service {
-	service := &Service{Store: map[string]string{}, deadlines: map[string]uint64{}}
+// A machine's local time is UTC, whatever computer runs its tests.
+func init() { time.Local = time.UTC }
+
+// New is [Start] for code outside a test, and for a machine that keeps channels from one call to the next. Package time
+// uses the computer's clock.
+func New(machine lockstep.Machine) *Service { return Start(nil, machine) }
+
+// Start starts an empty service and runs the machine's migration. It panics if the migration fails.
+//
+// From Go 1.25 on, package time follows the service's clock during a call. Each call runs in a bubble of package
+// synctest, so only that call can use the channels that it makes.
+func Start(test *testing.T, machine lockstep.Machine) *Service {
+	service := &Service{test: test, Store: map[string]string{}, deadlines: map[string]uint64{}}
 	if err := service.Upgrade(machine); err != nil {
 		panic(fmt.Errorf("the migration failed: %w", err))
 	}
@@ -136,7 +149,11 @@ func (s *Service) answer(bytesMax int, version uint64, handler lockstep.Handler,
 	defer s.running.Store(nil)
 	var reply []byte
 	var err error
-	t.complete(func() { reply, err = handler(ctx, request) })
+	if call := func() { reply, err = handler(ctx, request) }; s.test != nil && inBubble != nil {
+		t.completeInBubble(s.test, ctx, call)
+	} else {
+		t.complete(call)
+	}
 	ctx.End(func(message string) { s.usedLate(t, message) })
 
 	defer t.lock()()

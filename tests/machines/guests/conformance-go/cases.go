@@ -18,7 +18,16 @@ var (
 	keptContext *lockstep.Context
 	keptEntries iter.Seq2[string, []byte]
 	keptCancel  func()
+	jobs        = make(chan func(), 1)
 )
+
+func init() {
+	go func() {
+		for job := range jobs {
+			job()
+		}
+	}()
+}
 
 func runCase(ctx *lockstep.Context, request struct{ Name string }) (reply any, err error) {
 	nan := map[string][]float64{"prices": {1, math.NaN()}}
@@ -59,6 +68,10 @@ func runCase(ctx *lockstep.Context, request struct{ Name string }) (reply any, e
 		start(func() { select {} })
 	case "sleeping":
 		start(func() { time.Sleep(time.Minute) })
+	case "job":
+		jobs <- credit
+	case "slow job":
+		jobs <- func() { time.Sleep(time.Second); time.Sleep(time.Second); credit() }
 	case "readers":
 		ctx.Put("k", make([]byte, 500_000))
 		for range 40 {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"net/netip"
 	"reflect"
 	"strings"
 	"testing"
@@ -85,6 +86,36 @@ func TestHiddenDataFails(t *testing.T) {
 	for index, value := range []any{shadow{Base{1}, "a"}, stamped{Note: "a"}, cycle, odd, errors.New("a"), 1i, new(*int)} {
 		if !behaves(value, false) {
 			t.Errorf("value %d was accepted", index)
+		}
+	}
+}
+
+// encoding/json calls the first method only if it can take the value's address, but always calls the second.
+type euros int
+
+func (e *euros) MarshalJSON() ([]byte, error) { return json.Marshal(int(*e) * 100) }
+
+func (e *euros) UnmarshalJSON(data []byte) error {
+	err := json.Unmarshal(data, (*int)(e))
+	*e /= 100
+	return err
+}
+
+type writeOnly int
+
+func (writeOnly) MarshalText() ([]byte, error) { return []byte("high"), nil }
+
+func TestOwnFormMustBeReadBack(t *testing.T) {
+	price := euros(250)
+	third := new(big.Float).SetPrec(200).SetRat(big.NewRat(1, 3))
+	for index, ok := range []bool{
+		behaves(&price, true), behaves([]euros{price}, true), behaves(big.NewRat(1, 3), true),
+		behaves(json.RawMessage(`{"a":"<"}`), true), behaves(map[netip.Addr]int{netip.IPv6Loopback(): 1}, true),
+		behaves(price, false), behaves(map[string]euros{"a": price}, false), behaves([]writeOnly{1}, false),
+		behaves(third, false), behaves(new([]int), false),
+	} {
+		if !ok {
+			t.Errorf("case %d", index)
 		}
 	}
 }
