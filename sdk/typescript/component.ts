@@ -1,5 +1,6 @@
 /** The exports of `machine.wit`. `lockstep machine build` bundles this module before the machine. */
 
+import "./async.ts";
 import "./utf8.ts";
 
 import host from "lockstep:machine/host@0.1.0";

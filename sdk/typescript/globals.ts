@@ -27,6 +27,8 @@ export function installGlobals(current: () => Context | undefined, others: Recor
   const restorers = [
     replace(Math, "random", () => context("Math.random").random()),
     replace(RealDate, "now", now),
+    // Libraries recognize a date by comparing its constructor with the global.
+    replace(RealDate.prototype, "constructor", replacements.Date),
     ...Object.entries(replacements).map(([name, value]) => replace(globalThis, name, value)),
   ];
   return () => {

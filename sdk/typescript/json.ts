@@ -17,6 +17,7 @@ const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*(?:\t \t)?/g;
 const decoder = new TextDecoder("utf-8", { fatal: true });
 const { getOwnPropertySymbols, getPrototypeOf, prototype: OBJECT, values } = Object;
 const ARRAY = Array.prototype;
+const DATE = Date.prototype;
 const SAFE = Number.MAX_SAFE_INTEGER;
 
 /** Decodes JSON. An integer that a `number` cannot hold exactly becomes a `bigint`. */
@@ -58,7 +59,7 @@ export function decode(data: Data, purpose: Purpose): unknown {
 
 /** Is {@link toJson} for any purpose. `name` starts the path in an error. */
 export function encode(value: unknown, purpose: Purpose, name: string): string {
-  return arePlain([value], 0) ? JSON.stringify(value) : new Writer(purpose, name).write(value, "");
+  return arePlain([value], purpose, 0) ? JSON.stringify(value) : new Writer(purpose, name).write(value, "");
 }
 
 function hasUnsafeInteger(value: unknown): boolean {
@@ -67,7 +68,7 @@ function hasUnsafeInteger(value: unknown): boolean {
 }
 
 /** Recognizes the common values that `JSON.stringify` keeps, in far fewer steps than a {@link Writer} takes. */
-function arePlain(items: unknown[], depth: number, areProperties = false): boolean {
+function arePlain(items: unknown[], purpose: Purpose, depth: number, areProperties?: boolean): boolean {
   for (let index = items.length; index--; ) {
     const item = items[index];
     const type = typeof item;
@@ -78,10 +79,14 @@ function arePlain(items: unknown[], depth: number, areProperties = false): boole
       if (item === null) continue;
       const prototype = getPrototypeOf(item);
       // The depth ends a cycle.
-      if ((prototype !== OBJECT && prototype !== ARRAY) || depth > 32) return false;
-      const parts = values(item as object);
-      if (prototype === ARRAY ? parts.length !== (item as []).length : getOwnPropertySymbols(item).length) return false;
-      if (!arePlain(prototype === ARRAY ? (item as []) : parts, depth + 1, prototype === OBJECT)) return false;
+      if (depth > 32) return false;
+      if (prototype === OBJECT) {
+        if (getOwnPropertySymbols(item).length || !arePlain(values(item as object), purpose, depth + 1, true))
+          return false;
+      } else if (prototype === ARRAY) {
+        if (!arePlain(item as [], purpose, depth + 1) || values(item as []).length !== (item as []).length)
+          return false;
+      } else if (prototype !== DATE || purpose !== "message" || Number.isNaN((item as Date).getTime())) return false;
     } else if (type !== "boolean" && !(item === undefined && areProperties)) return false;
   }
   return true;
@@ -103,11 +108,17 @@ class Writer {
   write(original: unknown, key: string | number): string {
     const isExact = this.#purpose !== "message";
     let value = original;
-    // A class that defines `toJSON` has chosen its form. Nobody chose that of the built-in ones.
+    // A class that defines `toJSON` has chosen its form, but `getJson` would not turn that into an instance again.
     const convert = (value as { toJSON?: unknown } | null)?.toJSON;
-    if (typeof convert === "function" && !ArrayBuffer.isView(value)) {
+    // Programs add the method to `BigInt` for `JSON.stringify`. The store does not need it.
+    if (
+      typeof convert === "function" &&
+      !ArrayBuffer.isView(value) &&
+      !(typeof value === "bigint" && this.#purpose === "store")
+    ) {
       if (value instanceof Date && Number.isNaN(value.getTime())) this.#refuse("an invalid Date");
       if (value instanceof Date && isExact) this.#refuse("a Date", "use getTime() or toISOString()");
+      if (this.#purpose === "store") this.#refuse("an object with a toJSON method", "store the result of toJSON()");
       value = convert.call(value, String(key));
     }
     switch (typeof value) {
@@ -137,7 +148,12 @@ class Writer {
   }
 
   #part(value: unknown, key: string | number): string {
-    if (typeof value === "string") return JSON.stringify(value);
+    const type = typeof value;
+    if (type === "string") return JSON.stringify(value);
+    if (type === "boolean" || (value !== 0 && Number.isSafeInteger(value))) return String(value);
+    if (type === "bigint") return this.write(value, key);
+    // A long list often stands beside the one field that needs a writer.
+    if (Array.isArray(value) && arePlain([value], this.#purpose, 0)) return JSON.stringify(value);
     this.#path.push(key);
     const text = this.write(value, key);
     this.#path.pop();
@@ -145,6 +161,9 @@ class Writer {
   }
 
   #array(array: unknown[]): string {
+    if (this.#purpose === "store" && !Array.isArray(getPrototypeOf(array))) {
+      this.#refuse(`an instance of ${array.constructor?.name}`, "use Array.from()");
+    }
     const items = Array.from(array, (item, index) => this.#part(item, index));
     if (values(array).length > array.length) this.#refuse("an array with named properties");
     return `[${items.join()}]`;

@@ -13,6 +13,15 @@ import { isThenable, unfinished } from "./machine.ts";
 /** The list of errors of the call that created a promise. */
 const owners = new WeakMap<object, unknown[]>();
 
+let running: Context | undefined;
+
+// Top-level code may keep these functions, and then misses the replacements of each call.
+const [{ now }, { random }] = [Date, Math];
+Date.now = () => running?.timeMs ?? now();
+Math.random = () => running?.random() ?? random();
+// A machine's local time is UTC, whatever computer runs its tests.
+process.env.TZ = "UTC";
+
 // A listener could not keep the test runner from treating a call's unhandled rejection as its own failure.
 process.emit = new Proxy(process.emit, {
   apply(emit, self, values) {
@@ -36,9 +45,11 @@ export function completeInNode<T>(
   let restore: (() => void) | undefined;
   const enter = () => {
     const queueMicrotask = (job: () => void) => void Promise.resolve().then(() => job());
+    running = context;
     restore = installGlobals(() => context, { queueMicrotask, setImmediate: undefined });
   };
   const leave = () => {
+    if (running === context) running = undefined;
     restore?.();
     restore = undefined;
   };

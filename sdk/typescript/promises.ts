@@ -67,7 +67,7 @@ class CallPromise {
     try {
       if (value === this) throw new TypeError("a promise cannot resolve to itself");
       const then = Object(value) === value && (value as CallPromise).then;
-      if (typeof then === "function") jobs.push(() => this.#execute(then.bind(value)));
+      if (typeof then === "function") jobs.push(() => this.#execute((yes, no) => then.call(value, yes, no)));
       else this.#settle("fulfilled", value);
     } catch (error) {
       this.#settle("rejected", error);
@@ -125,8 +125,6 @@ Object.assign(globalThis, {
   Promise: CallPromise,
   queueMicrotask: (job: () => void) => void Promise.resolve().then(() => job()),
 });
-// Libraries compare the constructor of a function with the global.
-Function.prototype.constructor = Function;
 
 /**
  * Runs `start` and all jobs that follow from it, and returns its result. In a call, it also throws if a rejection is

@@ -16,6 +16,9 @@ const SEQUENCE = (() => {
   return new RegExp(`${valid}|(${three}|${four}${tail}?|.)`, "g");
 })();
 
+/** Matches a sequence that the next part of a stream may complete. */
+const INCOMPLETE = /(?:[\xc2-\xdf]|[\xe0-\xef][\x80-\xbf]?|[\xf0-\xf4][\x80-\xbf]{0,2})$/;
+
 class Encoder {
   readonly encoding = "utf-8";
 
@@ -28,6 +31,8 @@ class Decoder {
   readonly encoding = "utf-8";
   readonly fatal: boolean;
   readonly ignoreBOM: boolean;
+  #incomplete = "";
+  #hasStarted = false;
 
   constructor(label = "utf-8", { fatal = false, ignoreBOM = false } = {}) {
     if (!/^utf-?8$/i.test(label)) throw new RangeError("TextDecoder supports only UTF-8 in a state machine");
@@ -35,11 +40,15 @@ class Decoder {
     this.ignoreBOM = ignoreBOM;
   }
 
-  decode(input: ArrayBuffer | ArrayBufferView = new Uint8Array()): string {
+  decode(input: ArrayBuffer | ArrayBufferView = new Uint8Array(), options?: { stream?: boolean }): string {
     const isView = ArrayBuffer.isView(input);
     const bytes = isView ? new Uint8Array(input.buffer, input.byteOffset, input.byteLength) : new Uint8Array(input);
-    const text = this.#decodeBinary(atob((bytes as unknown as { toBase64(): string }).toBase64()));
-    return !this.ignoreBOM && text[0] === "\ufeff" ? text.slice(1) : text;
+    const binary = this.#incomplete + atob((bytes as unknown as { toBase64(): string }).toBase64());
+    this.#incomplete = (options?.stream && INCOMPLETE.exec(binary.slice(-3))?.[0]) || "";
+    const text = this.#decodeBinary(this.#incomplete ? binary.slice(0, -this.#incomplete.length) : binary);
+    const keepsBOM = this.ignoreBOM || this.#hasStarted;
+    this.#hasStarted = !!options?.stream && (this.#hasStarted || text !== "");
+    return !keepsBOM && text[0] === "\ufeff" ? text.slice(1) : text;
   }
 
   #decodeBinary(binary: string): string {

@@ -25,7 +25,7 @@ const GO: Template = Template {
     project: embed!("examples/machines/bank-go": "go.mod", "machine.go", "machine_test.go"),
     sdk: embed!("sdk/go":
         "go.mod", "context.go", "decode.go", "encode.go", "ended.go", "exports_wasip1.go", "fields.go",
-        "goroutines_wasip1.go", "imports_wasip1.go", "machine.go", "machinetest/goroutines.go",
+        "goroutines_wasip1.go", "imports_wasip1.go", "machine.go", "machinetest/clock.go", "machinetest/goroutines.go",
         "machinetest/service.go", "machinetest/transaction.go",
     ),
     ignored: "",
@@ -43,8 +43,8 @@ const RUST: Template = Template {
 const TYPESCRIPT: Template = Template {
     project: embed!("examples/machines/bank-typescript": "machine.test.ts", "machine.ts", "package.json", "tsconfig.json"),
     sdk: embed!("sdk/typescript":
-        "component.ts", "context.ts", "encoding.ts", "globals.ts", "host.d.ts", "index.ts", "json.ts", "machine.ts",
-        "node.ts", "promises.ts", "routes.ts", "testing.ts", "types.ts", "utf8.ts",
+        "async.ts", "component.ts", "context.ts", "encoding.ts", "globals.ts", "host.d.ts", "index.ts", "json.ts",
+        "machine.ts", "node.ts", "promises.ts", "routes.ts", "testing.ts", "types.ts", "utf8.ts",
     ),
     ignored: "/node_modules/\n",
 };

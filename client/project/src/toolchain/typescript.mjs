@@ -21,6 +21,22 @@ export { apply, migrate, onTimer, query } from "./lockstep/component.ts";
 ${runsPromises ? 'register(() => import("./machine.ts"));' : 'import machine from "./machine.ts"; register(machine);'}
 `;
 
+// Corrections of the code that esbuild generates. None adds a line, so the source map stays valid.
+const CORRECTIONS = [
+  // The SDK's async.ts replaces two helpers.
+  [
+    /^(var __asyncGenerator = \(__this, __arguments, generator\) => \{)$/m,
+    "$1 return new lockstepAsync.AsyncGenerator(__await, generator.apply(__this, __arguments));",
+  ],
+  [/^(var __yieldStar = \(value\) => \{)$/m, "$1 return lockstepAsync.yieldStar(value);"],
+  // `for await` and `using` keep an error in a `var`, and would throw it again in the next round of an outer loop.
+  [/, (more\d*), (temp\d*), (error\d*); \1 = !\(\2 = /g, ", $1 = false, $2, $3 = null; $1 = !($2 = "],
+  [/(__callDispose\d*\(_stack\d*, _error\d*, (_hasError\d*))\)/g, "$1, $2 = false)"],
+];
+
+// This makes esbuild's helpers the first of their names, even if a package has brought its own copies.
+const USES_HELPERS = "async function* lockstepUsesHelpers() { yield* []; }";
+
 async function bundle() {
   const { outputFiles } = await require("esbuild").build({
     stdin: { contents: ENTRY, resolveDir: process.cwd(), sourcefile: "lockstep/entry.js" },
@@ -36,14 +52,15 @@ async function bundle() {
     write: false,
   });
   // The SDK's promises.ts explains why async functions must become generators.
-  const { code, map } = await require("esbuild").transform(outputFiles[0].text, {
+  const { code, map } = await require("esbuild").transform(outputFiles[0].text + USES_HELPERS, {
     format: "esm",
     logLevel: "error",
     sourcemap: "external",
     supported: { "async-await": !runsPromises },
     target: "es2022",
   });
-  return { code, map: new SourceMap(JSON.parse(map)) };
+  const corrected = runsPromises ? CORRECTIONS.reduce((text, [from, to]) => text.replace(from, to), code) : code;
+  return { code: corrected, map: new SourceMap(JSON.parse(map)) };
 }
 
 // Lists the origin of each line of the bundle, from which the SDK reports where an exception was thrown.

@@ -1,5 +1,6 @@
 /** The requests `{"case":{"name":…}}` of the scenarios. */
 
+import { LANGUAGE } from "./language.ts";
 import { type Context, Rejection } from "./lockstep/index.ts";
 
 const NAN = { prices: [1, Number.NaN] };
@@ -29,6 +30,7 @@ async function* count(): AsyncGenerator<number> {
 }
 
 export const CASES: Record<string, (context: Context) => unknown> = {
+  ...LANGUAGE,
   nan: (context) => context.putJson("k", NAN),
   "nan reply": () => NAN,
   "nan event": (context) => context.emitJson("t", NAN),

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { type Context, dispatch, type Handler, Rejection, route, t } from "./lockstep/index.ts";
+import { type Context, dispatch, type Handler, Rejection, route, t, toJson } from "./lockstep/index.ts";
 import { Service } from "./lockstep/testing.ts";
 
 const inCall = (migrate: (context: Context) => void) => void new Service({ migrate });
@@ -16,6 +16,12 @@ class Money {
   readonly #cents = 1;
   get cents(): number {
     return this.#cents;
+  }
+}
+
+class Stack extends Array<number> {
+  top(): number | undefined {
+    return this.at(-1);
   }
 }
 
@@ -35,6 +41,7 @@ test("any other value fails with its path", () => {
   const others = fc.oneof(
     fc.constantFrom<unknown>(Number.NaN, 1 / 0, -1 / 0, undefined, Symbol(), () => {}, /a/, new Error(), new Money()),
     fc.constantFrom<unknown>(new Array(1), "a".match(/a/), { [Symbol()]: 1 }, Object(1), Buffer.of(1), cycle),
+    fc.constantFrom<unknown>({ toJSON: () => "1.5" }, new Stack()),
     fc.date(),
     fc.uint8Array(),
     fc.float64Array(),
@@ -67,14 +74,15 @@ test("values of earlier releases read as before", () => {
   });
 });
 
-test("optional fields, data classes and toJSON are stored", () => {
+test("optional fields and data classes are stored, and toJson uses toJSON", () => {
   class Point {
     x = 1;
   }
   inCall((context) => {
-    context.putJson("k", { note: undefined, point: new Point(), price: { toJSON: () => "1.5" } });
-    assert.deepEqual(context.getJson("k"), { point: { x: 1 }, price: "1.5" });
+    context.putJson("k", { note: undefined, point: new Point() });
+    assert.deepEqual(context.getJson("k"), { point: { x: 1 } });
   });
+  assert.equal(toJson([{ toJSON: () => "1.5" }]), '["1.5"]');
 });
 
 test("a reply may convert a value but not lose it", () => {
