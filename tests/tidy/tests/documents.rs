@@ -205,3 +205,19 @@ fn error_messages_in_the_runbooks_exist_in_the_source() {
         assert!(code.contains(part), "docs/runbooks.md quotes {part:?}, which the source does not contain");
     }
 }
+
+#[test]
+fn every_guarantee_names_tests_that_exist() {
+    let (page, table) = (read(&root().join("docs/guarantees.md")), read(&root().join("tests/GUARANTEES.md")));
+    let (promises, _) = page.split_once("## Fault model").expect("the page has that section");
+    let heading = Regex::new(r"(?m)^- \*\*(.+?)\.?\*\*").unwrap();
+    assert!(heading.captures_iter(promises).count() > 10);
+    for found in heading.captures_iter(promises) {
+        assert!(table.contains(&format!("| {} | `", &found[1])), "tests/GUARANTEES.md lacks \"{}\"", &found[1]);
+    }
+    for found in Regex::new(r"(?m)\| `(\S+)` \| (?:`(\w+)` )?\|$").unwrap().captures_iter(&table) {
+        let source = read(&root().join(&found[1]));
+        let exists = found.get(2).is_none_or(|test| source.contains(&format!(" {}(", test.as_str())));
+        assert!(exists, "{} has no test {}", &found[1], &found[2]);
+    }
+}
