@@ -101,7 +101,8 @@ impl SignedCheckers {
             require!(is_signed, "only signed frames are decided", "{block} has a frame that {signer:.8} did not sign");
             counters.add_many(Kind::FrameReplayed, (!self.frames.decided.insert(frame.id())).into());
             if !self.is_authorized(&signer) {
-                counters.add(Kind::FrameUnauthorized);
+                // Members send frames of their own after every restart.
+                counters.add_many(Kind::FrameUnauthorized, (!is_of_member).into());
                 continue;
             }
             authorized.extend(requests(frame).filter_map(|request| match request {
