@@ -44,6 +44,11 @@ pub(crate) struct ClientLimits {
 }
 
 impl ClientLimits {
+    /// Returns the memory for etcd's watches and their streams.
+    pub fn watch_bytes(&self) -> usize {
+        self.request_bytes / 2
+    }
+
     /// Divides a limit of `memory` bytes and a limit of `files` descriptors. Clients get less than a third of the
     /// memory, unless that is too little for one request of the largest size.
     pub fn divide(args: &Args, memory: Option<u64>, files: usize) -> Self {

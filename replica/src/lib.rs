@@ -34,7 +34,7 @@
 //! | `process`, `shutdown` | Startup, shared state and shutdown |
 //! | `servers`, `client_port` | The client, peer and metrics servers |
 //! | `signals` | Termination signals and parent process monitoring |
-//! | `data_dir` | Detection of a removed or replaced data directory |
+//! | `data_dir`, `disk_probe` | Detection of a removed or replaced data directory, and of an idle disk that hangs |
 //! | `key` | The signing key of a Byzantine replica |
 //! | `core` | The event loop that drives the engine |
 //! | `log_writer` | The thread that makes log batches durable |
@@ -69,6 +69,7 @@ mod clients;
 mod clock;
 mod core;
 mod data_dir;
+mod disk_probe;
 mod error;
 mod etcd;
 mod health;

@@ -33,6 +33,7 @@ use crate::clients::FrameVerifier;
 use crate::clock::Clock;
 use crate::core::{self, Conduct, Control, CoreHandle, CoreParts, ExitOnPanic, ResponseBudget, Threads};
 use crate::data_dir;
+use crate::disk_probe::{self, DiskProbe};
 use crate::error::RunError;
 use crate::key::{self, OwnKey};
 use crate::metrics::Metrics;
@@ -53,6 +54,7 @@ pub(crate) struct Process {
     pub client_address: String,
     pub token: AdminToken,
     pub disk: Arc<FileDisk>,
+    pub disk_probe: DiskProbe,
     pub key: OwnKey,
     pub tls: Option<Arc<Tls>>,
     /// The transport of peer connections.
@@ -83,6 +85,8 @@ pub(crate) struct Process {
     pub block_reads: Semaphore,
     /// The permits for event streams.
     pub watchers: Arc<Semaphore>,
+    /// The unused bytes for etcd's watches and their streams.
+    pub watch_bytes: Arc<Semaphore>,
 }
 
 /// The parts of a replica that exist once it has a genesis and has opened its log.
@@ -150,6 +154,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         client_address: args.client_address(bound),
         token,
         disk,
+        disk_probe: DiskProbe::default(),
         transport: Transport::new(key.get().map(Arc::as_ref), tls.clone()),
         tls,
         key,
@@ -166,6 +171,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         response_budget: ResponseBudget::new(client_limits.response_bytes),
         uploads: Arc::new(Semaphore::new(1)),
         block_reads: Semaphore::new(1),
+        watch_bytes: Arc::new(Semaphore::new(client_limits.watch_bytes())),
         watchers: Arc::new(Semaphore::new(args.max_watchers.into())),
         args,
     });
@@ -198,6 +204,7 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         reason = retirements.recv() => {
             Err(process.record_retirement(reason.expect("the process holds a sender")).await)
         }
+        never = disk_probe::run(&process) => match never {},
         () = data_dir::until_lost(&process.disk) => {
             let error = RunError::DataDirLost { path: process.args.data_dir.clone() };
             tracing::error!(%error, "lost the data directory; exiting");

@@ -13,6 +13,8 @@ use crate::process::Process;
 const NEAR_PERCENT: u64 = 90;
 /// The same for the idempotency keys, which can fill their table within seconds.
 const KEYS_NEAR_PERCENT: u64 = 50;
+/// The same for the memory of clients.
+const CLIENT_MEMORY_NEAR_PERCENT: u64 = 75;
 /// A full table of idempotency keys is normal while its oldest key has been dispensable for this many microseconds.
 const KEYS_MARGIN: i64 = 60_000_000;
 /// The space and the inodes that a volume should have beside those for two more snapshots.
@@ -28,9 +30,18 @@ pub(crate) fn current(process: &Process) -> Vec<Warning> {
     let connections = process.connections.status();
     let watchers_max = u64::from(process.args.max_watchers);
     let watchers = watchers_max.saturating_sub(process.watchers.available_permits() as u64);
+    let (limits, watch_bytes) = (&process.client_limits, process.client_limits.watch_bytes());
+    // Each budget keeps a reserve, and refuses its largest items at about these sizes.
+    let budgets = [
+        ("requests", process.request_budget.used(), limits.request_bytes / 10 * 7),
+        ("unread responses", process.response_budget.used(), limits.response_bytes / 8 * 7),
+        ("etcd's watches", watch_bytes.saturating_sub(process.watch_bytes.available_permits()), watch_bytes / 100 * 93),
+    ];
     let mut found = vec![
         count(WarningKind::Connections, "client connections", connections.open, connections.limit),
         count(WarningKind::Watchers, "event streams", watchers, watchers_max),
+        client_memory(budgets),
+        process.disk_probe.warning(),
     ];
     found.extend(process.tls.iter().flat_map(|tls| tls.warnings(SystemTime::now())));
     if let Some((status, running)) = process.last_status().zip(process.running()) {
@@ -53,6 +64,14 @@ pub(crate) fn current(process: &Process) -> Vec<Warning> {
 fn count(kind: WarningKind, what: &str, used: u64, limit: u64) -> Option<Warning> {
     let is_near = used > 0 && used * 100 >= limit.saturating_mul(NEAR_PERCENT);
     is_near.then(|| Warning::new(kind, used >= limit, format!("{used} of at most {limit} {what} are in use")))
+}
+
+/// Describes the fullest budget, given the name, the use and the usable size of each.
+fn client_memory(budgets: [(&str, usize, usize); 3]) -> Option<Warning> {
+    let shares = budgets.map(|(what, used, usable)| (used as u64 * 100 / usable.max(1) as u64, what));
+    let (percent, what) = shares.into_iter().max().filter(|(percent, _)| *percent >= CLIENT_MEMORY_NEAR_PERCENT)?;
+    let message = format!("{}% of the memory for {what} is in use", percent.min(100));
+    Some(Warning::new(WarningKind::ClientMemory, percent >= 100, message))
 }
 
 fn progress(symptoms: &Symptoms) -> Option<Warning> {
@@ -127,6 +146,8 @@ mod tests {
     #[test]
     fn each_limit_warns_before_it_is_reached() {
         assert_eq!([89, 90, 100].map(|used| stage(count(WarningKind::Timers, "timers", used, 100))), STAGES);
+        let of_budget = |used| stage(client_memory([("a", 0, 100), ("b", used, 100), ("c", 500, 1000)]));
+        assert_eq!([74, 75, 100].map(of_budget), STAGES);
         let with_inodes = |free| Resources { free_inodes: Some(free), ..Resources::default() };
         assert_eq!([1_008, 1_007, 15].map(|free| stage(inodes(&with_inodes(free), 1 << 20))), STAGES);
         let with_keys = |keys_percent| Tables { keys_percent, oldest_key_due: Some(1), ..Tables::default() };

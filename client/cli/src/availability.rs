@@ -36,9 +36,19 @@ pub fn outage(rows: &[Row], name: impl Fn(&Row) -> String) -> Option<String> {
     }
 }
 
+/// Returns whether a quorum of the voters has answered and can vote, so that the verdict needs no report about others.
+pub fn has_seen_quorum(rows: &[Row]) -> bool {
+    let Some(configuration) = survey::membership(rows).map(|it| &it.configuration) else { return false };
+    let able = rows.iter().filter(|row| inability(row).is_none()).filter_map(Row::status);
+    able.filter(|status| agreement::votes(status, configuration)).count() >= configuration.quorum()
+}
+
 /// Returns why a replica cannot vote. One that lags or is fenced still can.
 fn inability(row: &Row) -> Option<&str> {
     use NotReadyCode::{DiskStalled, RecoveringLog, Retired, Starting, Unresponsive};
+    if let Some(warning) = row.warnings.iter().find(|warning| warning.kind == WarningKind::DiskStalled) {
+        return Some(&warning.message);
+    }
     match row.not_ready_code? {
         DiskStalled if is_disk_low(row) => Some(DISK_FULL),
         DiskStalled | RecoveringLog | Retired | Starting | Unresponsive => row.status()?.not_ready.as_deref(),
@@ -119,6 +129,17 @@ mod tests {
         for mut rows in both_models() {
             rows.iter_mut().for_each(|row| make_unready(row, NotReadyCode::Lagging));
             assert!(verdict(&rows).expect("an outage").starts_with("0 of "));
+        }
+    }
+
+    #[test]
+    fn idle_voters_whose_disks_hang_are_no_quorum() {
+        let warning = Warning::new(WarningKind::DiskStalled, true, "hangs".to_owned());
+        for mut rows in both_models() {
+            rows[0].warnings.push(warning.clone());
+            assert_eq!(verdict(&rows), None, "another voter can lead");
+            rows[1].warnings.push(warning.clone());
+            assert!(verdict(&rows).expect("an outage").ends_with("kv-0: hangs; kv-1: hangs"));
         }
     }
 }

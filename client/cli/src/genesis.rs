@@ -113,10 +113,20 @@ pub async fn of(service: &ServiceOptions, command: &str) -> Result<Genesis, CliE
     Ok(genesis)
 }
 
+/// Returns the genesis and the membership changes of the credentials, also for a command that does not need them. Such
+/// a command works without them if they are unreadable.
+pub fn trusted(service: &ServiceOptions) -> Option<(Genesis, Epochs)> {
+    if let Some(credentials) = &service.credentials {
+        return Some((credentials.genesis().clone(), credentials.epochs()));
+    }
+    let directory = service.credentials_dir()?;
+    let genesis = read(directory).ok()?;
+    read_epochs(directory, &genesis).ok().map(|epochs| (genesis, epochs))
+}
+
 /// Returns the membership changes that the credentials hold for `genesis`.
 pub fn known_epochs(service: &ServiceOptions, genesis: &Genesis) -> Epochs {
-    let credentials = service.credentials.as_ref().filter(|credentials| credentials.genesis() == genesis);
-    credentials.map_or_else(|| Epochs::new(genesis), |credentials| credentials.epochs())
+    trusted(service).filter(|(own, _)| own == genesis).map_or_else(|| Epochs::new(genesis), |(_, epochs)| epochs)
 }
 
 /// Prints the genesis file.

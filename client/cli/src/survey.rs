@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::agreement::{self, AddressReports};
 use crate::options::ServiceOptions;
-use crate::{CliError, evidence};
+use crate::{CliError, evidence, genesis};
 
 /// The timeout for a status call. A live replica responds immediately.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,6 +47,8 @@ pub struct Row {
     pub restore: Option<RestoreStatus>,
     /// Set if the replica was started for the Byzantine fault model.
     pub byzantine: bool,
+    /// The f of the newest membership that the credentials prove, or 0.
+    pub known_liars_max: usize,
     /// The evidence that the replica holds, as far as its signatures are valid.
     pub evidence: Vec<Evidence>,
     /// The TLS modes and the certificate, if the replica has one.
@@ -72,6 +74,7 @@ impl Row {
             timer_failure: None,
             restore: None,
             byzantine: false,
+            known_liars_max: 0,
             evidence: Vec::new(),
             tls: None,
             is_tls_failure: false,
@@ -99,13 +102,17 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
     let (mut addresses, mut rows) = resolve(service).await?;
     let mut advertised: BTreeMap<ReplicaId, String> = BTreeMap::new();
     let mut reports = AddressReports::new();
+    let trusted = genesis::trusted(service);
     while !addresses.is_empty() {
         let mut requests: JoinSet<_> = std::mem::take(&mut addresses)
             .into_iter()
             .map(|address| query(service.routes.clone(), address, timeout))
             .collect();
         while let Some(response) = requests.join_next().await {
-            let (row, members) = response.map_err(CliError::failed)?;
+            let (mut row, members) = response.map_err(CliError::failed)?;
+            if let Some((genesis, epochs)) = &trusted {
+                agreement::hold_to_credentials(&mut row, genesis, epochs.history().newest());
+            }
             for member in &members {
                 reports.entry(member.clone()).or_default().extend(row.replica);
             }

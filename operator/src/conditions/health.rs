@@ -166,11 +166,14 @@ fn limits(service: &Service, observed: &Observed) -> Option<String> {
 /// Returns true if the ready voters commit nothing. `spare` is the number of them that the quorum can do without.
 pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool {
     let Some(genesis) = &service.recorded else { return false };
-    let stalled = reports(service, observed).filter(|(_, report)| warns_of(report, WarningKind::Progress));
-    let stalled: Vec<usize> = stalled.map(|(at, _)| at).filter(|at| observed.is_ready(*at, genesis)).collect();
+    let ready_with = |kinds: &[WarningKind]| -> Vec<usize> {
+        let found = reports(service, observed).filter(|(_, report)| kinds.iter().any(|kind| warns_of(report, *kind)));
+        found.map(|(at, _)| at).filter(|at| observed.is_ready(*at, genesis)).collect()
+    };
     // A Byzantine leader may lie.
     let leader = observed.leader(genesis).filter(|_| observed.byzantine.is_none());
-    stalled.len() > spare || leader.is_some_and(|leader| stalled.contains(&leader))
+    ready_with(&[WarningKind::Progress, WarningKind::DiskStalled]).len() > spare
+        || leader.is_some_and(|leader| ready_with(&[WarningKind::Progress]).contains(&leader))
 }
 
 /// Every replica executes the same request, and executes it again after a restart. A limit that one call can exceed

@@ -45,9 +45,9 @@ impl WatchMemory {
     pub const FULL: &str = "has no memory for more watches";
 
     pub fn new(process: &Process) -> Self {
-        let bytes = process.client_limits.request_bytes / 2;
+        let bytes = process.client_limits.watch_bytes();
         WatchMemory {
-            free: Arc::new(Semaphore::new(bytes)),
+            free: Arc::clone(&process.watch_bytes),
             reserve_bytes: bytes / 16,
             streams: Arc::default(),
             batches_bytes: process.client_limits.response_bytes / 8,

@@ -42,6 +42,10 @@ pub enum WarningKind {
     Authority,
     /// The validity of a connected client's certificate.
     ClientCertificate,
+    /// A test write to the disk hangs or has failed, so the replica could not vote.
+    DiskStalled,
+    /// The memory for requests, responses and watches.
+    ClientMemory,
 }
 
 impl WarningKind {
@@ -59,6 +63,8 @@ impl WarningKind {
         Self::Clock,
         Self::Authority,
         Self::ClientCertificate,
+        Self::DiskStalled,
+        Self::ClientMemory,
     ];
 
     /// Returns the stable name for the status and the metrics.
@@ -116,6 +122,12 @@ impl WarningKind {
                 "authority",
                 "has a CA certificate at the end of its validity",
                 "replace the CA, or remove it from ca.crt if nothing uses it",
+            ),
+            Self::DiskStalled => ("disk_stalled", "cannot write to its disk", "check the volume and its node"),
+            Self::ClientMemory => (
+                "client_memory",
+                "is running out of memory for clients",
+                "look for clients that read slowly or hold many calls or watches, or raise the memory limit",
             ),
             Self::ClientCertificate => (
                 "client_certificate",

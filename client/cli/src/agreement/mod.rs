@@ -24,12 +24,21 @@ pub fn is_byzantine(rows: &[Row]) -> bool {
     rows.iter().any(|row| row.byzantine)
 }
 
-/// Returns the number of replicas that may lie, according to the most widely reported membership.
+/// Returns the number of replicas that may lie, according to the most widely reported membership and the credentials.
 pub fn liars_max(rows: &[Row]) -> usize {
+    let least = rows.iter().map(|row| row.known_liars_max).fold(1, usize::max);
     match is_byzantine(rows) {
-        true => most_common(configurations(rows)).map_or(1, |(configuration, _)| configuration.liars_max().max(1)),
+        true => most_common(configurations(rows)).map_or(least, |(members, _)| members.liars_max().max(least)),
         false => 0,
     }
+}
+
+/// Applies what the credentials prove to a replica of their service: the fault model, and that the
+/// memberships before `known` have ended. Their f may be lower than the number of voters that are faulty now.
+pub fn hold_to_credentials(row: &mut Row, genesis: &Genesis, known: &Configuration) {
+    let Some(status) = row.response.as_mut().ok().filter(|it| it.service == Some(genesis.service)) else { return };
+    status.membership.take_if(|it| it.configuration.epoch() <= known.epoch() && it.configuration != *known);
+    (row.byzantine, row.known_liars_max) = (true, known.liars_max());
 }
 
 /// Returns the address of each member on which f+1 replicas agree. While fewer have responded, all of them must agree,
@@ -155,7 +164,8 @@ fn configurations(rows: &[Row]) -> impl Iterator<Item = &Configuration> {
     })
 }
 
-fn votes(status: &ReplicaStatus, configuration: &Configuration) -> bool {
+/// Returns whether a replica is a voter of `configuration`.
+pub fn votes(status: &ReplicaStatus, configuration: &Configuration) -> bool {
     configuration.voters().values().any(|voter| *voter == status.replica)
 }
 

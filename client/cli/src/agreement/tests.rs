@@ -113,3 +113,19 @@ fn one_replica_neither_adds_an_address_nor_hides_a_member() {
     let claiming: Vec<&String> = rows.iter().filter(|row| row.replica == Some(id(2))).map(|row| &row.address).collect();
     assert_eq!(claiming, [&home]);
 }
+
+#[test]
+fn two_of_seven_voters_confirm_neither_an_old_nor_an_invented_membership() {
+    let seven = Genesis { voters: (1..=7).map(id).collect(), ..genesis_of_four() }.configuration();
+    for lie in [|_: &mut ReplicaStatus| {}, invent_member] {
+        let mut rows = healthy();
+        rows.truncate(2);
+        for row in &mut rows {
+            lie(row.response.as_mut().expect("a reachable replica"));
+            row.byzantine = false;
+            hold_to_credentials(row, &genesis_of_four(), &seven);
+        }
+        reconcile(&mut rows);
+        assert!(require_membership(&rows).is_err() && liars_max(&rows) == 2);
+    }
+}

@@ -13,11 +13,15 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
 
 use crate::options::{ServiceOptions, duration};
 use crate::output::{Output, OutputOptions, has_colours};
 use crate::survey::{self, Row, STATUS_TIMEOUT, check_reachable, survey};
 use crate::{CliError, agreement, availability, evidence};
+
+/// The time within which a replica notices that its peers have fallen silent.
+const DETECTION_TIME: Duration = Duration::from_secs(2);
 
 /// Arguments of `status`.
 #[derive(Debug, Args)]
@@ -43,7 +47,13 @@ pub async fn run(args: StatusArgs) -> Result<(), CliError> {
     if args.watch {
         return watch::run(&args).await;
     }
-    let rows = fetch(&args).await?;
+    let began = Instant::now();
+    let mut rows = fetch(&args).await?;
+    // The other voters may be unreachable only from here, or have failed so recently that nobody has noticed.
+    if !availability::has_seen_quorum(&rows) && check_available(&rows).is_ok() {
+        sleep_until(began + DETECTION_TIME).await;
+        rows = fetch(&args).await?;
+    }
     std::io::stdout().write_all(render(args.output.output, &rows)?.as_bytes())?;
     check(&args, &rows)
 }
