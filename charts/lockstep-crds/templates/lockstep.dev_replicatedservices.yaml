@@ -71,6 +71,16 @@ spec:
                       Also keep the certified blocks of a Byzantine service in the store, for audits. They are never pruned. Set this
                       when you create the service, because the replicas soon drop their first blocks.
                     type: boolean
+                  chainFromHeight:
+                    description: |-
+                      The height from which the certified chain must have no gap. Defaults to 1. Raise it to accept a gap or a late
+                      start.
+                    format: int64
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: chainFromHeight must be positive
+                      rule: self >= 1
                   keep:
                     description: |-
                       The number of verified scheduled backups to keep, from 1 to 1000. Defaults to 7, or to 1 if keepFor is set.
@@ -1742,6 +1752,16 @@ spec:
                       Start no Job, and wait until you have imported a state yourself, for example
                       with kubectl lockstep import etcd.
                     type: boolean
+                  raiseVersions:
+                    description: |-
+                      A number that the Job adds to the version of every key of a key-value service, so that a compare-and-set with a
+                      version from the old service fails. It must exceed the number of writes that any key has lost.
+                    format: int64
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: raiseVersions must be 1 to 1000000000000
+                      rule: self >= 1 && self <= 1000000000000
                   serviceId:
                     description: >-
                       The id of the service that was backed up. It is needed if the store holds
@@ -2439,9 +2459,9 @@ spec:
                         nullable: true
                         type: string
                       chainFromHeight:
-                        description: >-
-                          The height from which the store has the certified chain without a gap. It is 1
-                          if the chain is whole.
+                        description: |-
+                          The height from which the store has the certified chain without a gap. It is 1 if the chain is whole, and
+                          absent if the chain ends before the archive.
                         format: int64
                         nullable: true
                         type: integer

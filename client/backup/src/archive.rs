@@ -19,6 +19,7 @@ use crate::base::BaseWatch;
 use crate::chain::Keeper;
 use crate::create::create_observed;
 use crate::format::{self, ARCHIVE};
+use crate::head::Head;
 use crate::record::ARCHIVER_PREFIX;
 use crate::segment::{Segment, SegmentName};
 use crate::tail::{Next, Position, Tail};
@@ -148,8 +149,8 @@ struct Writer {
     until: LogTime,
     /// The last segment if it has no blocks. The next one makes it obsolete.
     idle: Option<SegmentName>,
-    /// The height that the replicas had at the last survey.
-    goal: Height,
+    /// The height that the replicas had at the last survey, if a quorum answered it.
+    goal: Option<Height>,
     base: BaseWatch,
 }
 
@@ -161,7 +162,7 @@ impl Writer {
             pending_bytes: 0,
             until,
             idle: None,
-            goal: Height::ZERO,
+            goal: None,
             base: BaseWatch::default(),
         }
     }
@@ -200,12 +201,20 @@ impl<S: Service> Archiver<'_, S> {
             self.run.lose("the archiver was stopped before it archived anything".to_owned());
             return Ok(None);
         };
+        writer.goal = None;
         // The service may be stopping too. The blocks that were read earlier are written in any case.
         let round = timeout(STOP_TIMEOUT, self.round(&mut writer, Duration::ZERO)).await;
         self.flush(&mut writer, None).await?;
-        let (height, goal) = (writer.written(), writer.goal);
-        if round != Ok(Ok(Log::Continues)) && height < goal {
-            self.run.lose(format!("the archive ends at height {height}, but the service has reached {goal}"));
+        let height = writer.written();
+        match writer.goal {
+            None => self.run.lose(format!(
+                "no quorum answered, so the archive may lack the writes since {}",
+                format::format_time(writer.until)
+            )),
+            Some(goal) if round != Ok(Ok(Log::Continues)) && height < goal => {
+                self.run.lose(format!("the archive ends at height {height}, but the service has reached {goal}"));
+            }
+            Some(_) => {}
         }
         if !BaseWatch::default().holds(self.run.store, self.run.genesis.service, height).await? {
             self.run.lose(format!("no backup in the store leads to the archived height {height}"));
@@ -346,7 +355,7 @@ impl<S: Service> Archiver<'_, S> {
         let (began, asked, known) = (Instant::now(), format::now(), writer.position.block.height);
         let survey = self.run.service.survey().await?.expect(&self.run.genesis)?;
         let (mut tail, goal) = (Tail::new(&survey), survey.committed_max());
-        writer.goal = goal.unwrap_or_default();
+        writer.goal = goal;
         if self.catch_up(writer, &mut tail, goal.unwrap_or_default()).await? == Log::Compacted {
             return Ok(Log::Compacted);
         }
@@ -395,6 +404,9 @@ impl<S: Service> Archiver<'_, S> {
         self.chain_reaches(last).await;
         let folder = self.run.store.folder(self.run.genesis.service, ARCHIVE);
         folder.put(&name.to_string(), segment.encode()).await?;
+        if !segment.blocks.is_empty() {
+            Head { folder: ARCHIVE, height: last }.write(self.run.store, self.run.genesis.service).await?;
+        }
         (writer.pending, writer.pending_bytes, writer.until) = (Vec::new(), 0, until);
         (self.run.observe)(ArchiveEvent::Archived(last, until));
         let obsolete = std::mem::replace(&mut writer.idle, segment.blocks.is_empty().then_some(name));

@@ -4,6 +4,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use lockstep_types::{BlockRef, Digest, Height, LogTime, ServiceId};
 
 use crate::format::{ARCHIVE, BACKUPS, DAMAGED, format_time};
+use crate::head::Head;
 use crate::segment::SegmentName;
 use crate::store::CONCURRENCY;
 use crate::upload::Inventory;
@@ -23,6 +24,9 @@ pub struct Catalog {
     pub(crate) segments: Vec<SegmentName>,
     /// The segments that an earlier read found corrupt.
     pub(crate) marked: Vec<SegmentName>,
+    pub(crate) heads: Vec<Head>,
+    /// The height of the newest backup, if its record is missing or unreadable.
+    lost_backup: Option<Height>,
     /// The greatest height that any object names. It stays if damaged objects are left out.
     newest: Height,
 }
@@ -91,6 +95,7 @@ impl Catalog {
     /// # Errors
     /// The store fails. A record that cannot be decoded is listed in [`Catalog::unreadable`].
     pub async fn read(store: &Store, service: ServiceId) -> Result<Self, BackupError> {
+        let heads = Head::list(store, service).await?;
         let folder = &store.folder(service, BACKUPS);
         let names = folder.list().await?.into_iter().filter_map(|entry| entry.name.parse::<Name>().ok());
         let get = |name: Name| async move { folder.get(name.as_str()).await.map(|bytes| (name, bytes)) };
@@ -107,8 +112,20 @@ impl Catalog {
         backups.sort_by_key(|backup| (backup.height(), backup.time, backup.name.clone()));
         let segments = SegmentName::list(&store.folder(service, ARCHIVE)).await?;
         let marked = SegmentName::list(&store.folder(service, DAMAGED)).await?;
-        let newest = backups.iter().map(Backup::height).chain(segments.iter().map(|it| it.last)).max();
-        Ok(Catalog { service, backups, unreadable, segments, marked, newest: newest.unwrap_or_default() })
+        let found = backups.last().map(Backup::height);
+        let recorded = heads.iter().filter(|head| head.folder == BACKUPS).map(|head| head.height).max();
+        let lost_backup = recorded.filter(|_| recorded > found);
+        let newest = segments.iter().map(|it| it.last).chain(heads.iter().map(|it| it.height)).chain(found).max();
+        Ok(Catalog {
+            service,
+            backups,
+            unreadable,
+            segments,
+            marked,
+            heads,
+            lost_backup,
+            newest: newest.unwrap_or_default(),
+        })
     }
 
     /// Leaves out the backups and the segments that are known to be damaged. It reads no contents.
@@ -126,8 +143,8 @@ impl Catalog {
         self
     }
 
-    /// Reads the catalog of `service`, or those of all services. One that has lost its backups but not its archive is
-    /// included, so that no other service is taken for it.
+    /// Reads the catalog of `service`, or those of all services. One that has lost its backups is included, so that no
+    /// other service is taken for it.
     ///
     /// # Errors
     /// The store fails.
@@ -141,7 +158,7 @@ impl Catalog {
         for service in services {
             catalogs.push(Catalog::read(store, service).await?);
         }
-        catalogs.retain(|it| !(it.backups.is_empty() && it.unreadable.is_empty() && it.segments.is_empty()));
+        catalogs.retain(|it| it.newest > Height::ZERO || !it.unreadable.is_empty());
         Ok(catalogs)
     }
 
@@ -179,9 +196,10 @@ impl Catalog {
         chain
     }
 
-    /// Returns the last height in the archive.
+    /// Returns the last height that was archived, even if its segment is missing.
     pub fn archived_height(&self) -> Option<Height> {
-        self.segments.iter().map(|segment| segment.last).max()
+        let recorded = self.heads.iter().filter(|head| head.folder == ARCHIVE).map(|head| head.height);
+        self.segments.iter().map(|segment| segment.last).chain(recorded).max()
     }
 
     /// Returns the time until which the archive is current. Only segments to which a backup leads count.
@@ -189,10 +207,11 @@ impl Catalog {
         self.ranges().iter().flat_map(|range| self.chain(range.first)).map(|segment| segment.until).max()
     }
 
-    /// Returns the heights between the start and the end of the archive that cannot be restored.
+    /// Returns the heights that cannot be restored, from the start of the archive to its end or to a lost backup.
     pub fn gaps(&self) -> Vec<Gap> {
-        let all = || self.segments.iter().chain(&self.marked);
-        let (Some(start), Some(end)) = (all().map(|it| it.after).min(), all().map(|it| it.last).max()) else {
+        let named = self.segments.iter().chain(&self.marked).flat_map(|it| [it.after, it.last]);
+        let all = named.chain(self.archived_height()).chain(self.lost_backup);
+        let (Some(start), Some(end)) = (all.clone().min(), all.max()) else {
             return Vec::new();
         };
         let ranges = self.ranges();
@@ -235,8 +254,11 @@ impl Catalog {
             (Point::Height(height), _) if height > range.last => Some(uncovered().to_string()),
             (Point::Time(time), _) if time > range.until => Some(uncovered().to_string()),
             (Point::Newest | Point::Backup, Some(error)) => Some(format!("{error}; it may be the newest backup")),
+            (Point::Backup, None) if name.is_none() => self
+                .lost_backup
+                .map(|height| format!("the record of the newest backup, at height {height}, is missing")),
             (Point::Newest, None) if end > range.last => Some(format!(
-                "the store reaches height {end}, but a gap lies between that and height {} ({})",
+                "the store has reached height {end}, but a gap lies between that and height {} ({})",
                 range.last,
                 format_time(range.until)
             )),

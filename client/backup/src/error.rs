@@ -64,7 +64,7 @@ pub enum BackupError {
         /// The height of that earlier state.
         reachable: Height,
     },
-    /// A prune removed nothing, because it cannot tell which chunks are in use.
+    /// A prune removed nothing, because it cannot tell which chunks are in use, or no good backup might be left.
     #[error("nothing was removed, because {0}")]
     NotPruned(Box<BackupError>),
     /// The process could not renew its lease, so others may no longer know that it is running.

@@ -23,6 +23,9 @@ pub(crate) const DAMAGED: &str = "damaged";
 pub(crate) const ARCHIVE: &str = "archive";
 /// The certified blocks of a Byzantine service.
 pub(crate) const CHAIN: &str = "chain";
+/// The heights that the backups and the archive have reached. The name sorts first, so that a tool which copies a store
+/// in order reads these objects before the others.
+pub(crate) const HEADS: &str = "_heads";
 /// The leases of running backups and prunes.
 pub(crate) const LEASES: &str = "leases";
 /// The height that each restore of the newest state has chosen, under the id of the new service.

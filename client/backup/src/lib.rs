@@ -7,7 +7,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `store`, `s3` | Buckets and directories |
-//! | `format`, `record`, `segment`, `choice` | The layout of a store, and its objects |
+//! | `format`, `record`, `segment`, `head`, `choice` | The layout of a store, and its objects |
 //! | `catalog` | What a store holds of a service, and how to reach a height or a time from it |
 //! | `service`, `snapshot`, `tail` | Reading snapshots and blocks from the replicas |
 //! | `create`, `upload`, `archive` | Writing backups and the archive |
@@ -28,6 +28,7 @@ mod create;
 mod error;
 pub mod etcd;
 mod format;
+mod head;
 mod lease;
 mod load;
 mod progress;

@@ -6,12 +6,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use lockstep_types::{Digest, LogTime, ServiceId};
 
-use crate::format::{self, ARCHIVE, BACKUPS, CHUNKS, DAMAGED, LEASES};
+use crate::format::{self, ARCHIVE, BACKUPS, CHUNKS, DAMAGED, HEADS, LEASES};
+use crate::head::Head;
 use crate::lease::{self, Lease, Others};
 use crate::record::ARCHIVER_PREFIX;
 use crate::segment::SegmentName;
+use crate::store::CONCURRENCY;
 use crate::upload::Inventory;
 use crate::{Backup, BackupError, Catalog, Name, Range, Store};
 
@@ -127,7 +131,7 @@ pub async fn prune(store: &Store, service: ServiceId, removal: &Removal) -> Resu
     require_service(store, service).await?;
     let lease = Lease::take(store, service, lease::PRUNE, format::seal(|_| {})).await?;
     let remove = async {
-        let (pruned, objects) = find_unused(store, service, removal, lease.others().await?).await?;
+        let (pruned, objects) = find_unused(store, service, removal, lease.others().await?, false).await?;
         for (kind, names) in objects {
             let folder = store.folder(service, kind);
             folder.delete(&names).await?;
@@ -147,7 +151,7 @@ pub async fn prune(store: &Store, service: ServiceId, removal: &Removal) -> Resu
 pub async fn preview(store: &Store, service: ServiceId, removal: &Removal) -> Result<Pruned, BackupError> {
     require_service(store, service).await?;
     let live = store.folder(service, LEASES).list().await?.into_iter().map(|entry| entry.name).collect();
-    Ok(find_unused(store, service, removal, Others { live, expired: Vec::new() }).await?.0)
+    Ok(find_unused(store, service, removal, Others { live, expired: Vec::new() }, true).await?.0)
 }
 
 async fn require_service(store: &Store, service: ServiceId) -> Result<(), BackupError> {
@@ -158,13 +162,14 @@ async fn require_service(store: &Store, service: ServiceId) -> Result<(), Backup
 }
 
 /// The objects to delete from each folder, in the order of their deletion.
-type Unused = [(&'static str, Vec<String>); 5];
+type Unused = [(&'static str, Vec<String>); 6];
 
 async fn find_unused(
     store: &Store,
     service: ServiceId,
     removal: &Removal,
     others: Others,
+    is_dry_run: bool,
 ) -> Result<(Pruned, Unused), BackupError> {
     let running = running_backups(store, service, &others.live).await?;
     let mut catalog = Catalog::read(store, service).await?;
@@ -173,25 +178,69 @@ async fn find_unused(
     if let Some((_, error)) = catalog.unreadable.iter().find(|(name, _)| !backups.contains(name)) {
         return Err(BackupError::NotPruned(Box::new(error.clone())));
     }
-    catalog.backups.retain(|backup| !backups.contains(&backup.name));
+    let removed: Vec<Backup> = catalog.backups.extract_if(.., |backup| backups.contains(&backup.name)).collect();
+    let is_forced = matches!(removal, Removal::Named { force: true, .. });
+    if let Some(successor) = catalog.backups.iter().rfind(|backup| !is_forced && inventory.has_all(backup)) {
+        check_successor(store, successor, &removed, is_dry_run).await?;
+    }
 
     let needed = || catalog.backups.iter().chain(&running);
     let used: BTreeSet<Digest> = needed().flat_map(|it| &it.manifest.chunks).map(|chunk| chunk.digest).collect();
     let unused = |digest: &Digest| (!used.contains(digest)).then(|| digest.to_hex());
     let chunks: Vec<String> = inventory.sizes.keys().filter_map(unused).collect();
     // An archive without any backup is kept, unless the user forced the removal of the last one.
-    let (oldest, is_forced) =
-        (needed().map(Backup::height).min(), matches!(removal, Removal::Named { force: true, .. }));
+    let oldest = needed().map(Backup::height).min();
     let obsolete = |it: &SegmentName| oldest.map_or(is_forced, |oldest| it.last < oldest).then(|| it.to_string());
     let segments: Vec<String> = catalog.segments.iter().filter_map(obsolete).collect();
     let marks = inventory.damaged.iter().filter_map(unused).chain(catalog.marked.iter().filter_map(obsolete)).collect();
+    // A backup that the user deletes must not look lost. An unreadable one may have had any height.
+    let is_deleted = |head: &Head| {
+        let is_at_head = |backup: &Backup| backup.height() == head.height;
+        let was_at_head = removed.iter().any(is_at_head) || !catalog.unreadable.is_empty();
+        head.folder == BACKUPS && was_at_head && !catalog.backups.iter().any(is_at_head)
+    };
+    let is_obsolete = |head: &&Head| is_deleted(head) || oldest.map_or(is_forced, |oldest| head.height < oldest);
+    let heads = catalog.heads.iter().filter(is_obsolete).map(Head::to_string).collect();
     let (records, ranges) =
         (backups.iter().map(Name::to_string).collect(), catalog.without_damage(&inventory).ranges());
     let pruned = Pruned { chunks: chunks.len(), segments: segments.len(), backups, ranges };
     Ok((
         pruned,
-        [(BACKUPS, records), (ARCHIVE, segments), (CHUNKS, chunks), (DAMAGED, marks), (LEASES, others.expired)],
+        [
+            (HEADS, heads),
+            (BACKUPS, records),
+            (ARCHIVE, segments),
+            (CHUNKS, chunks),
+            (DAMAGED, marks),
+            (LEASES, others.expired),
+        ],
     ))
+}
+
+/// Fails if the newest backup that stays has a corrupt chunk which one of the `removed` backups does not need. Only
+/// reading shows that. The mark lets the next prune keep another backup, and the next backup repair this one.
+async fn check_successor(
+    store: &Store,
+    successor: &Backup,
+    removed: &[Backup],
+    is_dry_run: bool,
+) -> Result<(), BackupError> {
+    let digests = |backup: &Backup| backup.manifest.chunks.iter().map(|chunk| chunk.digest).collect::<BTreeSet<_>>();
+    let Some(shared) = removed.iter().map(digests).reduce(|all, next| &all & &next) else { return Ok(()) };
+    let folder = &store.folder(successor.service(), CHUNKS);
+    // A chunk that has gone since the listing was removed by another prune, which keeps a newer backup.
+    let check = |digest: Digest| async move {
+        let bytes = folder.get(&digest.to_hex()).await?;
+        Ok::<_, BackupError>(bytes.filter(|bytes| Digest::of(bytes) != digest).map(|_| digest.to_hex()))
+    };
+    let checks = stream::iter(&digests(successor) - &shared).map(check).buffered(CONCURRENCY);
+    let corrupt: Vec<String> = checks.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+    let Some(first) = corrupt.first() else { return Ok(()) };
+    for name in corrupt.iter().filter(|_| !is_dry_run) {
+        store.folder(successor.service(), DAMAGED).put(name, Bytes::new()).await?;
+    }
+    let (object, cause) = (format!("backup {}", successor.name), format!("{} is corrupt", folder.locate(first)));
+    Err(BackupError::NotPruned(Box::new(BackupError::Damaged { object, cause })))
 }
 
 /// Reads the records in the leases of running backups. One whose lease is gone has failed or written its record.

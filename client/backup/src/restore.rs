@@ -65,6 +65,9 @@ pub enum Numbering {
     Keep,
     /// They jump ahead, so a client that resumes from the original service gets an error.
     Skip,
+    /// The versions of a key-value service grow by this amount. It is no default, because the API defines a version as
+    /// the number of writes since the key was created.
+    RaiseVersions(u64),
 }
 
 /// A finished restore.
@@ -103,6 +106,9 @@ pub enum RestoreError {
          upgrade it, or pass --keep-revisions and restart all clients"
     )]
     CannotSkip,
+    /// The state has no versions to raise.
+    #[error("failed to restore: only the versions of a key-value service can be raised")]
+    NoVersions,
     /// A call failed, and repeating it would not help.
     #[error("failed to restore: {0}")]
     Call(String),
@@ -132,8 +138,12 @@ pub async fn restore(
     }
     // A machine of the base level has no watches, so it can also be restored into an older release.
     let skips = numbering == Numbering::Skip && state.machine().initial_level() > FeatureLevel::BASE;
-    let (export, timeout) =
-        (if skips { Export::renumbered(state) } else { Export::new(state) }, target.options.timeout);
+    let export = match numbering {
+        Numbering::RaiseVersions(by) => Export::with_raised_versions(state, by).ok_or(RestoreError::NoVersions)?,
+        _ if skips => Export::renumbered(state),
+        _ => Export::new(state),
+    };
+    let timeout = target.options.timeout;
     let (mut importer, parts) = (Importer::new(target, export.part_count())?, export.part_count());
     let mut done = match importer.commit(&[export.begin()], timeout).await {
         Err(RestoreError::Refused(ImportRefusal::OtherMachine { machine })) => {

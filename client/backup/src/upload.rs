@@ -10,6 +10,7 @@ use lockstep_engine::snapshot_files::manifest::Chunk;
 use lockstep_types::{Digest, ServiceId};
 
 use crate::format::{BACKUPS, CHUNKS, DAMAGED};
+use crate::head::Head;
 use crate::lease::{self, Lease};
 use crate::store::CONCURRENCY;
 use crate::{Backup, BackupError, Progress, Store};
@@ -119,6 +120,8 @@ impl Upload<'_> {
             folder.delete(&[name.to_string()]).await?;
             return Err(lost);
         }
-        Backup::decode(service, name.clone(), folder.locate(name.as_str()), stored)
+        let backup = Backup::decode(service, name.clone(), folder.locate(name.as_str()), stored)?;
+        Head { folder: BACKUPS, height: backup.height() }.write(self.store, service).await?;
+        Ok(backup)
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use lockstep_client::proof::{Ed25519, Encoding, Evidence, verify};
+use lockstep_client::proof::{Ed25519, Encoding, Evidence, History, verify};
 use lockstep_types::{Configuration, Epoch, Genesis, ReplicaId, ServiceId, Slot};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -135,11 +135,13 @@ pub fn against(rows: &[Row], replica: ReplicaId) -> Option<Offence> {
 pub async fn run(EvidenceArgs { output: OutputOptions { output }, command }: EvidenceArgs) -> Result<(), CliError> {
     match command {
         EvidenceCommand::Export { file, service } => export(&file, &service, output).await,
-        EvidenceCommand::Verify { file, genesis } => {
-            let (genesis, name) = (genesis.read()?, input::name(&file));
+        EvidenceCommand::Verify { file, genesis: trusted } => {
+            let (genesis, name) = (trusted.read()?, input::name(&file));
+            let epochs = trusted.epochs(&genesis)?;
             let text =
                 input::text(&file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
-            let offences = check(&text, &genesis).map_err(|cause| CliError::Failed(format!("{name}: {cause}")))?;
+            let offences = check(&text, &genesis, epochs.history())
+                .map_err(|cause| CliError::Failed(format!("{name}: {cause}")))?;
             print(output, &format!("verified the evidence for service {}", genesis.service), &genesis, &offences)
         }
     }
@@ -163,8 +165,8 @@ async fn export(path: &Path, service: &ServiceOptions, output: Output) -> Result
     print(output, &format!("wrote the evidence to {}", path.display()), &genesis, &offences)
 }
 
-/// Returns what an evidence file proves.
-fn check(text: &str, genesis: &Genesis) -> Result<Vec<Offence>, String> {
+/// Returns what an evidence file proves to someone who knows these membership changes.
+pub(crate) fn check(text: &str, genesis: &Genesis, known: &History) -> Result<Vec<Offence>, String> {
     let file: EvidenceFile = serde_json::from_str(text)
         .map_err(|error| format!("it is not a file that `lockstep evidence export` wrote: {error}"))?;
     if ServiceId::parse(&file.service) != Some(genesis.service) {
@@ -174,13 +176,15 @@ fn check(text: &str, genesis: &Genesis) -> Result<Vec<Offence>, String> {
         return Err("it contains no evidence".to_owned());
     }
     let mut audit = Audit::new(genesis);
+    audit.known = known.clone();
     for change in &file.membership_changes {
         audit.add_change(&decode(change).map_err(|cause| format!("a membership change is damaged: {cause}"))?)?;
     }
+    let members = std::cmp::max_by_key(known.newest(), audit.history().newest(), |members| members.epoch());
     let offence = |digits: &String| {
         let evidence: Evidence = decode(digits).map_err(|cause| format!("the evidence is damaged: {cause}"))?;
         verify(genesis.service, &Ed25519::default(), evidence).map_err(|error| error.to_string())?;
-        Offence::of(evidence, audit.history().newest())
+        Offence::of(evidence, members)
             .ok_or_else(|| format!("nothing shows that replica {} was a member", evidence.offender()))
     };
     file.evidence.iter().map(offence).collect()
@@ -234,7 +238,7 @@ pub(crate) mod tests {
         let check = |evidence: &[Bytes]| {
             let evidence: Vec<String> = evidence.iter().map(hex::encode).collect();
             let file = json!({"service": genesis.service.to_string(), "evidence": evidence, "membershipChanges": []});
-            check(&file.to_string(), &genesis)
+            check(&file.to_string(), &genesis, &History::new(&genesis))
         };
         assert_eq!(check(&[evidence_of(1).encode()]).expect("valid")[0].slot, Slot::new(1));
         for (evidence, cause) in [

@@ -34,7 +34,8 @@ enum ImportCommand {
     /// compares every key. It does not copy older revisions, users or roles, and it never changes etcd.
     ///
     /// Stop the clients that write to etcd first. The service would lack their later writes, and would use the same
-    /// revisions for other writes. The command therefore fails if etcd changes meanwhile.
+    /// revisions for other writes. The command therefore fails if etcd changes meanwhile. With --allow-incomplete,
+    /// the service continues at a much higher revision instead, and watches that resume from etcd get an error.
     #[command(after_help = "\
 Examples:
   lockstep import etcd --from http://127.0.0.1:2379
@@ -98,14 +99,15 @@ async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
     });
     let imported = import(&source, &target, args.loss.allow_incomplete, &show).await;
     drop(show);
-    let Imported { service, revision, keys, leases, source_revision, .. } = imported.map_err(|error| match error {
-        ImportError::Invalid(message) => CliError::Usage(message),
-        ImportError::Moved { read, newest } => {
-            let advice = format!("{STOP_WRITERS}, and try again, or pass --allow-incomplete");
-            incomplete(json!({"revision": read, "sourceRevision": newest}), &error.to_string(), &advice)
-        }
-        error => CliError::Failed(one_line(error.to_string())),
-    })?;
+    let Imported { service, revision, keys, leases, source_revision, missed_leases, .. } =
+        imported.map_err(|error| match error {
+            ImportError::Invalid(message) => CliError::Usage(message),
+            ImportError::Moved { read, newest } => {
+                let advice = format!("{STOP_WRITERS}, and try again, or pass --allow-incomplete");
+                incomplete(json!({"revision": read, "sourceRevision": newest}), &error.to_string(), &advice)
+            }
+            error => CliError::Failed(one_line(error.to_string())),
+        })?;
     let text =
         format!("imported and verified revision {revision} as service {service} (keys: {keys}, leases: {leases})");
     let value = json!({
@@ -115,15 +117,17 @@ async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
         "leases": leases,
         "sourceRevision": source_revision,
     });
-    let advice =
-        format!("the service has revision {revision}; for a full copy, {STOP_WRITERS}, and import into a new one");
-    args.loss.judge((text, value), missing(revision, source_revision).as_deref(), &advice)
+    let advice = format!(
+        "do not use the service, which continues at revision {revision}; {STOP_WRITERS}, and import into a new one"
+    );
+    args.loss.judge((text, value), missing(revision, source_revision, missed_leases).as_deref(), &advice)
 }
 
 /// Says what the copy may lack, unless etcd is still at the imported revision.
-fn missing(imported: i64, source: Option<i64>) -> Option<String> {
+fn missing(imported: i64, source: Option<i64>, missed_leases: usize) -> Option<String> {
     match source {
-        Some(source) if source == imported => None,
+        Some(source) if source == imported => (missed_leases > 0)
+            .then(|| format!("etcd granted {missed_leases} leases during the import, and those were not copied")),
         Some(source) => Some(format!(
             "etcd moved from revision {imported} to {source} during the import, and those changes were not copied"
         )),
@@ -155,8 +159,9 @@ mod tests {
 
     #[test]
     fn source_that_moved_or_vanished_makes_the_copy_incomplete() {
-        assert_eq!(missing(7, Some(7)), None);
-        assert!(missing(7, Some(9)).unwrap().contains("from revision 7 to 9"));
-        assert!(missing(7, None).unwrap().contains("after revision 7"));
+        assert_eq!(missing(7, Some(7), 0), None);
+        assert!(missing(7, Some(7), 2).unwrap().contains("2 leases"));
+        assert!(missing(7, Some(9), 0).unwrap().contains("from revision 7 to 9"));
+        assert!(missing(7, None, 0).unwrap().contains("after revision 7"));
     }
 }

@@ -9,6 +9,7 @@ use lockstep_client::{Client, Proven, SavedReceipt};
 use lockstep_types::{Command, Genesis, Outcome};
 use serde_json::{Map, Value, json};
 
+use crate::completeness::{self, incomplete};
 use crate::genesis::GenesisFile;
 use crate::machine::failure_value;
 use crate::new_file::NewFile;
@@ -94,11 +95,6 @@ pub fn run(
     let text = input::text(file).map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
     let proven = SavedReceipt::from_json(text).and_then(|receipt| receipt.verify_with(&genesis, &epochs));
     let proven = proven.map_err(|error| CliError::Failed(format!("{name}: {error}")))?;
-    match doubt(&proven) {
-        Some(doubt) if *strict => return Err(CliError::Failed(format!("{name}: {doubt}"))),
-        Some(doubt) => eprintln!("lockstep: warning: {doubt}; trust it only if you got it before its epoch ended"),
-        None => {}
-    }
     let (request, reply) = describe(&proven, &genesis);
     let slots = proven.signers.iter().filter_map(|signer| proven.configuration.slot_of(*signer));
     let text = format!(
@@ -112,6 +108,15 @@ pub fn run(
     );
     let mut value = value(&proven);
     (value["requestText"], value["replyText"]) = (json!(request), json!(reply));
+    // Release 0.1.1 wrote only receipts that leave a doubt, so failing by default would invalidate all of them.
+    if let Some(doubt) = doubt(&proven) {
+        let advice = "trust it only if you got it before its epoch ended";
+        if *strict {
+            return completeness::print(output.output, Err(incomplete(value, &format!("{name}: {doubt}"), advice)));
+        }
+        eprintln!("lockstep: warning: {doubt}; {advice}");
+        value["warning"] = json!(doubt);
+    }
     output.output.print(text.as_bytes(), &value)
 }
 

@@ -51,11 +51,17 @@ pub(crate) struct NumberingOptions {
     /// changes without an error.
     #[arg(long)]
     keep_revisions: bool,
+    /// Add this number to the version of every key of a key-value service, so that a compare-and-set with a version
+    /// from the old service fails. It must exceed the number of writes that any key has lost.
+    #[arg(long, value_name = "COUNT", conflicts_with = "keep_revisions")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
+    raise_versions: Option<u64>,
 }
 
 impl NumberingOptions {
     pub fn get(&self) -> Numbering {
-        if self.keep_revisions { Numbering::Keep } else { Numbering::Skip }
+        let otherwise = if self.keep_revisions { Numbering::Keep } else { Numbering::Skip };
+        self.raise_versions.map_or(otherwise, Numbering::RaiseVersions)
     }
 }
 

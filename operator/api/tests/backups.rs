@@ -29,7 +29,7 @@ fn valid_settings_are_accepted() {
         "backup: {STORE, schedule: '*/5 0-6 * * MON,FRI', keep: 3, keepFor: 30d, archive: true}",
         "backup: {STORE, schedule: '@daily', keepFor: 3m}",
         "backup: {STORE, schedule: '@daily', keepFor: 3min}",
-        "restore: {STORE, allowIncomplete: true}",
+        "restore: {STORE, allowIncomplete: true, raiseVersions: 1000000000000}",
         "restore: {manual: true}",
         "restore: {STORE, backup: kv-1, toTime: '2027-01-15T08:00:00.25+01:00'}",
     ] {

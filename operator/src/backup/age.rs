@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use lockstep_api::resource::ArchiveStatus;
+use lockstep_api::resource::{ArchiveStatus, BackupSettings};
 use serde_json::Value;
 
 use super::archiver::Archiver;
@@ -107,4 +107,16 @@ pub fn problem(status: &ArchiveStatus) -> Option<String> {
         Some(until) => format!("the archive is stale, so a restore may lose the writes since {}; {cause}", until.0),
         None => format!("the archive is stale; {cause}"),
     })
+}
+
+/// Says what the certified chain lacks. A gap never closes, so the spec can accept it.
+pub fn chain_problem(settings: &BackupSettings, status: &ArchiveStatus) -> Option<String> {
+    match status.chain_from_height {
+        _ if !settings.chain => None,
+        None => Some("the certified chain ends before the archive; the archiver's log has the cause".to_owned()),
+        Some(from) if from <= settings.chain_from_height.unwrap_or(1) => None,
+        Some(from) => Some(format!(
+            "the certified chain lacks blocks below {from}; to accept that, set spec.backup.chainFromHeight to {from}"
+        )),
+    }
 }

@@ -11,7 +11,7 @@ use super::schedule::{self, Schedule};
 use super::{age, retention};
 use crate::conditions::backup::{
     AMBIGUOUS_RETENTION, ARCHIVE_STALE, ARCHIVE_UNVERIFIED, ARCHIVER_DOWN, BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_STUCK,
-    BACKUP_UNVERIFIED, BACKUP_VERIFIED, INVALID_SCHEDULE, NO_BACKUP, PRUNE_FAILED,
+    BACKUP_UNVERIFIED, BACKUP_VERIFIED, CHAIN_INCOMPLETE, INVALID_SCHEDULE, NO_BACKUP, PRUNE_FAILED,
 };
 use crate::validate::Service;
 
@@ -88,6 +88,7 @@ pub fn assess(
         (ARCHIVE_STALE, summary.archive.as_ref().and_then(age::problem)),
         (ARCHIVE_UNVERIFIED, replayed.and_then(|(name, status)| replay_problem(name, status))),
         (AMBIGUOUS_RETENTION, retention::ambiguity(settings, now)),
+        (CHAIN_INCOMPLETE, summary.archive.as_ref().and_then(|status| age::chain_problem(settings, status))),
     ];
     let first = problems.into_iter().find_map(|(reason, message)| Some(Health { reason, message: message? }));
     first.unwrap_or(Health { reason: BACKUP_VERIFIED, message: newest })

@@ -89,7 +89,12 @@ impl Task<'_> {
                 (["backup", "restore"].into_iter().chain(flag).collect(), options)
             }
         };
-        let common = [("store", self.store().and_then(url)), ("report", given("/dev/termination-log"))];
+        let raise = if let Task::Restore(restore) = self { restore.raise_versions } else { None };
+        let common = [
+            ("raise-versions", raise.map(|by| by.to_string())),
+            ("store", self.store().and_then(url)),
+            ("report", given("/dev/termination-log")),
+        ];
         let options =
             options.into_iter().chain(common).filter_map(|(name, value)| Some(format!("--{name}={}", value?)));
         words.into_iter().map(str::to_owned).chain(options).collect()

@@ -29,6 +29,8 @@ pub const ARCHIVER_DOWN: &str = "ArchiverDown";
 pub const ARCHIVE_STALE: &str = "ArchiveStale";
 /// The reason after the replay between two backups has failed.
 pub const ARCHIVE_UNVERIFIED: &str = "ArchiveUnverified";
+/// The reason while the store lacks certified blocks.
+pub const CHAIN_INCOMPLETE: &str = "ChainIncomplete";
 /// The reason while pruning is suspended.
 pub const AMBIGUOUS_RETENTION: &str = "AmbiguousRetention";
 /// The reason while the schedule cannot be used.

@@ -13,6 +13,7 @@ use lockstep_types::import::PART_BYTES_MAX;
 use lockstep_types::{DecodeError, Deployment, Digest, ImportStep};
 
 use crate::executor::{Executor, REPLY_BYTES_MAX};
+use crate::key_value::{KeyValue, raise_version};
 use crate::snapshot::COUNT_MAX;
 use crate::store::FrozenStore;
 use crate::system::is_exported;
@@ -33,6 +34,8 @@ pub struct Export {
     store: FrozenStore,
     system: FrozenStore,
     part_bytes: usize,
+    /// The amount that is added to each version of a key-value store.
+    version_offset: u64,
     parts: u64,
     source: Digest,
 }
@@ -46,20 +49,27 @@ impl Export {
     /// Like [`Export::new`], for a state that clients may have seen the future of. The new service skips the event
     /// numbers and revisions that the original may have used since. It needs feature level 5.
     pub fn renumbered(state: &Executor) -> Self {
-        Self::capture(state, PART_BYTES_MAX, true)
+        Self::capture(state, PART_BYTES_MAX, true, 0)
+    }
+
+    /// Like [`Export::new`], and adds `offset` to the version of every key. Returns `None` unless the machine is
+    /// [`KeyValue`].
+    pub fn with_raised_versions(state: &Executor, offset: u64) -> Option<Self> {
+        Some(Self::capture(state, PART_BYTES_MAX, false, offset)).filter(|export| export.machine() == KeyValue::NAME)
     }
 
     /// Like [`Export::new`], with smaller parts for tests. The digest depends on their size.
     pub fn with_part_bytes(state: &Executor, part_bytes: usize) -> Self {
-        Self::capture(state, part_bytes, false)
+        Self::capture(state, part_bytes, false, 0)
     }
 
-    fn capture(state: &Executor, part_bytes: usize, renumbers: bool) -> Self {
+    fn capture(state: &Executor, part_bytes: usize, renumbers: bool, version_offset: u64) -> Self {
         let (machine, registers, system) = state.exported(renumbers);
         let (state_bytes, registers) = (state.stats().state_bytes, registers.encode());
         let mut export = Export {
             source: first_digest(machine.as_bytes(), state_bytes, &registers),
             parts: 0,
+            version_offset,
             part_bytes: part_bytes.clamp(1, PART_BYTES_MAX),
             store: state.store().freeze(),
             machine,
@@ -125,6 +135,10 @@ impl Export {
                 for field in [key, value] {
                     buffer.extend_from_slice(&(field.len() as u32).to_le_bytes());
                     buffer.extend_from_slice(field);
+                }
+                if kind == STORE && self.version_offset > 0 {
+                    let start = buffer.len() - value.len();
+                    raise_version(&mut buffer[start..], self.version_offset);
                 }
             }
             (!buffer.is_empty()).then(|| buffer.split_to(buffer.len().min(self.part_bytes)).freeze())

@@ -77,6 +77,20 @@ impl Connection {
         Ok(response.await?.header.map_or(0, |header| header.revision))
     }
 
+    /// Returns the oldest revision that can be read. No unary call reports it, so this bisects.
+    pub async fn oldest_revision(&self) -> Result<i64, Status> {
+        let (mut compacted, mut readable) = (0, self.revision().await?);
+        while compacted + 1 < readable {
+            let revision = i64::midpoint(compacted, readable);
+            match self.range(pb::RangeRequest { key: vec![0].into(), revision, ..Default::default() }).await {
+                Ok(_) => readable = revision,
+                Err(status) if status.code() == Code::OutOfRange => compacted = revision,
+                Err(status) => return Err(status),
+            }
+        }
+        Ok(readable)
+    }
+
     pub async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let send = |channel: Channel, request: Request<pb::RangeRequest>| async move {
             KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX).range(request).await

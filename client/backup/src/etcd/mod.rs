@@ -41,6 +41,8 @@ pub struct Imported {
     pub leases: usize,
     /// The source's revision after the import, if it still answered. Writes after `revision` were not copied.
     pub source_revision: Option<i64>,
+    /// The number of leases that the source granted meanwhile. A grant does not change the revision.
+    pub missed_leases: usize,
 }
 
 /// The reason why an import failed.
@@ -76,7 +78,8 @@ pub enum ImportError {
 }
 
 /// Copies the newest revision of `source` into the new service at `target`, and compares every key afterwards.
-/// `allow_incomplete` imports that revision even if the source has moved on by the time that it has been read.
+/// `allow_incomplete` imports that revision even if the source has moved on by the time that it has been read. The
+/// service then skips revisions, because clients may resume from one that only the source has assigned.
 ///
 /// # Errors
 /// See [`ImportError`].
@@ -89,7 +92,8 @@ pub async fn import(
     let source = Connection::to_source(source, target.options().timeout).map_err(ImportError::Invalid)?;
     let revision = source.revision().await.map_err(source_error)?;
     let mut loader = Loader::new(revision)?;
-    load_leases(&source, &mut loader, progress).await?;
+    let lease_ids = source.leases().await.map_err(source_error)?;
+    load_leases(&source, &lease_ids, &mut loader, progress).await?;
     let fingerprints = load_keys(&source, revision, &mut loader, progress).await?;
     let leases = loader.leases();
     let state: Executor = loader.finish()?;
@@ -101,14 +105,20 @@ pub async fn import(
         }
     }
 
-    let service = restore(&state, target, Numbering::Keep, |done, parts| progress.report("importing", done, parts))
-        .await?
-        .service;
+    let numbering = if allow_incomplete { Numbering::Skip } else { Numbering::Keep };
+    let service =
+        restore(&state, target, numbering, |done, parts| progress.report("importing", done, parts)).await?.service;
     drop(state);
     let copy = Connection::to_service(target.options()).map_err(ImportError::Unverified)?;
-    verify(&copy, revision, &fingerprints, progress).await?;
-    let source_revision = source.revision().await.ok();
-    Ok(Imported { service, revision, keys: fingerprints.len(), leases, source_revision })
+    let first = if allow_incomplete { copy.oldest_revision().await.map_err(copy_error)? } else { revision };
+    verify(&copy, first, &fingerprints, progress).await?;
+    let (source_revision, granted) = futures::future::try_join(source.revision(), source.leases()).await.ok().unzip();
+    let missed_leases = granted.iter().flatten().filter(|id| lease_ids.binary_search(id).is_err()).count();
+    Ok(Imported { service, revision, keys: fingerprints.len(), leases, source_revision, missed_leases })
+}
+
+fn copy_error(status: tonic::Status) -> ImportError {
+    ImportError::Unverified(connection::describe(&status))
 }
 
 fn source_error(status: tonic::Status) -> ImportError {
@@ -116,10 +126,14 @@ fn source_error(status: tonic::Status) -> ImportError {
 }
 
 /// Adds the leases that exist now. etcd keeps no history of leases.
-async fn load_leases(source: &Connection, loader: &mut Loader, progress: &Progress) -> Result<(), ImportError> {
-    let ids = source.leases().await.map_err(source_error)?;
+async fn load_leases(
+    source: &Connection,
+    ids: &[i64],
+    loader: &mut Loader,
+    progress: &Progress,
+) -> Result<(), ImportError> {
     let (mut done, total) = (0, ids.len() as u64);
-    let mut leases = futures::stream::iter(ids).map(|id| source.lease(id)).buffered(LEASE_CALLS_MAX);
+    let mut leases = futures::stream::iter(ids.to_vec()).map(|id| source.lease(id)).buffered(LEASE_CALLS_MAX);
     while let Some(lease) = leases.try_next().await.map_err(source_error)? {
         // A lease that has ended meanwhile has no granted TTL. The loader replaces it if a key needs it.
         if lease.granted_ttl > 0 {
@@ -155,9 +169,7 @@ async fn load_keys(
 /// Compares the keys of the service with what the source returned.
 async fn verify(copy: &Connection, revision: i64, expected: &[Digest], progress: &Progress) -> Result<(), ImportError> {
     let (mut pages, mut done) = (Pages::new(copy, revision), 0);
-    while let Some(page) =
-        pages.next().await.map_err(|status| ImportError::Unverified(connection::describe(&status)))?
-    {
+    while let Some(page) = pages.next().await.map_err(copy_error)? {
         compare(&page, &expected[done..])?;
         done += page.len();
         progress.report("verifying", done as u64, expected.len() as u64);

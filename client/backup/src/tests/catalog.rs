@@ -152,3 +152,30 @@ async fn archive_without_a_backup_is_listed_as_a_gap() {
     assert_eq!((catalog.gaps().len(), catalog.archived_until()), (1, None));
     assert!(catalog.plan(None, Point::Newest).unwrap_err().to_string().contains("no usable backup"));
 }
+
+#[tokio::test]
+async fn unverified_corrupt_backup_does_not_displace_an_intact_one() {
+    for removal in [keep(1), named(&["first"], false)] {
+        let store = store_of(&[("first", 1), ("second", 2)], &[]).await;
+        store.folder(SERVICE, CHUNKS).put(&Digest::of(b"b").to_hex(), "x".into()).await.unwrap();
+        for result in [preview(&store, SERVICE, &removal).await, prune(&store, SERVICE, &removal).await] {
+            assert!(result.unwrap_err().to_string().contains("nothing was removed, because backup second is damaged"));
+        }
+        assert_eq!(removed(&store, keep(1)).await, [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn lost_newest_backup_differs_from_a_deleted_one() {
+    let backups = [("first", 1), ("second", 2), ("third", 3)];
+    let (lost, deleted) = (store_of(&backups, &[]).await, store_of(&backups, &[]).await);
+    lost.folder(SERVICE, BACKUPS).delete(&["third".to_owned()]).await.unwrap();
+    removed(&lost, named(&["first"], false)).await;
+    removed(&deleted, named(&["third"], false)).await;
+    for (store, is_complete) in [(lost, false), (deleted, true)] {
+        let catalog = Catalog::read(&store, SERVICE).await.unwrap();
+        assert_eq!([Point::Newest, Point::Backup].map(|point| catalog.plan(None, point).is_ok()), [is_complete; 2]);
+        assert_eq!(catalog.gaps().is_empty(), is_complete);
+        assert!(catalog.plan(Some(&"second".parse().unwrap()), Point::Newest).is_ok());
+    }
+}

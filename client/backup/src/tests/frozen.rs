@@ -6,7 +6,8 @@ use lockstep_fixtures::{Fixtures, from_hex, to_hex};
 use lockstep_types::kv::{KvReply, KvRequest};
 
 use super::*;
-use crate::format::RESTORES;
+use crate::format::{ARCHIVE, BACKUPS, HEADS, RESTORES};
+use crate::head::Head;
 use crate::{Choice, Point, load};
 
 #[tokio::test]
@@ -38,4 +39,17 @@ async fn frozen_choice_keeps_its_accepted_loss() {
     let frozen = Fixtures::of("v7", "backup").read_or_write("choice.hex", || to_hex(&written));
     folder.put(&name, from_hex(&frozen).unwrap().into()).await.unwrap();
     assert_eq!(store.choice(SERVICE, SERVICE).await, Ok(Some(choice)));
+}
+
+#[tokio::test]
+async fn frozen_heads_are_read() {
+    let (_directory, store) = directory();
+    let heads = [ARCHIVE, BACKUPS].map(|folder| Head { folder, height: Height::new(7) });
+    let frozen =
+        Fixtures::of("v7", "backup").read_or_write("heads.txt", || heads.map(|it| format!("{HEADS}/{it}\n")).concat());
+    for (folder, name) in frozen.lines().filter_map(|line| line.split_once('/')) {
+        store.folder(SERVICE, folder).put(name, Bytes::new()).await.unwrap();
+    }
+    let found = Head::list(&store, SERVICE).await.unwrap();
+    assert!(heads.iter().all(|head| found.contains(head)), "{found:?}");
 }

@@ -69,10 +69,11 @@ impl Listing {
 
     /// Returns a summary, which survives when a report shortens the lists.
     fn archive(&self) -> Value {
+        let current = self.chain.last().filter(|heights| Some(*heights.end()) >= self.all.archived_height());
         json!({
             "service": self.all.service.to_string(),
             "archivedUntil": self.intact.archived_until().map(format_time),
-            "chainFromHeight": self.chain.last().map(|heights| heights.start().get()),
+            "chainFromHeight": current.map(|heights| heights.start().get()),
         })
     }
 
@@ -121,6 +122,9 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
     if args.replay {
         text += &format!("\nexecuted {} archived blocks, up to height {reached}", reached.above(backup.height()));
         value["replayedHeight"] = json!(reached.get());
+        if let Some(later) = catalog.backups.iter().find(|later| later.height() > reached) {
+            text += &format!("\nthis does not lead to backup {} at height {}", later.name, later.height());
+        }
     }
     Ok((text, with_completeness(value, None)))
 }

@@ -148,3 +148,16 @@ fn empty_or_short_export_is_incomplete() {
     assert_eq!((short.missing(None, None), short.missing(Some(3), Some(3))), (None, None));
     assert_eq!(short.missing(Some(1), Some(5)).as_deref(), Some("blocks 1 to 2 and 4 to 5 are missing"));
 }
+
+#[test]
+fn evidence_must_not_contradict_the_known_changes() {
+    let known = verify(&export(true, &[]), &genesis(), false).expect("valid");
+    let change = Some(Change::AddStandby { replica: fixtures::id(9) });
+    let CertifiedBlock { block, certificate } =
+        certify(BlockHeader { change, ..*blocks()[1].block.header() }, frame(&Request::ClientKeys), [1, 2, 3]);
+    let invented = hex::encode(EpochChange { header: *block.header(), certificate }.encode());
+    let service = genesis().service.to_string();
+    let file = serde_json::json!({"service": service, "evidence": [""], "membershipChanges": [invented]});
+    let error = crate::evidence::check(&file.to_string(), &genesis(), known.history()).expect_err("a fork");
+    assert!(error.contains("contradicts epochs.json"), "{error}");
+}

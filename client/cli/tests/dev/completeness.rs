@@ -63,6 +63,52 @@ fn restore_across_a_gap_fails_unless_the_loss_is_accepted() {
 }
 
 #[test]
+fn missing_end_of_the_archive_is_noticed() {
+    let (source, target) = (Service::key_value(1), Service::key_value(1));
+    let store = Store::directory(&source.dir);
+    let archiver = source.archive(&store);
+    source.put_archived(&store, "colour", "blue");
+    source.put_archived(&store, "colour", "red");
+    source.dev.children().into_iter().for_each(|replica| kill_process(replica, Signal::STOP).unwrap());
+    let archived = stop(archiver, 1);
+    source.dev.children().into_iter().for_each(|replica| kill_process(replica, Signal::CONT).unwrap());
+    assert!(text(&archived["missing"]).contains("no quorum answered"), "{archived}");
+    assert_eq!(store.objects(&archived, "_heads").len(), 2);
+
+    let segments = store.objects(&archived, "archive");
+    for lost in [&segments[1..], &segments[..1]] {
+        lost.iter().for_each(|segment| fs::remove_file(segment).unwrap());
+        incomplete(store.command(&["verify", "--replay"]), "a gap lies between");
+        incomplete(target.at(store.command(&["restore"])), "a gap lies between");
+        assert_eq!(ok(store.command(&["list"]))["gaps"][0]["toHeight"], archived["height"]);
+    }
+}
+
+#[test]
+fn raised_versions_match_none_that_the_old_service_assigned() {
+    let (source, target) = (Service::key_value(1), Service::key_value(1));
+    let store = Store::directory(&source.dir);
+    source.run(&["kv", "put", "colour", "blue"]);
+    ok(source.at(store.command(&["create"])));
+    for _ in 0..2 {
+        ok(target.at(store.command(&["restore", "--raise-versions", "1000"])));
+    }
+    assert_eq!(target.run(&["kv", "get", "colour"]), json!({"key": "colour", "value": "blue", "version": 1001}));
+    assert_eq!([source, target].map(|it| it.run(&["kv", "put", "colour", "red"])["version"].take()), [2, 1002]);
+}
+
+#[test]
+fn status_notices_a_quorum_that_has_just_frozen() {
+    let service = Service::key_value(3);
+    let signal = |signal| service.dev.children().into_iter().skip(1).for_each(|it| kill_process(it, signal).unwrap());
+    let endpoints = [0, 10, 20].map(|offset| format!("127.0.0.1:{}", service.base + offset)).join(",");
+    signal(Signal::STOP);
+    let output = lockstep(&["status", "--endpoints", &endpoints, "--timeout", "1s"]);
+    signal(Signal::CONT);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+}
+
+#[test]
 fn empty_prefix_is_a_usage_error() {
     let output = lockstep(&["backup", "prune", "--store=missing", "--service", &"0".repeat(32), "--name-prefix="]);
     assert_eq!(output.status.code(), Some(2));
@@ -158,4 +204,5 @@ fn long_backup_keeps_the_certified_chain_from_the_genesis() {
     assert!(String::from_utf8_lossy(&audit(&rest).output().unwrap().stderr).contains("is damaged"));
     fs::remove_file(last).unwrap();
     incomplete(audit(&rest), "are missing");
+    assert_eq!(ok(store.command(&["list"]))["archives"][0]["chainFromHeight"], Value::Null);
 }

@@ -84,6 +84,7 @@ fn files_of_version_4_are_verified_offline() {
     });
     assert_eq!(first_blocks["executionDigest"], first_receipt["executionDigest"]);
     assert_eq!(last_block["lastHash"], last_receipt["block"]);
+    assert!(first_receipt["warning"].is_string(), "{first_receipt}");
     service.fails("lockstep receipt verify first.json --genesis genesis.json --strict", 1, "only f+1 voters signed");
 
     // A store keeps the chain as exports, under names of this form.

@@ -93,6 +93,11 @@ async fn import_of_an_etcd_that_changes_fails_unless_that_is_accepted() {
         results = imports => results.unwrap(),
         () = serve => unreachable!(),
     };
+    // A client of the source may resume from this revision.
+    let revision = results[1]["sourceRevision"].as_i64().unwrap();
+    let request = pb::RangeRequest { key: "moving".into(), revision, ..Default::default() };
+    let refusal = KvClient::new(channel(&target)).range(request).await.unwrap_err();
+    assert!(refusal.message().contains("compacted"), "{refusal}");
     for result in results {
         assert!(result["complete"] == false && result["sourceRevision"].as_i64() > result["revision"].as_i64());
     }

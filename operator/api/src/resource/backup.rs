@@ -50,6 +50,12 @@ pub struct BackupSettings {
     /// when you create the service, because the replicas soon drop their first blocks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub chain: bool,
+
+    /// The height from which the certified chain must have no gap. Defaults to 1. Raise it to accept a gap or a late
+    /// start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = backup::CHAIN_HEIGHT)]
+    pub chain_from_height: Option<i64>,
 }
 
 /// The most recent backups of a service.
@@ -85,7 +91,8 @@ pub struct ArchiveStatus {
     /// The seconds from archivedUntil to checkTime.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub age_seconds: Option<i64>,
-    /// The height from which the store has the certified chain without a gap. It is 1 if the chain is whole.
+    /// The height from which the store has the certified chain without a gap. It is 1 if the chain is whole, and
+    /// absent if the chain ends before the archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chain_from_height: Option<i64>,
     /// Why the check found no archive.

@@ -46,6 +46,12 @@ pub struct Restore {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_incomplete: bool,
 
+    /// A number that the Job adds to the version of every key of a key-value service, so that a compare-and-set with a
+    /// version from the old service fails. It must exceed the number of writes that any key has lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = backup::RAISE_VERSIONS)]
+    pub raise_versions: Option<i64>,
+
     /// A surviving volume of a service that has lost its quorum. kubectl lockstep recover sets this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<SurvivingVolume>,

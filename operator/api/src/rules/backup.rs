@@ -73,6 +73,10 @@ pub const SOURCE_ID: Rule =
     (super::SERVICE_ID.0, "serviceId must be 32 lower-case hexadecimal digits: copy it from lockstep backup list");
 /// Limits the range of `spec.restore.toHeight`.
 pub const HEIGHT: Rule = ("self >= 1", "toHeight must be positive");
+/// Checks `spec.backup.chainFromHeight`.
+pub const CHAIN_HEIGHT: Rule = ("self >= 1", "chainFromHeight must be positive");
+/// Checks `spec.restore.raiseVersions`.
+pub const RAISE_VERSIONS: Rule = ("self >= 1 && self <= 1000000000000", "raiseVersions must be 1 to 1000000000000");
 /// Checks the format of `spec.restore.toTime`.
 pub const TIME: Rule = (
     "self.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}([.][0-9]{1,9})?(Z|[-+][0-9]{2}:[0-9]{2})$')",

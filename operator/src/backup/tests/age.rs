@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use lockstep_api::resource::ArchiveStatus;
+use lockstep_api::resource::{ArchiveStatus, BackupSummary};
 use serde_json::json;
 
 use super::*;
 use crate::backup::age::{plan, problem};
+use crate::backup::health::assess;
 use crate::backup::job::{Found, Progress};
 use crate::backup::plan::Step;
 
@@ -48,4 +49,24 @@ fn new_backup_does_not_hide_a_stale_archive_of_an_earlier_release() {
         [("07:00", "07:30"), ("08:00", "08:00")].map(|(from, to)| json!({"fromTime": at(from), "toTime": at(to)}));
     let message = check(&mut None, "08:00", Progress::Succeeded(json!({"ranges": ranges}))).expect("a problem");
     assert!(message.contains("07:30:00Z"), "{message}");
+}
+
+#[test]
+fn gap_in_the_chain_is_a_problem_until_the_spec_accepts_it() {
+    let (service, now) = (with(ARCHIVED), at("08:00"));
+    let (mut settings, mut summary) = (service.backup.clone().expect("settings"), BackupSummary::default());
+    (summary.last_backup, summary.last_backup_time) = (Some("first".into()), Some(now.clone()));
+    for (chain, accepted, found, reason) in [
+        (false, None, None, "BackupVerified"),
+        (true, None, Some(1), "BackupVerified"),
+        (true, None, None, "ChainIncomplete"),
+        (true, None, Some(7), "ChainIncomplete"),
+        (true, Some(7), Some(7), "BackupVerified"),
+        (true, Some(7), Some(9), "ChainIncomplete"),
+    ] {
+        (settings.chain, settings.chain_from_height, summary.archive) = (chain, accepted, None);
+        let report = json!({"archives": [{"archivedUntil": now, "chainFromHeight": found}]});
+        check(&mut summary.archive, "08:00", Progress::Succeeded(report));
+        assert_eq!(assess(&service, &settings, &summary, &[], None, &now).reason, reason, "{accepted:?} {found:?}");
+    }
 }

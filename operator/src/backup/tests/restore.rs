@@ -176,3 +176,9 @@ fn loss_is_accepted_only_by_the_field_and_stays_in_the_status() {
     assert_eq!(result(json!({"complete": false, "missing": "a gap"})), (Some(false), Some("a gap".into())));
     assert!(matches!(result(json!({})), (None, Some(doubt)) if doubt.contains("stops at a gap")));
 }
+
+#[test]
+fn versions_are_raised_only_on_request() {
+    let raises = |spec| json!(started(&with(spec))).to_string().contains("--raise-versions");
+    assert_eq!(["restore: {S3}", "restore: {S3, raiseVersions: 1000}"].map(raises), [false, true]);
+}

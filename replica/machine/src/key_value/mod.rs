@@ -182,6 +182,13 @@ fn version(stored: &Value) -> u64 {
     u64::from_le_bytes(*bytes)
 }
 
+/// Raises the version at the start of a stored value.
+pub(crate) fn raise_version(stored: &mut [u8], by: u64) {
+    if let Some(bytes) = stored.first_chunk_mut() {
+        *bytes = u64::from_le_bytes(*bytes).saturating_add(by).to_le_bytes();
+    }
+}
+
 fn versioned(stored: &Value) -> Versioned {
     Versioned { value: stored.slice_ref(&stored[VERSION_BYTES..]), version: version(stored) }
 }

@@ -1,0 +1,50 @@
+//! Records how far the backups and the archive of a service reach, so that the loss of the last objects shows.
+//!
+//! A head is an empty object whose name has the height. It is written after the object that it vouches for, and read
+//! and deleted before it. No head is overwritten, so concurrent writers cannot lower it. A store without heads is valid.
+
+use std::fmt;
+
+use bytes::Bytes;
+use lockstep_types::{Height, ServiceId};
+
+use crate::format::{ARCHIVE, BACKUPS, HEADS};
+use crate::{BackupError, Store};
+
+/// A height that an object of the store has reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    /// [`BACKUPS`] or [`ARCHIVE`].
+    pub folder: &'static str,
+    pub height: Height,
+}
+
+impl Head {
+    pub async fn list(store: &Store, service: ServiceId) -> Result<Vec<Self>, BackupError> {
+        Ok(store.folder(service, HEADS).list().await?.iter().filter_map(|entry| Self::parse(&entry.name)).collect())
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (folder, height) = text.split_once('-')?;
+        let folder = [BACKUPS, ARCHIVE].into_iter().find(|known| *known == folder)?;
+        Some(Head { folder, height: Height::new(height.parse().ok()?) }).filter(|head| head.to_string() == text)
+    }
+
+    /// Writes this head, and deletes the lower ones if the credentials allow that.
+    pub async fn write(self, store: &Store, service: ServiceId) -> Result<(), BackupError> {
+        let heads = store.folder(service, HEADS);
+        heads.put(&self.to_string(), Bytes::new()).await?;
+        let mut lower = Self::list(store, service).await?;
+        lower.retain(|head| head.folder == self.folder && head.height < self.height);
+        if let Err(error) = heads.delete(&lower.iter().map(Head::to_string).collect::<Vec<_>>()).await {
+            tracing::debug!(%error, "failed to delete an obsolete head");
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Head {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:020}", self.folder, self.height.get())
+    }
+}
