@@ -51,6 +51,7 @@ pub struct AdminClient {
     pub(crate) channel: Channel,
     token: Option<MetadataValue<Ascii>>,
     timeout: Option<Duration>,
+    hold: Option<MetadataValue<Ascii>>,
 }
 
 impl AdminClient {
@@ -89,13 +90,21 @@ impl AdminClient {
             })
             .transpose()
             .map_err(|_: InvalidMetadataValue| other("the admin token is not printable ASCII".to_owned()))?;
-        Ok(AdminClient { address: address.to_owned(), channel, token, timeout: None })
+        Ok(AdminClient { address: address.to_owned(), channel, token, timeout: None, hold: None })
     }
 
     /// Sets one timeout for every call, in place of [`ADMIN_TIMEOUT`] and the other defaults.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
+        self
+    }
+
+    /// Makes each read of blocks ask the replica to keep those above `height` for `time`, as far as its space allows.
+    /// That replaces the earlier request of the same `reader`. Releases before 0.1.2 ignore it.
+    #[must_use]
+    pub fn holding_blocks(mut self, reader: u64, height: Height, time: Duration) -> Self {
+        self.hold = format!("{reader} {} {}", height.get(), time.as_secs()).parse().ok();
         self
     }
 
@@ -334,6 +343,9 @@ impl AdminClient {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("authorization", token.clone());
+        }
+        if let Some(hold) = &self.hold {
+            request.metadata_mut().insert(limits::HOLD_BLOCKS, hold.clone());
         }
         request
     }

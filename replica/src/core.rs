@@ -300,6 +300,7 @@ impl<D: Disk> Core<D> {
                 Control::Blocks(after, reply) => drop(reply.send(self.read_blocks(now, after)?)),
                 Control::Pin(min_height, reply) => drop(reply.send(self.engine.pin_snapshot(min_height))),
                 Control::PinnedReadFailed(chunk, error) => self.engine.on_pinned_read_failed(chunk, &error),
+                Control::Hold { reader, height, seconds } => self.engine.hold_blocks(now, reader, height, seconds),
                 Control::Committed(after, reply) => drop(reply.send(self.engine.committed_blocks(now, after)?)),
                 Control::Inspect(inspection) => self.inspector.push(inspection),
                 Control::Stop => return Ok(ControlFlow::Break(())),

@@ -11,7 +11,7 @@
 use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
-use lockstep_types::{Block, Genesis, Height, LogTime, ServiceId, block};
+use lockstep_types::{Block, Digest, FaultModel, Genesis, Height, LogTime, ServiceId, block};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -29,6 +29,8 @@ use crate::{Backup, BackupError, Catalog, Name, Progress, Range, Service, Store}
 pub(crate) const SEGMENT_BYTES: usize = 8 << 20;
 /// The longest time between two reads of the log.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time after a read for which the replicas keep the blocks that the archive lacks.
+const HOLD_TIME: Duration = Duration::from_secs(30);
 /// The pause after an error.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The time for which a stopping archiver reads the last blocks.
@@ -115,6 +117,12 @@ pub(crate) struct Run<'a, S> {
 }
 
 impl<S> Run<'_, S> {
+    /// Returns the number under which the replicas hold blocks for a folder. All archivers of a store share it.
+    pub fn reader(&self, folder: &str) -> u64 {
+        let digest = Digest::of(self.store.folder(self.genesis.service, folder).locate("").as_bytes());
+        u64::from_le_bytes(std::array::from_fn(|index| digest.as_bytes()[index]))
+    }
+
     /// Notes a loss for the result. The archiver carries on, because stopping would lose more.
     pub fn lose(&self, what: String) {
         self.missing.get_or_init(|| what);
@@ -206,12 +214,14 @@ impl<S: Service> Archiver<'_, S> {
         let round = timeout(STOP_TIMEOUT, self.round(&mut writer, Duration::ZERO)).await;
         self.flush(&mut writer, None).await?;
         let height = writer.written();
+        // In the crash model, the blocks between the end of the log and the goal may be uncommitted.
+        let is_at_end = round == Ok(Ok(Log::Continues)) && self.run.genesis.fault_model != FaultModel::Byzantine;
         match writer.goal {
             None => self.run.lose(format!(
                 "no quorum answered, so the archive may lack the writes since {}",
                 format::format_time(writer.until)
             )),
-            Some(goal) if round != Ok(Ok(Log::Continues)) && height < goal => {
+            Some(goal) if !is_at_end && height < goal => {
                 self.run.lose(format!("the archive ends at height {height}, but the service has reached {goal}"));
             }
             Some(_) => {}
@@ -354,7 +364,8 @@ impl<S: Service> Archiver<'_, S> {
     async fn round(&self, writer: &mut Writer, duration: Duration) -> Result<Log, BackupError> {
         let (began, asked, known) = (Instant::now(), format::now(), writer.position.block.height);
         let survey = self.run.service.survey().await?.expect(&self.run.genesis)?;
-        let (mut tail, goal) = (Tail::new(&survey), survey.committed_max());
+        let mut tail = Tail::new(&survey).holding(self.run.reader(ARCHIVE), writer.written(), HOLD_TIME);
+        let goal = survey.committed_max();
         writer.goal = goal;
         if self.catch_up(writer, &mut tail, goal.unwrap_or_default()).await? == Log::Compacted {
             return Ok(Log::Compacted);

@@ -4,6 +4,7 @@
 //! come from other processes as JSON, and explains what a recovery would lose. [`restore`](crate::restore) does the
 //! rest.
 
+mod epochs;
 mod overlay;
 mod plan;
 mod report;
@@ -17,6 +18,7 @@ use lockstep_machine::{Executor, STACK_BYTES};
 use thiserror::Error;
 
 use crate::machine_of;
+pub use epochs::check_epochs;
 use overlay::Overlay;
 pub use plan::{Plan, plan};
 pub use report::{Inspection, VolumeReport};
@@ -44,6 +46,14 @@ pub enum RecoverError {
     DifferentServices {
         /// One line for each volume.
         services: String,
+    },
+    /// The volumes prove different membership changes.
+    #[error(
+        "{path} contradicts another volume's membership changes; pass --genesis with the old service's credentials"
+    )]
+    Fork {
+        /// One of the volumes.
+        path: String,
     },
     /// The chosen volume's state cannot be loaded.
     #[error("failed to load the state of {path}: {reason}; repeat the command without this volume")]

@@ -151,8 +151,7 @@ pub async fn restore(
         }
         Err(RestoreError::Refused(ImportRefusal::Malformed)) if skips => return Err(RestoreError::CannotSkip),
         Err(RestoreError::Refused(refusal @ ImportRefusal::OtherImport)) if skips => {
-            let advice =
-                "a restore that began with --keep-revisions, or with release 0.1.1, continues only with that option";
+            let advice = "to continue, repeat the first command's options, or pass --keep-revisions to a restore that 0.1.1 began";
             return Err(RestoreError::Call(format!("{refusal}; {advice}")));
         }
         begun => begun?,

@@ -22,6 +22,7 @@ pub struct Survey {
     pub(crate) configuration: Configuration,
     /// The membership changes that are known without asking these voters.
     pub(crate) epochs: Epochs,
+    proven_height: Option<Height>,
     /// The followers come first, because the leader has the most other work.
     pub(crate) voters: Vec<(AdminClient, ReplicaStatus)>,
 }
@@ -38,13 +39,19 @@ impl Survey {
                 .is_some()
         });
         voters.sort_by_key(|(_, status)| (!status.is_ready(), status.role == Role::Leader));
-        Survey { epochs: Epochs::new(&genesis), genesis, configuration, voters }
+        Survey { epochs: Epochs::new(&genesis), genesis, configuration, proven_height: None, voters }
     }
 
     /// Adds the membership changes of the credentials. The voters of earlier epochs can then vouch for nothing.
     #[must_use]
     pub fn with_epochs(self, epochs: Epochs) -> Self {
         Survey { epochs, ..self }
+    }
+
+    /// Adds the height of a fresh receipt, which counts in place of the heads in the statuses.
+    #[must_use]
+    pub fn with_proven_height(self, proven_height: Option<Height>) -> Self {
+        Survey { proven_height, ..self }
     }
 
     pub(crate) fn is_byzantine(&self) -> bool {
@@ -61,7 +68,7 @@ impl Survey {
     pub(crate) fn committed_max(&self) -> Option<Height> {
         let mut heads: Vec<Height> = self.voters.iter().map(|(_, status)| status.head).collect();
         heads.sort_unstable();
-        heads.get(self.configuration.quorum() - 1).copied()
+        self.proven_height.or(heads.get(self.configuration.quorum() - 1).copied())
     }
 
     /// Fails if the endpoints now lead to another service than that of `genesis`.

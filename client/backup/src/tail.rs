@@ -92,6 +92,11 @@ impl<'a> Tail<'a> {
         Tail { survey, replicas, errors: Vec::new() }
     }
 
+    /// Asks the replicas with each read to keep the blocks above `stored`.
+    pub fn holding(self, reader: u64, stored: Height, time: Duration) -> Self {
+        Tail { replicas: self.replicas.into_iter().map(|it| it.holding_blocks(reader, stored, time)).collect(), ..self }
+    }
+
     /// Reads the next page, and moves `position` to its end.
     pub async fn next(&mut self, position: &mut Position) -> Result<Next, BackupError> {
         let after = position.block.height;

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, plan};
+use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, check_epochs, plan};
 use lockstep_backup::{Numbering, Target, restore};
 use lockstep_client::{ClientOptions, Credentials};
 use lockstep_types::Digest;
@@ -15,7 +15,7 @@ use crate::completeness::with_completeness;
 use crate::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::report::ReportOptions;
-use crate::{CliError, progress};
+use crate::{CliError, genesis, progress};
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
@@ -32,6 +32,10 @@ pub struct RecoverArgs {
     /// Fail unless the most advanced directory ends with this block, as --inspect has shown it.
     #[arg(long, value_name = "HASH", value_parser = block_hash)]
     expect_block: Option<Digest>,
+    /// The genesis.json or the credentials directory of the old Byzantine service. Directories that contradict it, or
+    /// the epochs.json beside it, are not used.
+    #[arg(long, value_name = "FILE")]
+    genesis: Option<PathBuf>,
     #[command(flatten)]
     numbering: NumberingOptions,
     #[command(flatten)]
@@ -87,7 +91,11 @@ fn refuse_parent(directory: &Path) -> Result<(), CliError> {
 
 async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     args.directories.iter().try_for_each(|directory| refuse_parent(directory))?;
+    let read = |path| genesis::read(path).and_then(|it| Ok((genesis::read_epochs(path, &it)?, it)));
+    let trusted = args.genesis.as_deref().map(read).transpose()?;
     let mut survivors = open(args.directories.clone()).await?;
+    check_epochs(&mut survivors, trusted.as_ref().map(|(epochs, genesis)| (genesis, epochs.history())))
+        .map_err(CliError::failed)?;
     let mut inspection = Inspection::default();
     inspection.volumes = survivors.iter().map(|survivor| survivor.report().clone()).collect();
     let plan = plan(&inspection.volumes);

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use lockstep_client::proof::Evidence;
 use lockstep_client::{
-    AdminClient, AdminError, ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus,
-    RestoreStatus, Role, Routes, TimerFailure, TlsStatus, Usage, Warning, Way,
+    AdminClient, AdminError, ConnectionsStatus, Corruption, Epochs, MachineStatus, Membership, NotReadyCode,
+    ReplicaStatus, RestoreStatus, Role, Routes, TimerFailure, TlsStatus, Usage, Warning, Way,
 };
-use lockstep_types::{Genesis, ReplicaId, ServiceId, Slot};
+use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
 
 use crate::agreement::{self, AddressReports};
@@ -47,8 +47,10 @@ pub struct Row {
     pub restore: Option<RestoreStatus>,
     /// Set if the replica was started for the Byzantine fault model.
     pub byzantine: bool,
-    /// The f of the newest membership that the credentials prove, or 0.
+    /// The f of the newest membership that certificates prove, or 0.
     pub known_liars_max: usize,
+    /// Set if another address has reported a higher head under the same ID.
+    pub is_contested: bool,
     /// The evidence that the replica holds, as far as its signatures are valid.
     pub evidence: Vec<Evidence>,
     /// The TLS modes and the certificate, if the replica has one.
@@ -75,6 +77,7 @@ impl Row {
             restore: None,
             byzantine: false,
             known_liars_max: 0,
+            is_contested: false,
             evidence: Vec::new(),
             tls: None,
             is_tls_failure: false,
@@ -97,7 +100,7 @@ impl Row {
 /// Returns one row per replica, ordered by slot, with unreachable replicas last. `timeout` applies to each call.
 ///
 /// # Errors
-/// Fails if an endpoint is not `host:port`.
+/// Fails if an endpoint is not `host:port`, or the replicas prove conflicting membership changes.
 pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<Row>, CliError> {
     let (mut addresses, mut rows) = resolve(service).await?;
     let mut advertised: BTreeMap<ReplicaId, String> = BTreeMap::new();
@@ -111,7 +114,7 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
         while let Some(response) = requests.join_next().await {
             let (mut row, members) = response.map_err(CliError::failed)?;
             if let Some((genesis, epochs)) = &trusted {
-                agreement::hold_to_credentials(&mut row, genesis, epochs.history().newest());
+                agreement::hold_to_model(&mut row, genesis.service, epochs.history().newest());
             }
             for member in &members {
                 reports.entry(member.clone()).or_default().extend(row.replica);
@@ -134,6 +137,7 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
         row.replica = advertised.iter().find(|(_, address)| **address == row.address).map(|(replica, _)| *replica);
     }
     if agreement::is_byzantine(&rows) {
+        certify_members(&mut rows, trusted, &service.routes, timeout).await?;
         agreement::drop_duplicates(&mut rows, &advertised);
         agreement::reconcile(&mut rows);
     }
@@ -141,6 +145,29 @@ pub async fn survey(service: &ServiceOptions, timeout: Duration) -> Result<Vec<R
     let displaced = displaced(&rows, &advertised);
     rows.extend(displaced);
     Ok(rows)
+}
+
+/// Holds the rows to the membership that certificates prove, from the credentials or else from the agreed genesis.
+async fn certify_members(
+    rows: &mut [Row],
+    trusted: Option<(Genesis, Epochs)>,
+    routes: &Routes,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let is_reported =
+        |genesis: &Genesis| rows.iter().filter_map(Row::status).any(|it| it.genesis.as_ref() == Some(genesis));
+    let known = trusted.filter(|(genesis, _)| is_reported(genesis)).map(|(_, epochs)| epochs);
+    let agreed = agreement::genesis(rows).filter(|genesis| genesis.fault_model == FaultModel::Byzantine);
+    let Some(mut epochs) = known.or_else(|| agreed.map(Epochs::new)) else { return Ok(()) };
+    let if_ahead = |row: &Row| {
+        row.status()?.membership.as_ref().filter(|it| it.configuration.epoch() > epochs.newest())?;
+        Some(AdminClient::connect_by(routes, &row.address, None).ok()?.with_timeout(timeout))
+    };
+    let ahead: Vec<AdminClient> = rows.iter().filter_map(if_ahead).collect();
+    let forked = |error| CliError::Failed(format!("{error}; pass --credentials with a current epochs.json"));
+    epochs.update(&ahead).await.map_err(forked)?;
+    rows.iter_mut().for_each(|row| agreement::hold_to_history(row, epochs.service(), epochs.history()));
+    Ok(())
 }
 
 /// Returns a row for each member whose address now belongs to another replica, which means that its data was lost or
@@ -187,6 +214,10 @@ pub async fn check_service(service: &ServiceOptions) -> Result<(), CliError> {
 /// Fails if a replica belongs to a different service or is not bootstrapped.
 pub fn check_service_id(rows: &[Row], expected: Option<ServiceId>) -> Result<(), CliError> {
     let Some(expected) = expected else { return Ok(()) };
+    // A faulty voter can deny that it has a genesis.
+    if agreement::is_byzantine(rows) && agreement::genesis(rows).is_some_and(|genesis| genesis.service == expected) {
+        return Ok(());
+    }
     match rows.iter().find(|row| row.status().is_some_and(|status| status.service != Some(expected))) {
         None => Ok(()),
         Some(row) => Err(CliError::Usage(format!(

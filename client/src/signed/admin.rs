@@ -118,6 +118,15 @@ impl SignedAdmin {
         Ok(self.membership_in(&receipt.0))
     }
 
+    /// Commits a read, and returns the height of its block. No block that was committed before the call is higher.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn height(&self) -> Result<Height, SignedAdminError> {
+        let (_, receipt) = self.client.prove(Submission::Read(Request::MachineStatus)).await?;
+        Ok(receipt.0.receipt.statement.height)
+    }
+
     /// Changes the membership. Returns the new membership and the slot of the replica that the change concerns.
     ///
     /// `expected` is the epoch on which the caller based the change. A change that is already in effect succeeds.

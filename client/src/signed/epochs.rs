@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use lockstep_proof::{Encoding, EpochChange, History, ProofError};
@@ -17,6 +18,8 @@ use crate::{AdminClient, Credentials, CredentialsError};
 
 /// The version of the JSON format.
 const VERSION: u32 = 1;
+/// The time after which an update asks a replica for no further page. Only its own calls count.
+const REPLICA_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The verified membership changes of a service, from its genesis on. The keys of an epoch that they have ended can no
 /// longer deceive a client. Cloning is cheap.
@@ -84,24 +87,26 @@ impl Epochs {
     pub async fn update(&mut self, replicas: &[AdminClient]) -> Result<(), ProofError> {
         let mut history = Arc::clone(&self.history);
         // Each replica continues from its own last change, so that a longer false history cannot hide a true one.
-        let mut cursors: Vec<_> = replicas.iter().map(|replica| (replica, self.newest())).collect();
-        loop {
-            let known = history.newest().epoch();
-            let pages = join_all(cursors.iter().map(|(replica, from)| replica.epochs(*from))).await;
-            for ((replica, from), page) in std::mem::take(&mut cursors).into_iter().zip(pages) {
+        let mut cursors: Vec<_> = replicas.iter().map(|replica| (replica, self.newest(), Duration::ZERO)).collect();
+        while !cursors.is_empty() {
+            let (began, mut calls) = (Instant::now(), Vec::new());
+            for (replica, from, spent) in cursors.drain(..) {
+                calls.push(async move { (replica, from, replica.epochs(from).await, spent + began.elapsed()) });
+            }
+            for (replica, from, page, spent) in join_all(calls).await {
                 let page = page.inspect_err(|error| debug!(%error, "failed to fetch membership changes"));
                 match Arc::make_mut(&mut history).learn_page(self.service, &**VERIFIER, from, page.unwrap_or_default())
                 {
-                    Ok(next) => cursors.extend((next > from).then_some((replica, next))),
+                    Ok(next) => {
+                        cursors.extend((next > from && spent < REPLICA_TIME_MAX).then_some((replica, next, spent)))
+                    }
                     Err(fork @ ProofError::Fork { .. }) => return Err(fork),
                     Err(error) => debug!(%error, address = replica.address(), "invalid membership change"),
                 }
             }
-            if history.newest().epoch() == known {
-                self.history = history;
-                return Ok(());
-            }
         }
+        self.history = history;
+        Ok(())
     }
 
     /// Replaces the file in a credentials directory, unless that already has as many changes.

@@ -12,8 +12,9 @@ use thiserror::Error;
 use super::credentials::{from_json, to_json};
 use crate::Epochs;
 
-/// The version of the JSON format.
-const VERSION: u32 = 1;
+/// The version of the JSON format. Version 1 has the same fields, but its readers call a receipt invalid that a quorum
+/// has signed. They also refuse unknown fields, so the further signatures cannot be hidden from them.
+const VERSION: u32 = 2;
 
 /// The proof of one reply: the request, its receipt, and the membership changes since the genesis.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,8 +105,8 @@ impl SavedReceipt {
     /// The input is malformed.
     pub fn from_json(json: impl AsRef<[u8]>) -> Result<Self, ReceiptError> {
         let file: ReceiptFile = from_json(json.as_ref()).map_err(ReceiptError::Malformed)?;
-        if file.version != VERSION {
-            let reason = format!("it has version {}, but this release reads version {VERSION}", file.version);
+        if !(1..=VERSION).contains(&file.version) {
+            let reason = format!("it has version {}, but this release reads up to {VERSION}", file.version);
             return Err(ReceiptError::Malformed(reason));
         }
         let changes = file.epoch_changes.iter().map(|change| decode("epochChanges", change, EpochChange::decode));

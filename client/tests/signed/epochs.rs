@@ -105,3 +105,31 @@ async fn verifier_holds_a_receipt_against_the_changes_that_it_knows() {
     assert!(matches!(result, Err(ReceiptError::Change { error: ProofError::Fork { .. }, .. })), "{result:?}");
     assert!(matches!(epochs(&[&forger, &real]).await, Err(ProofError::Fork { .. })));
 }
+
+#[tokio::test]
+async fn frozen_receipt_of_a_quorum_has_its_own_version() {
+    let current = receipt(&Fake::start().await).await.to_json();
+    assert!(current.contains("\"version\": 2"), "{current}");
+    let json = Fixtures::of("v7", "credentials").read_or_write("receipt.json", || current);
+    assert!(SavedReceipt::from_json(json).unwrap().verify(&Service::new().genesis).unwrap().has_quorum);
+}
+
+#[tokio::test]
+async fn replica_that_starts_faster_does_not_end_an_update() {
+    let fake = Fake::start().await;
+    fake.state().service.replace_voter();
+    // The first replica delivers two changes at once and then none. The second delivers one at a time.
+    fake.state().epoch_page = Some(|replica, from| [if from == 1 { 2 } else { 0 }, 1][replica]);
+    let replicas = [0, 1].map(|index| AdminClient::connect(&fake.addresses[index], None).unwrap());
+    let mut epochs = Epochs::new(&Service::new().genesis);
+    epochs.update(&replicas).await.unwrap();
+    assert_eq!(epochs.newest(), Epoch::new(4));
+}
+
+#[tokio::test]
+async fn proven_height_is_that_of_a_new_block() {
+    let fake = Fake::start().await;
+    let before = fake.state().service.executor.applied();
+    let height = fake.client(ADMIN).signed_admin().unwrap().height().await.unwrap();
+    assert!(before < height && height <= fake.state().service.executor.applied());
+}

@@ -38,6 +38,8 @@ pub struct State {
     pub all_lie: bool,
     /// The number of requests in each frame.
     pub frames: Vec<usize>,
+    /// The most membership changes in a response, given the replica and the first epoch.
+    pub epoch_page: Option<fn(usize, u64) -> usize>,
 }
 
 #[derive(Clone)]
@@ -53,7 +55,14 @@ impl Fake {
             listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
         }
         let addresses = listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
-        let state = State { service: Service::new(), lie: None, liar: None, all_lie: false, frames: Vec::new() };
+        let state = State {
+            service: Service::new(),
+            lie: None,
+            liar: None,
+            all_lie: false,
+            frames: Vec::new(),
+            epoch_page: None,
+        };
         let fake = Fake { state: Arc::new(Mutex::new(state)), addresses };
         for (index, listener) in listeners.into_iter().enumerate() {
             let replica = Replica { fake: fake.clone(), index };
@@ -139,7 +148,12 @@ impl Byzantine for Replica {
         &self,
         request: Request<v1::GetEpochsRequest>,
     ) -> Result<Response<v1::GetEpochsResponse>, Status> {
-        let changes = self.fake.state().service.epochs(Epoch::new(request.get_ref().epoch));
+        let (state, from) = (self.fake.state(), request.get_ref().epoch);
+        let pages = (from..).map_while(|epoch| state.service.epochs(Epoch::new(epoch)).into_iter().next());
+        let changes = match state.epoch_page {
+            Some(size) => pages.take(size(self.index, from)).collect(),
+            None => state.service.epochs(Epoch::new(from)),
+        };
         Ok(Response::new(v1::GetEpochsResponse { changes }))
     }
 

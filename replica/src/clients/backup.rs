@@ -12,15 +12,17 @@ use futures::StreamExt;
 use lockstep_engine::{BackupRefusal, SnapshotPin};
 use lockstep_proof::{Encoding, endorse};
 use lockstep_types::{Digest, Height};
+use lockstep_wire::limits::HOLD_BLOCKS;
 use lockstep_wire::v1;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{accepting, framing};
 use crate::budget::Exhausted;
 use crate::core::Control;
-use crate::process::{Process, Stage, blocking};
+use crate::process::{Process, Running, Stage, blocking};
 
 /// The size limit of a request, which has room for about 1,900 digests.
 pub(crate) const BACKUP_REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -67,6 +69,7 @@ impl v1::backup_server::Backup for BackupService {
     async fn read_log(&self, request: Request<v1::ReadLogRequest>) -> Result<Response<v1::ReadLogResponse>, Status> {
         self.process.token.authorize(request.metadata()).await?;
         let running = accepting(&self.process)?;
+        hold_blocks(running, request.metadata())?;
         // One page at a time bounds both the memory and the time that the core thread spends on reading.
         let _turn = self.process.block_reads.acquire().await;
         if self.process.response_budget.is_half_used() {
@@ -77,6 +80,16 @@ impl v1::backup_server::Backup for BackupService {
         let blocks = page.blocks.iter().map(|block| block.encode_parts().concat().into()).collect();
         Ok(Response::new(v1::ReadLogResponse { blocks, base: page.base.get(), committed: page.committed.get() }))
     }
+}
+
+/// Passes on the [`HOLD_BLOCKS`] of an authorized call.
+pub(super) fn hold_blocks(running: &Running, metadata: &MetadataMap) -> Result<(), Status> {
+    let Some(value) = metadata.get(HOLD_BLOCKS) else { return Ok(()) };
+    let numbers: Option<Vec<u64>> = value.to_str().unwrap_or_default().split(' ').map(|it| it.parse().ok()).collect();
+    let Some(&[reader, height, seconds]) = numbers.as_deref() else {
+        return Err(Status::invalid_argument(format!("{HOLD_BLOCKS} must be three numbers")));
+    };
+    running.core.control.send(Control::Hold { reader, height: Height::new(height), seconds }).map_err(|_| stopping())
 }
 
 /// The task of one `ReadSnapshot` call.

@@ -62,6 +62,8 @@ pub(crate) enum Control {
     Pin(Height, oneshot::Sender<Result<SnapshotPin, BackupRefusal>>),
     /// A backup failed to read this chunk.
     PinnedReadFailed(Digest, Box<SnapshotError>),
+    /// Keep the blocks above a height for an archiver.
+    Hold { reader: u64, height: Height, seconds: u64 },
     /// Read the committed blocks above this height.
     Committed(Height, oneshot::Sender<Result<CommittedBlocks, BackupRefusal>>),
     /// Read the applied state after the next poll.

@@ -11,6 +11,10 @@ pub const ACCEPT_FAILURES: &str = "lockstep-accept-failures";
 /// The metadata entry by which a caller of `Byzantine.Submit` says that it accepts receipts that a quorum has signed.
 pub const ACCEPT_QUORUM: &str = "lockstep-accept-quorum";
 
+/// The metadata entry by which a reader of blocks asks a replica to keep those above a height. Its value is
+/// `READER HEIGHT SECONDS`, in decimal numbers.
+pub const HOLD_BLOCKS: &str = "lockstep-hold-blocks";
+
 /// The maximum size of a gRPC message, in either direction and on every service. Set it on clients *and* servers,
 /// because tonic's default limit for decoding is 4 MiB.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;

@@ -23,6 +23,8 @@ use crate::{ArchiveEvent, BackupError, Service, Survey};
 
 /// The time between two reads of the log.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time after a read for which the replicas keep the blocks that the chain lacks. No backup can bridge its gaps.
+const HOLD_TIME: Duration = Duration::from_secs(600);
 /// The time between two searches for the voters.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which the archive waits for a chain that makes no progress.
@@ -120,7 +122,8 @@ impl<'a, S: Service> Keeper<'a, S> {
         {
             self.write(end).await?;
         }
-        let has_more = match Tail::new(survey).next(&mut end.position).await? {
+        let mut tail = Tail::new(survey).holding(self.run.reader(CHAIN), *self.stored.borrow(), HOLD_TIME);
+        let has_more = match tail.next(&mut end.position).await? {
             Next::Blocks(blocks, has_more) => {
                 end.append(blocks).map_err(BackupError::Refused)?;
                 self.stored.send_modify(|_| {});

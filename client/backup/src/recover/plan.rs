@@ -60,11 +60,12 @@ fn rank(volumes: &[VolumeReport], volume: &VolumeReport) -> impl Ord + use<> {
     (is_proven, view, volume.height, volume.warning.is_none(), volume.snapshot.is_none())
 }
 
-/// Returns how many voters' volumes hold the snapshot on which `volume` rests.
+/// Returns how many voters of the newest proven epoch hold the snapshot on which `volume` rests.
 fn holders(volumes: &[VolumeReport], volume: &VolumeReport) -> usize {
     let Some(snapshot) = &volume.snapshot else { return 0 };
+    let newest = volumes.iter().max_by_key(|it| (!it.voters.is_empty(), it.epoch, it.voters.len())).unwrap_or(volume);
     let holders = volumes.iter().filter(|other| other.snapshots.contains(snapshot) || *other == volume);
-    holders.map(|other| &other.replica).filter(|replica| volume.voters.contains(replica)).collect::<BTreeSet<_>>().len()
+    holders.map(|other| &other.replica).filter(|replica| newest.voters.contains(replica)).collect::<BTreeSet<_>>().len()
 }
 
 /// Returns the number of replicas that may lie. A faulty volume cannot lower it by showing an old membership.
@@ -210,6 +211,12 @@ mod tests {
         assert!(plan(std::slice::from_ref(&forged)).unwrap().explanation.contains("Nothing proves that snapshot"));
         let with_liar = plan(&[forged, a.clone(), b.clone()]).unwrap();
         assert!(with_liar.chosen == 1 && with_liar.explanation.contains("passed over"), "{with_liar:?}");
+        let without_a = VolumeReport { epoch: 4, fault_model: a.fault_model.clone(), ..volume("c", "bcde", 1, 8) };
+        assert_eq!(
+            plan(&[a.clone(), b.clone(), without_a]).unwrap().chosen,
+            2,
+            "a removed replica vouches for nothing"
+        );
         let both = plan(&[a, b]).unwrap();
         assert!(!both.is_complete && both.explanation.contains("volumes of 2 voters hold that snapshot"), "{both:?}");
     }

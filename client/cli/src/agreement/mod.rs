@@ -9,8 +9,9 @@ pub(crate) mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use lockstep_client::proof::History;
 use lockstep_client::{MemberStatus, Membership, ReplicaStatus, Role};
-use lockstep_types::{Configuration, Genesis, Height, ReplicaId};
+use lockstep_types::{Configuration, Epoch, Genesis, Height, ReplicaId, ServiceId};
 
 use crate::CliError;
 use crate::survey::{self, Row};
@@ -33,12 +34,22 @@ pub fn liars_max(rows: &[Row]) -> usize {
     }
 }
 
-/// Applies what the credentials prove to a replica of their service: the fault model, and that the
-/// memberships before `known` have ended. Their f may be lower than the number of voters that are faulty now.
-pub fn hold_to_credentials(row: &mut Row, genesis: &Genesis, known: &Configuration) {
-    let Some(status) = row.response.as_mut().ok().filter(|it| it.service == Some(genesis.service)) else { return };
-    status.membership.take_if(|it| it.configuration.epoch() <= known.epoch() && it.configuration != *known);
-    (row.byzantine, row.known_liars_max) = (true, known.liars_max());
+/// Applies the fault model and the f that certificates prove to a replica of `service`.
+pub fn hold_to_model(row: &mut Row, service: ServiceId, known: &Configuration) {
+    if row.status().is_some_and(|status| status.service == Some(service)) {
+        (row.byzantine, row.known_liars_max) = (true, known.liars_max());
+    }
+}
+
+/// Replaces a replica's membership by the newest certified one, or drops it if it claims a later one. Counting reports
+/// is not enough, because removed replicas can join the f faulty voters.
+pub fn hold_to_history(row: &mut Row, service: ServiceId, history: &History) {
+    let newest = history.newest();
+    hold_to_model(row, service, newest);
+    let Ok(status) = &mut row.response else { return };
+    let height = history.changes_from(Epoch::FIRST).last().map_or(Height::ZERO, |change| change.header.height);
+    let claimed = status.membership.take().filter(|it| it.configuration.epoch() <= newest.epoch());
+    status.membership = claimed.map(|_| Membership { configuration: newest.clone(), height, settled: true });
 }
 
 /// Returns the address of each member on which f+1 replicas agree. While fewer have responded, all of them must agree,
@@ -46,14 +57,22 @@ pub fn hold_to_credentials(row: &mut Row, genesis: &Genesis, known: &Configurati
 pub fn addresses(rows: &[Row], reports: &AddressReports) -> BTreeMap<ReplicaId, String> {
     let responding: BTreeSet<&ReplicaId> = reports.values().flatten().collect();
     let needed = responding.len().min(liars_max(rows) + 1);
-    let agreed = reports.iter().filter(|(_, reporters)| reporters.len() >= needed);
-    agreed.map(|(pair, _)| pair.clone()).collect()
+    let mut agreed: Vec<_> = reports.iter().filter(|(_, reporters)| reporters.len() >= needed).collect();
+    // The last address of a member wins.
+    agreed.sort_by_key(|(_, reporters)| reporters.len());
+    agreed.into_iter().map(|(pair, _)| pair.clone()).collect()
 }
 
 /// Keeps one row for each replica. A replica that claims another's ID does not hide the one at that member's address.
 pub fn drop_duplicates(rows: &mut Vec<Row>, addresses: &BTreeMap<ReplicaId, String>) {
     let is_at_home = |row: &Row| row.replica.and_then(|replica| addresses.get(&replica)) == Some(&row.address);
     rows.sort_by_key(|row| (row.response.is_err(), !is_at_home(row)));
+    let heads: Vec<_> = rows.iter().filter_map(Row::status).map(|status| (status.replica, status.head)).collect();
+    for row in rows.iter_mut() {
+        row.is_contested = row
+            .status()
+            .is_some_and(|own| heads.iter().any(|(replica, head)| *replica == own.replica && *head > own.head));
+    }
     let mut seen = BTreeSet::new();
     rows.retain(|row| row.replica.is_none_or(|replica| seen.insert(replica)));
 }

@@ -116,16 +116,40 @@ fn one_replica_neither_adds_an_address_nor_hides_a_member() {
 
 #[test]
 fn two_of_seven_voters_confirm_neither_an_old_nor_an_invented_membership() {
-    let seven = Genesis { voters: (1..=7).map(id).collect(), ..genesis_of_four() }.configuration();
+    let seven = Genesis { voters: (1..=7).map(id).collect(), ..genesis_of_four() };
     for lie in [|_: &mut ReplicaStatus| {}, invent_member] {
         let mut rows = healthy();
         rows.truncate(2);
         for row in &mut rows {
             lie(row.response.as_mut().expect("a reachable replica"));
             row.byzantine = false;
-            hold_to_credentials(row, &genesis_of_four(), &seven);
+            hold_to_history(row, seven.service, &History::new(&seven));
         }
         reconcile(&mut rows);
         assert!(require_membership(&rows).is_err() && liars_max(&rows) == 2);
     }
+}
+
+#[test]
+fn membership_needs_a_certificate_however_many_report_it() {
+    let (mut rows, genesis) = (healthy(), genesis_of_four());
+    rows[2..].iter_mut().for_each(|row| invent_member(row.response.as_mut().expect("a reachable replica")));
+    rows.iter_mut().for_each(|row| hold_to_history(row, genesis.service, &History::new(&genesis)));
+    reconcile(&mut rows);
+    assert_eq!(require_membership(&rows).expect("two voters").configuration, genesis.configuration());
+}
+
+#[test]
+fn replica_that_denies_its_genesis_blocks_no_command() {
+    let rows = with_liar(|status| (status.genesis, status.service) = (None, None));
+    survey::check_service_id(&rows, Some(genesis_of_four().service)).expect("the others agree");
+    assert!(survey::check_service_id(&rows, Some(ServiceId::from_bytes([1; 16]))).is_err());
+}
+
+#[test]
+fn status_that_hides_a_higher_head_is_contested() {
+    let mut rows = healthy();
+    rows.insert(0, with(2, |status| status.head = Height::ZERO));
+    drop_duplicates(&mut rows, &BTreeMap::new());
+    assert_eq!(rows.iter().map(|row| row.is_contested).collect::<Vec<_>>(), [true, false, false, false]);
 }

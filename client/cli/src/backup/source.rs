@@ -24,13 +24,19 @@ impl Source {
     async fn find_voters(&self) -> Result<Survey, CliError> {
         let (rows, genesis) = find(&self.options).await?;
         let configuration = agreement::require_membership(&rows)?.configuration.clone();
+        // A faulty replica may be posing as other voters. A signed read settles that, but costs a block.
+        let admin = if rows.iter().any(|row| row.is_contested) { self.options.signed_admin()? } else { None };
+        let proven = match admin {
+            Some(admin) => Some(admin.height().await.map_err(CliError::failed)?),
+            None => None,
+        };
         let mut voters = Vec::new();
         for Row { address, response, .. } in rows {
             let Ok(status) = response else { continue };
             voters.push((self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?, status));
         }
         let epochs = known_epochs(&self.options, &genesis);
-        Ok(Survey::new(genesis, configuration, voters).with_epochs(epochs))
+        Ok(Survey::new(genesis, configuration, voters).with_epochs(epochs).with_proven_height(proven))
     }
 
     async fn commit_snapshot_point(&self) -> Result<Height, CliError> {

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use lockstep_client::{Client, ClientOptions};
 use lockstep_tidy::{read, root};
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -101,6 +101,15 @@ impl Service {
                 kv.put(format!("large/{key:03}"), vec![letter; 600_000]).await.unwrap();
             }
         });
+    }
+
+    /// Has `lockstep dev` restart all replicas, which then hold no blocks for archivers.
+    pub fn restart(&self) {
+        self.dev.children().into_iter().for_each(|replica| kill_process(replica, Signal::KILL).unwrap());
+        let mut put = crate::program();
+        put.args(["kv", "put", "restarted", "1"]);
+        let mut put = self.at(put);
+        until("the service is back", || put.output().unwrap().status.success().then_some(()));
     }
 
     pub fn value(&self, key: &str) -> String {
@@ -334,14 +343,16 @@ fn long_backup_archivers_overlap_resume_and_bridge_a_gap() {
     source.put_archived(&store, "colour", "green");
     drop(archivers);
 
-    // A restart continues the range, even across a later backup.
+    // A restart continues the range, even across later snapshots and a backup.
     source.run(&["kv", "put", "colour", "red"]);
     ok(source.at(store.command(&["create"])));
+    (0..3).for_each(|_| drop(source.run(&["snapshot"])));
     let archiver = source.archive(&store);
     source.put_archived(&store, "colour", "white");
     assert_eq!(store.ranges().len(), 1);
     drop(archiver);
 
+    source.restart();
     let end = store.ranges()[0]["toHeight"].as_u64().unwrap();
     until("all replicas have compacted the next block", || {
         source.run(&["kv", "put", "colour", "black"]);

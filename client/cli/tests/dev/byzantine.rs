@@ -320,3 +320,62 @@ fn gateway_signs_for_a_plain_http_client() {
     gateway.signal(Signal::TERM);
     assert_eq!(gateway.exit_code(), Some(0));
 }
+
+#[test]
+fn long_byzantine_recovery_rejects_a_volume_that_old_keys_have_continued() {
+    let service = Service::key_value();
+    let stop = |mut dev: Dev| {
+        dev.signal(Signal::INT);
+        assert_eq!(dev.exit_code(), Some(0));
+    };
+    assert_eq!(service.dev(&["--demo", "--kills", "0"]).exit_code(), Some(0));
+    service.ok("cp -a .lockstep copy");
+    let dev = service.dev(&[]);
+    service.replace_liar();
+    let height = |service: &Service| service.json("lockstep status")[0]["head"].as_u64();
+    let end = height(&service);
+    stop(dev);
+
+    // The copy has all keys of the first epoch.
+    service.ok("mv .lockstep real && mv copy .lockstep");
+    let dev = service.dev(&[]);
+    until("the copy is longer", || {
+        service.ok("lockstep kv put colour forged");
+        (height(&service) > end).then_some(())
+    });
+    let inspect = |more: &str| format!("lockstep recover --inspect .lockstep/ledger/r? {more}");
+    let (others, credentials) = ("real/ledger/r?", "--genesis real/ledger/credentials");
+    stop(dev);
+    assert!(!service.ok(&inspect("")).contains("unusable"));
+    for more in [others, credentials] {
+        assert!(service.ok(&inspect(more)).contains("beyond the end of its epoch"), "{more}");
+    }
+    let dev = service.dev(&[]);
+    service.replace_liar();
+    stop(dev);
+    service.fails(&inspect(others), 1, "pass --genesis");
+    let text = service.ok(&inspect(&format!("{others} {credentials}")));
+    assert!(text.contains("contradicts") && text.contains("most advanced volume is real/"), "{text}");
+}
+
+#[test]
+fn long_byzantine_watch_from_before_a_restore_fails() {
+    let (old, new) = (Service::webassembly(), Service::webassembly());
+    let store = old.dir.path().join("store").display().to_string();
+    let dev = old.dev(&[]);
+    old.ok(&format!("lockstep call 'emit a saved' && lockstep backup create --store '{store}'"));
+    drop(dev);
+    let mut dev = Dev::run(&mut command_of("service.yaml".as_ref(), &new.dir, new.base, &["--await-restore"]));
+    dev.wait_for("waiting to be restored");
+    new.ok(&format!("lockstep backup restore --store '{store}' --timeout 60s"));
+    (0..3).for_each(|_| drop(new.ok("lockstep call 'emit a new' --timeout 60s")));
+    assert_eq!(new.json("lockstep watch --after 0 --count 1")["payload"], "saved");
+    new.fails("lockstep watch --after 2 --count 1", 1, "skipped by a restore");
+
+    let mut gateway = Dev::run(&mut new.command("exec lockstep gateway --listen 127.0.0.1:0"));
+    let mut stream = TcpStream::connect(gateway.wait_for("listening on").rsplit(' ').next().unwrap()).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(b"GET /v1/events?after=2 HTTP/1.0\r\n\r\n").unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    assert!(response.contains("compacted"), "{response}");
+}

@@ -176,6 +176,9 @@ fn long_backup_keeps_the_certified_chain_from_the_genesis() {
     assert_eq!(service.run(&["chain", "export", "chain.bin"])["fromGenesis"], false);
     fails(service.at(command("backup archive --chain --store late")), 1, "cannot start at the genesis");
 
+    // The replicas keep the blocks while no archiver runs.
+    (0..4).for_each(|_| drop(service.run(&["snapshot"])));
+
     // A new archiver continues the chain while a replica hangs, and a prune leaves it alone.
     let (archiver, hanging) = (service.archive_with(&store, &["--chain"]), *service.dev.children().last().unwrap());
     kill_process(hanging, Signal::STOP).unwrap();
@@ -191,6 +194,7 @@ fn long_backup_keeps_the_certified_chain_from_the_genesis() {
     ok(audit(""));
 
     // After a gap, the chain goes on, and only its parts can be audited.
+    service.restart();
     compact(&service, None);
     let archiver = service.archive_with(&store, &["--chain"]);
     service.put_archived(&store, "colour", "green");

@@ -1,17 +1,20 @@
-//! Imports one service with etcd's API into another.
+//! Imports or restores one service with etcd's API into another.
 
 use std::process::Command;
 
 use lockstep_etcd::pb;
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::lease_client::LeaseClient;
+use lockstep_etcd::pb::watch_client::WatchClient;
+use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_tidy::read;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tonic::codegen::tokio_stream::{self, StreamExt};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::backup::{Service, ok};
+use crate::backup::{Service, Store, ok};
 use crate::completeness::incomplete;
 use crate::support::*;
 
@@ -101,4 +104,23 @@ async fn import_of_an_etcd_that_changes_fails_unless_that_is_accepted() {
     for result in results {
         assert!(result["complete"] == false && result["sourceRevision"].as_i64() > result["revision"].as_i64());
     }
+}
+
+#[tokio::test]
+async fn watch_from_before_a_restore_is_compacted() {
+    let (source, target) = (etcd(""), etcd("  restore: {manual: true}\n"));
+    let store = Store::directory(&source.dir);
+    put(&source, "key", vec![1], 0).await;
+    ok(source.at(store.command(&["create"])));
+    let start_revision = put(&source, "key", vec![2], 0).await + 1;
+    ok(target.at(store.command(&["restore"])));
+    for value in [3, 4] {
+        put(&target, "key", vec![value], 0).await;
+    }
+    let create = pb::WatchCreateRequest { key: "key".into(), start_revision, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let responses = WatchClient::new(channel(&target)).watch(requests).await.unwrap().into_inner();
+    let first = responses.map(Result::unwrap).filter(|it| it.canceled || !it.events.is_empty()).next().await.unwrap();
+    assert!(first.canceled && first.compact_revision > start_revision, "{first:?}");
 }

@@ -35,6 +35,11 @@ impl<D: Disk> Engine<D> {
         self.snapshots.on_pinned_read_failed(chunk, error);
     }
 
+    /// Keeps the blocks above `height` for a reader, unless the log gets too long or the disk tight.
+    pub fn hold_blocks(&mut self, now: Moment, reader: u64, height: Height, seconds: u64) {
+        self.snapshots.holds.set(now, reader, height, seconds);
+    }
+
     /// Reads the next committed blocks above `after`. The inner error means that the state is suspect.
     ///
     /// # Errors

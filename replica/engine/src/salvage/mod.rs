@@ -70,6 +70,8 @@ pub struct Salvage<D: Disk> {
     pub snapshots: Vec<SnapshotRef>,
     /// False if no certificates lead to [`Salvage::configuration`], which a faulty replica may then have invented.
     pub has_proven_members: bool,
+    /// The membership changes that the certificates in the directory prove.
+    pub history: History,
     fence: Option<Fence>,
     /// The snapshot from which the replay starts, or `None` for the genesis.
     start: Option<Manifest>,
@@ -111,7 +113,19 @@ impl<D: Disk> Salvage<D> {
         let snapshots = manifests.iter().map(Manifest::reference).collect();
         let has_proven_members = !is_byzantine || history.configuration(chain.newest().epoch()) == Some(chain.newest());
         let replica = identity.replica;
-        Ok(Salvage { disk, replica, genesis, caveats, snapshots, has_proven_members, fence, start, chain, log })
+        Ok(Salvage {
+            disk,
+            replica,
+            genesis,
+            caveats,
+            snapshots,
+            has_proven_members,
+            history,
+            fence,
+            start,
+            chain,
+            log,
+        })
     }
 
     /// Returns the last block, which need not be committed in the crash model.

@@ -27,6 +27,7 @@
 //! | `base_fetch` | Fetching only a manifest, so that a fenced replica can compact its log |
 //! | `repairer` | Scheduling the repair of damaged chunks |
 //! | `pins` | The snapshots that backups are reading |
+//! | `holds` | The blocks that archivers still need |
 //! | `sweeper` | Scheduling the removal of unused files |
 
 mod agreement;
@@ -35,6 +36,7 @@ mod base_fetch;
 mod catalog;
 mod events;
 mod fetcher;
+mod holds;
 mod pins;
 mod poll;
 mod repairer;
@@ -62,6 +64,7 @@ use agreement::{Announcements, ProposalLimiter};
 use base_fetch::BaseFetch;
 pub(crate) use catalog::{Catalog, SuspectRange};
 use fetcher::Fetcher;
+use holds::Holds;
 use pins::Pinned;
 pub use pins::{BackupRefusal, SnapshotPin};
 pub(crate) use poll::Audience;
@@ -171,6 +174,7 @@ pub(crate) struct Snapshots {
     repairer: Repairer,
     sweeper: Sweeper,
     pins: Vec<Pinned>,
+    pub holds: Holds,
 
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.

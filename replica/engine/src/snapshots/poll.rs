@@ -186,7 +186,7 @@ impl Snapshots {
     }
 
     /// Returns the height up to which the log can be compacted: that of the oldest retained snapshot. Within the
-    /// retention limit, a leader also keeps the blocks that responsive followers still need.
+    /// retention limit, the blocks also stay that archivers or a leader's responsive followers still need.
     pub fn compaction_height(
         &self,
         now: Moment,
@@ -205,6 +205,7 @@ impl Snapshots {
         if self.is_log_too_long(log) {
             return Some(floor);
         }
+        let floor = self.holds.heights(now).fold(floor, Height::min);
         let progress = consensus.config().members().filter_map(|(slot, _)| consensus.acknowledged(slot, now));
         Some(progress.filter(|(_, responsive)| *responsive).map(|(height, _)| height).fold(floor, Height::min))
     }

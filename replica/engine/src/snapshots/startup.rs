@@ -60,6 +60,7 @@ impl Snapshots {
             repairer: Default::default(),
             sweeper: Default::default(),
             pins: Vec::new(),
+            holds: super::Holds::default(),
             last_error: None,
             unreported: Vec::new(),
         };

@@ -91,3 +91,25 @@ fn uncommitted_blocks_are_not_served() {
     let heights: Vec<u64> = page.blocks.iter().map(|block| block.height().get()).collect();
     assert_eq!((heights, page.committed), ((1..=committed.get()).collect(), committed));
 }
+
+#[test]
+fn held_blocks_stay_until_the_hold_expires_or_the_disk_is_tight() {
+    for is_tight in [false, true] {
+        let mut group = Group::start(1);
+        let now = group.now;
+        engine(&mut group, 1).hold_blocks(now, 7, Height::new(2), 600);
+        group.write(90);
+        group.until_quiescent();
+        assert_eq!(group.status(1).snapshots.log_begins_above, Height::new(2));
+        if is_tight {
+            group.deliver(
+                1,
+                Event::Measured(Resources { disk_total_bytes: 1 << 30, disk_free_bytes: 0, ..Resources::default() }),
+            );
+        } else {
+            let now = group.now;
+            engine(&mut group, 1).hold_blocks(now, 7, Height::new(2), 1);
+        }
+        group.until("the log is compacted", |group| group.status(1).snapshots.log_begins_above > Height::new(2));
+    }
+}

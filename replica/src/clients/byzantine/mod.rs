@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 pub(crate) use unsigned::{UNSIGNED_ADMIN_CALL, UNSIGNED_REQUEST, answer_unsigned};
 pub(crate) use verifier::FrameVerifier;
 
-use super::{accepting, framing};
+use super::{accepting, backup, framing};
 use crate::budget::{Account, Exhausted};
 use crate::messages::Messages;
 use crate::peers::{self, ByzantinePeers};
@@ -79,6 +79,7 @@ impl v1::byzantine_server::Byzantine for ByzantineService {
     ) -> Result<Response<v1::GetBlocksResponse>, Status> {
         self.process.token.authorize(request.metadata()).await?;
         let (running, _) = self.running()?;
+        backup::hold_blocks(running, request.metadata())?;
         // One page at a time bounds both the memory and the time that the core thread spends on reading.
         let _turn = self.process.block_reads.acquire().await;
         if self.process.response_budget.is_half_used() {
