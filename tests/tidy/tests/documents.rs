@@ -217,7 +217,9 @@ fn every_guarantee_names_tests_that_exist() {
     }
     for found in Regex::new(r"(?m)\| `(\S+)` \| (?:`(\w+)` )?\|$").unwrap().captures_iter(&table) {
         let source = read(&root().join(&found[1]));
-        let exists = found.get(2).is_none_or(|test| source.contains(&format!(" {}(", test.as_str())));
+        let exists = found
+            .get(2)
+            .is_none_or(|test| ["(", "<"].iter().any(|end| source.contains(&format!(" {}{end}", test.as_str()))));
         assert!(exists, "{} has no test {}", &found[1], &found[2]);
     }
 }

@@ -133,7 +133,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lockstep-tidy", &[]),
     (
         "lockstep-torture",
-        &["lockstep-bench", "lockstep-client", "lockstep-tally", "lockstep-types", "lockstep-wal", "lockstep-wire"],
+        &[
+            "lockstep-bench",
+            "lockstep-client",
+            "lockstep-etcd",
+            "lockstep-tally",
+            "lockstep-types",
+            "lockstep-wal",
+            "lockstep-wire",
+        ],
     ),
 ];
 
