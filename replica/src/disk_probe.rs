@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockstep_wire::{Warning, WarningKind};
+use rustix::io::Errno;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -57,7 +58,15 @@ pub(crate) async fn run(process: &Process) -> Infallible {
         let write = async {
             if file.is_none() {
                 let disk = Arc::clone(&process.disk);
-                file = blocking(move || disk.occupy(0)).await.ok().map(Arc::new);
+                file = match blocking(move || disk.occupy(0)).await {
+                    // Neither a lack of descriptors nor a race for the temporary name says anything about the disk.
+                    Err(error)
+                        if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE | Errno::NOENT)) =>
+                    {
+                        None
+                    }
+                    created => Some(Arc::new(created?)),
+                };
             }
             let Some(file) = file.clone() else { return Ok(()) };
             blocking(move || file.write_all_at(&[1], 0).and_then(|()| file.sync_data())).await

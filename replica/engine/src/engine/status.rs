@@ -224,7 +224,10 @@ impl<D: Disk> Engine<D> {
             let text = format!("its disk has not finished a write for {} s", stall / 1_000_000);
             return Some((NotReadyCode::DiskStalled, text));
         }
-        let rebuilding = || self.is_rebuilding().then(|| (NotReadyCode::Lagging, "is rebuilding its state".to_owned()));
+        let rebuilding = || {
+            let wait = if self.execution.lacks_floor() { ", and waits for a quorum to confirm how far" } else { "" };
+            self.is_rebuilding().then(|| (NotReadyCode::Lagging, format!("is rebuilding its state{wait}")))
+        };
         if self.consensus.is_leader() {
             let text = || format!("leads view {view}, whose first block is not committed yet");
             let is_starting = self.consensus.committed().view != view;
