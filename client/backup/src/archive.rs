@@ -33,8 +33,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const HOLD_TIME: Duration = Duration::from_secs(30);
 /// The pause after an error.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// The time for which a stopping archiver reads the last blocks.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which a stopping archiver reads the last blocks. One silent replica can delay a survey by 9 s, and a pod
+/// has 30 s to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A step of an archiver that its user should know about.
 #[derive(Debug)]
@@ -416,7 +417,9 @@ impl<S: Service> Archiver<'_, S> {
         let folder = self.run.store.folder(self.run.genesis.service, ARCHIVE);
         folder.put(&name.to_string(), segment.encode()).await?;
         if !segment.blocks.is_empty() {
-            Head { folder: ARCHIVE, height: last }.write(self.run.store, self.run.genesis.service).await?;
+            Head { folder: ARCHIVE, height: last }
+                .replace(name.after, self.run.store, self.run.genesis.service)
+                .await?;
         }
         (writer.pending, writer.pending_bytes, writer.until) = (Vec::new(), 0, until);
         (self.run.observe)(ArchiveEvent::Archived(last, until));

@@ -2,6 +2,8 @@
 //!
 //! A head is an empty object whose name has the height. It is written after the object that it vouches for, and read
 //! and deleted before it. No head is overwritten, so concurrent writers cannot lower it. A store without heads is valid.
+//!
+//! Each backup has a head, because any of them can become the newest by a deletion. The archive needs only its highest.
 
 use std::fmt;
 
@@ -30,13 +32,14 @@ impl Head {
         Some(Head { folder, height: Height::new(height.parse().ok()?) }).filter(|head| head.to_string() == text)
     }
 
-    /// Writes this head, and deletes the lower ones if the credentials allow that.
     pub async fn write(self, store: &Store, service: ServiceId) -> Result<(), BackupError> {
-        let heads = store.folder(service, HEADS);
-        heads.put(&self.to_string(), Bytes::new()).await?;
-        let mut lower = Self::list(store, service).await?;
-        lower.retain(|head| head.folder == self.folder && head.height < self.height);
-        if let Err(error) = heads.delete(&lower.iter().map(Head::to_string).collect::<Vec<_>>()).await {
+        store.folder(service, HEADS).put(&self.to_string(), Bytes::new()).await
+    }
+
+    /// Writes this head, and deletes the one at a `lower` height if the credentials allow that.
+    pub async fn replace(self, lower: Height, store: &Store, service: ServiceId) -> Result<(), BackupError> {
+        self.write(store, service).await?;
+        if let Err(error) = store.folder(service, HEADS).delete(&[Head { height: lower, ..self }.to_string()]).await {
             tracing::debug!(%error, "failed to delete an obsolete head");
         }
         Ok(())

@@ -199,7 +199,11 @@ async fn find_unused(
         let was_at_head = removed.iter().any(is_at_head) || !catalog.unreadable.is_empty();
         head.folder == BACKUPS && was_at_head && !catalog.backups.iter().any(is_at_head)
     };
-    let is_obsolete = |head: &&Head| is_deleted(head) || oldest.map_or(is_forced, |oldest| head.height < oldest);
+    let highest = catalog.heads.iter().filter(|head| head.folder == ARCHIVE).map(|head| head.height).max();
+    let is_superseded = |head: &Head| head.folder == ARCHIVE && Some(head.height) < highest;
+    let is_obsolete = |head: &&Head| {
+        is_deleted(head) || is_superseded(head) || oldest.map_or(is_forced, |oldest| head.height < oldest)
+    };
     let heads = catalog.heads.iter().filter(is_obsolete).map(Head::to_string).collect();
     let (records, ranges) =
         (backups.iter().map(Name::to_string).collect(), catalog.without_damage(&inventory).ranges());

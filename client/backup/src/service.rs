@@ -22,7 +22,7 @@ pub struct Survey {
     pub(crate) configuration: Configuration,
     /// The membership changes that are known without asking these voters.
     pub(crate) epochs: Epochs,
-    proven_height: Option<Height>,
+    committed_max: Option<Height>,
     /// The followers come first, because the leader has the most other work.
     pub(crate) voters: Vec<(AdminClient, ReplicaStatus)>,
 }
@@ -39,7 +39,10 @@ impl Survey {
                 .is_some()
         });
         voters.sort_by_key(|(_, status)| (!status.is_ready(), status.role == Role::Leader));
-        Survey { epochs: Epochs::new(&genesis), genesis, configuration, proven_height: None, voters }
+        let mut heads: Vec<Height> = voters.iter().map(|(_, status)| status.head).collect();
+        heads.sort_unstable();
+        let committed_max = heads.get(configuration.quorum() - 1).copied();
+        Survey { epochs: Epochs::new(&genesis), genesis, configuration, committed_max, voters }
     }
 
     /// Adds the membership changes of the credentials. The voters of earlier epochs can then vouch for nothing.
@@ -48,10 +51,10 @@ impl Survey {
         Survey { epochs, ..self }
     }
 
-    /// Adds the height of a fresh receipt, which counts in place of the heads in the statuses.
+    /// Disregards the heads in the statuses. The height of a fresh receipt counts in their place, if there is one.
     #[must_use]
     pub fn with_proven_height(self, proven_height: Option<Height>) -> Self {
-        Survey { proven_height, ..self }
+        Survey { committed_max: proven_height, ..self }
     }
 
     pub(crate) fn is_byzantine(&self) -> bool {
@@ -66,9 +69,7 @@ impl Survey {
     /// Returns a height that no block exceeds that was committed before the survey, if a quorum has responded. Every
     /// quorum has a voter with that block.
     pub(crate) fn committed_max(&self) -> Option<Height> {
-        let mut heads: Vec<Height> = self.voters.iter().map(|(_, status)| status.head).collect();
-        heads.sort_unstable();
-        self.proven_height.or(heads.get(self.configuration.quorum() - 1).copied())
+        self.committed_max
     }
 
     /// Fails if the endpoints now lead to another service than that of `genesis`.

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use lockstep_backup::Progress;
 use lockstep_backup::etcd::{ImportError, Imported, Source, import};
+use lockstep_backup::{Numbering, Progress};
 use serde_json::json;
 
 use crate::completeness::{self, LossOptions, Printed, incomplete};
@@ -66,6 +66,10 @@ pub(crate) struct EtcdArgs {
     from_password_file: Option<PathBuf>,
     #[command(flatten)]
     loss: LossOptions,
+    /// With --allow-incomplete, continue at the copied revision. A client that has seen later ones then misses changes
+    /// without an error.
+    #[arg(long)]
+    keep_revisions: bool,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
     #[command(flatten)]
@@ -97,7 +101,8 @@ async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
         bar.set_length(total);
         bar.set_position(done);
     });
-    let imported = import(&source, &target, args.loss.allow_incomplete, &show).await;
+    let numbering = if args.loss.allow_incomplete && !args.keep_revisions { Numbering::Skip } else { Numbering::Keep };
+    let imported = import(&source, &target, args.loss.allow_incomplete, numbering, &show).await;
     drop(show);
     let Imported { service, revision, keys, leases, source_revision, missed_leases, .. } =
         imported.map_err(|error| match error {

@@ -79,7 +79,7 @@ pub enum ImportError {
 
 /// Copies the newest revision of `source` into the new service at `target`, and compares every key afterwards.
 /// `allow_incomplete` imports that revision even if the source has moved on by the time that it has been read. The
-/// service then skips revisions, because clients may resume from one that only the source has assigned.
+/// service should then skip revisions, because clients may resume from one that only the source has assigned.
 ///
 /// # Errors
 /// See [`ImportError`].
@@ -87,6 +87,7 @@ pub async fn import(
     source: &Source,
     target: &Target,
     allow_incomplete: bool,
+    numbering: Numbering,
     progress: &Progress,
 ) -> Result<Imported, ImportError> {
     let source = Connection::to_source(source, target.options().timeout).map_err(ImportError::Invalid)?;
@@ -105,12 +106,11 @@ pub async fn import(
         }
     }
 
-    let numbering = if allow_incomplete { Numbering::Skip } else { Numbering::Keep };
     let service =
         restore(&state, target, numbering, |done, parts| progress.report("importing", done, parts)).await?.service;
     drop(state);
     let copy = Connection::to_service(target.options()).map_err(ImportError::Unverified)?;
-    let first = if allow_incomplete { copy.oldest_revision().await.map_err(copy_error)? } else { revision };
+    let first = if numbering == Numbering::Skip { copy.oldest_revision().await.map_err(copy_error)? } else { revision };
     verify(&copy, first, &fingerprints, progress).await?;
     let (source_revision, granted) = futures::future::try_join(source.revision(), source.leases()).await.ok().unzip();
     let missed_leases = granted.iter().flatten().filter(|id| lease_ids.binary_search(id).is_err()).count();

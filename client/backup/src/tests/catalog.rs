@@ -166,6 +166,14 @@ async fn unverified_corrupt_backup_does_not_displace_an_intact_one() {
 }
 
 #[tokio::test]
+async fn loss_of_a_backup_shows_after_the_deletion_of_a_newer_one() {
+    let store = store_of(&[("first", 1), ("second", 2), ("third", 3)], &[]).await;
+    removed(&store, named(&["third"], false)).await;
+    store.folder(SERVICE, BACKUPS).delete(&["second".to_owned()]).await.unwrap();
+    assert!(Catalog::read(&store, SERVICE).await.unwrap().plan(None, Point::Newest).is_err());
+}
+
+#[tokio::test]
 async fn lost_newest_backup_differs_from_a_deleted_one() {
     let backups = [("first", 1), ("second", 2), ("third", 3)];
     let (lost, deleted) = (store_of(&backups, &[]).await, store_of(&backups, &[]).await);

@@ -12,7 +12,7 @@ use super::{Printed, read, show_progress, source, with_advice};
 use crate::options::ServiceOptions;
 use crate::survey::Row;
 use crate::text::one_line;
-use crate::{CliError, recover};
+use crate::{CliError, agreement, recover};
 
 /// The pause between two attempts to find the new service.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -37,7 +37,8 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         _ => Point::Newest,
     };
     // An import can continue only with the state that it began with, although the store may have a newer one by now.
-    let is_repeated = requested == Point::Newest && has_begun(options, &rows).await;
+    let has_begun = rows.iter().filter_map(|row| row.restore.as_ref()).any(|restore| !restore.source.is_empty());
+    let is_repeated = requested == Point::Newest && has_begun;
     let chosen = if is_repeated { store.choice(source, new).await? } else { None };
     let point = chosen.as_ref().map_or(requested, |chosen| Point::Height(chosen.height));
     if let Some(Choice { height, missing: Some(cause) }) = chosen.clone().filter(|_| !allow_incomplete) {
@@ -77,11 +78,18 @@ fn refuse(error: BackupError) -> CliError {
     })
 }
 
-/// Waits for the new service, which may still be starting.
+/// Waits for the new service, which may still be starting. Only a ready replica knows whether an import has begun.
 async fn find_target(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliError> {
     let began = Instant::now();
+    let if_ready = |(rows, genesis): (Vec<Row>, Genesis)| {
+        let ready = rows.iter().filter_map(Row::status).filter(|status| status.is_ready()).count();
+        if ready <= agreement::liars_max(&rows) {
+            return Err(CliError::failed("the new service is not ready; run `lockstep why` for details"));
+        }
+        Ok((rows, genesis))
+    };
     loop {
-        match source::find(options).await {
+        match source::find(options).await.and_then(if_ready) {
             Err(CliError::Failed(_)) if began.elapsed() < options.timeout => sleep(RETRY_PAUSE).await,
             result => return result,
         }
@@ -105,16 +113,4 @@ fn check_target(source: &Genesis, target: &Genesis) -> Result<(), CliError> {
         "cannot restore into service {}: {cause}; create a new, empty service with the same state machine",
         target.service
     )))
-}
-
-/// Returns whether a replica reports that an import has begun.
-async fn has_begun(options: &ServiceOptions, rows: &[Row]) -> bool {
-    for replica in
-        rows.iter().filter(|row| row.response.is_ok()).filter_map(|row| options.admin(&row.address, None).ok())
-    {
-        if replica.status_report().await.is_ok_and(|report| report.restore.is_some_and(|it| !it.source.is_empty())) {
-            return true;
-        }
-    }
-    false
 }

@@ -2,7 +2,7 @@
 
 use lockstep_backup::{BackupError, Service, Survey};
 use lockstep_types::{Genesis, Height};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::args::Connection;
 use crate::genesis::known_epochs;
@@ -26,17 +26,16 @@ impl Source {
         let configuration = agreement::require_membership(&rows)?.configuration.clone();
         // A faulty replica may be posing as other voters. A signed read settles that, but costs a block.
         let admin = if rows.iter().any(|row| row.is_contested) { self.options.signed_admin()? } else { None };
-        let proven = match admin {
-            Some(admin) => Some(admin.height().await.map_err(CliError::failed)?),
-            None => None,
-        };
         let mut voters = Vec::new();
         for Row { address, response, .. } in rows {
             let Ok(status) = response else { continue };
             voters.push((self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?, status));
         }
         let epochs = known_epochs(&self.options, &genesis);
-        Ok(Survey::new(genesis, configuration, voters).with_epochs(epochs).with_proven_height(proven))
+        let survey = Survey::new(genesis, configuration, voters).with_epochs(epochs);
+        let Some(admin) = admin else { return Ok(survey) };
+        // A service that commits nothing still has blocks to read.
+        Ok(survey.with_proven_height(timeout(STATUS_TIMEOUT, admin.height()).await.ok().and_then(Result::ok)))
     }
 
     async fn commit_snapshot_point(&self) -> Result<Height, CliError> {

@@ -109,6 +109,21 @@ fn status_notices_a_quorum_that_has_just_frozen() {
 }
 
 #[test]
+fn restore_chooses_no_state_before_its_target_is_ready() {
+    let (source, target) = (Service::key_value(1), Service::key_value(3));
+    let store = Store::directory(&source.dir);
+    ok(source.at(store.command(&["create"])));
+    let signal = |signal| target.dev.children().into_iter().skip(1).for_each(|it| kill_process(it, signal).unwrap());
+    let endpoints = [0, 10, 20].map(|offset| format!("127.0.0.1:{}", target.base + offset)).join(",");
+    signal(Signal::STOP);
+    assert!(!lockstep(&["status", "--endpoints", &endpoints, "--timeout", "1s"]).status.success());
+    let options = ["restore", "--endpoints", &endpoints, "--timeout", "1s", "--admin-token", "unused"];
+    let output = store.command(&options).output().unwrap();
+    signal(Signal::CONT);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the new service is not ready"), "{output:?}");
+}
+
+#[test]
 fn empty_prefix_is_a_usage_error() {
     let output = lockstep(&["backup", "prune", "--store=missing", "--service", &"0".repeat(32), "--name-prefix="]);
     assert_eq!(output.status.code(), Some(2));
