@@ -65,7 +65,7 @@ pub enum Numbering {
     Keep,
     /// They jump ahead, so a client that resumes from the original service gets an error.
     Skip,
-    /// The versions of a key-value service grow by this amount. It is no default, because the API defines a version as
+    /// The versions of a key-value service grow by this amount. It is opt-in, because the API defines a version as
     /// the number of writes since the key was created.
     RaiseVersions(u64),
 }

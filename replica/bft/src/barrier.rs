@@ -30,7 +30,7 @@ impl Replica {
     pub fn barrier(&mut self, now: Moment, nonce: [u8; 16]) -> Option<Height> {
         self.now = now;
         if self.barrier.height.is_none() && self.is_current(self.chain.head().height) {
-            // A member is no client, so this request has no effect. Every release accepts it, even on a low disk.
+            // A member is not a client, so this has no effect. Every release accepts it, even on a low disk.
             let request = || Command::OpenSession { nonce }.encode();
             let sign = || Frame::sign(self.service, &*self.signer, nonce, 0, &[request()]).expect("it is small");
             let frame = self.barrier.frame.get_or_insert_with(sign).clone();
