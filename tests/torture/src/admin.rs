@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::group::RECOVERY_TIMEOUT;
 use crate::service::Endpoints;
 
+/// The pause before a failed command is repeated, which leaves CPU time for the replicas that are recovering.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]

@@ -1,4 +1,6 @@
 //! What each [`Fault`] does to a group.
+//!
+//! A sleep here is the length or the timing of a fault. Recovery is always awaited by a condition.
 
 use std::time::{Duration, Instant};
 

@@ -49,7 +49,7 @@ pub async fn run(args: StatusArgs) -> Result<(), CliError> {
     }
     let began = Instant::now();
     let mut rows = fetch(&args).await?;
-    // The other voters may be unreachable only from here, or have failed so recently that nobody has noticed.
+    // The other voters may be unreachable only from here, or their failure may not have been detected yet.
     if !availability::has_seen_quorum(&rows) && check_available(&rows).is_ok() {
         sleep_until(began + DETECTION_TIME).await;
         rows = fetch(&args).await?;

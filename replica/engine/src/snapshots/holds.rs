@@ -18,7 +18,7 @@ impl Holds {
     pub fn set(&mut self, now: Moment, reader: u64, height: Height, seconds: u64) {
         self.0.retain(|other, (_, until)| *other != reader && now < *until);
         if self.0.len() < HOLDS_MAX {
-            let until = Moment::from_micros(now.as_micros() + seconds.min(HOLD_SECONDS_MAX) * 1_000_000);
+            let until = now.plus(seconds.min(HOLD_SECONDS_MAX) * 1_000_000);
             self.0.insert(reader, (height, until));
         }
     }

@@ -13,6 +13,7 @@ use crate::changes::Changes;
 use crate::history::{Call, Outcome};
 use crate::service::Endpoints;
 
+/// The pause between two attempts of a write, so that refused connections do not become a busy loop.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Http {
