@@ -32,13 +32,23 @@ pub(crate) const LEASES: &str = "leases";
 pub(crate) const RESTORES: &str = "restores";
 
 const MAGIC: &[u8; 8] = b"LSBACKUP";
+/// The format of an object that every release can use.
+pub(crate) const FIRST_VERSION: u16 = 1;
+/// The format of a segment whose Byzantine blocks have ticks. The encoding is the same, but release 0.1.1 would ignore
+/// the ticks and compute another state.
+pub(crate) const TICKS_VERSION: u16 = 2;
 /// The newest format of a store's objects.
-const VERSION: u16 = 1;
+pub(crate) const VERSION: u16 = TICKS_VERSION;
 
-/// Returns an object with the body that `write` appends.
+/// Returns an object of the first format, with the body that `write` appends.
 pub(crate) fn seal(write: impl FnOnce(&mut Writer)) -> Bytes {
+    seal_as(FIRST_VERSION, write)
+}
+
+/// Like [`seal`], for an object that needs a reader of `version`.
+pub(crate) fn seal_as(version: u16, write: impl FnOnce(&mut Writer)) -> Bytes {
     let mut out = Writer::default();
-    write(out.raw(MAGIC).u16(VERSION));
+    write(out.raw(MAGIC).u16(version));
     sealed::seal(out.finish()).into()
 }
 

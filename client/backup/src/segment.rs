@@ -6,7 +6,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use lockstep_types::{Block, Configuration, Height, LogTime, ServiceId};
+use lockstep_client::proof::Body;
+use lockstep_types::{Block, Configuration, FaultModel, Height, LogTime, ServiceId};
 
 use crate::format::{self, ARCHIVE};
 use crate::store::Folder;
@@ -64,7 +65,9 @@ impl Segment {
     }
 
     pub fn encode(&self) -> Bytes {
-        format::seal(|out| {
+        let has_ticks = self.configuration.fault_model() == FaultModel::Byzantine
+            && self.blocks.iter().any(|block| Body::tick_of(block.body()).is_some());
+        format::seal_as(if has_ticks { format::TICKS_VERSION } else { format::FIRST_VERSION }, |out| {
             out.u64(self.not_before.as_millis()).bytes(&self.configuration.encode()).list(&self.blocks, Block::write);
         })
     }

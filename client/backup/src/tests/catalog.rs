@@ -99,9 +99,7 @@ async fn damaged_backup_does_not_displace_an_intact_one() {
 
 #[tokio::test]
 async fn unreadable_record_stops_prunes_and_implicit_choices() {
-    let mut newer = format::seal(|_| {})[..10].to_vec();
-    newer[8] += 1;
-    let newer = lockstep_engine::sealed::seal(newer);
+    let newer = format::seal_as(format::VERSION + 1, |_| {}).to_vec();
     for (record, message) in [(newer, "was written by a newer release"), (vec![0; 100], "checksum does not match")] {
         let store = store_of(&[("first", 1), ("second", 2)], &[]).await;
         store.folder(SERVICE, BACKUPS).put("third", record.into()).await.unwrap();

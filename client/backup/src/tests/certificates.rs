@@ -12,24 +12,27 @@ fn key(number: u8) -> SecretKey {
     SecretKey::from_seed([number; 32])
 }
 
-fn block(parent: Digest, millis: u64) -> Block {
+pub fn block(parent: Digest, millis: u64) -> Block {
     let (height, log_time) = (Height::new(1), LogTime::from_millis(millis));
     let (epoch, view, body) = (Epoch::FIRST, View::ZERO, Digest::ZERO);
     let header = BlockHeader { service: SERVICE, epoch, view, height, parent, body, log_time, change: None };
     Block::new(header, encode_body(&[]))
 }
 
-fn certify(block: &Block, signers: &[u8]) -> Certificate {
+pub fn certify(block: &Block, signers: &[u8]) -> Certificate {
     let ballot = Ballot::vote(block.height(), 0, Step::Precommit, Some(block.hash()));
     let mut signatures: Vec<_> = signers.iter().map(|signer| ballot.sign(SERVICE, &key(*signer)).signature).collect();
     signatures.sort_by_key(|signature| signature.signer);
     Certificate { ballot, signatures }
 }
 
-fn start() -> Position {
+pub fn byzantine_genesis() -> Genesis {
     let voters = (1..=4).map(|number| key(number).public_key().replica_id()).collect();
-    let configuration = Genesis { fault_model: FaultModel::Byzantine, voters, ..genesis() }.configuration();
-    Position { service: SERVICE, block: BlockRef::GENESIS, configuration }
+    Genesis { fault_model: FaultModel::Byzantine, voters, ..genesis() }
+}
+
+fn start() -> Position {
+    Position { service: SERVICE, block: BlockRef::GENESIS, configuration: byzantine_genesis().configuration() }
 }
 
 #[test]

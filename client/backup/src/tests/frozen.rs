@@ -2,12 +2,15 @@
 //!
 //! It holds a key-value service. `colour` is `blue` in the backup `first`, and an archived block sets it to `red`.
 
+use lockstep_client::proof::Body;
 use lockstep_fixtures::{Fixtures, from_hex, to_hex};
+use lockstep_types::Block;
 use lockstep_types::kv::{KvReply, KvRequest};
 
 use super::*;
 use crate::format::{ARCHIVE, BACKUPS, HEADS, RESTORES};
 use crate::head::Head;
+use crate::segment::{Segment, SegmentName};
 use crate::{Choice, Point, load};
 
 #[tokio::test]
@@ -52,4 +55,21 @@ async fn frozen_heads_are_read() {
     }
     let found = Head::list(&store, SERVICE).await.unwrap();
     assert!(heads.iter().all(|head| found.contains(head)), "{found:?}");
+}
+
+#[tokio::test]
+async fn only_a_segment_with_byzantine_ticks_needs_the_second_version() {
+    let header = *certificates::block(Digest::ZERO, 1).header();
+    let block = |tick| Block::new(header, Body::default().to_bytes_with_tick(tick));
+    let (crash, byzantine) = (genesis().configuration(), certificates::byzantine_genesis().configuration());
+    let written = [(crash, Some(9)), (byzantine.clone(), None), (byzantine, Some(9))].map(|(configuration, tick)| {
+        Segment { not_before: header.log_time, configuration, blocks: vec![block(tick)] }.encode()
+    });
+    assert_eq!(written.each_ref().map(|object| object[b"LSBACKUP".len()]), [1, 1, 2]);
+
+    let (_directory, store) = directory();
+    let frozen = Fixtures::of("v7", "backup").read_or_write("segment.hex", || to_hex(&written[2]));
+    let name = SegmentName { after: Height::ZERO, last: header.height, until: header.log_time };
+    store.folder(SERVICE, ARCHIVE).put(&name.to_string(), from_hex(&frozen).unwrap().into()).await.unwrap();
+    assert_eq!(Segment::read(&store, SERVICE, name).await.unwrap().blocks, [block(Some(9))]);
 }

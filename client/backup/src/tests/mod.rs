@@ -1,7 +1,7 @@
 //! Tests on synthetic backups and blocks. The tests of the command line use real replicas and an S3 server.
 
 mod catalog;
-mod certificates;
+pub mod certificates;
 mod frozen;
 mod races;
 mod replay;
