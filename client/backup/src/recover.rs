@@ -18,7 +18,7 @@ use lockstep_machine::{Executor, STACK_BYTES};
 use thiserror::Error;
 
 use crate::machine_of;
-pub use epochs::check_epochs;
+pub use epochs::{check_epochs, check_report};
 use overlay::Overlay;
 pub use plan::{Plan, plan};
 pub use report::{Inspection, VolumeReport};

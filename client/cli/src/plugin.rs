@@ -28,7 +28,7 @@ pub mod certificate {
 
 /// The building blocks of a recovery.
 pub mod recover {
-    pub use lockstep_backup::recover::{Inspection, VolumeReport, plan};
+    pub use lockstep_backup::recover::{Inspection, VolumeReport, check_report, plan};
 
     pub use crate::text::one_line;
 

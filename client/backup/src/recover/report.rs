@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use lockstep_engine::salvage::Salvage;
-use lockstep_types::{Configuration, Digest, FaultModel, SnapshotRef};
+use lockstep_types::{Configuration, Digest, FaultModel, Genesis, SnapshotRef};
 use lockstep_wal::Disk;
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +74,6 @@ impl VolumeReport {
     pub(super) fn of(path: String, salvage: &Salvage<impl Disk>) -> Self {
         let (genesis, head) = (&salvage.genesis, salvage.head());
         let is_byzantine = genesis.fault_model == FaultModel::Byzantine;
-        let voters = |members: &Configuration| members.voters().values().map(ToString::to_string).collect();
         let name = |snapshot: &SnapshotRef| format!("{}:{}", snapshot.block.height, short(snapshot.manifest));
         let listed = salvage.snapshots.iter().rev().take(if is_byzantine { SNAPSHOTS_LISTED } else { 0 });
         let caveats: Vec<String> = salvage.caveats.iter().map(ToString::to_string).collect();
@@ -83,13 +82,17 @@ impl VolumeReport {
         VolumeReport {
             path,
             service: genesis.service.to_string(),
-            genesis: short(Digest::of(&genesis.encode())),
+            genesis: genesis_id(genesis),
             replica: salvage.replica.to_string(),
             machine: genesis.machine.clone(),
             fault_model: if is_byzantine { "Byzantine" } else { "Crash" }.to_owned(),
             epoch: salvage.configuration().epoch().get(),
-            voters: if salvage.has_proven_members { voters(salvage.configuration()) } else { Vec::new() },
-            previous_voters: salvage.previous_configuration().filter(|_| !is_byzantine).map(voters).unwrap_or_default(),
+            voters: if salvage.has_proven_members { voter_ids(salvage.configuration()) } else { Vec::new() },
+            previous_voters: salvage
+                .previous_configuration()
+                .filter(|_| !is_byzantine)
+                .map(voter_ids)
+                .unwrap_or_default(),
             view_round: head.view.round,
             view_leader: head.view.leader.get(),
             height: head.height.get(),
@@ -105,6 +108,14 @@ impl VolumeReport {
     pub(super) fn is_byzantine(&self) -> bool {
         self.fault_model == "Byzantine"
     }
+}
+
+pub(super) fn genesis_id(genesis: &Genesis) -> String {
+    short(Digest::of(&genesis.encode()))
+}
+
+pub(super) fn voter_ids(members: &Configuration) -> Vec<String> {
+    members.voters().values().map(ToString::to_string).collect()
 }
 
 /// Returns 160 bits of a digest, which keeps a report within the size of a pod's termination message.

@@ -92,7 +92,10 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     let volumes = inspect::volumes(access, old, &pods, args).await;
     inspect::remove_pods(access, old).await;
     drop(spinner);
-    let volumes = volumes?;
+    let mut volumes = volumes?;
+    if old.spec.fault_model == FaultModel::Byzantine {
+        check_epochs(access, old, &mut volumes).await?;
+    }
     let plan = recover::plan(&volumes).map_err(CliError::failed)?;
     recover::print(&plan.explanation)?;
     if args.inspect {
@@ -116,6 +119,27 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     recover::print(&format!("\ncreated service {name}"))?;
     follow(access, &name).await?;
     recover::print(&retirement(access, &old.name_any(), &name))
+}
+
+/// Holds the volumes against the genesis and the membership changes in the admin's Secret. The inspection pods cannot
+/// do that: mounting the Secret would give the admin key to the node of every replica.
+async fn check_epochs(
+    access: &Access,
+    service: &ReplicatedService,
+    volumes: &mut [recover::VolumeReport],
+) -> Result<(), CliError> {
+    match access.credentials(&service.name_any()).await {
+        Ok(credentials) => {
+            let epochs = credentials.epochs();
+            volumes.iter_mut().for_each(|it| recover::check_report(it, credentials.genesis(), epochs.history()));
+            Ok(())
+        }
+        // The Secret may have been lost with the volumes.
+        Err(error) => recover::print(&format!(
+            "The volumes were not compared with the known membership changes: {}\n",
+            recover::one_line(error.to_string())
+        )),
+    }
 }
 
 /// Returns the service's pods, unless a quorum of them is ready. The resource's status is not asked, because the

@@ -4,9 +4,14 @@ use std::sync::{Arc, Mutex};
 
 use clap::FromArgMatches;
 use http::{Request, Response};
+use k8s_openapi::ByteString;
 use kube::Client;
 use kube::client::Body;
+use lockstep_cli::fixtures;
 use lockstep_cli::plugin::why::Tools;
+use lockstep_client::genesis_to_json;
+use lockstep_client::proof::SecretKey;
+use lockstep_types::{Genesis, ReplicaId};
 use serde_json::{Value, json};
 
 use super::*;
@@ -70,6 +75,13 @@ fn respond(line: &str, body: &Value, writes: &[(String, Value)], ready: usize, r
             let state = json!({"terminated": {"exitCode": 0, "message": message}});
             json!({"metadata": {}, "status": {"containerStatuses": [{"name": "inspection", "state": state}]}})
         }
+        "GET kv-admin-key" => {
+            let voters = (1..=4).map(|number| ReplicaId::from_bytes([number; 16])).collect();
+            let genesis = Genesis { fault_model: lockstep_types::FaultModel::Byzantine, voters, ..fixtures::genesis() };
+            let [genesis, key] =
+                [genesis_to_json(&genesis), SecretKey::generate().to_pem()].map(|text| ByteString(text.into()));
+            json!({"metadata": {}, "data": {"genesis.json": genesis, "key.pem": key}})
+        }
         "POST replicatedservices" => body.clone(),
         "GET kv-recovered" => {
             let mut created = written("POST replicatedservices").next()?;
@@ -121,6 +133,14 @@ async fn most_advanced_volume_of_the_service_becomes_a_new_service() {
     let spec = &writes[6].1["spec"];
     assert_eq!(spec["restore"], json!({"volume": {"claimName": "data-kv-1", "block": "b".repeat(64)}}));
     assert_eq!(spec["replicas"], 3);
+}
+
+#[tokio::test]
+async fn byzantine_volume_must_have_the_genesis_of_the_admin() {
+    let mut old = service("");
+    (old.spec.fault_model, old.spec.replicas) = (FaultModel::Byzantine, 4);
+    let error = recover(&server(0, "Completed").0, &old, &arguments("--yes")).await.unwrap_err().to_string();
+    assert!(error.contains("data-kv-1: unusable: it contradicts genesis.json"), "{error}");
 }
 
 #[tokio::test]
