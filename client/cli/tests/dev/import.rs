@@ -73,6 +73,7 @@ async fn import_copies_keys_revisions_and_leases() {
 #[tokio::test]
 async fn import_of_an_etcd_that_changes_fails_unless_that_is_accepted() {
     let (source, target) = (etcd(""), etcd("  restore: {manual: true}\n"));
+    let continuing = etcd("  restore: {manual: true}\n");
     // This relay writes a key before it passes on each piece of a request.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = relay.local_addr().unwrap().port();
@@ -89,9 +90,11 @@ async fn import_of_an_etcd_that_changes_fails_unless_that_is_accepted() {
             }
         }
     };
-    let (strict, mut lenient) = (import(port, &target), import(port, &target));
+    let [strict, mut lenient, mut keeping] = [&target, &target, &continuing].map(|target| import(port, target));
+    keeping.args(["--allow-incomplete", "--keep-revisions"]);
     lenient.arg("--allow-incomplete");
-    let imports = tokio::task::spawn_blocking(|| [incomplete(strict, "nothing was imported"), ok(lenient)]);
+    let imports =
+        tokio::task::spawn_blocking(|| [incomplete(strict, "nothing was imported"), ok(lenient), ok(keeping)]);
     let results = tokio::select! {
         results = imports => results.unwrap(),
         () = serve => unreachable!(),
@@ -101,6 +104,7 @@ async fn import_of_an_etcd_that_changes_fails_unless_that_is_accepted() {
     let request = pb::RangeRequest { key: "moving".into(), revision, ..Default::default() };
     let refusal = KvClient::new(channel(&target)).range(request).await.unwrap_err();
     assert!(refusal.message().contains("compacted"), "{refusal}");
+    assert_eq!(results[2]["revision"], put(&continuing, "next", Vec::new(), 0).await - 1);
     for result in results {
         assert!(result["complete"] == false && result["sourceRevision"].as_i64() > result["revision"].as_i64());
     }
