@@ -110,6 +110,11 @@ impl Store {
         &self.url
     }
 
+    /// Returns the absolute path of the store, unless it is a bucket.
+    pub fn directory(&self) -> Option<&FilePath> {
+        self.directory.as_ref().map(|(path, _)| path.as_path())
+    }
+
     /// Returns the services that have objects in the store.
     pub(crate) async fn services(&self) -> Result<Vec<ServiceId>, BackupError> {
         let listed = self.objects.list_with_delimiter(Some(&self.prefix)).await;

@@ -120,6 +120,9 @@ pub struct BackupStatus {
     /// The bytes that were uploaded. The store already held the rest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uploaded_bytes: Option<i64>,
+    /// True if the store's volume had little space left after the upload.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub store_nearly_full: bool,
     /// True once a Job has restored the backup in memory and obtained the same digest.
     #[serde(default)]
     pub verified: bool,

@@ -81,6 +81,7 @@ pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveS
             status.error = until.is_none().then(|| "the store has no archive to which a backup leads".to_owned());
             status.archived_until = until.or(status.archived_until.take());
             status.chain_from_height = report["archives"][0]["chainFromHeight"].as_i64();
+            status.store_nearly_full = report["storeNearlyFull"] == true;
         }
         Err(cause) => status.error = Some(format!("Job {name} cannot read the store: {cause}")),
     }

@@ -11,7 +11,7 @@ use super::schedule::{self, Schedule};
 use super::{age, retention};
 use crate::conditions::backup::{
     AMBIGUOUS_RETENTION, ARCHIVE_STALE, ARCHIVE_UNVERIFIED, ARCHIVER_DOWN, BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_STUCK,
-    BACKUP_UNVERIFIED, BACKUP_VERIFIED, CHAIN_INCOMPLETE, INVALID_SCHEDULE, NO_BACKUP, PRUNE_FAILED,
+    BACKUP_UNVERIFIED, BACKUP_VERIFIED, CHAIN_INCOMPLETE, INVALID_SCHEDULE, NO_BACKUP, PRUNE_FAILED, STORE_NEARLY_FULL,
 };
 use crate::validate::Service;
 
@@ -81,7 +81,13 @@ pub fn assess(
     let newest = format!("the newest verified backup is {name}, from {}", time.0);
     let is_late = |due: &Time| Duration::try_from(now.0.duration_since(due.0)).is_ok_and(|late| late > OVERDUE_AFTER);
     let overdue = schedule.and_then(|schedule| schedule.next(time)).filter(|due| running.is_empty() && is_late(due));
-    let replayed = own.iter().find(|(_, status)| status.phase == Phase::Completed).filter(|_| settings.archive);
+    let completed = own.iter().find(|(_, status)| status.phase == Phase::Completed);
+    let replayed = completed.filter(|_| settings.archive);
+    // The check of an archive is at most minutes old.
+    let is_nearly_full = match &summary.archive {
+        Some(archive) => archive.store_nearly_full,
+        None => completed.is_some_and(|(_, status)| status.store_nearly_full),
+    };
     let problems = [
         (BACKUP_OVERDUE, overdue.map(|due| format!("{newest}; another was due at {}", due.0))),
         (ARCHIVER_DOWN, archiver.map(|cause| format!("blocks are not archived: {cause}"))),
@@ -89,6 +95,7 @@ pub fn assess(
         (ARCHIVE_UNVERIFIED, replayed.and_then(|(name, status)| replay_problem(name, status))),
         (AMBIGUOUS_RETENTION, retention::ambiguity(settings, now)),
         (CHAIN_INCOMPLETE, summary.archive.as_ref().and_then(|status| age::chain_problem(settings, status))),
+        (STORE_NEARLY_FULL, is_nearly_full.then(|| format!("the store's volume is nearly full; {newest}"))),
     ];
     let first = problems.into_iter().find_map(|(reason, message)| Some(Health { reason, message: message? }));
     first.unwrap_or(Health { reason: BACKUP_VERIFIED, message: newest })

@@ -258,6 +258,7 @@ impl Running<'_> {
                 (status.phase, status.digest, status.time) = (Phase::Verifying, digest, text("time"));
                 (status.height, status.bytes) = (report["height"].as_i64(), report["bytes"].as_i64());
                 status.uploaded_bytes = report["uploadedBytes"].as_i64();
+                status.store_nearly_full = report["storeNearlyFull"] == true;
                 status.replay = self.plan_replay(status);
             })],
             Phase::Verifying if replay(self.backup).is_some() => {

@@ -31,6 +31,8 @@ pub const ARCHIVE_STALE: &str = "ArchiveStale";
 pub const ARCHIVE_UNVERIFIED: &str = "ArchiveUnverified";
 /// The reason while the store lacks certified blocks.
 pub const CHAIN_INCOMPLETE: &str = "ChainIncomplete";
+/// The reason while the store's volume has little space left.
+pub const STORE_NEARLY_FULL: &str = "StoreNearlyFull";
 /// The reason while pruning is suspended.
 pub const AMBIGUOUS_RETENTION: &str = "AmbiguousRetention";
 /// The reason while the schedule cannot be used.

@@ -7,11 +7,13 @@
 //! | [`mod@write`] | `create`, `archive`, `prune` and `delete` |
 //! | [`read`] | `list`, `verify`, and the choice of a service in the store |
 //! | [`restore`] | `restore` |
+//! | [`space`] | warns before a store is full |
 
 mod args;
 mod read;
 mod restore;
 mod source;
+mod space;
 mod write;
 
 use std::sync::Mutex;

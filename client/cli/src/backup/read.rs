@@ -8,7 +8,7 @@ use lockstep_types::Height;
 use serde_json::{Value, json};
 
 use super::args::{ListArgs, VerifyArgs};
-use super::{Printed, describe, describe_range, range_lines, show_progress, with_advice};
+use super::{Printed, describe, describe_range, range_lines, show_progress, space, with_advice};
 use crate::completeness::with_completeness;
 use crate::output::has_colours;
 use crate::quota::size;
@@ -17,13 +17,15 @@ use crate::text::one_line;
 use crate::{CliError, progress};
 
 pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
-    let (store, _spinner) = (args.store.open()?, progress::spinner("reading the store"));
+    let (store, spinner) = (args.store.open()?, progress::spinner("reading the store"));
     let mut listings = Vec::new();
     for all in Catalog::read_all(&store, args.stored_service).await? {
         let (intact, chain) =
             (all.clone().intact(&store).await?, StoredChain::list(&store, all.service).await?.ranges());
         listings.push(Listing { all, intact, chain });
     }
+    drop(spinner);
+    let next_backup_bytes = listings.iter().filter_map(|it| it.all.backups.last()).map(Backup::bytes).max();
     let text = match listings.is_empty() {
         true => format!("{} has no backups", one_line(store.url())),
         false => listings.iter().map(Listing::text).collect::<Vec<_>>().join("\n").trim_end().to_owned(),
@@ -36,6 +38,7 @@ pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
         "chain": each(|it| it.chain.iter().map(|heights| it.heights(heights)).collect()),
         "unreadable": each(Listing::unreadable),
         "archives": each(|it| vec![it.archive()]),
+        "storeNearlyFull": space::check(&store, next_backup_bytes.unwrap_or(0)),
     });
     Ok((text, value))
 }

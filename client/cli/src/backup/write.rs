@@ -1,5 +1,7 @@
 //! The commands that change a store: `create`, `archive`, `prune` and `delete`.
 
+use std::cell::Cell;
+
 use lockstep_backup::{
     ArchiveEvent, ArchiveOptions, Archived, Catalog, Created, Name, Pruned, Removal, Retention, Store, format_time,
 };
@@ -8,7 +10,7 @@ use serde_json::json;
 
 use super::args::{ArchiveArgs, CreateArgs, DeleteArgs, PruneArgs};
 use super::source::Source;
-use super::{Printed, describe, range_lines, read, show_progress};
+use super::{Printed, describe, range_lines, read, show_progress, space};
 use crate::dev::Signals;
 use crate::quota::size;
 use crate::text::one_line;
@@ -32,12 +34,14 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
     let mut value = describe(&backup);
     value["uploadedBytes"] = json!(uploaded_bytes);
     value["existed"] = json!(existed);
+    value["storeNearlyFull"] = json!(space::check(&store, backup.bytes()));
     Ok((text, value))
 }
 
 pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
     let (source, store) = (Source::new(args.connection)?, args.store.open_or_create()?);
     let (mut signals, spinner) = (Signals::new()?, progress::spinner("archiving"));
+    let has_warned = Cell::new(false);
     let observe = |event: ArchiveEvent<'_>| {
         let line = match event {
             ArchiveEvent::Started(height) => format!("archiving the blocks above height {height}"),
@@ -52,7 +56,12 @@ pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
             ArchiveEvent::ChainGap(height) => format!("warning: the certified chain has a gap above height {height}"),
             ArchiveEvent::Retrying(error) => format!("warning: {}; retrying", one_line(error.to_string())),
             ArchiveEvent::Archived(height, time) => {
-                return spinner.set_prefix(format!("archived up to height {height} and {}", format_time(time)));
+                spinner.set_prefix(format!("archived up to height {height} and {}", format_time(time)));
+                let warning = space::warning(&store, 0);
+                match (has_warned.replace(warning.is_some()), warning) {
+                    (false, Some(warning)) => warning,
+                    _ => return,
+                }
             }
             _ => return,
         };

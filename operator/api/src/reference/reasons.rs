@@ -99,6 +99,7 @@ pub const REASONS: &[(&str, &str)] = &[
     ("ArchiverDown", "the pod that archives blocks does not start, or keeps exiting"),
     ("ArchiveStale", "the archive in the store is more than two minutes old, or cannot be read"),
     ("ArchiveUnverified", "the archived blocks do not lead from the previous backup to the newest one"),
+    ("StoreNearlyFull", "another full backup would leave little space on the store's volume"),
     ("ChainIncomplete", "the certified chain in the store starts late, has a gap, or ends before the archive"),
     ("AmbiguousRetention", "`spec.backup.keepFor` could mean minutes or months, so nothing is pruned"),
     ("InvalidSchedule", "`spec.backup.schedule` has a field that is out of range, or never matches"),

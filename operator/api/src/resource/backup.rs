@@ -17,7 +17,8 @@ pub const BACKUP_OF_LABEL: &str = "lockstep.dev/backup-of";
 #[x_kube(validation = backup::NEEDS_SCHEDULE)]
 #[non_exhaustive]
 pub struct BackupSettings {
-    /// The place that holds the backups. Nothing in it is deleted with this resource or its namespace.
+    /// The place that holds the backups. Nothing in it is deleted with this resource. Deleting the namespace deletes
+    /// the claim of a volume, whose data then survives only with the reclaim policy Retain.
     pub store: Store,
 
     /// A cron expression with five fields, in UTC, such as "0 3 * * *". The first backup starts as soon as the service
@@ -95,6 +96,9 @@ pub struct ArchiveStatus {
     /// absent if the chain ends before the archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chain_from_height: Option<i64>,
+    /// True if the store's volume has little space left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub store_nearly_full: bool,
     /// Why the check found no archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

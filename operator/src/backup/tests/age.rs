@@ -70,3 +70,15 @@ fn gap_in_the_chain_is_a_problem_until_the_spec_accepts_it() {
         assert_eq!(assess(&service, &settings, &summary, &[], None, &now).reason, reason, "{accepted:?} {found:?}");
     }
 }
+
+#[test]
+fn nearly_full_store_is_a_problem_until_a_check_finds_space() {
+    let (service, mut summary) = (with(ARCHIVED), BackupSummary::default());
+    (summary.last_backup, summary.last_backup_time) = (Some("first".into()), Some(at("08:00")));
+    for (clock, is_full, reason) in [("08:00", true, "StoreNearlyFull"), ("08:05", false, "BackupVerified")] {
+        let report = json!({"archives": [{"archivedUntil": at(clock)}], "storeNearlyFull": is_full});
+        check(&mut summary.archive, clock, Progress::Succeeded(report));
+        let settings = service.backup.as_ref().expect("settings");
+        assert_eq!(assess(&service, settings, &summary, &[], None, &at(clock)).reason, reason);
+    }
+}

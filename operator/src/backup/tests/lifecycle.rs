@@ -319,3 +319,15 @@ fn retention_that_may_mean_months_prunes_nothing() {
         assert_eq!((world.last().phase, world.health(None).reason), expected, "{schedule} {keep_for}");
     }
 }
+
+#[test]
+fn nearly_full_store_is_a_problem_until_a_backup_finds_space() {
+    let mut world = World::new("backup: {S3, schedule: '0 * * * *'}");
+    world.settle();
+    world.set_job(Progress::Succeeded(json!({"digest": "d1", "storeNearlyFull": true})));
+    world.succeed();
+    world.succeed();
+    assert_eq!((world.last().phase, world.health(None).reason), (Phase::Completed, "StoreNearlyFull"));
+    world.back_up("09:00", &[]);
+    assert!(world.health(None).is_good());
+}
