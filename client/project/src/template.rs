@@ -34,8 +34,8 @@ const GO: Template = Template {
 const RUST: Template = Template {
     project: embed!("examples/machines/bank-rust": "Cargo.lock", "Cargo.toml", "src/lib.rs"),
     sdk: embed!("sdk/rust":
-        "Cargo.toml", "src/abi.rs", "src/context.rs", "src/encoding/check.rs", "src/encoding/literal.rs",
-        "src/encoding/mod.rs", "src/lib.rs", "src/testing/host.rs", "src/testing/mod.rs",
+        "Cargo.toml", "src/abi.rs", "src/context.rs", "src/encoding/check.rs", "src/encoding/keys.rs",
+        "src/encoding/literal.rs", "src/encoding/mod.rs", "src/lib.rs", "src/testing/host.rs", "src/testing/mod.rs",
     ),
     ignored: "/target/\n",
 };

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 #[cfg(target_family = "wasm")]
 use crate::abi::Host;
-use crate::encoding::{encode, to_json};
+use crate::encoding::{decode, encode, to_json};
 #[cfg(not(target_family = "wasm"))]
 use crate::testing::Host;
 
@@ -84,6 +84,21 @@ impl Context {
     #[track_caller]
     pub fn put_json(&mut self, key: impl AsRef<[u8]>, value: &(impl Serialize + ?Sized)) {
         self.put(key, encode(value, true));
+    }
+
+    /// Is [`put_json`](Self::put_json), but first decodes the JSON and compares the result with the value.
+    ///
+    /// This finds the losses that depend on `Deserialize`, which `put_json` cannot call: an untagged enum that returns
+    /// as another variant, a skipped field, and a 128-bit integer inside a type with `tag`, `flatten` or `untagged`.
+    ///
+    /// # Panics
+    /// If [`get_json`](Self::get_json) would not return an equal value.
+    #[track_caller]
+    pub fn put_json_checked<T: Serialize + DeserializeOwned + PartialEq>(&mut self, key: impl AsRef<[u8]>, value: &T) {
+        let (key, json) = (key.as_ref(), encode(value, true));
+        let is_equal = decode_stored::<T>(key, &json) == *value;
+        assert!(is_equal, "JSON cannot keep the value of key \"{}\": it would be read as another", key.escape_ascii());
+        self.put(key, json);
     }
 
     /// Removes a key, if it exists.
@@ -184,7 +199,7 @@ impl Iterator for Entries {
 
 #[track_caller]
 fn decode_stored<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> T {
-    match serde_json::from_slice(value) {
+    match decode(value) {
         Ok(value) => value,
         Err(error) => panic!("cannot decode the value of key \"{}\": {error}", key.escape_ascii()),
     }

@@ -1,6 +1,7 @@
 //! Converts between values and JSON, and refuses what `serde_json` would change.
 
 mod check;
+mod keys;
 mod literal;
 
 pub use check::Path;
@@ -35,8 +36,16 @@ pub fn to_json(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
 #[track_caller]
 pub(crate) fn encode(value: &(impl Serialize + ?Sized), is_stored: bool) -> Vec<u8> {
     let mut json = Vec::with_capacity(128);
-    check::serialize(value, &mut serde_json::Serializer::new(&mut json), &Path::Root, is_stored);
+    let mut marker = keys::Marker::default();
+    let mut writer = serde_json::Serializer::with_formatter(&mut json, &mut marker);
+    check::serialize(value, &mut writer, &Path::Root, is_stored);
+    marker.finish(&mut json, is_stored);
     json
+}
+
+/// Decodes a stored value.
+pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_slice(json).or_else(|error| keys::decode(json).ok_or(error))
 }
 
 /// Returns the path of an integer beyond 64 bits that was rounded to a float, as in a [`Value`]. A field that still

@@ -45,7 +45,43 @@ fn check<T: Debug + DeserializeOwned + Serialize + 'static>(item: T, is_supporte
     assert!(if is_supported { detail.is_empty() } else { detail.contains("keep value.items[0]") }, "{detail}");
 }
 
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+#[serde(tag = "kind")]
+enum WithTag<T> {
+    Only { item: T },
+}
+
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+struct Flattened<T> {
+    wide: u128,
+    #[serde(flatten)]
+    rest: T,
+}
+
+#[derive(Debug, Deserialize, PartialEq, Serialize)]
+#[serde(untagged)]
+enum Untagged<T> {
+    Named { count: u8 },
+    Other(T),
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+struct Id(u64);
+
 proptest! {
+    #[test]
+    fn map_keys_come_back_inside_tag_flatten_and_untagged(
+        numbers in prop::collection::btree_map(-2..3, any::<u8>(), 0..3),
+        texts in prop::collection::btree_map("-?[01a\"]{0,2}|true", "[01]", 0..3),
+        (id, flag, wide) in any::<(u64, bool, u128)>(),
+    ) {
+        let maps = (json!(texts), numbers.clone(), texts, BTreeMap::from([(Id(id), BTreeMap::from([(flag, 1)]))]));
+        check(Some(WithTag::Only { item: maps.clone() }), true);
+        check(Flattened { wide, rest: WithTag::Only { item: maps.clone() } }, true);
+        check(Flattened { wide, rest: numbers.clone() }, true);
+        check((Untagged::Other(numbers), Untagged::Other(maps.clone()), maps), true);
+    }
+
     #[test]
     fn standard_types_come_back_equal(
         scalars: (bool, char, String, i64, u64, i128, u128, Duration),
@@ -100,6 +136,34 @@ fn value_that_could_not_be_read_is_not_stored() {
         check((0..depth).fold(json!(0), |inner, _| json!([inner])), depth == 124);
     }
     check(BTreeMap::from([((1, 2), 3)]), false);
+}
+
+#[test]
+fn map_keys_keep_their_stored_form() {
+    let detail = failure(|context| {
+        let (old, item) = (r#"{"kind":"Only","item":{"1":2}}"#, BTreeMap::from([(1, 2)]));
+        context.put_json("number", &WithTag::Only { item: &item });
+        context.put_json("text", &WithTag::Only { item: json!(item) });
+        assert!(context.prefix("").all(|(_, value)| value == old.as_bytes()));
+        assert_eq!(context.get_json("number"), Some(WithTag::Only { item: json!(item) }));
+        assert_eq!(context.get_json("text"), Some(WithTag::Only { item }));
+    });
+    assert_eq!(detail, "");
+}
+
+#[test]
+fn checked_write_refuses_what_only_decoding_shows() {
+    fn put<T: DeserializeOwned + PartialEq + Serialize + 'static>(value: T) -> String {
+        failure(move |context| {
+            context.put_json_checked("k", &value);
+            assert_eq!(context.get("k"), Some(lockstep::to_json(&value)));
+        })
+    }
+    assert_eq!(put(Untagged::Other(json!({ "count": 256 }))), "");
+    assert!(put(Untagged::Other(json!({ "count": 255 }))).contains("would be read as another"));
+    assert_eq!(put(Flattened { wide: u128::MAX, rest: BTreeMap::from([(1, 1u64)]) }), "");
+    assert!(put(Flattened { wide: 1, rest: BTreeMap::from([('a', 1u128)]) }).contains("u128 is not supported"));
+    assert!(put(WithTag::Only { item: 1i128 }).contains("i128 is not supported"));
 }
 
 #[test]
