@@ -19,6 +19,17 @@ type purpose string
 
 const forStore, forReply, forEvent purpose = "value", "reply", "payload"
 
+// forOwnReader is forStore inside a type with an UnmarshalJSON method, which may fill what encoding/json cannot.
+const forOwnReader purpose = "part"
+
+func (p purpose) isStored() bool { return p == forStore || p == forOwnReader }
+
+// These are the problems of the parts that encoding/json writes but cannot create.
+const (
+	unreadableInterface = "has an interface type that no UnmarshalJSON method fills"
+	unreadablePointer   = "is an embedded pointer to an unexported type"
+)
+
 // depthMax ends a cycle.
 const depthMax, tooDeep = 1000, "is circular or nested too deeply"
 
@@ -34,7 +45,12 @@ func (l *loss) within(format string, key any) *loss {
 
 // encode panics on a value that JSON cannot keep, which is a bug in the machine.
 func encode(value any, p purpose) []byte {
-	if lost := p.check(reflect.ValueOf(value), 0); lost != nil {
+	root := reflect.ValueOf(value)
+	// A pointer to an interface variable stands for its content, as the variable itself does.
+	if root.Kind() == reflect.Pointer && root.Elem().Kind() == reflect.Interface {
+		root = root.Elem().Elem()
+	}
+	if lost := p.check(root, 0); lost != nil {
 		panic(fmt.Errorf("%s%s %s, so JSON cannot keep it", p, lost.path, lost.problem))
 	}
 	var out bytes.Buffer
@@ -55,8 +71,10 @@ func (p purpose) check(v reflect.Value, depth int) (lost *loss) {
 		return p.checkOwnForm(v)
 	case depth > depthMax:
 		return lose(tooDeep)
-	case kind == reflect.Pointer && p == forStore && depth > 0 && isNull(v.Elem()):
+	case kind == reflect.Pointer && p.isStored() && depth > 0 && isNull(v.Elem()):
 		return lose("points to a nil %s", v.Elem().Type())
+	case kind == reflect.Interface && p == forStore && !v.IsNil() && v.NumMethod() > 0:
+		return lose(unreadableInterface)
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		return p.check(v.Elem(), depth+1)
 	}
@@ -65,6 +83,11 @@ func (p purpose) check(v reflect.Value, depth int) (lost *loss) {
 		lost = checkMarshaler(v)
 	} else {
 		lost = p.checkParts(v, layout, depth)
+	}
+	if lost != nil && (lost.problem == unreadableInterface || lost.problem == unreadablePointer) && unmarshals(v.Type()) {
+		if lost = forOwnReader.checkParts(v, layout, depth); lost == nil && v.CanInterface() {
+			return checkRoundTrip(v)
+		}
 	}
 	if lost == nil && layout.pointerMarshals {
 		return p.checkOwnForm(v)
@@ -137,6 +160,11 @@ func (p purpose) checkMap(v reflect.Value, depth int) (first *loss) {
 }
 
 func (p purpose) checkStruct(v reflect.Value, layout *layout, depth int) *loss {
+	for _, f := range layout.embeddedPointers {
+		if value, err := v.FieldByIndexErr(f.Index); p == forStore && !f.IsExported() && err == nil && !value.IsNil() {
+			return lose(unreadablePointer).within(".%s", f.Name)
+		}
+	}
 	for _, f := range layout.fields {
 		value, err := v.FieldByIndexErr(f.index)
 		var lost *loss
@@ -145,7 +173,7 @@ func (p purpose) checkStruct(v reflect.Value, layout *layout, depth int) *loss {
 		case f.dropped == "":
 			lost = p.check(value, depth+1)
 		case value.IsZero():
-		case p != forStore && f.dropped != ambiguous && slices.ContainsFunc(layout.fields, isKept):
+		case !p.isStored() && f.dropped != ambiguous && slices.ContainsFunc(layout.fields, isKept):
 		case layout.pointerMarshals:
 			return lose("is a %s and not a pointer to one", v.Type())
 		default:
@@ -164,9 +192,14 @@ func isKept(f field) bool { return f.dropped == "" }
 // themselves can differ in ways that do not matter, as the decimals 1.10 and 1.1 do. A zero value may never be written.
 func (p purpose) checkOwnForm(v reflect.Value) *loss {
 	t := v.Type()
-	if p != forStore || !hasOwnForm(t) || t == reflect.TypeFor[time.Time]() || !v.CanInterface() || v.IsZero() {
+	if !p.isStored() || !hasOwnForm(t) || t == reflect.TypeFor[time.Time]() || !v.CanInterface() || v.IsZero() {
 		return nil
 	}
+	return checkRoundTrip(v)
+}
+
+func checkRoundTrip(v reflect.Value) *loss {
+	t := v.Type()
 	// encoding/json calls a pointer's method only if it can take the value's address.
 	marshal := func(value reflect.Value) ([]byte, error) {
 		if v.CanAddr() {
@@ -182,7 +215,7 @@ func (p purpose) checkOwnForm(v reflect.Value) *loss {
 	// A set may list its elements in any order.
 	if err == nil && (bytes.Equal(first, second) || countBytes(first) == countBytes(second)) {
 		return nil
-	} else if !layoutOf(t).marshals && !v.CanAddr() {
+	} else if hasOwnForm(t) && !layoutOf(t).marshals && !v.CanAddr() {
 		return lose("is a %s and not a pointer to one", t)
 	} else if err != nil {
 		return lose("cannot be decoded again (%v)", err)

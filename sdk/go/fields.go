@@ -19,6 +19,19 @@ type field struct {
 	isTagged bool
 	// dropped is the reason why encoding/json leaves the field out, if it does.
 	dropped string
+	// options is the rest of the tag.
+	options []string
+}
+
+// omits tells whether an option of the field leaves this value out.
+func (f field) omits(v reflect.Value) bool {
+	if kind := v.Kind(); kind != reflect.Struct && slices.Contains(f.options, "omitempty") {
+		return v.IsZero() || (kind == reflect.Map || kind == reflect.Slice) && v.Len() == 0
+	} else if !slices.Contains(f.options, "omitzero") || !v.CanInterface() {
+		return false
+	}
+	own, hasMethod := v.Interface().(interface{ IsZero() bool })
+	return v.IsZero() || hasMethod && follow(v).IsValid() && own.IsZero()
 }
 
 // A layout describes a type.
@@ -26,6 +39,8 @@ type layout struct {
 	// marshals and pointerMarshals tell whether the type, or a pointer to it, has a method for its JSON form.
 	marshals, pointerMarshals bool
 	fields                    []field
+	// embeddedPointers lead to structs. A nil one leaves no trace in JSON.
+	embeddedPointers []reflect.StructField
 }
 
 const (
@@ -44,6 +59,11 @@ func layoutOf(t reflect.Type) *layout {
 	if t.Kind() == reflect.Struct {
 		found.fields = listFields([]reflect.Type{t}, nil)
 		markConflicts(found.fields)
+		found.embeddedPointers = slices.DeleteFunc(reflect.VisibleFields(t), func(outer reflect.StructField) bool {
+			return outer.Type.Kind() != reflect.Pointer || !slices.ContainsFunc(found.fields, func(f field) bool {
+				return isKept(f) && len(f.index) > len(outer.Index) && slices.Equal(f.index[:len(outer.Index)], outer.Index)
+			})
+		})
 	}
 	layouts.Store(t, found)
 	return found
@@ -59,8 +79,9 @@ func listFields(types []reflect.Type, index []int) (fields []field) {
 	for position := range t.NumField() {
 		declared := t.Field(position)
 		tag := declared.Tag.Get("json")
-		name, _, _ := strings.Cut(tag, ",")
-		next := field{cmp.Or(name, declared.Name), append(slices.Clip(index), position), name != "", ""}
+		words := strings.Split(tag, ",")
+		name := words[0]
+		next := field{cmp.Or(name, declared.Name), append(slices.Clip(index), position), name != "", "", words[1:]}
 		inner := declared.Type
 		if inner.Kind() == reflect.Pointer {
 			inner = inner.Elem()

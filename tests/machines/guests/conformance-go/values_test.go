@@ -120,6 +120,92 @@ func TestOwnFormMustBeReadBack(t *testing.T) {
 	}
 }
 
+// readInto stores a value and reads it into a target.
+func readInto(t *testing.T, value, target any) {
+	machinetest.Start(t, lockstep.Machine{Migrate: func(ctx *lockstep.Context) error {
+		ctx.PutJSON("k", value)
+		ctx.GetJSON("k", target)
+		return nil
+	}})
+}
+
+type sparse struct {
+	*Base
+	Open  bool      `json:"open,omitempty"`
+	Limit *int      `json:",omitempty"`
+	Flag  box[bool] `json:",omitzero"`
+}
+
+func TestReusedTargetComesBackEqual(t *testing.T) {
+	type whole struct {
+		Record  record
+		Inner   sparse
+		Pointer *sparse
+		List    []sparse
+		Pair    [2]sparse
+	}
+	property := func(value, target whole, isEmpty bool) bool {
+		if isEmpty {
+			value.Inner = sparse{}
+		}
+		readInto(t, value, &target)
+		return reflect.DeepEqual(value, target)
+	}
+	if err := quick.Check(property, nil); err != nil {
+		t.Errorf("%.200s", err)
+	}
+}
+
+func TestFieldThatAnOlderValueLacksKeepsItsDefault(t *testing.T) {
+	type older struct {
+		Retries int `json:"retries,omitempty"`
+	}
+	type newer struct {
+		older
+		Limit int `json:"limit,omitempty"`
+		Rates map[string]int
+	}
+	for retries, stored := range []any{box[older]{}, json.RawMessage(`{"item":{}}`), box[older]{older{2}}} {
+		target := box[*newer]{&newer{older{1}, 5, map[string]int{"a": 1}}}
+		readInto(t, stored, &target)
+		if !reflect.DeepEqual(*target.Item, newer{older{retries}, 5, map[string]int{"a": 1}}) {
+			t.Errorf("case %d: got %v", retries, *target.Item)
+		}
+	}
+}
+
+func TestPointerInAnInterfaceReceivesTheValue(t *testing.T) {
+	counts, number := map[string]int{"old": 1}, 0
+	readInto(t, box[any]{map[string]int{"new": 2}}, &box[any]{&counts})
+	readInto(t, []int{3}, &[]any{&number})
+	if got := fmt.Sprint(counts, number); got != "map[new:2] 3" {
+		t.Error(got)
+	}
+}
+
+// A delay reads its interface as a duration.
+type delay struct{ Item fmt.Stringer }
+
+func (d *delay) UnmarshalJSON(data []byte) error {
+	var read box[time.Duration]
+	err := json.Unmarshal(data, &read)
+	d.Item = read.Item
+	return err
+}
+
+func TestFieldThatCannotBeDecodedFails(t *testing.T) {
+	type private struct{ *record }
+	for index, ok := range []bool{
+		behaves[fmt.Stringer](time.Second, false), behaves([]fmt.Stringer{big.NewInt(1)}, false),
+		behaves[fmt.Stringer](nil, true), behaves(delay{time.Second}, true), behaves(delay{netip.IPv6Loopback()}, false),
+		behaves(private{&record{}}, false), behaves(private{}, true),
+	} {
+		if !ok {
+			t.Errorf("case %d", index)
+		}
+	}
+}
+
 func TestRequestIsNotChanged(t *testing.T) {
 	type message struct {
 		Pair   [2]string
