@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"path"
 	"runtime"
+	"slices"
 	"strings"
 	"unsafe"
 )
@@ -70,6 +71,7 @@ func begin(sequence, timeMillis, seed, version uint64, argument list) (*Context,
 	releaseAllocations()
 	beginCall(timeMillis, seed)
 	residents = runGoroutines()
+	noteIdleWorkers()
 	current = NewContext(wasmHost{}, sequence, timeMillis, seed, version)
 	return current, data
 }
@@ -87,19 +89,18 @@ func finish(reply []byte, err error) unsafe.Pointer {
 
 func abortOnPanic() {
 	if value := recover(); value != nil {
-		hostAbort(fmt.Sprintf("panic: %v%s", value, panicLocation()))
+		callers := make([]uintptr, 32)
+		hostAbort(fmt.Sprintf("panic: %v%s", value, location(callers[:runtime.Callers(1, callers)])))
 	}
 }
 
-// panicLocation describes the innermost frame outside the runtime and this package.
-func panicLocation() string {
-	callers := make([]uintptr, 32)
-	frames := runtime.CallersFrames(callers[:runtime.Callers(1, callers)])
+// location describes the innermost frame outside the runtime, the packages that wait, and this package.
+func location(callers []uintptr) string {
+	skipped := []string{"lockstep.dev/lockstep.", "runtime.", "internal/", "sync.", "time."}
+	frames := runtime.CallersFrames(callers)
 	for {
 		frame, more := frames.Next()
-		name := frame.Function
-		isSDK := strings.HasPrefix(name, "lockstep.dev/lockstep.")
-		if !isSDK && !strings.HasPrefix(name, "runtime.") && !strings.HasPrefix(name, "internal/") {
+		if !slices.ContainsFunc(skipped, func(prefix string) bool { return strings.HasPrefix(frame.Function, prefix) }) {
 			return fmt.Sprintf(" (%s:%d)", path.Base(frame.File), frame.Line)
 		}
 		if !more {

@@ -46,6 +46,7 @@ func settle(ctx *Context) {
 		abortUnfinished("time.AfterFunc or a sleeping worker cannot use the context later; call ctx.SetTimer instead")
 	})
 	expireTimers()
+	requireIdleWorkers()
 	ctx.End(hostAbort)
 }
 
@@ -89,9 +90,11 @@ func moveClock(nanoseconds int64) {
 	pollOneoff(unsafe.Pointer(&subscription), nil, 1, unsafe.Pointer(&subscription))
 }
 
+const stillBlocked = "a goroutine is still blocked or sleeping"
+
 func requireFinished() {
 	if runGoroutines() > residents {
-		abortUnfinished("a goroutine is still blocked or sleeping")
+		abortUnfinished(stillBlocked)
 	}
 }
 

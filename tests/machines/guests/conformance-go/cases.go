@@ -72,6 +72,19 @@ func runCase(ctx *lockstep.Context, request struct{ Name string }) (reply any, e
 		jobs <- credit
 	case "slow job":
 		jobs <- func() { time.Sleep(time.Second); time.Sleep(time.Second); credit() }
+	case "blocked job":
+		ctx.Emit("debit", nil)
+		jobs <- func() { <-make(chan int); credit() }
+	case "polling job":
+		jobs <- func() {
+			for keptCancel == nil {
+				time.Sleep(time.Second)
+			}
+			credit()
+		}
+	case "last job":
+		jobs <- runtime.Goexit
+		start(func() { select {} })
 	case "readers":
 		ctx.Put("k", make([]byte, 500_000))
 		for range 40 {
