@@ -71,6 +71,11 @@ class AsyncGenerator {
 
   /** Runs the body to its next `yield` or to its end. */
   async #resume(method: Method, value: unknown): Promise<Result> {
+    try {
+      if (method === "return") value = await value;
+    } catch (error) {
+      [method, value] = ["throw", error];
+    }
     for (;;) {
       if (this.#delegate) {
         try {

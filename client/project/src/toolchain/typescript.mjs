@@ -37,6 +37,22 @@ const CORRECTIONS = [
 // This makes esbuild's helpers the first of their names, even if a package has brought its own copies.
 const USES_HELPERS = "async function* lockstepUsesHelpers() { yield* []; }";
 
+// `return value` awaits the value in an async generator, but esbuild omits that step, and so would leave a `try` block
+// early. This adds the `await`, and no line.
+function awaitReturns(code) {
+  const insertions = [];
+  const nodes = [[require("acorn").parse(code, { ecmaVersion: "latest", sourceType: "module" }), false]];
+  for (const [node, isInside] of nodes) {
+    if (isInside && node.type === "ReturnStatement" && node.argument) {
+      insertions.push([node.argument.start, "await ("], [node.argument.end, ")"]);
+    }
+    const encloses = node.type.includes("Function") ? node.async && node.generator : isInside;
+    for (const child of Object.values(node).flat()) if (child?.type) nodes.push([child, encloses]);
+  }
+  insertions.sort(([a], [b]) => b - a);
+  return insertions.reduce((text, [at, added]) => text.slice(0, at) + added + text.slice(at), code);
+}
+
 async function bundle() {
   const { outputFiles } = await require("esbuild").build({
     stdin: { contents: ENTRY, resolveDir: process.cwd(), sourcefile: "lockstep/entry.js" },
@@ -51,8 +67,9 @@ async function bundle() {
     target: "es2022",
     write: false,
   });
+  const source = runsPromises ? awaitReturns(outputFiles[0].text) : outputFiles[0].text;
   // The SDK's promises.ts explains why async functions must become generators.
-  const { code, map } = await require("esbuild").transform(outputFiles[0].text + USES_HELPERS, {
+  const { code, map } = await require("esbuild").transform(source + USES_HELPERS, {
     format: "esm",
     logLevel: "error",
     sourcemap: "external",

@@ -8,16 +8,19 @@ use serde_json::Value;
 use super::{Requirement, cached, read, write};
 use crate::Error;
 
+const ACORN_VERSION: &str = "8.15.0";
 const COMPONENTIZE_VERSION: &str = "0.5.0";
 const ESBUILD_VERSION: &str = "0.28.2";
 const NODE: Requirement =
     Requirement { what: "Node.js with npm", remedy: "install version 20 or later from https://nodejs.org" };
 
 pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
-    let tools = cached(&format!("componentize-qjs-{COMPONENTIZE_VERSION}-esbuild-{ESBUILD_VERSION}"), |directory| {
+    let name = format!("componentize-qjs-{COMPONENTIZE_VERSION}-esbuild-{ESBUILD_VERSION}-acorn-{ACORN_VERSION}");
+    let tools = cached(&name, |directory| {
         let mut npm = npm_install(directory);
         npm.args(["--ignore-scripts", "--include=optional", "--prefix"]).arg(directory);
         npm.args([format!("componentize-qjs@{COMPONENTIZE_VERSION}"), format!("esbuild@{ESBUILD_VERSION}")]);
+        npm.arg(format!("acorn@{ACORN_VERSION}"));
         NODE.run("npm install", &mut npm)
     })?;
     if has_dependencies(project) && !project.join("node_modules").exists() {

@@ -41,6 +41,34 @@ export const LANGUAGE: Record<string, () => unknown> = {
     await collect(delegate(ended));
     return [left.join(), thrown.join(), ended.join()];
   },
+  async "returned promise"() {
+    const steps: unknown[] = [];
+    const fail = async () => {
+      steps.push(await "é🦀");
+      throw "failed";
+    };
+    const source = {
+      async *items(): AsyncGenerator<number, unknown> {
+        function plain(): number {
+          return 1;
+        }
+        try {
+          yield plain();
+          return steps.length < 0 || fail();
+        } catch (error) {
+          steps.push(error);
+          return;
+        } finally {
+          steps.push("unlock");
+        }
+      },
+    };
+    await collect(source.items());
+    const stopped = source.items();
+    await stopped.next();
+    await stopped.return(fail());
+    return steps.join();
+  },
   "forgotten step": () => void numbers().throw(new Error("oops")),
   async "loop after failure"() {
     const results = [];
