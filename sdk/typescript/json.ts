@@ -74,6 +74,8 @@ function arePlain(items: unknown[], purpose: Purpose, depth: number, areProperti
     const type = typeof item;
     if (type === "string") continue;
     if (type === "number") {
+      // A small integer needs no comparison of floats, which takes more steps.
+      if (item && ((item as number) | 0) === item) continue;
       if (item === 0 ? 1 / item < 0 : !((item as number) <= SAFE && (item as number) >= -SAFE)) return false;
     } else if (type === "object") {
       if (item === null) continue;

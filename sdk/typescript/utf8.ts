@@ -5,7 +5,16 @@
 
 const Bytes = Uint8Array as unknown as { fromBase64(text: string): Uint8Array };
 
-const ASCII = /^[^\x80-\uffff]*$/;
+/**
+ * Matches the ASCII characters at the start of a text. Each turn of a loop in a pattern takes more steps than its
+ * character does, so the first loop takes many at once.
+ */
+const ASCII = new RegExp(`(?:${"[\\0-\\x7f]".repeat(16)})*[\\0-\\x7f]*`, "y");
+
+function isAscii(text: string): boolean {
+  ASCII.lastIndex = 0;
+  return ASCII.test(text) && ASCII.lastIndex === text.length;
+}
 
 /** Matches a run of ASCII bytes or a valid UTF-8 sequence, and captures the longest invalid start of one otherwise. */
 const SEQUENCE = (() => {
@@ -23,7 +32,7 @@ class Encoder {
   readonly encoding = "utf-8";
 
   encode(text = ""): Uint8Array {
-    return Bytes.fromBase64(btoa(ASCII.test(text) ? text : unescape(encodeURIComponent(text.toWellFormed()))));
+    return Bytes.fromBase64(btoa(isAscii(text) ? text : unescape(encodeURIComponent(text.toWellFormed()))));
   }
 }
 
@@ -53,7 +62,7 @@ class Decoder {
 
   #decodeBinary(binary: string): string {
     try {
-      return ASCII.test(binary) ? binary : decodeURIComponent(escape(binary));
+      return isAscii(binary) ? binary : decodeURIComponent(escape(binary));
     } catch {
       if (this.fatal) throw new TypeError("the data is not valid UTF-8");
       const replaced = binary.replace(SEQUENCE, (sequence, invalid) => (invalid ? "\xef\xbf\xbd" : sequence));
