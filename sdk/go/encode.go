@@ -4,6 +4,7 @@ package lockstep
 
 import (
 	"bytes"
+	"encoding"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -84,12 +85,12 @@ func (p purpose) check(v reflect.Value, depth int) (lost *loss) {
 	} else {
 		lost = p.checkParts(v, layout, depth)
 	}
-	if lost != nil && (lost.problem == unreadableInterface || lost.problem == unreadablePointer) && unmarshals(v.Type()) {
+	if lost != nil && (lost.problem == unreadableInterface || lost.problem == unreadablePointer) && layout.readsJSON {
 		if lost = forOwnReader.checkParts(v, layout, depth); lost == nil && v.CanInterface() {
-			return checkRoundTrip(v)
+			return checkRoundTrip(v, false)
 		}
 	}
-	if lost == nil && layout.pointerMarshals {
+	if lost == nil && layout.hasMethods() {
 		return p.checkOwnForm(v)
 	}
 	return lost
@@ -97,11 +98,13 @@ func (p purpose) check(v reflect.Value, depth int) (lost *loss) {
 
 func isNull(v reflect.Value) bool {
 	kind := v.Kind()
-	isContainer := (kind == reflect.Slice || kind == reflect.Map) && !hasOwnForm(v.Type())
+	isContainer := (kind == reflect.Slice || kind == reflect.Map) && !layoutOf(v.Type()).pointerMarshals
 	return (kind == reflect.Pointer || isContainer) && v.IsNil()
 }
 
-func hasOwnForm(t reflect.Type) bool { return t.PkgPath() != "" && layoutOf(t).pointerMarshals }
+func hasOwnForm(t reflect.Type) bool { return t.PkgPath() != "" && layoutOf(t).hasMethods() }
+
+func (l *layout) hasMethods() bool { return l.pointerMarshals || l.readsJSON || l.readsText }
 
 // isAlwaysKept tells whether a type is a boolean or an integer without a form of its own.
 func isAlwaysKept(t reflect.Type) bool { return t.Kind() <= reflect.Uintptr && !hasOwnForm(t) }
@@ -140,10 +143,16 @@ func (p purpose) checkMap(v reflect.Value, depth int) (first *loss) {
 	if kind != reflect.String && !key.CanInt() && !key.CanUint() && !layoutOf(key.Type()).marshals {
 		return lose("has keys of the type %s", key.Type())
 	}
+	keyPurpose, keys := p, layoutOf(key.Type())
+	if !keys.pointerMarshals && !keys.readsText {
+		keyPurpose = forReply // encoding/json does not call UnmarshalJSON for such a key.
+	} else if text := repeatedKey(v); text != nil {
+		return lose("has the key %q twice", *text)
+	}
 	hasIntegers := isAlwaysKept(v.Type().Elem())
 	for entries := v.MapRange(); entries.Next(); {
 		key.SetIterKey(entries)
-		lost := p.check(key, depth+1)
+		lost := keyPurpose.check(key, depth+1)
 		if lost == nil && !hasIntegers {
 			lost = p.check(entries.Value(), depth+1)
 		}
@@ -159,6 +168,28 @@ func (p purpose) checkMap(v reflect.Value, depth int) (first *loss) {
 	return first
 }
 
+// repeatedKey returns the first text that two keys of a map share, as one time in two equal zones does.
+func repeatedKey(v reflect.Value) *string {
+	if v.Type().Key().Kind() == reflect.String || !v.CanInterface() {
+		return nil
+	}
+	var texts []string
+	for _, key := range v.MapKeys() {
+		if marshaler, ok := key.Interface().(encoding.TextMarshaler); ok && follow(key).IsValid() {
+			if text, err := marshaler.MarshalText(); err == nil {
+				texts = append(texts, string(text))
+			}
+		}
+	}
+	slices.Sort(texts)
+	for index := 1; index < len(texts); index++ {
+		if texts[index] == texts[index-1] {
+			return &texts[index]
+		}
+	}
+	return nil
+}
+
 func (p purpose) checkStruct(v reflect.Value, layout *layout, depth int) *loss {
 	for _, f := range layout.embeddedPointers {
 		if value, err := v.FieldByIndexErr(f.Index); p == forStore && !f.IsExported() && err == nil && !value.IsNil() {
@@ -170,6 +201,7 @@ func (p purpose) checkStruct(v reflect.Value, layout *layout, depth int) *loss {
 		var lost *loss
 		switch {
 		case err != nil: // An embedded pointer is nil.
+		case f.omits(value) && value.IsZero():
 		case f.dropped == "":
 			lost = p.check(value, depth+1)
 		case value.IsZero():
@@ -189,16 +221,17 @@ func (p purpose) checkStruct(v reflect.Value, layout *layout, depth int) *loss {
 func isKept(f field) bool { return f.dropped == "" }
 
 // checkOwnForm requires that a stored type with its own JSON form reads that form, and then writes it again. The values
-// themselves can differ in ways that do not matter, as the decimals 1.10 and 1.1 do. A zero value may never be written.
+// themselves can differ in ways that do not matter, as the decimals 1.10 and 1.1 do.
 func (p purpose) checkOwnForm(v reflect.Value) *loss {
 	t := v.Type()
-	if !p.isStored() || !hasOwnForm(t) || t == reflect.TypeFor[time.Time]() || !v.CanInterface() || v.IsZero() {
+	if !p.isStored() || !hasOwnForm(t) || t == reflect.TypeFor[time.Time]() || !v.CanInterface() {
 		return nil
 	}
-	return checkRoundTrip(v)
+	// A reader may turn nil into an empty value, and that of an otherwise plain struct may fill in defaults.
+	return checkRoundTrip(v, v.IsZero() || t.Kind() == reflect.Struct && !layoutOf(t).pointerMarshals)
 }
 
-func checkRoundTrip(v reflect.Value) *loss {
+func checkRoundTrip(v reflect.Value, mayChange bool) *loss {
 	t := v.Type()
 	// encoding/json calls a pointer's method only if it can take the value's address.
 	marshal := func(value reflect.Value) ([]byte, error) {
@@ -213,9 +246,9 @@ func checkRoundTrip(v reflect.Value) *loss {
 	}
 	second, err := readAndWrite(first, t, marshal)
 	// A set may list its elements in any order.
-	if err == nil && (bytes.Equal(first, second) || countBytes(first) == countBytes(second)) {
+	if err == nil && (mayChange || bytes.Equal(first, second) || countBytes(first) == countBytes(second)) {
 		return nil
-	} else if hasOwnForm(t) && !layoutOf(t).marshals && !v.CanAddr() {
+	} else if layoutOf(t).pointerMarshals && !layoutOf(t).marshals && !v.CanAddr() {
 		return lose("is a %s and not a pointer to one", t)
 	} else if err != nil {
 		return lose("cannot be decoded again (%v)", err)

@@ -38,7 +38,9 @@ func (f field) omits(v reflect.Value) bool {
 type layout struct {
 	// marshals and pointerMarshals tell whether the type, or a pointer to it, has a method for its JSON form.
 	marshals, pointerMarshals bool
-	fields                    []field
+	// readsJSON and readsText tell whether it has the methods UnmarshalJSON and UnmarshalText.
+	readsJSON, readsText bool
+	fields               []field
 	// embeddedPointers lead to structs. A nil one leaves no trace in JSON.
 	embeddedPointers []reflect.StructField
 }
@@ -56,6 +58,8 @@ func layoutOf(t reflect.Type) *layout {
 		return known.(*layout)
 	}
 	found := &layout{marshals: marshals(t), pointerMarshals: marshals(reflect.PointerTo(t))}
+	found.readsJSON = unmarshals(t)
+	found.readsText = reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
 	if t.Kind() == reflect.Struct {
 		found.fields = listFields([]reflect.Type{t}, nil)
 		markConflicts(found.fields)
@@ -67,6 +71,18 @@ func layoutOf(t reflect.Type) *layout {
 	}
 	layouts.Store(t, found)
 	return found
+}
+
+// fieldFor returns the field that receives a member of an object. Case matters only if a name matches exactly.
+func (l *layout) fieldFor(name string) *field {
+	index := slices.IndexFunc(l.fields, func(f field) bool { return f.name == name && isKept(f) })
+	if index < 0 {
+		index = slices.IndexFunc(l.fields, func(f field) bool { return strings.EqualFold(f.name, name) && isKept(f) })
+	}
+	if index < 0 {
+		return nil
+	}
+	return &l.fields[index]
 }
 
 func marshals(t reflect.Type) bool {

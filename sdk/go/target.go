@@ -10,9 +10,9 @@ import (
 	"bytes"
 	"encoding/json"
 	"hash/fnv"
+	"maps"
 	"reflect"
 	"slices"
-	"strings"
 )
 
 const markLength = 24
@@ -20,7 +20,7 @@ const markLength = 24
 // markOf spells a hash of a field's path in spaces and tabs. It is part of the stored form, and must not change.
 func markOf(path string) []byte {
 	hash := fnv.New32a()
-	hash.Write([]byte(strings.ToLower(path)))
+	hash.Write([]byte(path))
 	sum, mark := hash.Sum32(), make([]byte, markLength)
 	for bit := range mark {
 		mark[bit] = " \t"[sum>>bit&1]
@@ -117,19 +117,19 @@ func (m marks) resetFields(v reflect.Value, data []byte, path string) {
 			value.SetZero()
 		}
 	}
+	stored := map[string][]byte{}
+	for _, name := range slices.Sorted(maps.Keys(members)) {
+		if f := layout.fieldFor(name); f != nil {
+			stored[f.name] = members[name]
+		}
+	}
 	for _, f := range layout.fields {
 		value, err := v.FieldByIndexErr(f.index)
-		if err != nil || !isKept(f) || !value.CanSet() {
-			continue
-		}
-		isStored := false
-		for name, member := range members {
-			if strings.EqualFold(name, f.name) {
-				isStored = true
-				m.reset(value, member, path+"."+f.name)
-			}
-		}
-		if !isStored && m.has(path+"."+f.name) {
+		switch {
+		case err != nil || !isKept(f) || !value.CanSet():
+		case stored[f.name] != nil:
+			m.reset(value, stored[f.name], path+"."+f.name)
+		case m.has(path + "." + f.name):
 			value.SetZero()
 		}
 	}

@@ -105,6 +105,29 @@ type writeOnly int
 
 func (writeOnly) MarshalText() ([]byte, error) { return []byte("high"), nil }
 
+type readOnly int
+
+func (r *readOnly) UnmarshalText(text []byte) error {
+	*r = readOnly(len(text))
+	return nil
+}
+
+func TestFormThatWorksInOneDirectionFails(t *testing.T) {
+	type optional struct {
+		Level writeOnly `json:",omitempty"`
+	}
+	noon := time.Unix(43200, 0).UTC()
+	for index, ok := range []bool{
+		behaves([]readOnly{1}, false), behaves(writeOnly(0), false), behaves(optional{}, true), behaves(netip.Addr{}, true),
+		behaves(map[time.Time]int{noon: 1, noon.In(time.FixedZone("GMT", 0)): 2}, false),
+		behaves(map[time.Time]int{noon: 1, noon.Add(1): 2}, true),
+	} {
+		if !ok {
+			t.Errorf("case %d", index)
+		}
+	}
+}
+
 func TestOwnFormMustBeReadBack(t *testing.T) {
 	price := euros(250)
 	third := new(big.Float).SetPrec(200).SetRat(big.NewRat(1, 3))
@@ -132,6 +155,7 @@ func readInto(t *testing.T, value, target any) {
 type sparse struct {
 	*Base
 	Open  bool      `json:"open,omitempty"`
+	OPEN  bool      `json:",omitempty"`
 	Limit *int      `json:",omitempty"`
 	Flag  box[bool] `json:",omitzero"`
 }
