@@ -157,6 +157,18 @@ async fn watch_delivers_verified_events_in_order() {
 }
 
 #[tokio::test]
+async fn watch_that_falls_behind_the_history_fails() {
+    let fake = Fake::start().await;
+    let machine = fake.client(ADMIN).machine();
+    let mut slow = machine.watch(WatchOptions::default()).await.unwrap();
+    try_join_all((0..10).map(|_| machine.call(ADD))).await.unwrap();
+    let late = machine.watch(WatchOptions::default().after(0)).await;
+    for error in [late.unwrap_err(), slow.next().await.unwrap_err()] {
+        assert!(matches!(error, WatchError::Compacted { position: 0, .. }), "{error:?}");
+    }
+}
+
+#[tokio::test]
 async fn admin_calls_succeed_although_a_replica_replays_them() {
     let fake = Fake::start().await;
     let (admin, client) = (fake.client(ADMIN).signed_admin().unwrap(), key(CLIENT).public_key());

@@ -1,6 +1,9 @@
-//! Tests of how a replica reports a damaged log and a removed data directory.
+//! Tests of how a replica reports a damaged log, a failing disk and a removed data directory.
 
 use std::fs;
+use std::os::unix::fs::symlink;
+
+use lockstep_wire::WarningKind;
 
 use crate::admin::metrics;
 use crate::service::{Service, eventually};
@@ -62,4 +65,24 @@ async fn removed_data_directory_stops_the_replica() {
     service.replicas[leader].start();
     let after = service.replicas[leader].up().await;
     assert!(after.replica != before && after.genesis.is_none(), "{after:?}");
+}
+
+#[tokio::test]
+async fn disk_probe_warns_if_it_cannot_create_its_file_unless_the_name_has_vanished() {
+    let mut service = Service::without_genesis(1).await;
+    // Unlike a missing permission, a directory in the place of the file also stops root.
+    let obstacle = service.replicas[0].data.with_extension("obstacle");
+    fs::create_dir_all(obstacle.join("directory")).expect("create the directory");
+    symlink(obstacle.join("directory"), service.replicas[0].data.join("ballast.tmp")).expect("create the link");
+    service.bootstrap().await;
+    let warning = || async {
+        let report = service.replicas[0].status_report().await.expect("a status");
+        report.warnings.into_iter().find(|warning| warning.kind == WarningKind::DiskStalled)
+    };
+    let message = eventually("the replica warns", warning).await.message;
+    assert!(message.contains("failed a test write: Is a directory"), "{message}");
+
+    // The dangling link gives the same error as a lost race for the name.
+    fs::rename(&obstacle, obstacle.with_extension("moved")).expect("modify the test directory");
+    eventually("the warning ends", || async { warning().await.is_none().then_some(()) }).await;
 }

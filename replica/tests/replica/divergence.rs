@@ -1,11 +1,12 @@
 //! Tests of state divergence. A diverged replica is fenced, reports the key and rebuilds its state. If it diverges
 //! again, it stays fenced.
 
-use lockstep_wire::{Divergence, StateDoubt};
+use futures::future::join_all;
+use lockstep_wire::{Divergence, StateDoubt, WarningKind};
 use tonic::Code;
 
 use crate::admin::metrics;
-use crate::service::{Service, eventually};
+use crate::service::{Replica, Service, eventually};
 
 async fn faulty_service() -> Service {
     Service::bootstrapped_with(3, |genesis| genesis.machine = "KeyValueWithFaults".to_owned()).await
@@ -92,4 +93,18 @@ async fn divergence_without_quorum_resolves_by_rebuilding() {
     service.replicas[leader].put("key", "value").await.expect("a quorum is up");
     let page = metrics(&service.replicas[faulty]).await;
     assert!(page.contains("lockstep_fences_total 0") && page.contains("lockstep_divergences_total 1"), "{page}");
+}
+
+#[tokio::test]
+async fn halted_leader_warns_that_nothing_commits() {
+    let mut service = faulty_service().await;
+    let leader = service.leader().await;
+    service.replicas[(leader + 1) % 3].kill();
+    inject_fault(&service, leader, leader, "always").await;
+    // The other survivor halts too, and may become the leader.
+    eventually("a replica warns of the stall", || async {
+        let reports = join_all(service.replicas.iter().map(Replica::status_report)).await;
+        reports.into_iter().flatten().flat_map(|it| it.warnings).find(|it| it.kind == WarningKind::Progress)
+    })
+    .await;
 }

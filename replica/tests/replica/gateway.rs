@@ -3,6 +3,7 @@
 use lockstep_client::{Activation, Client, ClientOptions, Credentials};
 use lockstep_proof::{AdminPin, SecretKey, Signer};
 use lockstep_replica::Gateway;
+use lockstep_types::kv::KvRequest;
 use lockstep_types::{CodeLimits, Genesis};
 use lockstep_wasm::Module;
 use lockstep_wire::v1::client_client::ClientClient;
@@ -81,6 +82,20 @@ async fn key_value_calls_work_once_the_key_is_authorized() {
     let open = v1::request::Operation::OpenSession(v1::OpenSession { nonce: vec![0; 16].into() });
     let refused = sessions.call(v1::Request { operation: Some(open), ..Default::default() }).await;
     assert_eq!(refused.expect_err("there are no sessions").code(), Code::Unimplemented);
+}
+
+#[tokio::test]
+async fn plain_client_call_with_a_key_executes_once() {
+    let service = signing::bootstrapped(|_| {}).await;
+    let client = client(&service, admin_key());
+    assert_eq!(client.kv().put("colour", "red").await, Ok(1));
+    let gateway = start(client.clone()).await;
+    let body = KvRequest::Put { key: "colour".into(), value: "blue".into() }.encode();
+    let put = v1::Request { operation: Some(v1::request::Operation::Plain(v1::Plain { body })), ..Default::default() };
+    for _ in 0..2 {
+        ClientClient::new(gateway.channel.clone()).call(with_key(put.clone(), "once")).await.expect("a receipt");
+    }
+    assert_eq!(client.kv().put("colour", "green").await, Ok(3));
 }
 
 #[tokio::test]

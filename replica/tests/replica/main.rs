@@ -32,7 +32,7 @@
 //! | [`startup`] | Startup failures and their messages |
 //! | [`shutdown`] | Graceful shutdown |
 //! | [`threads`] | A thread that panics or stalls |
-//! | [`data_loss`] | A damaged log and a removed data directory |
+//! | [`data_loss`] | A damaged log, a failing disk and a removed data directory |
 //! | [`corrupt_snapshots`] | Corrupt snapshots after log compaction |
 //! | [`format_v2`] | The frozen data directory of a WebAssembly service |
 //!

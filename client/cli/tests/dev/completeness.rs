@@ -85,6 +85,22 @@ fn missing_end_of_the_archive_is_noticed() {
 }
 
 #[test]
+fn long_backup_archiver_stops_with_the_last_write_while_a_replica_is_frozen() {
+    let (source, target) = (Service::key_value(3), Service::key_value(1));
+    let store = Store::directory(&source.dir);
+    let (mut archiver, frozen) = (source.archive(&store), *source.dev.children().last().unwrap());
+    wait_until_current(&store);
+    kill_process(frozen, Signal::STOP).unwrap();
+    source.run(&["kv", "put", "colour", "blue"]);
+    archiver.signal(Signal::TERM);
+    let code = archiver.exit_code();
+    kill_process(frozen, Signal::CONT).unwrap();
+    assert_eq!(code, Some(0), "{}", archiver.errors());
+    ok(target.at(store.command(&["restore"])));
+    assert_eq!(target.value("colour"), "blue");
+}
+
+#[test]
 fn raised_versions_match_none_that_the_old_service_assigned() {
     let (source, target) = (Service::key_value(1), Service::key_value(1));
     let store = Store::directory(&source.dir);

@@ -6,19 +6,22 @@ use std::path::{Path, PathBuf};
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::{PutRequest, RangeRequest};
 use tempfile::TempDir;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 
+use crate::backup::{Service, Store, ok};
 use crate::support::{Dev, command_of, example, lockstep, ports};
 
 fn etcd_example() -> PathBuf {
     example().with_file_name("etcd.yaml")
 }
 
+fn client(port: u16) -> KvClient<Channel> {
+    KvClient::new(Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap().connect_lazy())
+}
+
 /// Puts a value through the first replica, and returns what the second one reads.
 #[tokio::main(flavor = "current_thread")]
 async fn put_and_get(base: u16, value: &'static str) -> Vec<u8> {
-    let client =
-        |port: u16| KvClient::new(Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap().connect_lazy());
     client(base).put(PutRequest { key: "colour".into(), value: value.into(), ..Default::default() }).await.unwrap();
     let found = client(base + 10).range(RangeRequest { key: "colour".into(), ..Default::default() }).await.unwrap();
     found.into_inner().kvs[0].value.to_vec()
@@ -42,6 +45,21 @@ fn example_serves_etcd_clients_and_other_commands_point_to_etcdctl() {
         let error = String::from_utf8_lossy(&result.stderr);
         assert!(result.status.code() == Some(2) && error.contains("use etcdctl"), "{command}: {error}");
     }
+}
+
+#[tokio::test]
+async fn restore_with_keep_revisions_continues_at_the_next_revision() {
+    let resource = fs::read_to_string(etcd_example()).unwrap().replace("replicas: 3", "replicas: 1");
+    let [source, target] =
+        [&[][..], &["--await-restore"]].map(|it| Service::of(&resource, TempDir::new().unwrap(), it));
+    let put = async |service: &Service| {
+        let request = PutRequest { key: "colour".into(), ..Default::default() };
+        client(service.base).put(request).await.unwrap().into_inner().header.unwrap().revision
+    };
+    let (store, saved) = (Store::directory(&source.dir), put(&source).await);
+    ok(source.at(store.command(&["create"])));
+    ok(target.at(store.command(&["restore", "--keep-revisions"])));
+    assert_eq!(put(&target).await, saved + 1);
 }
 
 #[test]

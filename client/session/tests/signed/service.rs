@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use lockstep_machine::{Code, Context, Executor, Instance, StateMachine, Store, Transaction, Unavailable};
+use lockstep_machine::{Code, Context, Executor, Instance, Retention, StateMachine, Store, Transaction, Unavailable};
 use lockstep_proof::{
     AdminPin, Ballot, Body, Certificate, Encoding, EpochChange, Frame, History, Receipt, Replies, Request, SecretKey,
     Signature, Signer, Statement, Step,
@@ -30,6 +30,11 @@ struct Counter(Arc<AtomicU64>);
 impl StateMachine for Counter {
     fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
         Ok(Box::new(self.clone()))
+    }
+
+    /// Keeps about five events.
+    fn retention(&self) -> Retention {
+        Retention { event_bytes: 1_000, ..Retention::default() }
     }
 }
 

@@ -28,7 +28,7 @@ fn old_byzantine_service() -> Group {
     group
 }
 
-fn byzantine_service() -> Group {
+pub fn byzantine_service() -> Group {
     let mut group = old_byzantine_service();
     group.announce_latest_level(1..=4);
     assert_eq!(level_after_a_block(&mut group), FeatureLevel::CLOCKS);
@@ -58,9 +58,14 @@ fn restart_all(group: &mut Group, count: u32, outage: u64) {
 }
 
 #[track_caller]
-fn assert_current(group: &Group, answer: Answer) {
+fn time_of(answer: Answer) -> i64 {
     let (Answer::Read(reply) | Answer::Outcome(Outcome::Replied { reply })) = answer else { panic!("{answer:?}") };
-    let error = str::from_utf8(&reply).unwrap().parse::<i64>().unwrap() - group.true_time_ms().cast_signed();
+    str::from_utf8(&reply).unwrap().parse().unwrap()
+}
+
+#[track_caller]
+fn assert_current(group: &Group, answer: Answer) {
+    let error = time_of(answer) - group.true_time_ms().cast_signed();
     assert!(error.abs() < 1_000, "the machine's time is {error} ms ahead");
 }
 
@@ -113,6 +118,21 @@ fn step_of_all_clocks_counts_only_if_it_lasts() {
     set_clocks(&mut group, 1..=3, 0);
     skip(&mut group, HOUR);
     assert_eq!(group.status(1).clock.log_ahead_ms.div_ceil(3_600_000), 24);
+}
+
+#[test]
+fn time_stands_still_after_all_clocks_were_ahead_for_30_seconds() {
+    let mut group = crash_service();
+    set_clocks(&mut group, 1..=3, STEP_MS);
+    skip(&mut group, 28_000_000);
+    assert_all_see_the_current_time(&mut group);
+    group.run_for_ms(1_000);
+    let ahead = time_of(group.ask(1, plain(TIME)));
+
+    set_clocks(&mut group, 1..=3, 0);
+    skip(&mut group, HOUR);
+    let seen = [Operation::Read(TIME.into()), plain(TIME)].map(|operation| time_of(group.ask(1, operation)));
+    assert_eq!(seen, [ahead; 2]);
 }
 
 /// Makes a call with an idempotency key, outside of any earlier session.

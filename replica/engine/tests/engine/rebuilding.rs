@@ -1,11 +1,13 @@
 //! A replica serves nothing from a state that is older than one that it has served before.
 
-use lockstep_engine::{Answer, EngineOptions, Operation, Refusal};
+use lockstep_engine::{Answer, EngineOptions, Operation, Refusal, StateDoubt};
+use lockstep_machine::KeyValueWithFaults;
 use lockstep_proof::Request;
 use lockstep_types::Height;
 
 use crate::byzantine::has_precommit;
 use crate::group::byzantine::ADMIN;
+use crate::group::divergence::{has_state, put};
 use crate::group::machine::{TIME, start};
 use crate::group::{Group, slot, with_laggard};
 
@@ -33,6 +35,56 @@ fn replica_that_returns_alone_serves_nothing() {
     assert_eq!((served(&group, 1), group.status(1).is_rebuilding), (None, true));
     group.up(2);
     assert!(first_served(&mut group, 1) >= before);
+}
+
+#[test]
+fn first_query_after_a_restart_sees_what_the_last_one_saw() {
+    let mut group = Group::start(3);
+    let follower = group.follower();
+    group.hosts.get_mut(&slot(follower)).unwrap().stalled = true;
+    group.put(follower, "key".into(), 1);
+    let before = group.get(follower, "key");
+    group.down(follower);
+    group.hosts.get_mut(&slot(follower)).unwrap().stalled = false;
+    group.up(follower);
+    assert_eq!(group.get(follower, "key"), before);
+}
+
+#[test]
+fn restarted_follower_rebuilds_until_it_has_replayed_its_log() {
+    let (mut group, _) = start();
+    let follower = group.follower();
+    group.write(3);
+    group.until_equal();
+    let before = group.status(follower).applied;
+    group.down(follower);
+    group.pause_task(follower, true);
+    group.up(follower);
+    group.run_for_ms(500);
+    assert!(group.status(follower).is_rebuilding);
+    group.pause_task(follower, false);
+    assert!(first_served(&mut group, follower) >= before);
+}
+
+#[test]
+fn replica_does_not_go_back_after_a_divergence() {
+    let (mut group, _) = start();
+    let diverged = group.follower();
+    let (leader, other) = group.leader_and_other(diverged);
+    // The others have no digests to compare until this replica is past the wrong block.
+    [leader, other].into_iter().for_each(|number| group.pause_task(number, true));
+    for key in [KeyValueWithFaults::key(&format!("r{diverged}"), false), "later".into()] {
+        group.send(leader, put(key));
+        group.run_for_ms(200);
+    }
+    let before = served(&group, diverged).unwrap();
+    [leader, other].into_iter().for_each(|number| group.pause_task(number, false));
+    group.until("the state is right again", |group| {
+        let status = group.status(diverged);
+        assert!(status.applied >= before || status.is_rebuilding, "{status:?}");
+        has_state(group, diverged, StateDoubt::Over)
+    });
+    assert!(first_served(&mut group, diverged) >= before);
 }
 
 #[test]

@@ -6,7 +6,9 @@ use lockstep_types::kv::KvRequest;
 use lockstep_types::{Command, FailureCode, Outcome};
 
 use crate::byzantine::has_precommit;
+use crate::clocks::byzantine_service;
 use crate::group::byzantine::{ADMIN, put};
+use crate::group::machine::{EMIT, plain, start};
 use crate::group::{Group, slot};
 
 fn is_stalled(group: &Group, number: u32) -> bool {
@@ -39,6 +41,28 @@ fn leader_whose_followers_cannot_write_reports_a_stall() {
     assert!(is_stalled(&group, leader));
     group.hosts.values_mut().for_each(|host| host.stalled = false);
     group.until("the stall has ended", |group| !is_stalled(group, leader));
+}
+
+#[test]
+fn slow_state_machine_is_no_stall() {
+    for (mut group, voters) in [(start().0, 3), (byzantine_service(), 4)] {
+        (1..=voters).for_each(|number| group.pause_task(number, true));
+        for _ in 0..20 {
+            if group.running(1).engine.is_byzantine() {
+                let frame = group.frame(ADMIN, &[Request::MachineStatus]);
+                group.submit(2, &frame);
+            } else {
+                group.send(2, plain(EMIT));
+            }
+            group.run_for_ms(20);
+        }
+        let committed = group.status(1).committed;
+        group.run_for_ms(4_000);
+        assert_eq!(group.status(1).committed, committed);
+        assert!((1..=voters).all(|number| !is_stalled(&group, number)), "{voters} voters");
+        (1..=voters).for_each(|number| group.pause_task(number, false));
+        group.until("the waiting requests commit", |group| group.status(1).committed > committed);
+    }
 }
 
 #[test]

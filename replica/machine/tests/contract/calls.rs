@@ -18,6 +18,15 @@ fn failed_request_leaves_no_write_event_or_timer() {
     assert_eq!(service.executor().next_timer(), Some(50_000));
 }
 
+#[test]
+fn next_request_of_the_block_does_not_commit_the_effects_of_a_failed_one() {
+    let mut service = service();
+    service.block(&[plain("emit t x;after 1 count;fail no"), plain("put a 1")]);
+    assert_eq!(contents(&service), "a=1");
+    assert_eq!(events(&service, 0).unwrap(), "");
+    assert_eq!(service.executor().next_timer(), None);
+}
+
 proptest! {
     #[test]
     fn block_with_failures_equals_block_of_its_successes(

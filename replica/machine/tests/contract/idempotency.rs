@@ -80,6 +80,19 @@ fn key_is_forgotten_at_the_maximum_age() {
 }
 
 #[test]
+fn key_lasts_two_minutes_in_a_full_table_and_otherwise_a_day() {
+    for (key_bytes, minutes) in [(1, 2), (Retention::default().key_bytes, 24 * 60)] {
+        let mut service = with_retention(Retention { key_bytes, ..Retention::default() });
+        service.command(keyed("a", "count")).unwrap();
+        for (milliseconds, is_kept) in [(minutes * 60_000 - 1, true), (1, false)] {
+            service.advance(milliseconds);
+            let outcomes = service.block(&[keyed("b", "count"), keyed("a", "count")]).outcomes;
+            assert_eq!(outcomes[1] == replied("1"), is_kept, "{minutes} minutes: {outcomes:?}");
+        }
+    }
+}
+
+#[test]
 fn built_in_machine_needs_a_feature_level_for_keys() {
     let mut service = Sandbox::new(Arc::new(KeyValue));
     let format = |service: &Sandbox| service.executor().freeze().chunks(ChunkSizes::default()).next().unwrap()[1];

@@ -12,10 +12,20 @@ use crate::service::eventually;
 
 #[tokio::test]
 async fn restarted_replica_refuses_until_it_has_its_keys_again() {
+    check_restart(&[]).await;
+}
+
+/// The option makes an earlier check refuse the calls.
+#[tokio::test]
+async fn restarted_replica_does_not_claim_to_await_a_restore() {
+    check_restart(&["--await-restore"]).await;
+}
+
+async fn check_restart(options: &[&str]) {
     let mut service = start(3).await;
     let revision = put(&service.replicas[0], "key", "value").await;
     service.replicas.iter_mut().for_each(Replica::kill);
-    service.replicas[0].option("--await-restore");
+    options.iter().for_each(|option| service.replicas[0].option(option));
     service.replicas[0].start();
     service.replicas[0].reports(Some(NotReadyCode::NoLeader)).await;
 
@@ -23,13 +33,17 @@ async fn restarted_replica_refuses_until_it_has_its_keys_again() {
     let request = pb::RangeRequest { key: bytes("key"), serializable: true, ..Default::default() };
     let read = || async { KvClient::new(channel.clone()).range(request.clone()).await };
     let watch = async {
-        let create = pb::WatchCreateRequest { key: bytes("key"), ..Default::default() };
+        // A watch without a revision would wait for a leader.
+        let create = pb::WatchCreateRequest { key: bytes("key"), start_revision: revision, ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
         WatchClient::new(channel.clone()).watch(requests).await?.into_inner().message().await
     };
+    // On a slow machine, the loss of the leader may end the stream first.
+    let ended = watch.await.unwrap_err();
+    let has_cause = ["rebuilding", "no leader"].iter().any(|cause| ended.message().contains(cause));
+    assert!(ended.code() == Code::Unavailable && has_cause, "{ended}");
     let refusals = [
-        watch.await.unwrap_err(),
         read().await.unwrap_err(),
         MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await.unwrap_err(),
         MaintenanceClient::new(channel.clone()).hash_kv(pb::HashKvRequest::default()).await.unwrap_err(),
