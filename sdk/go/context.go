@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
-	"reflect"
 	"sync/atomic"
 	"time"
 )
@@ -62,20 +61,18 @@ func (c *Context) Put(key string, value []byte) { c.live().Put(key, value) }
 func (c *Context) Delete(key string) { c.live().Delete(key) }
 
 // GetJSON decodes the value of a key into target, and returns whether the key exists. It panics if the value does not
-// fit the target. The value replaces the target's content, except for fields that its type lacked when it was stored.
+// fit the target. As with json.Unmarshal, fields and map entries that the value lacks stay as they are in the target.
+// Programs rely on that for defaults, so pass a new variable to get only the stored value.
 func (c *Context) GetJSON(key string, target any) bool {
 	value, ok := c.Get(key)
 	if ok {
-		marksOf(value).reset(reflect.ValueOf(target), value, "")
 		decodeStored(key, value, target)
 	}
 	return ok
 }
 
 // PutJSON sets a key to the JSON form of a value. It panics if [Context.GetJSON] would not return an equal value.
-func (c *Context) PutJSON(key string, value any) {
-	c.Put(key, appendMarks(encode(value, forStore), reflect.ValueOf(value), ""))
-}
+func (c *Context) PutJSON(key string, value any) { c.Put(key, encode(value, forStore)) }
 
 // Range iterates in byte order from start up to but excluding end. It reads ahead, so the loop may miss its own changes
 // to later keys.

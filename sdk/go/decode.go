@@ -92,8 +92,10 @@ func partType(t reflect.Type, name string) reflect.Type {
 		if kind := t.Kind(); kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map {
 			return t.Elem()
 		}
-		if f := layoutOf(t).fieldFor(name); f != nil {
-			return t.FieldByIndex(f.index).Type
+		for _, f := range layoutOf(t).fields {
+			if isKept(f) && strings.EqualFold(f.name, name) {
+				return t.FieldByIndex(f.index).Type
+			}
 		}
 	}
 	return reflect.TypeFor[any]()

@@ -73,16 +73,12 @@ func layoutOf(t reflect.Type) *layout {
 	return found
 }
 
-// fieldFor returns the field that receives a member of an object. Case matters only if a name matches exactly.
-func (l *layout) fieldFor(name string) *field {
-	index := slices.IndexFunc(l.fields, func(f field) bool { return f.name == name && isKept(f) })
-	if index < 0 {
-		index = slices.IndexFunc(l.fields, func(f field) bool { return strings.EqualFold(f.name, name) && isKept(f) })
+// follow returns the value behind any pointers and interfaces. It is invalid if one of them is nil.
+func follow(v reflect.Value) reflect.Value {
+	for v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
+		v = v.Elem()
 	}
-	if index < 0 {
-		return nil
-	}
-	return &l.fields[index]
+	return v
 }
 
 func marshals(t reflect.Type) bool {

@@ -26,7 +26,7 @@ const GO: Template = Template {
     sdk: embed!("sdk/go":
         "go.mod", "context.go", "decode.go", "encode.go", "ended.go", "exports_wasip1.go", "fields.go",
         "goroutines_wasip1.go", "imports_wasip1.go", "machine.go", "machinetest/clock.go", "machinetest/goroutines.go",
-        "machinetest/service.go", "machinetest/transaction.go", "target.go", "workers_wasip1.go",
+        "machinetest/service.go", "machinetest/transaction.go", "workers_wasip1.go",
     ),
     ignored: "",
 };
