@@ -3,10 +3,13 @@
 //! Each block starts with a tick that carries the time since the leader's previous proposal. A leader counts only time
 //! within its own view, so the ticks of different leaders never cover the same interval. While timers are set, an idle
 //! leader also proposes blocks that contain nothing but a tick.
+//!
+//! The executor bounds each tick, so that an outage expires no timer. That is not enough for a leader that keeps
+//! proposing while nothing commits, so the leader stops counting once its blocks have waited for that same bound.
 
 use lockstep_consensus::Moment;
 use lockstep_machine::TICK_MAX;
-use lockstep_types::{View, planted};
+use lockstep_types::{Height, View, planted};
 
 /// The longest pause between two blocks while timers are set, in microseconds. A change of leader delays a timer by at
 /// most this much, in addition to the election.
@@ -19,18 +22,29 @@ const PAUSE_MIN: u64 = 10_000;
 pub(crate) struct Ticker {
     /// The view that this replica leads, and the time of its last proposal or of the view's start.
     leading: Option<(View, Moment)>,
+    committed: Height,
+    /// While blocks wait for a commit, the time from which the wait counts as an outage.
+    outage_from: Option<Moment>,
 }
 
 impl Ticker {
-    /// Notes the view that this replica leads, if any.
-    pub fn observe(&mut self, now: Moment, leads: Option<View>) {
+    /// Notes the view that this replica leads, if any, and the progress of its log.
+    pub fn observe(&mut self, now: Moment, leads: Option<View>, committed: Height, head: Height) {
+        if let Some(((_, since), outage_from)) = self.leading.as_mut().zip(self.outage_from.as_mut()) {
+            (*since, *outage_from) = (since.plus(now.since(*outage_from)), now.max(*outage_from));
+        }
+        if std::mem::replace(&mut self.committed, committed) != committed {
+            self.outage_from = (head > committed).then(|| now.plus(TICK_MAX));
+        }
         if self.leading.map(|(view, _)| view) != leads {
             self.leading = leads.map(|view| (view, if planted!("tick-before-view") { Moment::default() } else { now }));
+            self.outage_from = None;
         }
     }
 
     /// Returns the microseconds since the previous proposal, and starts the next interval.
     pub fn take_elapsed(&mut self, now: Moment) -> u64 {
+        self.outage_from.get_or_insert(now.plus(TICK_MAX));
         self.leading.as_mut().map_or(0, |(_, since)| now.since(std::mem::replace(since, now)))
     }
 

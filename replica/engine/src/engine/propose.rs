@@ -18,7 +18,8 @@ impl<D: Disk> Engine<D> {
     /// Proposes the queued commands as far as the replication window and the disks allow. It also proposes a block if
     /// a timer or the space component needs one.
     pub(super) fn propose(&mut self, now: Moment) {
-        self.ticker.observe(now, self.consensus.is_leader().then(|| self.consensus.view()));
+        let (committed, head) = (self.consensus.committed().height, self.consensus.chain().head().height);
+        self.ticker.observe(now, self.consensus.is_leader().then(|| self.consensus.view()), committed, head);
         if !self.consensus.is_leader() {
             return self.space.on_not_leader();
         }

@@ -1,6 +1,7 @@
 //! Tests of the ticks that drive timers on an idle service.
 
 use crate::group::machine::{SET_TIMER, TIMER_MS, plain, start};
+use crate::group::{Group, slot};
 
 #[test]
 fn idle_ticks_run_only_while_a_timer_is_set() {
@@ -31,4 +32,29 @@ fn outage_does_not_count_toward_a_timer() {
     let restarted = group.now;
     group.until("the timer fires", |group| (1..=3).all(|number| group.topics(number) == ["fired"]));
     assert!(group.now.since(restarted) >= TIMER_MS * 1_000);
+}
+
+#[test]
+fn outage_does_not_count_although_the_leader_keeps_proposing() {
+    let (mut group, _) = start();
+    group.announce_latest_level(1..=3);
+    let leader = group.leader().unwrap();
+    group.ask(leader, plain(SET_TIMER));
+    group.run_for_ms(5);
+    let clock_ms = |group: &Group| group.running(leader).engine.state().unwrap().context().clock / 1_000;
+    let (before, committed) = (clock_ms(&group), group.status(leader).committed);
+    group.hosts.iter_mut().for_each(|(at, host)| host.stalled = *at != slot(leader));
+    // Each write renews the timer, so one is set throughout.
+    for _ in 0..20 {
+        group.run_for_ms(900);
+        group.send(leader, plain(SET_TIMER));
+    }
+    assert_eq!(group.status(leader).committed, committed);
+    group.hosts.values_mut().for_each(|host| host.stalled = false);
+    group.run_for_ms(100);
+    assert!(group.status(leader).applied.above(committed) > 10);
+    let counted = clock_ms(&group) - before;
+    assert!(counted <= 1_500 + 100, "{counted} ms of an 18 s outage have counted");
+    group.run_for_ms(TIMER_MS);
+    assert_eq!(group.topics(leader), ["fired"]);
 }
