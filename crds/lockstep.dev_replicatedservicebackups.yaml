@@ -365,6 +365,9 @@ spec:
                 x-kubernetes-validations:
                 - message: a store needs exactly one of s3 and volume
                   rule: has(self.s3) != has(self.volume)
+              storeNearlyFull:
+                description: True if the store's volume had little space left after the upload.
+                type: boolean
               time:
                 description: The time of the backup, as the store records it.
                 nullable: true

@@ -119,9 +119,9 @@ spec:
                         self.matches('^(@(hourly|daily|weekly|monthly)|[-*,/0-9]+(
                         +[-*,/?0-9a-zA-Z]+){4})$')
                   store:
-                    description: >-
-                      The place that holds the backups. Nothing in it is deleted with this resource
-                      or its namespace.
+                    description: |-
+                      The place that holds the backups. Nothing in it is deleted with this resource. Deleting the namespace deletes
+                      the claim of a volume, whose data then survives only with the reclaim policy Retain.
                     properties:
                       s3:
                         description: A bucket in S3-compatible storage.
@@ -2474,6 +2474,9 @@ spec:
                         description: Why the check found no archive.
                         nullable: true
                         type: string
+                      storeNearlyFull:
+                        description: True if the store's volume has little space left.
+                        type: boolean
                     type: object
                   lastBackup:
                     description: The name in the store of the newest verified backup.

@@ -127,7 +127,10 @@ fn describe_type(field: &Value) -> String {
                 values.iter().filter(|value| !value.is_null()).map(|value| format!("`{value}`")).collect();
             format!("One of {}", values.join(", "))
         }
-        (_, Some("array")) => format!("List of {}s", describe_type(&field["items"]).to_lowercase()),
+        (_, Some("array")) => match describe_type(&field["items"]).to_lowercase() {
+            item if item.contains(", at ") => format!("List of {}", item.replacen(", at ", "s, each of at ", 1)),
+            item => format!("List of {item}s"),
+        },
         (_, Some("object")) if field["additionalProperties"].is_object() => "Map".to_owned(),
         (_, Some("object")) => "Object".to_owned(),
         (_, Some("integer")) => "Integer".to_owned(),
