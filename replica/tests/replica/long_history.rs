@@ -32,6 +32,7 @@ async fn until_ready_in(replica: &Replica, epoch: Epoch) {
 }
 
 #[tokio::test]
+#[ignore = "slow: tests/run byzantine-cli"]
 async fn long_byzantine_replica_returns_after_all_members_that_it_knows_are_gone() {
     let mut service = signing::bootstrapped(|_| {}).await;
     let client = connect(&service, &service.replicas);

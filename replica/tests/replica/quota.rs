@@ -34,17 +34,14 @@ fn assert_refused(status: &Status, failure: &str) {
     assert_eq!((status.code(), code), (Code::ResourceExhausted, Some(failure)), "{status}");
 }
 
-/// Starts a single replica on a disk of its own. Returns `None` if this machine does not allow that.
-async fn on_small_disk() -> Option<Service> {
+/// Starts a single replica on a disk of its own.
+async fn on_small_disk() -> Service {
     let mut service = Service::stopped(1);
-    if !service.replicas[0].small_disk(DISK_BYTES) {
-        eprintln!("skipped: cannot create the namespaces for a small disk");
-        return None;
-    }
+    service.replicas[0].small_disk(DISK_BYTES);
     service.replicas[0].start();
     service.bootstrap().await;
     service.leader().await;
-    Some(service)
+    service
 }
 
 /// Takes all free space of the replica's disk, and returns the file that holds it.
@@ -107,8 +104,9 @@ async fn client_that_does_not_accept_failures_sees_a_refused_write_as_cancelled(
 }
 
 #[tokio::test]
+#[ignore = "needs user namespaces: tests/run small-disks"]
 async fn small_disk_takes_any_number_of_overwrites_at_its_quota() {
-    let Some(service) = on_small_disk().await else { return };
+    let service = on_small_disk().await;
     let replica = &service.replicas[0];
     let value = |number: u32| format!("{number:08}").repeat(125_000);
     let mut keys = 0;
@@ -128,8 +126,9 @@ async fn small_disk_takes_any_number_of_overwrites_at_its_quota() {
 }
 
 #[tokio::test]
-async fn disk_that_another_program_has_filled_takes_deletes_and_a_snapshot() {
-    let Some(service) = on_small_disk().await else { return };
+#[ignore = "needs user namespaces: tests/run small-disks"]
+async fn small_disk_that_another_program_has_filled_takes_deletes_and_a_snapshot() {
+    let service = on_small_disk().await;
     let replica = &service.replicas[0];
     replica.put("key", &"v".repeat(1_000_000)).await.expect("the disk is empty");
     let filler = fill_disk(replica);
@@ -152,8 +151,9 @@ async fn disk_that_another_program_has_filled_takes_deletes_and_a_snapshot() {
 }
 
 #[tokio::test]
-async fn log_without_any_space_waits_instead_of_exiting() {
-    let Some(mut service) = on_small_disk().await else { return };
+#[ignore = "needs user namespaces: tests/run small-disks"]
+async fn small_disk_log_without_any_space_waits_instead_of_exiting() {
+    let mut service = on_small_disk().await;
     let replica = &service.replicas[0];
     // The first write causes a snapshot. The second one is too large for the space that the replica keeps for another.
     for letter in ["a", "b"] {

@@ -120,12 +120,12 @@ impl Replica {
     }
 
     /// Puts the data directory on a file system of `bytes` from the next start. The file system disappears with the
-    /// process. Returns false if this user cannot create the namespaces that it needs.
-    pub fn small_disk(&mut self, bytes: u32) -> bool {
+    /// process.
+    pub fn small_disk(&mut self, bytes: u32) {
         fs::create_dir_all(&self.data).expect("create the directory");
         self.disk = Some(bytes);
         let namespaces = Command::new("unshare").args(["--user", "--map-root-user", "--mount", "true"]).status();
-        namespaces.is_ok_and(|status| status.success())
+        assert!(namespaces.is_ok_and(|status| status.success()), "a small disk needs user and mount namespaces");
     }
 
     fn command(&self) -> Command {

@@ -98,6 +98,7 @@ async fn both_http_versions_work_with_and_without_alpn() {
 }
 
 #[tokio::test]
+#[ignore = "slow: tests/run tls"]
 async fn long_tls_connections_that_stall_are_closed() {
     let ca = Ca::new();
     let service = ca.start(1, &[]);

@@ -133,6 +133,7 @@ async fn ca_rotation_fails_no_write_and_breaks_no_peer_stream() {
 }
 
 #[tokio::test]
+#[ignore = "slow: tests/run tls"]
 async fn long_tls_peer_that_is_not_trusted_any_more_is_disconnected() {
     let (mut service, new) = (Ca::new().bootstrapped(3, &[]).await, Ca::new());
     all_connected(&service).await;

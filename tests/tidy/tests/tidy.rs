@@ -201,13 +201,7 @@ fn modules_open_with_a_header() {
 
 #[test]
 fn no_unfinished_work_markers() {
-    let marks = [
-        concat!("TO", "DO"),
-        concat!("FIX", "ME"),
-        concat!("XX", "X:"),
-        concat!("#[ign", "ore"),
-        concat!("to", "do!("),
-    ];
+    let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X:"), concat!("to", "do!(")];
     for file in files(&[".rs", ".sh", ".go", ".yaml", ".proto", ".toml"]) {
         let text = read(&file);
         for (number, line) in text.lines().enumerate() {
@@ -216,6 +210,27 @@ fn no_unfinished_work_markers() {
             }
         }
     }
+}
+
+/// Plain `cargo test` ignores the tests that are slow or need other programs. Some step must still run each of them.
+#[test]
+fn each_ignored_test_names_a_step_that_selects_it() {
+    let steps = read(&root().join("tests/run"));
+    let mut checked = 0;
+    for file in files(&[".rs"]) {
+        for rest in read(&file).split(concat!("#[ign", "ore")).skip(1) {
+            let (reason, rest) = rest.split_once("\n").expect("a test follows");
+            let test = rest.split_once("fn ").and_then(|(_, rest)| rest.split_once('(')).expect("a test follows").0;
+            let step = reason.split_once(": tests/run ").and_then(|(_, step)| step.strip_suffix("\"]"));
+            let step = step.unwrap_or_else(|| panic!("the reason for ignoring {test} must end in `: tests/run STEP`"));
+            let body = steps.split_once(&format!("\nstep_{step}() ")).and_then(|(_, body)| body.split("\n\n").next());
+            let call = body.and_then(|body| body.split_once("ignored_tests "));
+            let prefix = call.and_then(|(_, arguments)| arguments.split([' ', ';', '\n']).next());
+            assert!(prefix.is_some_and(|prefix| test.starts_with(prefix)), "the step {step} does not select {test}");
+            checked += 1;
+        }
+    }
+    assert!(checked > 0, "the search found no ignored test");
 }
 
 #[test]

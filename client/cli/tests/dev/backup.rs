@@ -1,6 +1,4 @@
 //! Tests of backups and restores with real replicas, an S3 server and directories.
-//!
-//! `tests/run` leaves the `long_backup_*` and `seaweedfs_*` tests to its long suite.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -205,6 +203,7 @@ fn backups_in_s3_are_incremental_and_restored() {
 
 /// `tests/s3/seaweedfs run` starts the server, and names it in variables that nothing else reads.
 #[test]
+#[ignore = "needs SeaweedFS: tests/run seaweedfs"]
 fn seaweedfs_round_trip() {
     let variable = |name: &str| std::env::var(name).expect("run this test with `tests/run seaweedfs`");
     let environment = vec![
@@ -295,6 +294,7 @@ fn archive_is_restored_to_a_time() {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_survives_a_store_that_fails_halfway() {
     let (server, source) = (lockstep_s3::Server::start(), Service::key_value(1));
     let store = Store::s3(&server);
@@ -310,6 +310,7 @@ fn long_backup_survives_a_store_that_fails_halfway() {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_moves_to_another_replica() {
     let source = Service::key_value(3);
     let store = Store::directory(&source.dir);
@@ -334,6 +335,7 @@ fn long_backup_moves_to_another_replica() {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_archivers_overlap_resume_and_bridge_a_gap() {
     let (server, source) = (lockstep_s3::Server::start(), Service::key_value(3));
     let store = Store::s3(&server);
@@ -371,6 +373,7 @@ fn long_backup_archivers_overlap_resume_and_bridge_a_gap() {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_of_a_byzantine_service_is_restored() {
     let byzantine = || Service::of(&read(&root().join("examples/byzantine.yaml")), TempDir::new().unwrap(), &[]);
     let source = byzantine();
@@ -386,6 +389,7 @@ fn long_backup_of_a_byzantine_service_is_restored() {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_does_not_overwrite_a_service_with_data() {
     let (source, target) = (Service::key_value(1), Service::key_value(1));
     let store = Store::directory(&source.dir);
@@ -397,6 +401,7 @@ fn long_backup_does_not_overwrite_a_service_with_data() {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_includes_code_and_replays_its_calls() {
     let (code, dir) = (lockstep_guests::probe(1), TempDir::new().unwrap());
     fs::write(dir.path().join("bank.wasm"), &code).unwrap();

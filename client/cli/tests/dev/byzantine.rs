@@ -1,6 +1,4 @@
 //! Tests of a Byzantine service: its keys, receipts, chain and evidence.
-//!
-//! `tests/run` leaves the `long_byzantine_*` tests to its long suite.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -193,6 +191,7 @@ fn bootstrap_makes_empty_replicas_a_service() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
     let service = Service::key_value();
     let mut demo = service.dev(&["--demo", "--kills", "0"]);
@@ -225,6 +224,7 @@ fn long_byzantine_demo_catches_a_liar_that_one_command_replaces() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_webassembly_machine_is_called_and_replayed() {
     let service = Service::webassembly();
     let _dev = service.dev(&[]);
@@ -239,6 +239,7 @@ fn long_byzantine_webassembly_machine_is_called_and_replayed() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_client_key_queries_and_watches_across_a_restart() {
     let service = Service::webassembly();
     let dev = service.dev(&[]);
@@ -272,6 +273,7 @@ fn long_byzantine_client_key_queries_and_watches_across_a_restart() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_code_is_activated_only_with_the_admin_key() {
     let service = Service::webassembly();
     let _dev = service.dev(&[]);
@@ -322,6 +324,7 @@ fn gateway_signs_for_a_plain_http_client() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_recovery_rejects_a_volume_that_old_keys_have_continued() {
     let service = Service::key_value();
     let stop = |mut dev: Dev| {
@@ -359,6 +362,7 @@ fn long_byzantine_recovery_rejects_a_volume_that_old_keys_have_continued() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_watch_from_before_a_restore_fails() {
     let (old, new) = (Service::webassembly(), Service::webassembly());
     let store = old.dir.path().join("store").display().to_string();

@@ -85,6 +85,7 @@ fn missing_end_of_the_archive_is_noticed() {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_archiver_stops_with_the_last_write_while_a_replica_is_frozen() {
     let (source, target) = (Service::key_value(3), Service::key_value(1));
     let store = Store::directory(&source.dir);
@@ -187,6 +188,7 @@ fn compact(service: &Service, store: Option<&Store>) {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_keeps_the_certified_chain_from_the_genesis() {
     let service = Service::of(&read(&root().join("examples/byzantine.yaml")), TempDir::new().unwrap(), &[]);
     let store = Store::directory(&service.dir);

@@ -292,7 +292,8 @@ fn startup_without_quorum_lists_every_cause() {
 }
 
 #[test]
-fn full_disk_at_first_start_is_reported() {
+#[ignore = "needs user namespaces: tests/run small-disks"]
+fn small_disk_that_is_full_at_the_first_start_is_reported() {
     let dir = TempDir::new().unwrap();
     let directory = dir.path().join("small");
     fs::create_dir(&directory).unwrap();
@@ -307,10 +308,6 @@ fn full_disk_at_first_start_is_reported() {
     let result = Command::new("unshare").args(["--user", "--map-root-user", "--mount", "sh", "-c", &script]).output();
     let result = result.unwrap();
     let text = String::from_utf8(result.stderr).unwrap();
-    if text.contains("unshare") || text.contains("mount:") {
-        eprintln!("skipped: creating a mount namespace is not permitted");
-        return;
-    }
     assert_eq!(result.status.code(), Some(1), "{text}");
     assert!(text.contains("no space left for log segment") || text.contains("No space left"), "{text}");
     assert!(text.contains("kv/r") && text.contains(".log"), "{text}");

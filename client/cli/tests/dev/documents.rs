@@ -126,6 +126,7 @@ fn tutorial_breaks_and_repairs_a_service_as_shown() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_manual_works_as_shown() {
     follow_all(&document("docs/byzantine.md", "## Run a service locally"), 4);
     let [demo] = &document("docs/byzantine.md", "## Watch a faulty replica being caught")[..] else { panic!("a demo") };
@@ -133,11 +134,13 @@ fn long_byzantine_manual_works_as_shown() {
 }
 
 #[test]
+#[ignore = "needs Go and a release build: tests/run guides"]
 fn go_machine_is_built_and_upgraded_as_the_tutorial_shows() {
     follow_all(&document("docs/tutorial.md", "## Write a state machine"), 6);
 }
 
 #[test]
+#[ignore = "needs Go and a release build: tests/run guides"]
 fn go_machine_runs_as_the_readme_shows() {
     follow_all(&document("README.md", "## Your own state machine"), 1);
 }

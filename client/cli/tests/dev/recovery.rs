@@ -271,11 +271,13 @@ fn recover_probe(replicas: usize, fault_model: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: tests/run backups"]
 fn long_backup_recovered_code_runs_and_remembers_idempotency_keys() {
     assert!(recover_probe(1, "Crash").contains("No acknowledged write is lost"));
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_service_is_recovered_from_one_directory() {
     let explanation = recover_probe(4, "Byzantine");
     assert!(explanation.contains("A volume cannot prove that the voters decided no later block"), "{explanation}");

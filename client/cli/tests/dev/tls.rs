@@ -94,6 +94,7 @@ fn dev_requires_tls_and_commands_find_the_admin_certificate() {
 }
 
 #[test]
+#[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_demo_runs_over_tls() {
     let (dir, base) = (TempDir::new().unwrap(), ports_for(4));
     let resource = dir.path().join("service.yaml");

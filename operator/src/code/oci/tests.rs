@@ -104,7 +104,8 @@ async fn assert_fails(pull: Pull, cause: Cause, text: &str) {
 }
 
 #[tokio::test]
-async fn code_is_the_only_layer_or_the_only_wasm_layer() {
+#[ignore = "needs a registry server: tests/run registry"]
+async fn registry_code_is_the_only_layer_or_the_only_wasm_layer() {
     let registry = Registry::start(false);
     for pull in [
         registry.push("team/bank:raw", &[(WASM, FILE)]).await,
@@ -116,7 +117,8 @@ async fn code_is_the_only_layer_or_the_only_wasm_layer() {
 }
 
 #[tokio::test]
-async fn unusable_artifact_names_the_cause() {
+#[ignore = "needs a registry server: tests/run registry"]
+async fn registry_artifact_that_is_unusable_names_the_cause() {
     let registry = Registry::start(false);
     let other = registry.push("bank:other", &[(WASM, b"other")]).await;
     assert_fails(other, Cause::HashMismatch, &id(b"other").to_string()).await;
@@ -130,7 +132,8 @@ async fn unusable_artifact_names_the_cause() {
 }
 
 #[tokio::test]
-async fn plain_http_needs_the_opt_in_and_a_running_registry() {
+#[ignore = "needs a registry server: tests/run registry"]
+async fn registry_over_plain_http_needs_the_opt_in_and_must_be_running() {
     let registry = Registry::start(false);
     let pull = registry.push("bank:v1", &[(WASM, FILE)]).await;
     assert_fails(Pull { plain_http: false, ..pull.clone() }, Cause::RegistryUnreachable, "oci.plainHttp").await;
@@ -140,7 +143,8 @@ async fn plain_http_needs_the_opt_in_and_a_running_registry() {
 }
 
 #[tokio::test]
-async fn private_registry_needs_its_authority_and_credentials() {
+#[ignore = "needs a registry server: tests/run registry"]
+async fn registry_that_is_private_needs_its_authority_and_credentials() {
     let registry = Registry::start(true);
     let pull = registry.push("bank:v1", &[(WASM, FILE)]).await;
     assert_eq!(gunzip(&pull.run().await.unwrap()), FILE);

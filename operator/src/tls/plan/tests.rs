@@ -161,6 +161,7 @@ fn overlap_starts_only_when_the_secrets_are_written() {
 }
 
 #[test]
+#[ignore = "slow: tests/run tls"]
 fn long_tls_generation_that_rises_during_a_rotation_or_after_a_decrease_rotates_again() {
     let mut world = World::new();
     world.set("caGeneration: 2");
@@ -188,6 +189,7 @@ fn old_ca_is_rotated_and_expired_certificates_are_replaced() {
 }
 
 #[test]
+#[ignore = "slow: tests/run tls"]
 fn long_tls_deleted_ca_is_replaced_without_a_failed_handshake() {
     for is_rotating in [false, true] {
         let mut world = World::new();

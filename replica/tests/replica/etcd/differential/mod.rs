@@ -26,6 +26,7 @@ const CALLS: usize = 500;
 const PRINTED_CHARS_MAX: usize = 20_000;
 
 #[tokio::test]
+#[ignore = "needs etcd: tests/run etcd"]
 async fn real_etcd_gives_the_same_answers() {
     for seed in seeds() {
         let (etcd, service) = tokio::join!(Etcd::start(), start(1));
