@@ -1,0 +1,155 @@
+# Builds a release from a tag. It publishes the image and the charts in this repository's container registry, and the
+# files of `make dist` as a GitHub release.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions: {}
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  version:
+    name: Check the tag
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    permissions:
+      contents: read
+    outputs:
+      version: ${{ steps.names.outputs.version }}
+      repository: ${{ steps.names.outputs.repository }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: names
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
+          if [[ $GITHUB_REF_NAME != "v$version" ]]; then
+            echo "the tag is $GITHUB_REF_NAME, but Cargo.toml has the version $version" >&2
+            exit 1
+          fi
+          echo "version=$version" >>"$GITHUB_OUTPUT"
+          # Image names have no capital letters.
+          echo "repository=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+
+  files:
+    name: Files for ${{ matrix.platform }}
+    needs: version
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    permissions:
+      contents: read
+    strategy:
+      matrix:
+        include:
+          - {platform: linux-amd64, runner: ubuntu-24.04}
+          - {platform: linux-arm64, runner: ubuntu-24.04-arm}
+          - {platform: darwin-arm64, runner: macos-15}
+    env:
+      LOCKSTEP_DIST_IMAGE: ${{ needs.version.outputs.repository }}:${{ needs.version.outputs.version }}
+      PLATFORM: ${{ matrix.platform }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: azure/setup-helm@v4
+      - name: Install Rust
+        run: rustup toolchain install
+      - run: packaging/dist target/dist
+      - name: Run the demo from the archive
+        run: |
+          tar -xzf target/dist/lockstep-*-"$PLATFORM".tar.gz -C "$RUNNER_TEMP" --strip-components 1
+          cd "$RUNNER_TEMP"
+          ./kubectl-lockstep --version
+          ./lockstep dev --demo
+      - uses: actions/upload-artifact@v4
+        with:
+          name: files-${{ matrix.platform }}
+          path: target/dist/*.tar.gz
+          if-no-files-found: error
+      # The charts and install.yaml do not depend on the platform.
+      - if: matrix.platform == 'linux-amd64'
+        uses: actions/upload-artifact@v4
+        with:
+          name: files-charts
+          path: |
+            target/dist/*.tgz
+            target/dist/install.yaml
+          if-no-files-found: error
+
+  # This job waits for the files, so that a tag whose programs do not build publishes nothing.
+  registry:
+    name: Publish the image and the charts
+    needs: [version, files]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    permissions:
+      contents: read
+      packages: write
+    env:
+      REPOSITORY: ${{ needs.version.outputs.repository }}
+      VERSION: ${{ needs.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: azure/setup-helm@v4
+      - uses: actions/download-artifact@v5
+        with:
+          name: files-charts
+          path: ${{ runner.temp }}/charts
+      - name: Log in
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+      # The Dockerfile cross-compiles, so the builder needs no emulator.
+      - name: Build and push the image
+        run: |
+          docker buildx create --use
+          docker buildx build --platform linux/amd64,linux/arm64 --tag "$REPOSITORY:$VERSION" --push \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
+            --label "org.opencontainers.image.revision=$GITHUB_SHA" \
+            --label "org.opencontainers.image.version=$VERSION" .
+      - name: Push the charts
+        run: for chart in "$RUNNER_TEMP"/charts/*.tgz; do helm push "$chart" "oci://$REPOSITORY/charts"; done
+
+  release:
+    name: Publish the release
+    needs: [version, registry]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    env:
+      REPOSITORY: ${{ needs.version.outputs.repository }}
+      VERSION: ${{ needs.version.outputs.version }}
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: files-*
+          merge-multiple: true
+          path: files
+      - name: Create the release
+        working-directory: files
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          checksums=$(sha256sum -- *)
+          echo "$checksums" >SHA256SUMS
+          options=(--repo "$GITHUB_REPOSITORY" --verify-tag --title "Lockstep $VERSION")
+          [[ $VERSION != *-* ]] || options+=(--prerelease)
+          gh release create "v$VERSION" "${options[@]}" --notes-file - ./* <<END
+          - Changes: $GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/v$VERSION/CHANGELOG.md
+          - Image: \`$REPOSITORY:$VERSION\`
+          - Charts: \`oci://$REPOSITORY/charts/lockstep-crds\` and \`oci://$REPOSITORY/charts/lockstep\`
+          END
