@@ -6,7 +6,7 @@ pub use etcdserverpb::*;
 pub use mvccpb::{Event, KeyValue, event};
 
 /// The encoded `FileDescriptorSet` of all etcd services.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd.descriptors"));
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../etcd.descriptors");
 
 pub mod authpb {
     include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
