@@ -61,7 +61,7 @@ pub use pb::request_op::Request as Operation;
 pub use pb::response_op::Response;
 pub use range::range;
 pub use range_stream::RangeStream;
-pub use request::{Receipt, Request};
+pub use request::{Receipt, Request, may_put};
 pub use response::{header_of, needs_history, read, render};
 pub use size::count_in_txn;
 pub use validate::{is_read_only, validate};

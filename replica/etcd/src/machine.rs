@@ -8,10 +8,9 @@ use lockstep_types::{Failure, FeatureLevel};
 use crate::layout::{self, HEAD, Head, LEASE};
 use crate::limits::EXAMINED_MAX;
 use crate::plan::Plan;
-use crate::validate::operations;
 use crate::view::{Budget, KeyRange, View};
 use crate::write::Revision;
-use crate::{Error, Operation, Receipt, Request, compaction, is_read_only, lease, read, validate};
+use crate::{Error, Operation, Receipt, Request, compaction, is_read_only, lease, may_put, read, validate};
 
 /// The steps for examining a key and for deleting one. A block ends after about one request at the limits.
 const EXAMINE_STEPS: u64 = 200;
@@ -40,14 +39,7 @@ impl StateMachine for Etcd {
     }
 
     fn may_free_space(&self, request: &[u8]) -> bool {
-        match Request::decode(request) {
-            Some(Request::Operation(operation)) => !may_put(&operation),
-            // Refusing a renewal would expire the lease.
-            Some(Request::Compact { .. } | Request::Reclaim | Request::Revoke { .. } | Request::KeepAlive { .. }) => {
-                true
-            }
-            Some(Request::Grant { .. }) | None => false,
-        }
+        Request::decode(request).is_some_and(|request| request.may_free_space())
     }
 
     fn request_bytes_max(&self) -> usize {
@@ -64,14 +56,6 @@ impl StateMachine for Etcd {
         let revision = skip(head.revision.cast_unsigned()).cast_signed();
         transaction.put(&[HEAD], Head { revision, ..head }.encode())?;
         compaction::compact(transaction, revision)
-    }
-}
-
-fn may_put(operation: &Operation) -> bool {
-    match operation {
-        Operation::RequestPut(_) => true,
-        Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => false,
-        Operation::RequestTxn(txn) => operations(&txn.success).chain(operations(&txn.failure)).any(may_put),
     }
 }
 

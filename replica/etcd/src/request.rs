@@ -5,6 +5,7 @@ use lockstep_types::Height;
 use prost::Message;
 
 use crate::layout::{read_number, write_numbers};
+use crate::validate::operations;
 use crate::{Operation, pb};
 
 // The first bytes of the requests. No request of the key-value machine and no ASCII text starts with one of them.
@@ -47,7 +48,26 @@ pub enum Request {
     },
 }
 
+/// Returns whether either branch of an operation has a put.
+pub fn may_put(operation: &Operation) -> bool {
+    match operation {
+        Operation::RequestPut(_) => true,
+        Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => false,
+        Operation::RequestTxn(txn) => operations(&txn.success).chain(operations(&txn.failure)).any(may_put),
+    }
+}
+
 impl Request {
+    /// Returns whether the request may use the reserve of a disk that is nearly full.
+    pub fn may_free_space(&self) -> bool {
+        match self {
+            Request::Operation(operation) => !may_put(operation),
+            // Refusing a renewal would expire the lease.
+            Request::Compact { .. } | Request::Reclaim | Request::Revoke { .. } | Request::KeepAlive { .. } => true,
+            Request::Grant { .. } => false,
+        }
+    }
+
     /// Returns the encoding.
     pub fn encode(&self) -> Bytes {
         let (tag, numbers) = match self {

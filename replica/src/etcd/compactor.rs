@@ -29,7 +29,7 @@ pub(super) async fn run(api: Arc<EtcdApi>, retention: Retention) {
             && let Some(revision) = schedule.due(&head)
             && api.process.running().is_some_and(|running| running.core.status.borrow().role == RoleName::Leader)
         {
-            match api.writer.write(Request::Compact { revision }.encode(), TIMEOUT).await {
+            match api.writer.write(Request::Compact { revision }.into(), TIMEOUT).await {
                 Some(Outcome::Committed { .. }) => tracing::debug!(revision, "compacted the history"),
                 // A client may have compacted first. Otherwise the next round tries again.
                 outcome => tracing::info!(revision, ?outcome, "automatic compaction failed"),

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::methods::decode;
+use super::writer::Encoded;
 use super::{Call, refusal_status};
 use crate::clients;
 
@@ -38,7 +39,7 @@ impl Call {
         let mut response = if lockstep_etcd::is_read_only(&operation) {
             self.read(operation, body).await?
         } else {
-            let receipt = self.write(body).await?;
+            let receipt = self.write(Encoded { body, may_free_space: !lockstep_etcd::may_put(&operation) }).await?;
             self.render(operation, receipt).await?
         };
         let header = lockstep_etcd::header_of(&mut response);
@@ -47,7 +48,7 @@ impl Call {
     }
 
     pub(super) async fn compact(&self, request: pb::CompactionRequest) -> Result<pb::CompactionResponse, Status> {
-        let receipt = self.write(Request::Compact { revision: request.revision }.encode()).await?;
+        let receipt = self.write(Request::Compact { revision: request.revision }.into()).await?;
         if request.physical {
             self.until_head(|head| head.retained.revision >= request.revision).await?;
         }
@@ -70,14 +71,14 @@ impl Call {
 
     /// Executes an authorized request exactly once. Like etcd, it waits until this replica has applied the request, so
     /// that a serializable read on the same connection sees it.
-    pub(super) async fn write(&self, body: Bytes) -> Result<Receipt, Status> {
+    pub(super) async fn write(&self, body: Encoded) -> Result<Receipt, Status> {
         let receipt = self.commit(body).await?;
         self.api.applied(receipt.height, APPLY_TIMEOUT).await;
         Ok(receipt)
     }
 
     /// Like [`Call::write`], without waiting for this replica.
-    pub(super) async fn commit(&self, body: Bytes) -> Result<Receipt, Status> {
+    pub(super) async fn commit(&self, body: Encoded) -> Result<Receipt, Status> {
         match self.write_once(body.clone(), self.timeout).await? {
             Err(error @ (Error::TooManyRequests | Error::NoSpace)) => Box::pin(self.write_again(body, error)).await,
             result => Ok(result?),
@@ -85,7 +86,7 @@ impl Call {
     }
 
     /// Repeats a request that has failed for lack of capacity, if waiting can help.
-    async fn write_again(&self, body: Bytes, mut error: Error) -> Result<Receipt, Status> {
+    async fn write_again(&self, body: Encoded, mut error: Error) -> Result<Receipt, Status> {
         let deadline = Instant::now() + self.timeout / 2;
         let mut has_waited_for_compaction = false;
         while Instant::now() < deadline {
@@ -110,12 +111,12 @@ impl Call {
 
     /// Frees all space that a compaction can free.
     async fn reclaim(&self, compacted: i64) -> Result<(), Status> {
-        self.write_once(Request::Reclaim.encode(), self.timeout / 2).await??;
+        self.write_once(Request::Reclaim.into(), self.timeout / 2).await??;
         self.until_head(|head| head.retained.revision > compacted).await.map(drop)
     }
 
     /// Submits a request. After the inner error, the request has not been executed and never will be.
-    async fn write_once(&self, body: Bytes, within: Duration) -> Result<Result<Receipt, Error>, Status> {
+    async fn write_once(&self, body: Encoded, within: Duration) -> Result<Result<Receipt, Error>, Status> {
         match self.api.writer.write(body, within).await.ok_or(Error::TooManyRequests)? {
             Outcome::Committed { reply } => {
                 Receipt::decode(&reply).map(Ok).ok_or_else(|| Status::internal("lockstep: malformed receipt"))

@@ -9,6 +9,7 @@ use lockstep_etcd::{Budget, Error, Operation, Request, View, pb};
 use tonic::Status;
 
 use super::methods::{decode, encode};
+use super::writer::Encoded;
 use super::{Call, Messages};
 use crate::access::Denial;
 use crate::process::Stage;
@@ -20,14 +21,14 @@ const RENEWAL_BYTES: usize = 2 << 10;
 
 impl Call {
     pub(super) async fn grant(&self, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse, Status> {
-        let receipt = self.write(Request::Grant { id: request.id, ttl: request.ttl }.encode()).await?;
+        let receipt = self.write(Request::Grant { id: request.id, ttl: request.ttl }.into()).await?;
         let [id, ttl] = receipt.results[..] else { return Err(Status::internal("lockstep: malformed receipt")) };
         Ok(pb::LeaseGrantResponse { header: self.api.header(receipt.revision), id, ttl, error: String::new() })
     }
 
     pub(super) async fn revoke(&self, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse, Status> {
         self.check_leases(&[request.id]).await?;
-        let receipt = self.write(Request::Revoke { id: request.id }.encode()).await?;
+        let receipt = self.write(Request::Revoke { id: request.id }.into()).await?;
         Ok(pb::LeaseRevokeResponse { header: self.api.header(receipt.revision) })
     }
 
@@ -45,7 +46,7 @@ impl Call {
         if self.access.is_limited() {
             Box::pin(self.check_leases(&[id])).await?;
         }
-        let (started, body) = (Instant::now(), Request::KeepAlive { id }.encode());
+        let (started, body) = (Instant::now(), Encoded::from(Request::KeepAlive { id }));
         let mut receipt = self.commit(body.clone()).await?;
         // The client counts the TTL from the response. After a pause, the renewal may be much older than that.
         if started.elapsed() > Duration::from_millis(lockstep_etcd::GRACE_MS) {

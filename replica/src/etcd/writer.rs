@@ -3,6 +3,9 @@
 //! etcd's API has no request ids, so its clients cannot retry a write. The replica that receives a write therefore acts
 //! as a Lockstep client: it submits the write in a session of its own, and repeats it until it has the outcome. A change
 //! of leader is then a pause. One task drives all sessions, and opens another when their windows are full.
+//!
+//! A session executes its writes in order. A leader with a full disk declines puts and admits deletes and renewals, so
+//! these two kinds never share a session. One client's put would otherwise expire the leases of the others.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lockstep_engine as engine;
+use lockstep_etcd::Request;
 use lockstep_session::{
     Action, Answer, AttemptId, Input, Micros, Operation, Options, Outcome, Refusal, RefusalKind, Session, Target,
     Ticket,
@@ -21,7 +25,7 @@ use tokio::time::{sleep_until, timeout};
 use crate::core::{ClientRequest, ReplyTo, Sink};
 use crate::process::Process;
 
-/// The most sessions of one replica. Further writes queue in the sessions.
+/// The most sessions of one replica for each kind of write. Further writes queue in the sessions.
 const SESSIONS_MAX: usize = 64;
 /// The bits of a request's id that hold the attempt. The others hold the index of the session.
 const ATTEMPT_BITS: u32 = 56;
@@ -43,8 +47,22 @@ pub(super) struct Writer {
     memory: Arc<Semaphore>,
 }
 
+/// An encoded request.
+#[derive(Clone)]
+pub(super) struct Encoded {
+    pub body: Bytes,
+    /// The result of [`Request::may_free_space`].
+    pub may_free_space: bool,
+}
+
+impl From<Request> for Encoded {
+    fn from(request: Request) -> Self {
+        Encoded { body: request.encode(), may_free_space: request.may_free_space() }
+    }
+}
+
 struct Write {
-    body: Bytes,
+    request: Encoded,
     timeout: Duration,
     caller: Caller,
 }
@@ -63,7 +81,7 @@ impl Writer {
             process: Arc::clone(process),
             sink: Arc::new(sink),
             sessions: Vec::new(),
-            first_free: 0,
+            lanes: Default::default(),
             callers: HashMap::new(),
             next_ticket: 0,
             outgoing: Vec::new(),
@@ -74,16 +92,25 @@ impl Writer {
     }
 
     /// Executes a request at most once. Returns `None` if it was not submitted because other writes hold all memory.
-    pub async fn write(&self, body: Bytes, within: Duration) -> Option<Outcome> {
-        let bytes = u32::try_from(WRITE_OVERHEAD + body.len()).ok()?;
+    pub async fn write(&self, request: Encoded, within: Duration) -> Option<Outcome> {
+        let bytes = u32::try_from(WRITE_OVERHEAD + request.body.len()).ok()?;
         let _memory = match Arc::clone(&self.memory).try_acquire_many_owned(bytes) {
             Ok(permit) => permit,
             Err(_) => Box::pin(timeout(within, Arc::clone(&self.memory).acquire_many_owned(bytes))).await.ok()?.ok()?,
         };
         let (reply, outcome) = oneshot::channel();
-        self.writes.send(Write { body, timeout: within, caller: Caller { reply, _memory } }).ok()?;
+        self.writes.send(Write { request, timeout: within, caller: Caller { reply, _memory } }).ok()?;
         Some(outcome.await.expect("the task answers every write, and runs while it has a handle"))
     }
+}
+
+/// The sessions for one kind of write.
+#[derive(Default)]
+struct Lane {
+    /// Indexes of the driver's sessions.
+    sessions: Vec<usize>,
+    /// The number of those that are known to have no room for the current batch of writes.
+    full: usize,
 }
 
 struct Driver {
@@ -91,8 +118,8 @@ struct Driver {
     sink: Arc<Sink>,
     /// The sessions, each with the time at which it needs a tick.
     sessions: Vec<(Session, Micros)>,
-    /// The sessions below this index have no room for the current batch of writes.
-    first_free: usize,
+    /// The lane of ordinary writes, and that of those which may free space.
+    lanes: [Lane; 2],
     callers: HashMap<Ticket, Caller>,
     next_ticket: u64,
     /// The requests for the core thread, and their size.
@@ -117,7 +144,7 @@ impl Driver {
                 () = sleep_until(alarm.into()), if wake_at.is_some() => {}
             }
             let now = self.now();
-            self.first_free = 0;
+            self.lanes.iter_mut().for_each(|lane| lane.full = 0);
             writes.drain(..).for_each(|write| self.submit(now, write));
             for index in 0..self.sessions.len() {
                 if self.sessions[index].1 <= now {
@@ -137,8 +164,8 @@ impl Driver {
         self.process.clock.now().as_micros()
     }
 
-    fn submit(&mut self, now: Micros, Write { body, timeout, caller }: Write) {
-        let index = self.choose_session(now);
+    fn submit(&mut self, now: Micros, Write { request, timeout, caller }: Write) {
+        let (index, body) = (self.choose_session(now, request.may_free_space), request.body);
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         self.callers.insert(ticket, caller);
@@ -147,16 +174,19 @@ impl Driver {
     }
 
     /// Returns the first session that has room in its window, or else a new one, or else the least busy one.
-    fn choose_session(&mut self, now: Micros) -> usize {
+    fn choose_session(&mut self, now: Micros, may_free_space: bool) -> usize {
+        let lane = &mut self.lanes[usize::from(may_free_space)];
         let load = |index: &usize| self.sessions[*index].0.pending() + self.sessions[*index].0.resolving();
+        lane.full +=
+            lane.sessions[lane.full..].iter().take_while(|index| load(index) >= SESSION_WINDOW as usize).count();
+        if let Some(index) = lane.sessions.get(lane.full) {
+            return *index;
+        }
+        if lane.sessions.len() == SESSIONS_MAX {
+            return lane.sessions.iter().copied().min_by_key(load).unwrap_or(0);
+        }
         let count = self.sessions.len();
-        if let Some(index) = (self.first_free..count).find(|index| load(index) < SESSION_WINDOW as usize) {
-            self.first_free = index;
-            return index;
-        }
-        if count == SESSIONS_MAX {
-            return (0..count).min_by_key(load).unwrap_or(0);
-        }
+        lane.sessions.push(count);
         let options = Options {
             attempt_timeout: ATTEMPT_TIMEOUT,
             backoff_max: BACKOFF_MAX,

@@ -3,14 +3,19 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use lockstep_etcd::pb;
+use lockstep_etcd::pb::kv_client::KvClient;
+use lockstep_etcd::pb::lease_client::LeaseClient;
+use lockstep_machine::KeyValue;
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Command, Outcome};
+use lockstep_types::{Command, Genesis, Outcome};
 use lockstep_wire::{Answer, Usage, limits, v1};
 use tonic::{Code, Request, Status};
 
 use crate::probe::{exports, logs};
-use crate::service::{Replica, Service, TOKEN, eventually, with_key, with_token};
+use crate::service::{Replica, Service, TIMEOUT, TOKEN, eventually, with_key, with_token};
 use crate::serving::{Stream, command};
 use crate::snapshots::take_snapshot;
 
@@ -35,11 +40,11 @@ fn assert_refused(status: &Status, failure: &str) {
 }
 
 /// Starts a single replica on a disk of its own.
-async fn on_small_disk() -> Service {
+async fn on_small_disk(machine: &str) -> Service {
     let mut service = Service::stopped(1);
     service.replicas[0].small_disk(DISK_BYTES);
     service.replicas[0].start();
-    service.bootstrap().await;
+    service.bootstrap_with(|genesis| genesis.machine = machine.to_owned()).await;
     service.leader().await;
     service
 }
@@ -106,7 +111,7 @@ async fn client_that_does_not_accept_failures_sees_a_refused_write_as_cancelled(
 #[tokio::test]
 #[ignore = "needs user namespaces: tests/run small-disks"]
 async fn small_disk_takes_any_number_of_overwrites_at_its_quota() {
-    let service = on_small_disk().await;
+    let service = on_small_disk(KeyValue::NAME).await;
     let replica = &service.replicas[0];
     let value = |number: u32| format!("{number:08}").repeat(125_000);
     let mut keys = 0;
@@ -128,7 +133,7 @@ async fn small_disk_takes_any_number_of_overwrites_at_its_quota() {
 #[tokio::test]
 #[ignore = "needs user namespaces: tests/run small-disks"]
 async fn small_disk_that_another_program_has_filled_takes_deletes_and_a_snapshot() {
-    let service = on_small_disk().await;
+    let service = on_small_disk(KeyValue::NAME).await;
     let replica = &service.replicas[0];
     replica.put("key", &"v".repeat(1_000_000)).await.expect("the disk is empty");
     let filler = fill_disk(replica);
@@ -153,7 +158,7 @@ async fn small_disk_that_another_program_has_filled_takes_deletes_and_a_snapshot
 #[tokio::test]
 #[ignore = "needs user namespaces: tests/run small-disks"]
 async fn small_disk_log_without_any_space_waits_instead_of_exiting() {
-    let mut service = on_small_disk().await;
+    let mut service = on_small_disk(KeyValue::NAME).await;
     let replica = &service.replicas[0];
     // The first write causes a snapshot. The second one is too large for the space that the replica keeps for another.
     for letter in ["a", "b"] {
@@ -178,4 +183,43 @@ async fn small_disk_log_without_any_space_waits_instead_of_exiting() {
     fs::remove_file(filler).expect("remove the file");
     eventually("writes work again", || async { replica.put("other", "value").await.ok() }).await;
     assert!(service.replicas[0].is_running());
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces: tests/run small-disks"]
+async fn small_disk_renews_leases_while_it_declines_the_put_of_another_client() {
+    let service = on_small_disk(Genesis::ETCD).await;
+    let replica = &service.replicas[0];
+    let (mut kv, mut leases) = (KvClient::new(replica.channel()), LeaseClient::new(replica.channel()));
+    let id = leases.lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 600 }).await.expect("a lease").into_inner().id;
+    let put = |value: Vec<u8>, timeout| {
+        let mut request = Request::new(pb::PutRequest { key: "key".into(), value: value.into(), ..Default::default() });
+        request.set_timeout(timeout);
+        request
+    };
+    for letter in [b'a', b'b'] {
+        kv.put(put(vec![letter; 1_000_000], TIMEOUT)).await.expect("the disk is empty");
+    }
+    fill_disk(replica);
+    exports(replica, "lockstep_disk_low 1").await;
+
+    // Deletes of a missing key use up the reserve, until the leader stops logging its refusals.
+    let delete = pb::DeleteRangeRequest { key: vec![b'k'; 100_000].into(), ..Default::default() };
+    let is_refused = |status: Status| status.code() == Code::ResourceExhausted;
+    let mut deletes = 0..DISK_BYTES / 100_000;
+    while is_refused(kv.put(put(vec![0], Duration::from_secs(3))).await.expect_err("the disk is full")) {
+        deletes.next().expect("the reserve is smaller than the disk");
+        kv.delete_range(delete.clone()).await.expect("a delete may use the reserve");
+    }
+    let renewals = async {
+        for _ in 0..10 {
+            let stream = leases.lease_keep_alive(futures::stream::iter([pb::LeaseKeepAliveRequest { id }])).await;
+            let renewal = stream.expect("a stream").into_inner().message().await.expect("a response");
+            assert_eq!(renewal.map(|renewal| renewal.ttl), Some(600));
+        }
+    };
+    tokio::select! {
+        result = kv.put(put(vec![0], TIMEOUT)) => panic!("the renewals have waited for the put: {result:?}"),
+        () = renewals => {}
+    }
 }
