@@ -118,6 +118,7 @@ impl AdminService {
     async fn status_of(&self, running: &Running, base: ReplicaStatus, access: &Access) -> StatusReport {
         let mut status = running.core.fresh_status().await;
         access.redact_status(&mut status);
+        let time = status.time;
         // The size and the quota of an old state would mislead. A low disk may be the reason why the rebuild lasts.
         let usage = (!status.is_rebuilding || status.usage.disk_low).then(|| quota::usage(&status));
         let byzantine = status.byzantine.as_ref().map(|byzantine| v1::ByzantineStatus {
@@ -170,6 +171,7 @@ impl AdminService {
             ..base
         };
         let mut report = StatusReport::new(status, code);
+        report.time = Some(time);
         report.usage = usage;
         report.byzantine = byzantine;
         report.timer_failure = running.core.timer_failure.get();

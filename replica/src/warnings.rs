@@ -75,7 +75,10 @@ fn client_memory(budgets: [(&str, usize, usize); 3]) -> Option<Warning> {
 }
 
 fn progress(symptoms: &Symptoms) -> Option<Warning> {
-    let message = format!("has waited {} s for the next block to commit", symptoms.stalled_for? / 1_000_000);
+    let message = match symptoms.held_for {
+        Some(wait) => format!("has held all writes back for {} s, until a snapshot frees disk space", wait / 1_000_000),
+        None => format!("has waited {} s for the next block to commit", symptoms.stalled_for? / 1_000_000),
+    };
     Some(Warning::new(WarningKind::Progress, true, message))
 }
 
@@ -154,7 +157,7 @@ mod tests {
         assert_eq!([49, 50, 100].map(|percent| stage(keys(&with_keys(percent)))), STAGES);
         let of_sessions = |(sessions_percent, has_lost_session)| {
             let tables = Tables { sessions_percent, ..Tables::default() };
-            stage(sessions(&Symptoms { tables, has_lost_session, stalled_for: None }))
+            stage(sessions(&Symptoms { tables, has_lost_session, ..Symptoms::default() }))
         };
         assert_eq!([(89, true), (90, false), (100, true)].map(of_sessions), STAGES);
         let of_clock =

@@ -2,7 +2,9 @@
 
 use lockstep_consensus::{RoleName, Standing};
 use lockstep_proof::Evidence;
-use lockstep_types::{Configuration, Digest, Epoch, FeatureLevel, Height, NotReadyCode, ReplicaId, Slot, View};
+use lockstep_types::{
+    Configuration, Digest, Epoch, FeatureLevel, Height, LogTime, NotReadyCode, ReplicaId, Slot, View,
+};
 
 use crate::clock::ClockStatus;
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
@@ -64,6 +66,8 @@ pub struct Status {
     pub stall: Option<String>,
     /// True while the state may be older than one that clients have seen here. Nothing may be served from it.
     pub is_rebuilding: bool,
+    /// The time that this replica would give to a block or a query.
+    pub time: LogTime,
     /// The comparison of the wall clock with the time of the service.
     pub clock: ClockStatus,
     /// The snapshots and the log base.

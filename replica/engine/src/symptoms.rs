@@ -16,6 +16,8 @@ const EVICTION_REPORTED_FOR: u64 = 60_000_000;
 pub struct Symptoms {
     /// The microseconds for which work has waited without any commit, if that is far longer than normal.
     pub stalled_for: Option<u64>,
+    /// The same for requests that the leader holds back until a disk has space.
+    pub held_for: Option<u64>,
     /// A client has recently used a session that the service does not have any more.
     pub has_lost_session: bool,
     /// The use of the tables, as the next block would find it.
@@ -28,6 +30,7 @@ pub(crate) struct Observer {
     stall_after: u64,
     /// The committed height above which work is waiting, and since when.
     waiting: Option<(Height, Moment)>,
+    held_since: Option<Moment>,
     applied_at: Moment,
     lost_session_at: Option<Moment>,
 }
@@ -41,7 +44,8 @@ impl Observer {
         }
     }
 
-    pub fn poll(&mut self, now: Moment, committed: Height, is_waiting: bool) {
+    pub fn poll(&mut self, now: Moment, committed: Height, is_waiting: bool, held_since: Option<Moment>) {
+        self.held_since = held_since;
         let unchanged = self.waiting.filter(|(height, _)| *height == committed);
         self.waiting = is_waiting.then(|| unchanged.unwrap_or((committed, now)));
     }
@@ -57,8 +61,10 @@ impl Observer {
     pub fn symptoms(&self, now: Moment, tables: Tables) -> Symptoms {
         // The service clock stands still between blocks.
         let oldest_key_due = tables.oldest_key_due.map(|due| due.saturating_sub_unsigned(now.since(self.applied_at)));
+        let long_wait = |since: Moment| Some(now.since(since)).filter(|wait| *wait >= self.stall_after);
         Symptoms {
-            stalled_for: self.waiting.map(|(_, since)| now.since(since)).filter(|wait| *wait >= self.stall_after),
+            stalled_for: self.waiting.and_then(|(_, since)| long_wait(since)),
+            held_for: self.held_since.and_then(long_wait),
             has_lost_session: self.lost_session_at.is_some_and(|at| now.since(at) < EVICTION_REPORTED_FOR),
             tables: Tables { oldest_key_due, ..tables },
         }

@@ -5,7 +5,8 @@
 //! leader also proposes blocks that contain nothing but a tick.
 //!
 //! The executor bounds each tick, so that an outage expires no timer. That is not enough for a leader that keeps
-//! proposing while nothing commits, so the leader stops counting once its blocks have waited for that same bound.
+//! proposing while nothing commits, so the leader stops counting once its blocks have waited for that same bound. It does
+//! the same while it holds requests back for disk space: its own ticks would commit, but no client could renew a timer.
 
 use lockstep_consensus::Moment;
 use lockstep_machine::TICK_MAX;
@@ -23,17 +24,20 @@ pub(crate) struct Ticker {
     /// The view that this replica leads, and the time of its last proposal or of the view's start.
     leading: Option<(View, Moment)>,
     committed: Height,
-    /// While blocks wait for a commit, the time from which the wait counts as an outage.
+    /// While blocks wait for a commit or requests are held back, the time from which the wait counts as an outage.
     outage_from: Option<Moment>,
 }
 
 impl Ticker {
-    /// Notes the view that this replica leads, if any, and the progress of its log.
-    pub fn observe(&mut self, now: Moment, leads: Option<View>, committed: Height, head: Height) {
+    /// Notes the view that this replica leads, if any, the progress of its log, and whether it holds requests back.
+    pub fn observe(&mut self, now: Moment, leads: Option<View>, committed: Height, head: Height, is_holding: bool) {
         if let Some(((_, since), outage_from)) = self.leading.as_mut().zip(self.outage_from.as_mut()) {
             (*since, *outage_from) = (since.plus(now.since(*outage_from)), now.max(*outage_from));
         }
-        if std::mem::replace(&mut self.committed, committed) != committed {
+        let has_committed = std::mem::replace(&mut self.committed, committed) != committed;
+        if is_holding {
+            self.outage_from.get_or_insert(now.plus(TICK_MAX));
+        } else if has_committed || head == committed {
             self.outage_from = (head > committed).then(|| now.plus(TICK_MAX));
         }
         if self.leading.map(|(view, _)| view) != leads {
@@ -50,7 +54,8 @@ impl Ticker {
 
     /// Returns the time of the next idle tick, given the microseconds that the next timer had left at the last tick.
     pub fn idle_tick_at(&self, next_timer: u64) -> Option<Moment> {
-        self.leading.map(|(_, since)| since.plus(idle_pause(next_timer)))
+        let at = self.leading.map(|(_, since)| since.plus(idle_pause(next_timer)));
+        at.filter(|at| self.outage_from.is_none_or(|outage_from| *at <= outage_from))
     }
 }
 

@@ -325,6 +325,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             tls: None,
             restore: None,
             warnings: Vec::new(),
+            time_ms: None,
             replica_id: convert::id_bytes(status.replica.as_bytes()),
             service_id: status.service.map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default(),
             version: status.version,

@@ -1,6 +1,6 @@
 //! A replica's status together with the machine-readable reason why it is not ready.
 
-use lockstep_types::{MachineStatus, NotReadyCode};
+use lockstep_types::{LogTime, MachineStatus, NotReadyCode};
 
 use crate::admin::ReplicaStatus;
 use crate::convert::WireError;
@@ -41,6 +41,8 @@ pub struct StatusReport {
     pub restore: Option<v1::RestoreStatus>,
     /// What is about to expire, fill up or drift too far, or has done so.
     pub warnings: Vec<Warning>,
+    /// The time that the replica would give to a call. `None` before bootstrap, and for a release that does not report it.
+    pub time: Option<LogTime>,
 }
 
 impl StatusReport {
@@ -58,6 +60,7 @@ impl StatusReport {
             tls: None,
             restore: None,
             warnings: Vec::new(),
+            time: None,
         }
     }
 }
@@ -77,6 +80,7 @@ impl From<StatusReport> for v1::StatusResponse {
             tls: report.tls,
             restore: report.restore,
             warnings: report.warnings.into_iter().map(Into::into).collect(),
+            time_ms: report.time.map(LogTime::as_millis),
             ..report.status.into()
         }
     }
@@ -98,6 +102,7 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
             tls: response.tls.take(),
             restore: response.restore.take(),
             warnings: Warning::of_known_kinds(&response.warnings),
+            time: response.time_ms.map(LogTime::from_millis),
             status: response.try_into()?,
             not_ready_code,
             machine,

@@ -153,6 +153,7 @@ fn v1_admin_calls_decode() {
         tls: None,
         restore: None,
         warnings: Vec::new(),
+        time_ms: None,
         replica_id: id(1),
         service_id: id(9),
         version: "0.1.0".to_owned(),

@@ -19,7 +19,8 @@ impl<D: Disk> Engine<D> {
     /// a timer or the space component needs one.
     pub(super) fn propose(&mut self, now: Moment) {
         let (committed, head) = (self.consensus.committed().height, self.consensus.chain().head().height);
-        self.ticker.observe(now, self.consensus.is_leader().then(|| self.consensus.view()), committed, head);
+        let leads = self.consensus.is_leader().then(|| self.consensus.view());
+        self.ticker.observe(now, leads, committed, head, self.space.held_since().is_some());
         if !self.consensus.is_leader() {
             return self.space.on_not_leader();
         }

@@ -45,6 +45,7 @@ impl<D: Disk> Engine<D> {
             feature_level: self.execution.summary().level,
             stall: self.execution.stall().map(ToString::to_string),
             is_rebuilding: self.is_rebuilding(),
+            time: self.clock.read(now).time,
             clock: self.clock.status(now, self.consensus.chain().log_time()),
             snapshots: self.snapshot_status(),
             divergence: self.divergence.status(),
@@ -156,7 +157,9 @@ impl<D: Disk> Engine<D> {
             None if self.divergence.is_halted() && self.consensus.is_leader() => true,
             None => self.consensus.chain().head().height > committed,
         };
-        self.observer.poll(now, committed, is_waiting);
+        // Held requests are not in the log, and the leader's own blocks keep committing meanwhile.
+        let held_since = self.space.held_since().filter(|_| self.requests.has_queued_commands());
+        self.observer.poll(now, committed, is_waiting, held_since);
     }
 
     fn snapshot_status(&self) -> SnapshotStatus {

@@ -167,6 +167,7 @@ pub(crate) struct Space {
     snapshot_height: Height,
     /// Whether a report has arrived since the last plan.
     has_news: bool,
+    held_since: Option<Moment>,
 }
 
 impl Space {
@@ -182,6 +183,7 @@ impl Space {
             proposed: None,
             snapshot_height: Height::ZERO,
             has_news: false,
+            held_since: None,
         }
     }
 
@@ -265,6 +267,11 @@ impl Space {
         self.has_news
     }
 
+    /// Returns the time since which every plan has held the writes back.
+    pub fn held_since(&self) -> Option<Moment> {
+        self.held_since
+    }
+
     /// Decides on the leader's next block. `queued_bytes` is the size of the commands that it could contain.
     pub fn plan(
         &mut self,
@@ -292,6 +299,7 @@ impl Space {
             DiskLevel::Low => Admission::Refuse(Refusals::Logged),
             DiskLevel::Critical => Admission::Refuse(Refusals::Unlogged),
         };
+        self.held_since = (admission == Admission::Hold).then(|| self.held_since.unwrap_or(now));
 
         // Logging the first capacity raises the feature level, which rules out a rollback to the previous release.
         let disk_low = level > DiskLevel::Normal;
@@ -338,6 +346,7 @@ impl Space {
     /// Forgets this replica's proposals, because another leader may replace them.
     pub fn on_not_leader(&mut self) {
         (self.proposed, self.snapshot_height, self.has_news) = (None, Height::ZERO, false);
+        self.held_since = None;
     }
 
     pub fn usage(&self, state: &Summary, supports_quotas: bool) -> Usage {

@@ -3,11 +3,13 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use lockstep_engine::{Answer, EngineOptions, Event, Operation, PeerMessage, Refusal, Resources};
+use lockstep_engine::{
+    Answer, DiskLevel, EngineOptions, Event, Operation, PeerMessage, Refusal, ReplicaCapacity, Resources, SpaceReport,
+};
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{Command, FailureCode, FeatureLevel, Outcome};
 
-use crate::group::{Group, slot};
+use crate::group::{Group, machine, slot};
 
 const MIB: u64 = 1 << 20;
 const SEGMENT_BYTES: u64 = 256 << 10;
@@ -195,6 +197,37 @@ fn write_waits_for_space_that_is_freed_soon() {
     assert_eq!(group.answers.get(&token), None);
     measure(&mut group, LARGE, 100);
     assert_eq!(group.answers.get(&token), Some(&replied(&KvReply::Written { version: 1 })));
+}
+
+#[test]
+fn held_writes_are_an_outage_for_timers_and_for_the_status() {
+    let (mut group, _) = machine::start();
+    group.announce_latest_level(1..=3);
+    let leader = group.leader().unwrap();
+    group.ask(leader, machine::plain(machine::SET_TIMER));
+    // A voter reports so while it writes the snapshot that will free its disk.
+    let report = |group: &mut Group, writable_bytes| {
+        let head = group.status(leader).head;
+        let capacity = ReplicaCapacity { state_bytes: 1 << 30, table_bytes: 1 << 30 };
+        let report = SpaceReport { capacity, head, writable_bytes, level: DiskLevel::Normal, wants_snapshot: None };
+        let (from, epoch) = (slot(group.follower()), group.status(leader).epoch);
+        group.deliver(leader, Event::Peer { from, epoch, message: PeerMessage::Space(report) });
+        group.run_for_ms(100);
+    };
+    report(&mut group, 0);
+    let renewal = group.send(leader, machine::plain(machine::SET_TIMER));
+    (0..35).for_each(|_| report(&mut group, 0));
+    assert_eq!((group.answers.get(&renewal), group.topics(leader)), (None, Vec::new()));
+    assert!(group.status(leader).symptoms.held_for >= Some(3_000_000));
+
+    report(&mut group, u64::MAX);
+    assert!(matches!(group.answers[&renewal], Answer::Outcome(Outcome::Replied { .. })));
+    assert_eq!((group.status(leader).symptoms.held_for, group.topics(leader)), (None, Vec::new()));
+
+    // The timer also continues after a hold during which no request arrived.
+    (0..20).for_each(|_| report(&mut group, 0));
+    report(&mut group, u64::MAX);
+    group.until("the timer fires", |group| group.topics(leader) == ["fired"]);
 }
 
 #[test]
