@@ -373,7 +373,7 @@ impl<S: Service> Archiver<'_, S> {
         }
         // Heads below the archive's end prove nothing, because those replicas lag or have lost blocks.
         let is_current = goal.is_some_and(|goal| (known..=writer.position.block.height).contains(&goal));
-        self.flush(writer, is_current.then_some(asked)).await?;
+        self.flush(writer, is_current.then(|| survey.limit(asked))).await?;
         while began.elapsed() + POLL_INTERVAL < duration {
             sleep(POLL_INTERVAL).await;
             if self.catch_up(writer, &mut tail, Height::ZERO).await? == Log::Compacted {

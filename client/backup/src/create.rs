@@ -64,7 +64,7 @@ pub(crate) async fn create_observed(
         return Ok(Created { backup, uploaded_bytes: 0, existed: true });
     }
     progress.report("waiting for a snapshot", 0, 0);
-    let requested = format::now();
+    let requested = survey.limit(format::now());
     let height = snapshot::take(service, survey).await?;
     let (uploaded, failures) = (Cell::new(0), BTreeMap::new());
     let mut creation = Creation { store, progress, name, genesis, requested, height, uploaded, failures };

@@ -129,7 +129,8 @@ impl Removal {
 /// nothing is removed.
 pub async fn prune(store: &Store, service: ServiceId, removal: &Removal) -> Result<Pruned, BackupError> {
     require_service(store, service).await?;
-    let lease = Lease::take(store, service, lease::PRUNE, format::seal(|_| {})).await?;
+    // An empty file needs no block, so a volume that is full can still be pruned.
+    let lease = Lease::take(store, service, lease::PRUNE, Bytes::new()).await?;
     let remove = async {
         let (pruned, objects) = find_unused(store, service, removal, lease.others().await?, false).await?;
         for (kind, names) in objects {

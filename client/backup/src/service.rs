@@ -1,7 +1,9 @@
 //! The running service, as a backup sees it.
 
+use std::collections::BTreeMap;
+
 use lockstep_client::{AdminClient, AdminError, Code, Epochs, ReplicaStatus, Role};
-use lockstep_types::{Configuration, FaultModel, Genesis, Height};
+use lockstep_types::{Configuration, FaultModel, Genesis, Height, LogTime, ReplicaId};
 
 use crate::BackupError;
 
@@ -23,6 +25,8 @@ pub struct Survey {
     /// The membership changes that are known without asking these voters.
     pub(crate) epochs: Epochs,
     committed_max: Option<Height>,
+    /// The time of the service, if a quorum has reported it.
+    time: Option<LogTime>,
     /// The followers come first, because the leader has the most other work.
     pub(crate) voters: Vec<(AdminClient, ReplicaStatus)>,
 }
@@ -42,13 +46,29 @@ impl Survey {
         let mut heads: Vec<Height> = voters.iter().map(|(_, status)| status.head).collect();
         heads.sort_unstable();
         let committed_max = heads.get(configuration.quorum() - 1).copied();
-        Survey { epochs: Epochs::new(&genesis), genesis, configuration, committed_max, voters }
+        Survey { epochs: Epochs::new(&genesis), genesis, configuration, committed_max, time: None, voters }
     }
 
     /// Adds the membership changes of the credentials. The voters of earlier epochs can then vouch for nothing.
     #[must_use]
     pub fn with_epochs(self, epochs: Epochs) -> Self {
         Survey { epochs, ..self }
+    }
+
+    /// Adds the times that the replicas have reported. The median of a quorum lies between two correct clocks.
+    #[must_use]
+    pub fn with_times(self, times: &BTreeMap<ReplicaId, LogTime>) -> Self {
+        let mut times: Vec<LogTime> =
+            self.configuration.voters().values().filter_map(|it| times.get(it)).copied().collect();
+        times.sort_unstable();
+        let time = (times.len() >= self.configuration.quorum()).then(|| times[(times.len() - 1) / 2]);
+        Survey { time, ..self }
+    }
+
+    /// Limits a reading of the local clock to the time of the service. The times in a store never decrease, so one
+    /// reading that is far ahead would date all later blocks wrongly.
+    pub(crate) fn limit(&self, local: LogTime) -> LogTime {
+        self.time.map_or(local, |time| time.min(local))
     }
 
     /// Disregards the heads in the statuses. The height of a fresh receipt counts in their place, if there is one.

@@ -13,7 +13,7 @@ use lockstep_client::{
     AdminClient, AdminError, ConnectionsStatus, Corruption, Epochs, MachineStatus, Membership, NotReadyCode,
     ReplicaStatus, RestoreStatus, Role, Routes, TimerFailure, TlsStatus, Usage, Warning, Way,
 };
-use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId, Slot};
+use lockstep_types::{FaultModel, Genesis, LogTime, ReplicaId, ServiceId, Slot};
 use tokio::task::JoinSet;
 
 use crate::agreement::{self, AddressReports};
@@ -59,6 +59,8 @@ pub struct Row {
     pub is_tls_failure: bool,
     /// What is about to expire, fill up or drift too far, or has done so.
     pub warnings: Vec<Warning>,
+    /// The time that the replica would give to a call.
+    pub time: Option<LogTime>,
 }
 
 impl Row {
@@ -82,6 +84,7 @@ impl Row {
             tls: None,
             is_tls_failure: false,
             warnings: Vec::new(),
+            time: None,
         }
     }
 
@@ -372,6 +375,7 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
             restore: report.restore,
             tls: report.tls,
             warnings: report.warnings,
+            time: report.time,
             ..Row::new(address, Some(report.status.replica), Ok(report.status))
         },
         Err(error) => {

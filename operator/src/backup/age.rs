@@ -78,7 +78,13 @@ pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveS
     match listed {
         Ok(report) => {
             let until = archived_until(report);
-            status.error = until.is_none().then(|| "the store has no archive to which a backup leads".to_owned());
+            status.error = match &until {
+                None => Some("the store has no archive to which a backup leads".to_owned()),
+                Some(until) if until.0.duration_since(now.0).as_secs() > STALE_SECONDS => {
+                    Some("its times lie in the future and cannot show its age; check the clocks".to_owned())
+                }
+                Some(_) => None,
+            };
             status.archived_until = until.or(status.archived_until.take());
             status.chain_from_height = report["archives"][0]["chainFromHeight"].as_i64();
             status.store_nearly_full = report["storeNearlyFull"] == true;

@@ -1,5 +1,7 @@
 //! Gives a backup the replicas of the service at the endpoints.
 
+use std::collections::BTreeMap;
+
 use lockstep_backup::{BackupError, Service, Survey};
 use lockstep_types::{Genesis, Height};
 use tokio::time::{Instant, timeout};
@@ -26,13 +28,14 @@ impl Source {
         let configuration = agreement::require_membership(&rows)?.configuration.clone();
         // A faulty replica may be posing as other voters. A signed read settles that, but costs a block.
         let admin = if rows.iter().any(|row| row.is_contested) { self.options.signed_admin()? } else { None };
-        let mut voters = Vec::new();
-        for Row { address, response, .. } in rows {
+        let (mut voters, mut times) = (Vec::new(), BTreeMap::new());
+        for Row { address, response, time, .. } in rows {
             let Ok(status) = response else { continue };
+            times.extend(time.map(|time| (status.replica, time)));
             voters.push((self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?, status));
         }
         let epochs = known_epochs(&self.options, &genesis);
-        let survey = Survey::new(genesis, configuration, voters).with_epochs(epochs);
+        let survey = Survey::new(genesis, configuration, voters).with_epochs(epochs).with_times(&times);
         let Some(admin) = admin else { return Ok(survey) };
         // A service that commits nothing still has blocks to read.
         Ok(survey.with_proven_height(timeout(STATUS_TIMEOUT, admin.height()).await.ok().and_then(Result::ok)))

@@ -12,10 +12,16 @@ const MARGIN_BYTES_MAX: u64 = 4 << 30;
 pub(super) fn warning(store: &Store, backup_bytes: u64) -> Option<String> {
     let system = rustix::fs::statvfs(store.directory()?).ok()?;
     let [free, total] = [system.f_bavail, system.f_blocks].map(|blocks| blocks.saturating_mul(system.f_frsize));
-    is_nearly_full(free, total, backup_bytes).then(|| {
-        let (url, free, total) = (one_line(store.url()), size(free), size(total));
-        format!("warning: the volume of {url} has only {free} of {total} free; enlarge it, or prune the store")
-    })
+    let (free, total) = if is_nearly_full(free, total, backup_bytes) {
+        (size(free), size(total))
+    } else if system.f_favail < system.f_files / 10 {
+        // An archive of a quiet service has many small files.
+        (system.f_favail.to_string(), format!("{} inodes", system.f_files))
+    } else {
+        return None;
+    };
+    let url = one_line(store.url());
+    Some(format!("warning: the volume of {url} has only {free} of {total} free; enlarge it, or prune the store"))
 }
 
 /// Prints the [`warning`], and returns whether there is one.

@@ -432,3 +432,53 @@ fn long_backup_includes_code_and_replays_its_calls() {
     assert_eq!(resumed.status.code(), Some(1), "{resumed:?}");
     assert!(String::from_utf8_lossy(&resumed.stderr).contains("skipped by a restore"), "{resumed:?}");
 }
+
+#[test]
+#[ignore = "slow, and needs faketime: tests/run backups"]
+fn long_backup_from_a_host_whose_clock_is_ahead_does_not_misdate_later_writes() {
+    let (source, target) = (Service::key_value(1), Service::key_value(1));
+    let (store, mut ahead) = (Store::directory(&source.dir), Store::directory(&source.dir));
+    let library = Command::new("faketime").args(["-m", "-f", "+1d", "printenv", "LD_PRELOAD"]).output().unwrap();
+    ahead.environment = vec![
+        ("LD_PRELOAD", String::from_utf8(library.stdout).unwrap().trim().to_owned()),
+        ("FAKETIME", "+1d".to_owned()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+    ];
+    let _archiver = source.archive(&ahead);
+    source.put_archived(&store, "colour", "blue");
+    let created = ok(source.at(ahead.command(&["create"])));
+    let now = jiff::Timestamp::now();
+    assert!(*text(&created["name"]) > *format!("backup-{}", now.strftime("%Y%m%d-999999")), "the clock is not ahead");
+    assert!(text(&created["time"]).parse::<jiff::Timestamp>().unwrap() <= now, "{created}");
+
+    source.put_archived(&store, "colour", "red");
+    let time = format!("{:.3}", jiff::Timestamp::now());
+    wait_until_current(&store);
+    source.put_archived(&store, "colour", "green");
+    ok(target.at(store.command(&["restore", "--to-time", &time])));
+    assert_eq!(target.value("colour"), "red");
+}
+
+#[test]
+#[ignore = "needs user namespaces: tests/run small-disks"]
+fn small_disk_of_a_store_warns_of_its_last_inodes_and_can_be_pruned_when_it_is_full() {
+    let service = Service::key_value(1);
+    let store = Store::directory(&service.dir);
+    for name in ["old", "new"] {
+        service.run(&["kv", "put", "name", name]);
+        ok(service.at(store.command(&["create", "--name", name])));
+    }
+    let script = r#"set -e
+        mkdir small && mount -t tmpfs -o size=16m,nr_inodes=200 tmpfs small && cp -R "$1" small/store
+        while [ "$(stat -f -c %d small)" -gt 10 ]; do mktemp -p small >/dev/null; done
+        "$0" backup list --store small/store >/dev/null
+        cat /dev/zero >small/filler || true
+        "$0" backup delete old --store small/store -o json"#;
+    let mut command = Command::new("unshare");
+    command.args(["--user", "--map-root-user", "--mount", "sh", "-c", script, env!("CARGO_BIN_EXE_lockstep")]);
+    let result = command.arg(&store.files).current_dir(service.dir.path()).output().unwrap();
+    let errors = String::from_utf8_lossy(&result.stderr);
+    assert!(errors.contains("has only 10 of 200 inodes free") && errors.contains("No space left"), "{errors}");
+    assert!(result.status.success(), "{errors}");
+    assert_eq!(serde_json::from_slice::<Value>(&result.stdout).unwrap()["removed"][0], "old");
+}

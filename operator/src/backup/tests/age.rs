@@ -41,6 +41,8 @@ fn archive_is_stale_if_it_is_old_unreadable_or_without_a_base() {
     }
     assert_eq!(status.as_ref().and_then(|status| status.age_seconds), Some(420));
     assert_eq!(check(&mut status, "08:09", until(Some("08:09:02"))), None);
+    let message = check(&mut status, "08:15", until(Some("20:00"))).expect("a problem");
+    assert!(message.contains("lie in the future"), "{message}");
 }
 
 #[test]
