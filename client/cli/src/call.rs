@@ -153,7 +153,7 @@ fn explain(error: MachineError) -> CliError {
             let advice = match failure.code {
                 FailureCode::OutOfSteps => "; the limit is spec.stateMachine.wasm.limits.steps",
                 FailureCode::OutOfMemory => "; the limit is spec.stateMachine.wasm.limits.memory",
-                FailureCode::NoCode => "; see `lockstep machine upload --help`",
+                FailureCode::NoCode => "; `lockstep machine status` shows what the service has",
                 FailureCode::ReadOnly => "; send the request with `call`",
                 _ => "",
             };

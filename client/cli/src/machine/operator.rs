@@ -40,9 +40,9 @@ impl Operator {
         let Operator { name, namespace, tools, named } = self;
         if *named == Some(id) {
             return format!(
-                "resource {name} names this code, so the operator activates it; to check, run:\n  {} -n {namespace} \
-                 -s {name} machine status",
-                tools.lockstep
+                "resource {name} names this code, so the operator activates it; to wait for that, run:\n  {} wait \
+                 --for=condition=CodeActive replicatedservice/{name} -n {namespace} --timeout=10m",
+                tools.kubectl
             );
         }
         let named = named.map_or_else(|| "no code".to_owned(), |named| format!("code {named}"));

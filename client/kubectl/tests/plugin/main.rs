@@ -159,6 +159,7 @@ fn upload_leaves_the_activation_to_the_operator() {
     assert!(text.contains("kubectl patch replicatedservice kv -n apps --type merge -p "), "{text}");
     let text = stdout_of(&naming(&second), &["machine", "upload", &module]);
     assert!(text.contains("resource kv names this code, so the operator activates it"), "{text}");
+    assert!(text.contains("kubectl wait --for=condition=CodeActive replicatedservice/kv -n apps"), "{text}");
     assert_eq!(kubectl(&kubeconfig, &["machine", "activate", &second]).status.code(), Some(2));
     assert_eq!(stdout_of(&kubeconfig, &["query", "variant"]), "1\n");
 
