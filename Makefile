@@ -5,7 +5,7 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long test-status image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help test test-fast test-long test-kind test-status image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -18,6 +18,9 @@ test-fast: ## make test without the cluster; needs no root
 
 test-long: ## mutants, planted bugs, fuzzing, instruction counts, torture, a rolling upgrade, and the other cluster scenarios; skips the steps that have passed, unless AGAIN=1
 	@tests/run long $(if $(AGAIN),--again)
+
+test-kind: ## the main scenarios on kind; without a running Docker, it needs root and starts a private engine
+	@tests/run kind
 
 test-status: ## shows which steps of make test-long are outstanding
 	@tests/run status

@@ -33,13 +33,10 @@ lacks_linux() { [[ $(uname -s) == Linux ]] || echo "Linux: the tests do not run 
 
 lacks_root() { is_root || echo 'root: the tests create network namespaces, cgroups and disks'; }
 
-# tests/cluster uses kind if Docker answers. Otherwise it runs the nodes on this machine.
+# tests/cluster uses kind if Docker answers. Otherwise it runs the nodes, or an engine for them, on this machine.
 lacks_cluster() {
-  case ${LOCKSTEP_CLUSTER_PROVIDER-} in
-  kind) program docker docker.io ;;
-  local) lacks_nodes ;;
-  *) [[ -z $(lacks_nodes) ]] || { has docker && timeout 20 docker info >/dev/null 2>&1; } || lacks_nodes ;;
-  esac
+  [[ -n $(lacks_nodes) ]] || return 0
+  { [[ ${LOCKSTEP_CLUSTER_PROVIDER-} != local ]] && has docker && timeout 20 docker info >/dev/null 2>&1; } || lacks_nodes
 }
 
 lacks_nodes() {
@@ -111,6 +108,8 @@ lacks_registry() { unpacked docker-registry; }
 lacks_shellcheck() { unpacked shellcheck; }
 
 lacks_valgrind() { installed_by_root valgrind valgrind; }
+
+lacks_faketime() { installed_by_root faketime faketime; }
 
 lacks_jq() { installed_by_root jq jq; }
 

@@ -46,6 +46,19 @@ cgroup_enter() { # GROUP: puts this very shell there
   done < <(cgroup_roots)
 }
 
+# A program that outlives this one: in its cgroup from the start, in a session
+# of its own, with none of our files and nothing of our environment, in which a
+# proxy, say, would mislead it.
+launch() { # GROUP LOG COMMAND…
+  local group=$1 log=$2
+  shift 2
+  (
+    cgroup_enter "$group"
+    exec env -i HOME=/ PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
+      setsid "$@" >>"$log" 2>&1 </dev/null 8>&- 9>&-
+  ) &
+}
+
 cgroup_dirs() { # GROUP: children first
   local root
   while read -r root; do

@@ -41,19 +41,6 @@ local_clear() {
   rm -rf --one-file-system "$state"
 }
 
-# A program that outlives this one: in its cgroup from the start, in a session
-# of its own, with none of our files and nothing of our environment, in which a
-# proxy, say, would mislead it.
-launch() { # GROUP LOG COMMAND…
-  local group=$1 log=$2
-  shift 2
-  (
-    cgroup_enter "$group"
-    exec env -i HOME=/ PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
-      setsid "$@" >>"$log" 2>&1 </dev/null 8>&- 9>&-
-  ) &
-}
-
 control_start() {
   cgroup_make "$group/control"
   launch "$group/control" "$state/logs/init.log" \

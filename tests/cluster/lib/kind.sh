@@ -31,10 +31,12 @@ kind_prepare() {
   [[ -z ${LOCKSTEP_KUBERNETES_VERSION-} ]] ||
     die "LOCKSTEP_KUBERNETES_VERSION does not apply to kind: set LOCKSTEP_KIND_IMAGE to a node image"
   for name in kind helm; do build_program "$name" >/dev/null; done
+  docker_answers || "$here/engine" prepare
 }
 
 kind_up() {
   local node image=${LOCKSTEP_KIND_IMAGE:-$(node_image "$here/../../packaging/kind.yaml")}
+  docker_answers || die "Docker is not running: start it, or use cluster run, which then starts a private engine"
   kind_prepare
   inotify_suffices "$image" || log "warning: pods may fail with \"too many open files\"; run: $raise_inotify"
   kind_clear

@@ -80,3 +80,23 @@ install_packages() { # [PACKAGE…]: these, or else all that are missing
   mapfile -t packages < <(missing_packages | sort -u)
   ((${#packages[@]} == 0)) || die "still missing after the installation: ${packages[*]}"
 }
+
+# Prints the path of an archive with a minimal Debian system and these packages. The first call needs root.
+debian_root() { # PACKAGE…
+  local archive tmp
+  archive=$cache/packages/debian-$(sha256sum <<<"$*" | cut -c1-12).tar
+  echo "$archive"
+  [[ ! -e $archive ]] || return 0
+  command -v debootstrap >/dev/null || install_packages debootstrap
+  log "creating a Debian system with $* (once; a few minutes)"
+  mkdir -p "$cache/packages"
+  tmp=$(mktemp -d "$cache/packages/.debian-XXXXXX")
+  # debootstrap mounts /proc and /sys in the new system. In a namespace, an interrupted run leaves no such mount.
+  unshare --mount --pid --fork debootstrap --variant minbase --include "$(IFS=, && echo "$*")" bookworm "$tmp/root" \
+    >"$tmp/log" 2>&1 || { tail "$tmp/log" >&2 && rm -rf --one-file-system "$tmp" && die "debootstrap failed: see above"; }
+  tar --create --file "$tmp/root.tar" --directory "$tmp/root" --exclude './var/cache/apt/*' \
+    --exclude './var/lib/apt/lists/*' --exclude './usr/share/doc/*' --exclude './usr/share/locale/*' . &&
+    mv "$tmp/root.tar" "$archive"
+  rm -rf --one-file-system "$tmp"
+  [[ -e $archive ]]
+}

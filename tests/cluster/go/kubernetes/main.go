@@ -1,6 +1,6 @@
-// Command kubernetes is etcd, every Kubernetes component and kubectl in one
-// binary: linking them together costs one build and a third of the disk that
-// seven binaries would. The component is the name that the binary is called
+// Command kubernetes is etcd, every Kubernetes component, kubeadm and kubectl in
+// one binary: linking them together costs one build and a third of the disk that
+// eight binaries would. The component is the name that the binary is called
 // by (a symbolic link named kubectl, say) or else its first argument.
 package main
 
@@ -22,6 +22,7 @@ import (
 	kubecontrollermanager "k8s.io/kubernetes/cmd/kube-controller-manager/app"
 	kubeproxy "k8s.io/kubernetes/cmd/kube-proxy/app"
 	kubescheduler "k8s.io/kubernetes/cmd/kube-scheduler/app"
+	kubeadm "k8s.io/kubernetes/cmd/kubeadm/app"
 	kubelet "k8s.io/kubernetes/cmd/kubelet/app"
 )
 
@@ -37,7 +38,7 @@ func main() {
 	name := filepath.Base(os.Args[0])
 	if !known(name) {
 		if len(os.Args) < 2 || !known(os.Args[1]) {
-			fmt.Fprintln(os.Stderr, "kubernetes: name a component: etcd, kubectl, kubelet, kube-apiserver, "+
+			fmt.Fprintln(os.Stderr, "kubernetes: name a component: etcd, kubeadm, kubectl, kubelet, kube-apiserver, "+
 				"kube-controller-manager, kube-scheduler or kube-proxy")
 			os.Exit(2)
 		}
@@ -47,6 +48,11 @@ func main() {
 	switch name {
 	case "etcd":
 		etcdmain.Main(os.Args)
+	case "kubeadm":
+		if err := kubeadm.Run(); err != nil {
+			fmt.Fprintln(os.Stderr, "kubeadm:", err)
+			os.Exit(1)
+		}
 	case "kubectl":
 		// As kubectl's own main does: its exit code is its error's.
 		if err := cli.RunNoErrOutput(kubectl.NewDefaultKubectlCommand()); err != nil {
@@ -59,5 +65,5 @@ func main() {
 
 func known(name string) bool {
 	_, component := components[name]
-	return component || name == "etcd" || name == "kubectl"
+	return component || name == "etcd" || name == "kubeadm" || name == "kubectl"
 }
