@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::cluster::{IMAGE, Node, text};
+use crate::cluster::{Node, text};
 use crate::failure::Failure;
 use crate::scope::Scope;
 use crate::service::Service;
@@ -119,7 +119,7 @@ impl ClientPod {
             mounted.iter().map(|(name, _)| json!({"name": name, "secret": {"secretName": name}})).collect();
         let place = json!({"kubernetes.io/hostname": node.name});
         let more = format!("    volumeMounts: {mounts}\n  volumes: {volumes}\n  nodeSelector: {place}\n");
-        let manifest = pod(name, IMAGE, &arguments, &more);
+        let manifest = pod(name, service.scope.cluster.image, &arguments, &more);
         client.scope.apply(&manifest).await?;
         wait::until(&format!("{name} writes"), STARTS_WITHIN, async || client.writes_beyond(0).await).await?;
         Ok(client)

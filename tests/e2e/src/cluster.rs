@@ -12,7 +12,9 @@ use crate::{Result, ensure};
 /// The namespace of the operator.
 pub const OPERATOR_NAMESPACE: &str = "lockstep-system";
 /// The image that `tests/cluster/build-image` builds.
-pub const IMAGE: &str = "localhost/lockstep:dev";
+const IMAGE: &str = "localhost/lockstep:dev";
+/// The image that `tests/cluster/build-release` builds.
+const RELEASED_IMAGE: &str = "localhost/lockstep:0.1.1";
 /// The image of this binary, which `tests/e2e/run` builds.
 pub const CLIENT_IMAGE: &str = "localhost/lockstep-e2e:dev";
 
@@ -24,6 +26,10 @@ pub struct Cluster {
     control_script: String,
     /// The path of the API server's audit log.
     pub audit_log: PathBuf,
+    /// The image of the operator and of client pods.
+    pub image: &'static str,
+    /// The directory of the charts that belong to the image.
+    pub charts: PathBuf,
     /// A hash that identifies this build of the image.
     pub image_hash: String,
     /// The root of the repository.
@@ -42,18 +48,24 @@ pub struct Node {
 impl Cluster {
     /// Reads the variables that `cluster env` sets.
     pub fn from_environment() -> Result<Self> {
-        let variable = |name: &str| {
-            env::var(name).map_err(|_| Failure(format!("{name} is not set: start the tests with tests/e2e/run")))
-        };
         variable("KUBECONFIG")?;
+        let repository = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
         Ok(Cluster {
             kubectl: variable("KUBECTL")?,
             helm: variable("HELM")?,
             control_script: variable("LOCKSTEP_CLUSTER")?,
             audit_log: variable("LOCKSTEP_AUDIT_LOG")?.into(),
             image_hash: variable("LOCKSTEP_IMAGE_HASH")?,
-            repository: PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../..")),
+            image: IMAGE,
+            charts: repository.join("charts"),
+            repository,
         })
+    }
+
+    /// Returns the same cluster with the image and the charts of the previous release.
+    pub fn with_previous_release(&self) -> Result<Self> {
+        let charts = PathBuf::from(variable("LOCKSTEP_RELEASE")?).join("charts");
+        Ok(Cluster { image: RELEASED_IMAGE, charts, image_hash: "released".to_owned(), ..self.clone() })
     }
 
     /// Returns the path of kubectl.
@@ -113,6 +125,10 @@ impl Cluster {
         ensure!(ready == wanted, "node {} has Ready {ready}", node.name);
         Ok(())
     }
+}
+
+fn variable(name: &str) -> Result<String> {
+    env::var(name).map_err(|_| Failure(format!("{name} is not set: start the tests with tests/e2e/run")))
 }
 
 /// The items of a list.

@@ -33,13 +33,14 @@ mod standby;
 mod tls;
 mod tutorial;
 mod unary;
+mod upgrade;
 
 use std::fmt;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 
-use crate::cluster::{Cluster, IMAGE, OPERATOR_NAMESPACE, items, text};
+use crate::cluster::{Cluster, OPERATOR_NAMESPACE, items, text};
 use crate::recovery::{Fault, Recoveries};
 use crate::scope::Scope;
 use crate::{Result, ensure, wait};
@@ -350,6 +351,13 @@ pub const TESTS: &[Test] = &[
         concurrent: true,
         run: |scope, _| Box::pin(recover::run(scope)),
     },
+    Test {
+        name: "upgrade",
+        description: "helm upgrades release 0.1.1 while a service of each kind is under load, and no call is lost",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(upgrade::run(scope)),
+    },
     // This test is last because it restricts the operator to one namespace.
     Test {
         name: "namespaced",
@@ -367,8 +375,8 @@ pub async fn install(cluster: &Cluster, namespace: Option<&str>) -> Result {
 
 /// Like [`install`], with the given number of operator replicas.
 pub async fn install_many(cluster: &Cluster, namespace: Option<&str>, operators: usize) -> Result {
-    let chart = |name: &str| cluster.repository.join("charts").join(name).display().to_string();
-    let (repository, tag) = IMAGE.rsplit_once(':').expect("the image has a tag");
+    let chart = |name: &str| cluster.charts.join(name).display().to_string();
+    let (repository, tag) = cluster.image.rsplit_once(':').expect("the image has a tag");
     let mut values = vec![
         format!("image.repository={repository}"),
         format!("image.tag={tag}"),

@@ -15,7 +15,8 @@ use crate::{Result, ensure, teller, wait};
 const BANK: &str = "LOCKSTEP_BANK";
 const WITHIN: Duration = Duration::from_secs(200);
 
-pub async fn run(scope: &Scope) -> Result {
+/// Deploys the bank, and starts its client.
+pub async fn start(scope: &Scope) -> Result<(Service, Code, CountingPod)> {
     let first = Code(fs::read(env::var(BANK)?)?);
     let service = Service::apply_wasm(scope, "bank", 3, &first, "").await?;
     let message = service.until_code_reason("WaitingForUpload").await?;
@@ -27,6 +28,11 @@ pub async fn run(scope: &Scope) -> Result {
     let endpoints = format!("{},{}", service.peers_endpoint(), service.endpoint());
     let client = CountingPod::start(scope, "teller", &[teller::FLAG, &endpoints]).await?;
     client.until_more().await?;
+    Ok((service, first, client))
+}
+
+pub async fn run(scope: &Scope) -> Result {
+    let (service, first, client) = start(scope).await?;
 
     let killed = kill_leader(&service).await?;
     until_restarted(&service, &killed).await?;

@@ -22,7 +22,7 @@ const EXAMPLE: &str = include_str!("../../../../examples/etcd.yaml");
 const LEASE: i64 = 7;
 
 /// Applies the example with another name and size, and with `more` appended to its spec.
-async fn apply(scope: &Scope, name: &str, replicas: usize, more: &str) -> Result<Service> {
+pub async fn apply(scope: &Scope, name: &str, replicas: usize, more: &str) -> Result<Service> {
     let manifest = EXAMPLE.replace("name: etcd", &format!("name: {name}"));
     scope.apply(&(manifest.replace("replicas: 3", &format!("replicas: {replicas}")) + more)).await?;
     Ok(Service { scope: scope.clone(), name: name.to_owned(), replicas, is_byzantine: false })
