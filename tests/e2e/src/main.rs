@@ -50,10 +50,10 @@ async fn main() -> ExitCode {
     {
         return unary::puts(address, puts).await;
     }
-    if let [flag, endpoints] = arguments.as_slice()
+    if let [flag, endpoints, pause_ms] = arguments.as_slice()
         && flag == teller::FLAG
     {
-        return counting_pod::exit(teller::run(endpoints).await);
+        return counting_pod::exit(teller::run(endpoints, pause_ms).await);
     }
     if let [flag, address] = arguments.as_slice()
         && flag == etcd_client::FLAG

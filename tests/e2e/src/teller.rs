@@ -13,29 +13,31 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
 
 use crate::cluster::number;
-use crate::{Result, ensure};
+use crate::{Result, ensure, fail};
 
-/// The flag that makes this binary act as the client: `e2e --bank HOST:PORT,…`. It counts its transfers.
+/// The flag that makes this binary act as the client: `e2e --bank HOST:PORT,… PAUSE-MS`. It counts its transfers.
 pub const FLAG: &str = "--bank";
 
 const TELLERS: usize = 4;
 const OPENING_BALANCE: u64 = 1_000_000;
 /// The time for which the client retries one request.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Limits the rate, because the whole cluster shares a few cores.
-const PAUSE: Duration = Duration::from_millis(20);
+const AUDIT_INTERVAL: Duration = Duration::from_millis(200);
 
 struct Bank {
     client: Client,
+    /// The time between two transfers of one teller.
+    pause: Duration,
     transfers: Cell<u64>,
     stopping: Cell<bool>,
 }
 
 /// Runs the client.
-pub async fn run(endpoints: &str) -> Result {
+pub async fn run(endpoints: &str, pause_ms: &str) -> Result {
+    let Ok(pause) = pause_ms.parse().map(Duration::from_millis) else { fail!("{pause_ms:?} is not a number") };
     let mut terminate = signal(SignalKind::terminate())?;
     let client = Client::connect(ClientOptions::new(endpoints.split(',')).with_timeout(TIMEOUT))?;
-    let bank = Bank { client, transfers: Cell::new(0), stopping: Cell::new(false) };
+    let bank = Bank { client, pause, transfers: Cell::new(0), stopping: Cell::new(false) };
     bank.call(None, json!({"open": {"account": "sink", "balance": 0}})).await?;
     for teller in 0..TELLERS {
         bank.call(None, json!({"open": {"account": format!("teller-{teller}"), "balance": OPENING_BALANCE}})).await?;
@@ -65,7 +67,7 @@ impl Bank {
             let reply = self.call(key, json!({"transfer": {"from": account, "to": "sink", "amount": 1}})).await?;
             ensure!(number(&reply, "/from") == OPENING_BALANCE - count, "transfer {count} of {account} gives {reply}");
             self.transfers.set(self.transfers.get() + 1);
-            sleep(PAUSE).await;
+            sleep(self.pause).await;
         }
         Ok(())
     }
@@ -75,7 +77,7 @@ impl Bank {
             let total = self.total().await?;
             ensure!(total == expected, "the total changed from {expected} to {total}");
             println!("{}", self.transfers.get());
-            sleep(10 * PAUSE).await;
+            sleep(AUDIT_INTERVAL).await;
         }
         Ok(())
     }

@@ -14,9 +14,11 @@ use crate::{Result, ensure, teller, wait};
 /// The variable in which `tests/e2e/run` passes the path of the bank's code.
 const BANK: &str = "LOCKSTEP_BANK";
 const WITHIN: Duration = Duration::from_secs(200);
+/// Limits the rate, because the whole cluster shares a few cores.
+const PAUSE: Duration = Duration::from_millis(20);
 
-/// Deploys the bank, and starts its client.
-pub async fn start(scope: &Scope) -> Result<(Service, Code, CountingPod)> {
+/// Deploys the bank, and starts a client that pauses between transfers.
+pub async fn start(scope: &Scope, pause: Duration) -> Result<(Service, Code, CountingPod)> {
     let first = Code(fs::read(env::var(BANK)?)?);
     let service = Service::apply_wasm(scope, "bank", 3, &first, "").await?;
     let message = service.until_code_reason("WaitingForUpload").await?;
@@ -26,13 +28,14 @@ pub async fn start(scope: &Scope) -> Result<(Service, Code, CountingPod)> {
     service.until_ready(WITHIN).await?;
 
     let endpoints = format!("{},{}", service.peers_endpoint(), service.endpoint());
-    let client = CountingPod::start(scope, "teller", &[teller::FLAG, &endpoints]).await?;
+    let client =
+        CountingPod::start(scope, "teller", &[teller::FLAG, &endpoints, &pause.as_millis().to_string()]).await?;
     client.until_more().await?;
     Ok((service, first, client))
 }
 
 pub async fn run(scope: &Scope) -> Result {
-    let (service, first, client) = start(scope).await?;
+    let (service, first, client) = start(scope, PAUSE).await?;
 
     let killed = kill_leader(&service).await?;
     until_restarted(&service, &killed).await?;

@@ -17,6 +17,8 @@ use crate::{Result, ensure, etcd_client, wait};
 const ROLLOUTS_WITHIN: Duration = Duration::from_secs(360);
 /// The load of the crash model's key-value service. Four services and their clients share a few cores.
 const LOAD: [&str; 4] = ["--concurrency", "2", "--rate", "50"];
+/// A restarted replica of the bank compiles its code and replays its log while the other services roll.
+const TELLER_PAUSE: Duration = Duration::from_millis(400);
 /// The feature level to which a Byzantine service moves by itself.
 const BYZANTINE_LEVEL: u16 = 5;
 
@@ -31,7 +33,7 @@ async fn upgrade(scope: &Scope) -> Result {
     old.cluster.helm(&["uninstall", "lockstep", "--namespace", OPERATOR_NAMESPACE, "--wait"]).await?;
     install(&old.cluster, None).await?;
 
-    let (bank, _, teller) = bank::start(old).await?;
+    let (bank, _, teller) = bank::start(old, TELLER_PAUSE).await?;
     let (ledger, signer) = byzantine::start(old).await?;
     let store = Service::start(old, "store", 3).await?;
     let writer = ClientPod::start_with(&store, "writer", &old.cluster.nodes().await?[1], &LOAD).await?;
@@ -47,7 +49,7 @@ async fn upgrade(scope: &Scope) -> Result {
 
     let began = Instant::now();
     install(&scope.cluster, None).await?;
-    wait::until("the rollouts", ROLLOUTS_WITHIN, async || {
+    wait::polling_every(Duration::from_secs(3), "the rollouts", ROLLOUTS_WITHIN, async || {
         for (service, before) in &services {
             all_replaced(service, before).await?;
             runs(service, scope.cluster.image).await?;
