@@ -36,7 +36,8 @@ lacks_root() { is_root || echo 'root: the tests create network namespaces, cgrou
 # tests/cluster uses kind if Docker answers. Otherwise it runs the nodes, or an engine for them, on this machine.
 lacks_cluster() {
   [[ -n $(lacks_nodes) ]] || return 0
-  { [[ ${LOCKSTEP_CLUSTER_PROVIDER-} != local ]] && has docker && timeout 20 docker info >/dev/null 2>&1; } || lacks_nodes
+  { [[ ${LOCKSTEP_CLUSTER_PROVIDER-} != local ]] && has docker && timeout 20 docker info >/dev/null 2>&1; } ||
+    lacks_nodes
 }
 
 lacks_nodes() {

@@ -70,7 +70,7 @@ fn options_that_the_command_line_mentions_exist() {
     }
     let (root, option) = (built(), Regex::new(r#"(?:[ `(]|\\n)--([a-z][a-z-]+)"#).unwrap());
     // The options of kubectl in the commands that the plugin advises.
-    let kubectl = Regex::new(r#"(?:\{kubectl\}|\{\} patch|`kubectl) [^"`]*"#).unwrap();
+    let kubectl = Regex::new(r#"(?:\{kubectl\}|\{\} (?:patch|wait)|`kubectl) [^"`]*"#).unwrap();
     let own = texts().into_iter().filter(|(path, _)| path.starts_with("client/cli/src/"));
     let mut faults = Vec::new();
     // `why` builds kubectl commands from parts.

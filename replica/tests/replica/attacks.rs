@@ -168,6 +168,7 @@ async fn send_part(body: &mut SendStream<Bytes>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "measures latencies, so it runs alone: tests/run attacks"]
 async fn replica_serves_in_bounded_memory_under_attack() {
     // The long election timeout keeps a busy machine from causing a leader change. So does the log level, because
     // tracing tens of thousands of requests in a debug build blocks the core thread for seconds.
