@@ -5,8 +5,8 @@
 //! leader also proposes blocks that contain nothing but a tick.
 //!
 //! The executor bounds each tick, so that an outage expires no timer. That is not enough for a leader that keeps
-//! proposing while nothing commits, so the leader stops counting once its blocks have waited for that same bound. It does
-//! the same while it holds requests back for disk space: its own ticks would commit, but no client could renew a timer.
+//! proposing while nothing commits, so the leader stops counting once its blocks have waited for that same bound. It
+//! does the same while it holds requests back for disk space: its ticks would commit, but nobody could renew a timer.
 
 use lockstep_consensus::Moment;
 use lockstep_machine::TICK_MAX;

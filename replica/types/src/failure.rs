@@ -64,7 +64,8 @@ failure_codes! {
         "the state machine emitted an event above 256 KiB, or its topic is not 1 to 128 visible ASCII characters";
     TooManyTimers = 11, "too_many_timers", "the state machine exceeded its limit of 262,144 timers";
     ReadOnly = 12, "read_only", "the state machine tried to change its state in a query";
-    NoCode = 13, "no_code", "the state machine's code is missing or not active yet; upload it, or wait for its activation";
+    NoCode = 13, "no_code",
+        "the state machine's code is missing or not active yet; upload it, or wait for its activation";
     Busy = 14, "busy", "a block or the table of idempotency keys is full, so this attempt was not executed; try again";
     KeyReused = 15, "key_reused", "the idempotency key was already used for a different request";
     Conflict = 16, "conflict", "another upload or activation of code interfered; start again";

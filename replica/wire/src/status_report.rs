@@ -41,7 +41,7 @@ pub struct StatusReport {
     pub restore: Option<v1::RestoreStatus>,
     /// What is about to expire, fill up or drift too far, or has done so.
     pub warnings: Vec<Warning>,
-    /// The time that the replica would give to a call. `None` before bootstrap, and for a release that does not report it.
+    /// The time that the replica would give to a call. `None` before bootstrap, and for release 0.1.1 or older.
     pub time: Option<LogTime>,
 }
 

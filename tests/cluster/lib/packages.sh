@@ -93,7 +93,8 @@ debian_root() { # PACKAGE…
   tmp=$(mktemp -d "$cache/packages/.debian-XXXXXX")
   # debootstrap mounts /proc and /sys in the new system. In a namespace, an interrupted run leaves no such mount.
   unshare --mount --pid --fork debootstrap --variant minbase --include "$(IFS=, && echo "$*")" bookworm "$tmp/root" \
-    >"$tmp/log" 2>&1 || { tail "$tmp/log" >&2 && rm -rf --one-file-system "$tmp" && die "debootstrap failed: see above"; }
+    >"$tmp/log" 2>&1 ||
+    { tail "$tmp/log" >&2 && rm -rf --one-file-system "$tmp" && die "debootstrap failed: see above"; }
   tar --create --file "$tmp/root.tar" --directory "$tmp/root" --exclude './var/cache/apt/*' \
     --exclude './var/lib/apt/lists/*' --exclude './usr/share/doc/*' --exclude './usr/share/locale/*' . &&
     mv "$tmp/root.tar" "$archive"
