@@ -99,3 +99,20 @@ fn old_version_of_a_busy_key_is_found_in_few_steps() {
     service.finish_compaction();
     assert_eq!(service.view().events(Default::default()).count(), 3);
 }
+
+/// etcd 3.7.3 loses the new value in this case, so the comparison with etcd leaves it out.
+#[test]
+fn compaction_keeps_a_key_that_its_revision_deleted_and_created_again() {
+    let mut service = Service::new();
+    service.run(put("key", "old", 0)).unwrap();
+    let revision = service.run(txn([delete("key", [0]), put("key", "new", 0)])).unwrap().revision;
+    let (key, value) = ("key".into(), "new".into());
+    let expected = pb::KeyValue { key, value, create_revision: revision, mod_revision: revision, version: 1, lease: 0 };
+
+    for request in [Request::Compact { revision }, Request::Reclaim] {
+        service.call(request).unwrap();
+        service.finish_compaction();
+        service.0.restart().unwrap();
+        assert_eq!(service.all(0), Ok(vec![expected.clone()]));
+    }
+}

@@ -33,11 +33,14 @@ pub struct Generator {
     pub compacted: i64,
     /// The request that continues the last range, if that had more keys.
     next_page: Option<pb::RangeRequest>,
+    /// The revisions that may have deleted a key and then created it again.
+    recreations: Vec<i64>,
 }
 
 impl Generator {
     pub fn new(seed: u64) -> Self {
-        Generator { random: StdRng::seed_from_u64(seed), revision: 1, compacted: 0, next_page: None }
+        let random = StdRng::seed_from_u64(seed);
+        Generator { random, revision: 1, compacted: 0, next_page: None, recreations: Vec::new() }
     }
 
     /// Learns from a reply which revisions and pages exist.
@@ -52,6 +55,11 @@ impl Generator {
                     ..request.clone()
                 });
             }
+            (Call::Operation(Operation::RequestTxn(txn)), _)
+                if contains(txn, &is_open_delete) && contains(txn, &|it| matches!(it, Operation::RequestPut(_))) =>
+            {
+                self.recreations.push(self.revision);
+            }
             _ => {}
         }
     }
@@ -64,7 +72,7 @@ impl Generator {
             47..51 => Call::Operation(Operation::RequestDeleteRange(self.delete())),
             51..79 => Call::Operation(Operation::RequestTxn(self.safe_txn())),
             79 => Call::Operation(self.near_limit()),
-            80..82 => Call::Compact(self.some_revision()),
+            80..82 => Call::Compact(self.safe_compaction()),
             82..87 => {
                 let ttl = self.pick(&[SEED_SECONDS_MAX, 3600, 86_400, TTL_MAX, TTL_MAX + 1]);
                 Call::Grant(pb::LeaseGrantRequest { id: self.pick(&LEASES), ttl })
@@ -123,14 +131,23 @@ impl Generator {
     /// etcd's check for duplicate keys misses deletes with an open end. It then panics if a put keeps the value or the
     /// lease of a key that the transaction has deleted.
     fn safe_txn(&mut self) -> pb::TxnRequest {
-        let deletes = |it: &Operation| matches!(it, Operation::RequestDeleteRange(it) if it.range_end == OPEN_END);
         let keeps = |it: &Operation| matches!(it, Operation::RequestPut(it) if it.ignore_value || it.ignore_lease);
         loop {
             let txn = self.txn(1);
-            if !(contains(&txn, &deletes) && contains(&txn, &keeps)) {
+            if !(contains(&txn, &is_open_delete) && contains(&txn, &keeps)) {
                 return txn;
             }
         }
+    }
+
+    /// The same gap lets one revision delete a key and create it again. A compaction at exactly that revision makes
+    /// etcd keep the tombstone and drop the new value, and it exits at the next read of the key.
+    fn safe_compaction(&mut self) -> i64 {
+        let mut revision = self.some_revision();
+        while self.recreations.contains(&revision) {
+            revision -= 1;
+        }
+        revision
     }
 
     fn txn(&mut self, depth: usize) -> pb::TxnRequest {
@@ -239,6 +256,10 @@ impl Generator {
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.random.random_range(0..choices.len())]
     }
+}
+
+fn is_open_delete(operation: &Operation) -> bool {
+    matches!(operation, Operation::RequestDeleteRange(delete) if delete.range_end == OPEN_END)
 }
 
 /// Returns whether any operation of a transaction matches, at any depth.
