@@ -52,8 +52,8 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
         eprintln!("lockstep: warning: the gateway is not ready: {error}");
     }
     writeln!(std::io::stdout(), "gateway for service {} listening on {address}", gateway.genesis().service)?;
-    gateway
-        .serve(listener, signals.next())
-        .await
-        .map_err(|error| CliError::Failed(format!("the gateway failed: {error}")))
+    let shutdown = Box::pin(async {
+        signals.next().await;
+    });
+    gateway.serve(listener, shutdown).await.map_err(|error| CliError::Failed(format!("the gateway failed: {error}")))
 }

@@ -1,5 +1,6 @@
 //! Tests of the gateway, and of the client library behind it, in front of four real Byzantine replicas.
 
+use futures::FutureExt;
 use lockstep_client::{Activation, Client, ClientOptions, Credentials};
 use lockstep_proof::{AdminPin, SecretKey, Signer};
 use lockstep_replica::Gateway;
@@ -41,7 +42,7 @@ struct Running {
 async fn start(client: Client) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let (address, (stop, stopped)) = (listener.local_addr().expect("an address").to_string(), oneshot::channel());
-    let task = tokio::spawn(Gateway::new(client).expect("the client signs").serve(listener, stopped));
+    let task = tokio::spawn(Gateway::new(client).expect("the client signs").serve(listener, stopped.map(drop).boxed()));
     let channel = Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy();
     Running { address, channel, stop, task }
 }

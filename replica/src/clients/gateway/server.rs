@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use lockstep_wire::limits::FRAME_BYTES_MAX;
 use lockstep_wire::v1::client_server::ClientServer;
 use lockstep_wire::v1::key_value_server::KeyValueServer;
@@ -14,7 +15,7 @@ use tokio::net::TcpListener;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::service::Routes;
-use tonic::transport::Server;
+use tonic::transport::{Error, Server};
 use tonic_health::pb::health_server::HealthServer;
 use tower::{ServiceExt, service_fn};
 
@@ -38,9 +39,17 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 impl Gateway {
     /// Serves calls until `shutdown` completes and the calls in flight have ended.
     ///
+    /// The futures are boxed so that this crate compiles the server. A generic or async function would compile a second
+    /// copy of the front ends into the CLI, which is optimised for size.
+    ///
     /// # Errors
     /// The server fails.
-    pub async fn serve(self, listener: TcpListener, shutdown: impl Future) -> Result<(), tonic::transport::Error> {
+    #[inline(never)]
+    pub fn serve(self, listener: TcpListener, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.serve_until(listener, shutdown))
+    }
+
+    async fn serve_until(self, listener: TcpListener, shutdown: impl Future) -> Result<(), Error> {
         let gateway = Arc::new(self);
         let router = Arc::new(Router::new(&gateway));
         let service = service_fn(move |request: Request<Body>| Arc::clone(&router).call(request));
