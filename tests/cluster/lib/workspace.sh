@@ -26,3 +26,17 @@ build_static() { # OUTPUT PROFILE CARGO-ARGUMENT…
   [[ $profile != dev ]] || folder=debug # the one that is not named after its profile
   echo "$output/$triple/${folder:-$profile}"
 }
+
+# Writes the sources of a released commit into a directory.
+unpack_release() { # COMMIT DIRECTORY
+  git -C "$repository" cat-file -e "$1^{commit}" 2>/dev/null ||
+    { echo "this clone does not have the released commit $1; run git fetch --unshallow" >&2 && return 1; }
+  mkdir -p "$2" && git -C "$repository" archive "$1" | tar -x -C "$2"
+}
+
+# Creates a build context for the last stage of the Dockerfile in $repository. It takes the place of the build stage.
+# The caller sources that tree's packaging/lib.sh.
+image_context() { # PROGRAMS DIRECTORY
+  stage_image "$1" "$2/image"
+  sed -n '/^FROM scratch/,$ { s/--from=build //; p }' "$repository/Dockerfile" >"$2/Dockerfile"
+}
