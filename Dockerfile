@@ -1,5 +1,5 @@
-# Builds the Lockstep image for linux/amd64 or linux/arm64. It contains three static programs and CA certificates, and no
-# shell. A pod names the program that it runs: /bin/lockstep-operator, /bin/lockstep-replica or /bin/lockstep.
+# Builds the Lockstep image for linux/amd64 or linux/arm64. It contains static programs and CA certificates, and no
+# shell. A pod names the program that it runs: /bin/lockstep-operator, /bin/lockstep, or its link /bin/lockstep-replica.
 
 # The compiler runs natively and cross-compiles, because emulation is many times slower. Docker's legacy builder sets
 # neither BUILDPLATFORM nor TARGETARCH, and builds for its own architecture.

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Functions that the packaging scripts share. They must work in bash 3.2 and with BSD tools, which macOS has.
 
-image_programs=(lockstep lockstep-operator lockstep-replica)
+image_programs=(lockstep lockstep-operator)
 
 die() { # MESSAGE…
   printf '%s: %s\n' "${0##*/}" "$*" >&2
@@ -29,6 +29,8 @@ stage_image() { # PROGRAMS ROOT
     [[ $(ldd "$1/$program" 2>/dev/null) != *'=>'* ]] || die "$1/$program is not static, and the image has no libraries"
     install -m 755 "$1/$program" "$root/bin/$program"
   done
+  # The CLI contains the replica, and runs it under this name.
+  ln -sfn lockstep "$root/bin/lockstep-replica"
   printf 'root:x:0:0:root:/:/bin/false\nnonroot:x:65532:65532:nonroot:/:/bin/false\n' >"$root/etc/passwd"
   printf 'root:x:0:\nnonroot:x:65532:\n' >"$root/etc/group"
   certificate_authorities >"$root/etc/ssl/certs/ca-certificates.crt"

@@ -255,7 +255,20 @@ impl Default for Args {
     }
 }
 
+/// Run one replica of a replicated service.
+#[derive(clap::Parser)]
+#[command(name = "lockstep-replica", version)]
+struct CommandLine {
+    #[command(flatten)]
+    args: Args,
+}
+
 impl Args {
+    /// Parses the command line of `lockstep-replica`. It exits after a usage error, `--help` or `--version`.
+    pub fn from_command_line() -> Self {
+        <CommandLine as clap::Parser>::parse().args
+    }
+
     /// Validates value ranges and the constraints between options.
     pub(crate) fn check(&self) -> Result<(), RunError> {
         let invalid = |option: &'static str, reason: String| Err(RunError::Option { option, reason });

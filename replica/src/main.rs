@@ -2,19 +2,9 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 /// Requests allocate many small buffers that other threads free, which is slow with the C library's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Run one replica of a replicated service.
-#[derive(Parser)]
-#[command(name = "lockstep-replica", version)]
-struct Cli {
-    #[command(flatten)]
-    args: lockstep_replica::Args,
-}
 
 fn main() -> ExitCode {
     lockstep_wasm::run_compiler_if_requested();
@@ -23,5 +13,5 @@ fn main() -> ExitCode {
     if let Ok(bug) = std::env::var("LOCKSTEP_PLANTED") {
         assert!(lockstep_types::planted::plant(&bug), "unknown planted bug {bug:?}");
     }
-    lockstep_replica::main(Cli::parse().args)
+    lockstep_replica::main(lockstep_replica::Args::from_command_line())
 }

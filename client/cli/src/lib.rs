@@ -60,4 +60,4 @@ pub use crate::commands::{Cli, Command, execute};
 pub use crate::error::CliError;
 pub use crate::options::{ServiceOptions, TokenOptions};
 pub use crate::output::{Output, OutputOptions};
-pub use crate::program::{block_on, run};
+pub use crate::program::{block_on, is_invoked_as, run};

@@ -1,9 +1,15 @@
 //! Runs a command as a program: sets up logging and a runtime, and reports the result.
 
 use std::io::IsTerminal as _;
+use std::path::Path;
 use std::process::ExitCode;
 
 use crate::{CliError, Command, credentials, execute};
+
+/// Returns whether this program was started under a file name, such as that of a link.
+pub fn is_invoked_as(name: &str) -> bool {
+    std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(name))
+}
 
 /// Runs a command and prints any error to standard error, prefixed with `program`.
 ///

@@ -260,3 +260,16 @@ fn put_without_a_value_does_not_hang_on_a_silent_pipe() {
     assert_eq!(output.status.code(), Some(2));
     assert!(stderr(&output).starts_with("lockstep: no value was given; "), "{output:?}");
 }
+
+#[test]
+fn link_with_the_name_of_the_replica_has_its_command_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let link = dir.path().join("lockstep-replica");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_lockstep"), &link).unwrap();
+
+    let version = Command::new(&link).arg("--version").output().unwrap().stdout;
+    assert_eq!(String::from_utf8(version).unwrap(), format!("lockstep-replica {}\n", env!("CARGO_PKG_VERSION")));
+    let output = Command::new(&link).env_clear().output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(stderr(&output).contains("Usage: lockstep-replica --data-dir"), "{}", stderr(&output));
+}

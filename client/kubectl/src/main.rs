@@ -14,7 +14,6 @@ mod recover;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -72,7 +71,7 @@ Examples:
 fn main() -> ExitCode {
     lockstep_wasm::run_compiler_if_requested();
     // This binary contains all commands, so a link to it that is named `lockstep` works as that program.
-    if std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with("lockstep")) {
+    if lockstep_cli::is_invoked_as("lockstep") {
         return lockstep_cli::run("lockstep", Cli::from_command_line().command);
     }
     let command = help::adapt(<Kubectl as clap::CommandFactory>::command());
