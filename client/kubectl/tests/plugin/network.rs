@@ -3,12 +3,10 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 
@@ -42,17 +40,16 @@ impl Server {
 
 /// Writes `ca.crt` to `dir`, and returns a TLS configuration for [`REMOTE`] and 127.0.0.1 that it has signed.
 pub fn tls(dir: &Path) -> Arc<ServerConfig> {
-    let script = format!(
-        "key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
-        openssl req -x509 $key -subj /CN=authority -keyout ca.key -out ca.crt &&
-        openssl req -x509 $key -subj /CN=server -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key \
-            -addext subjectAltName=DNS:{REMOTE},IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
-    );
-    let output = Command::new("sh").args(["-c", &script]).current_dir(dir).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let certificate = CertificateDer::from_pem_file(dir.join("tls.crt")).unwrap();
-    let key = PrivateKeyDer::from_pem_file(dir.join("tls.key")).unwrap();
-    Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate], key).unwrap())
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "authority");
+    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
+    std::fs::write(dir.join("ca.crt"), authority.pem()).unwrap();
+
+    let key = KeyPair::generate().unwrap();
+    let server = CertificateParams::new([REMOTE, "127.0.0.1"].map(str::to_owned)).unwrap();
+    let chain = vec![server.signed_by(&key, &authority).unwrap().into()];
+    Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key.into()).unwrap())
 }
 
 /// Formats a complete HTTP response.
