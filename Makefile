@@ -37,7 +37,7 @@ kind: ## runs the operator and an example on a local kind cluster; needs Docker,
 kind-down: ## deletes that cluster
 	@packaging/kind down
 
-crds: ## generates crds/, the chart's copy and docs/reference.md from operator/api
+crds: ## generates crds/, the chart's copy and docs/reference/resource.md from operator/api
 	cargo run --quiet -p lockstep-api --bin crdgen
 
 scripts: ## updates the golden scripts of the consensus tests; review the diff
@@ -55,7 +55,7 @@ simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 BYZ
 		$(if $(ETCD),--etcd) $(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) $(if $(OLD_KEYS),--old-keys) \
 		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 
-campaign: ## runs SEEDS=100000 new short seeds and adds them to the totals in docs/testing.md
+campaign: ## runs SEEDS=100000 new short seeds and adds them to the totals in docs/internals/testing.md
 	@replica/simulator/campaign --campaign $(if $(filter command%,$(origin SEEDS)),$(SEEDS),100000)
 
 torture: ## injects faults into real replicas under load; options: MINUTES=10 GROUPS=4 SERVICES=etcd,wasm SEED=n PLANTED=no-fsync
@@ -87,7 +87,7 @@ cluster-down: ## removes that cluster
 e2e: ## runs all end-to-end scenarios
 	@tests/e2e/run
 
-bench: ## compares Lockstep with etcd, runs bench-etcd, bench-scaling, bench-machines, bench-tls, bench-byzantine and bench-backup, and updates docs/performance.md; QUICK=1 is a smoke test
+bench: ## compares Lockstep with etcd, runs bench-etcd, bench-scaling, bench-machines, bench-tls, bench-byzantine and bench-backup, and updates docs/reference/performance.md; QUICK=1 is a smoke test
 	@QUICK=$(QUICK) tests/bench/run
 	@QUICK=$(QUICK) tests/bench/etcd
 	@QUICK=$(QUICK) tests/bench/machines
@@ -117,7 +117,7 @@ bench-byzantine: ## compares four Byzantine replicas with four CometBFT validato
 bench-backup: ## measures the cost of a backup under load and the size of the next one; option: MIB=1024
 	@QUICK=$(QUICK) MIB=$(MIB) tests/bench/backup
 
-bench-failover: ## measures leader kills and freezes and updates docs/performance.md; QUICK=1 measures 10 of each
+bench-failover: ## measures leader kills and freezes and updates docs/reference/performance.md; QUICK=1 measures 10 of each
 	@QUICK=$(QUICK) tests/bench/run failover
 
 bench-operator: ## measures the operator with 10, 100 and 1,000 services on a real Kubernetes

@@ -1,4 +1,4 @@
-# A service of three replicas that runs your own WebAssembly state machine. See docs/deploy.md.
+# A service of three replicas that runs your own WebAssembly state machine. See docs/guides/deploy.md.
 apiVersion: lockstep.dev/v1alpha1
 kind: ReplicatedService
 metadata:

@@ -1,4 +1,4 @@
-# A service of three replicas with etcd's v3 API, for etcdctl and etcd's client libraries. See docs/etcd.md.
+# A service of three replicas with etcd's v3 API, for etcdctl and etcd's client libraries. See docs/guides/etcd.md.
 apiVersion: lockstep.dev/v1alpha1
 kind: ReplicatedService
 metadata:

@@ -74,8 +74,9 @@ monitoring:
     # Installs the alerts in monitoring/alerts.yaml. They rely on the target labels that the PodMonitors set.
     enabled: false
     labels: {}
-    # The URL at which your team can read docs/runbooks.md. Each alert appends an anchor such as #lockstepnoleader.
-    runbooks: docs/runbooks.md
+    # The URL at which your team can read docs/reference/runbooks.md. Each alert appends an anchor such as
+    # #lockstepnoleader.
+    runbooks: docs/reference/runbooks.md
   dashboard:
     # Installs monitoring/dashboard.json in a ConfigMap, labelled for Grafana's dashboard sidecar.
     enabled: false

@@ -23,7 +23,7 @@
 
 /// Compiles the examples in the client API page as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/client-api.md")]
+#[doc = include_str!("../../docs/reference/client-api.md")]
 mod documented {}
 
 mod admin;

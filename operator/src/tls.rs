@@ -200,7 +200,7 @@ fn rejections(service: &Service, observed: &Observed) -> Vec<Problem> {
                 reason: TLS_UNSUPPORTED,
                 message: format!(
                     "pod {name} does not speak TLS, but the service requires it; use a newer image, or see \
-                     docs/tls.md#roll-back-to-release-010"
+                     docs/operations/tls.md#roll-back-to-release-010"
                 ),
             }),
             Contact::Unknown | Contact::NoHandshake | Contact::Tls | Contact::Plaintext => None,

@@ -235,7 +235,7 @@ fn make_next<D: Disk>(allocator: &Allocator<D>) -> bool {
 }
 
 /// Exits the process. After a failed write or sync the contents of the disk are unknown, so the state in memory cannot
-/// be trusted (docs/protocol.md#storage).
+/// be trusted (docs/internals/protocol.md#storage).
 pub(crate) fn stop(error: &CommitError) -> ! {
     tracing::error!(%error, "failed to write the log; exiting");
     eprintln!("lockstep replica: {error}");

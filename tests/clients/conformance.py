@@ -1,4 +1,4 @@
-"""Checks a service with Python's gRPC library, and checks the encodings that docs/client-api.md describes.
+"""Checks a service with Python's gRPC library, and checks the encodings that docs/reference/client-api.md describes.
 
 python conformance.py HOST:PORT
 """

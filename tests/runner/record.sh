@@ -6,7 +6,7 @@
 # execute their examples.
 
 record=docs/tallies/long.tsv
-sources=(. ':!docs/tallies' ':!docs/testing.md')
+sources=(. ':!docs/tallies' ':!docs/internals/testing.md')
 
 # Prints the sources that differ from a commit. It fails if this clone does not have the commit.
 changed_since() { # COMMIT

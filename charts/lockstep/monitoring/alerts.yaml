@@ -2,7 +2,7 @@
 # PrometheusRule.
 #
 # The chart's PodMonitors put the labels `namespace`, `pod` and `service` on every target. `service` is the name of the
-# ReplicatedService. Each alert has a section in docs/runbooks.md.
+# ReplicatedService. Each alert has a section in docs/reference/runbooks.md.
 #
 # Every selector starts with a `namespace` matcher that matches everything. The chart replaces it with the release's
 # namespace for operator metrics. For replica metrics it substitutes watchNamespace, or drops the matcher if that is
@@ -20,7 +20,7 @@ groups:
           description: >-
             ReplicatedService {{ $labels.resource_namespace }}/{{ $labels.resource }} has not been Ready for five
             minutes. See its conditions for the reason.
-          runbook_url: docs/runbooks.md#lockstepservicenotready
+          runbook_url: docs/reference/runbooks.md#lockstepservicenotready
       - alert: LockstepNotBackedUp
         expr: lockstep_operator_resource_backed_up{namespace=~".*"} == 0
         for: 30m
@@ -31,7 +31,7 @@ groups:
           description: >-
             The newest backup of {{ $labels.resource_namespace }}/{{ $labels.resource }} is old, failed or unverified,
             or so is its archive. See its condition BackedUp for the reason.
-          runbook_url: docs/runbooks.md#lockstepnotbackedup
+          runbook_url: docs/reference/runbooks.md#lockstepnotbackedup
       - alert: LockstepArchiveStale
         # The operator reads the store every five minutes.
         expr: time() - lockstep_operator_resource_archived_until_timestamp_seconds{namespace=~".*"} > 600
@@ -43,7 +43,7 @@ groups:
           description: >-
             The archive of {{ $labels.resource_namespace }}/{{ $labels.resource }} was last known to be current
             {{ $value | humanizeDuration }} ago. A restore would lose the writes since then.
-          runbook_url: docs/runbooks.md#locksteparchivestale
+          runbook_url: docs/reference/runbooks.md#locksteparchivestale
       - alert: LockstepNoLeader
         expr: >-
           max by (namespace, service) (lockstep_leader_known{namespace=~".*"}) == 0
@@ -56,7 +56,7 @@ groups:
           description: >-
             No replica of {{ $labels.namespace }}/{{ $labels.service }} has heard from a leader for one minute. Writes
             and linearizable reads are unavailable.
-          runbook_url: docs/runbooks.md#lockstepnoleader
+          runbook_url: docs/reference/runbooks.md#lockstepnoleader
       - alert: LockstepNotFaultTolerant
         expr: >-
           max by (namespace, service) (lockstep_failures_tolerated{namespace=~".*"}) == 0
@@ -70,7 +70,7 @@ groups:
           description: >-
             The leader of {{ $labels.namespace }}/{{ $labels.service }} reaches only a bare quorum of voters. The
             service is available, but losing one more replica will stop it.
-          runbook_url: docs/runbooks.md#lockstepnotfaulttolerant
+          runbook_url: docs/reference/runbooks.md#lockstepnotfaulttolerant
       - alert: LockstepReplicaMissing
         # The first term uses the leader's count of unresponsive voters, so a removed or not yet joined pod cannot hide
         # a missing one. The second term counts members that are not scraped, counting each pod once.
@@ -90,7 +90,7 @@ groups:
           description: >-
             {{ $value }} replicas of {{ $labels.namespace }}/{{ $labels.service }} have not responded to the leader or
             reported metrics for ten minutes. Their pods are not running or are unreachable.
-          runbook_url: docs/runbooks.md#lockstepreplicamissing
+          runbook_url: docs/reference/runbooks.md#lockstepreplicamissing
       - alert: LockstepReplicaNotReady
         expr: lockstep_ready{namespace=~".*"} == 0
         for: 10m
@@ -101,7 +101,7 @@ groups:
           description: >-
             Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} is running but has not been
             ready for ten minutes. It is lagging, has no leader, is fenced, or has not joined the service yet.
-          runbook_url: docs/runbooks.md#lockstepreplicanotready
+          runbook_url: docs/reference/runbooks.md#lockstepreplicanotready
       - alert: LockstepReplicaFenced
         expr: lockstep_fenced{namespace=~".*"} == 1
         for: 1m
@@ -112,7 +112,7 @@ groups:
           description: >-
             The state of pod {{ $labels.pod }} differs from that of a quorum, or is unreadable. The replica serves no
             reads until it has rebuilt its state, which has taken more than one minute.
-          runbook_url: docs/runbooks.md#lockstepreplicafenced
+          runbook_url: docs/reference/runbooks.md#lockstepreplicafenced
       - alert: LockstepFaultyReplica
         # The replicas pass evidence on. The median keeps a faulty replica's own metrics from raising or hiding it.
         expr: quantile by (namespace, service) (0.5, lockstep_byzantine_faulty_members{namespace=~".*"}) >= 1
@@ -124,7 +124,7 @@ groups:
           description: >-
             A member of {{ $labels.namespace }}/{{ $labels.service }} signed two conflicting votes or proposals. It is
             compromised or broken, or someone else has its key. Replace it.
-          runbook_url: docs/runbooks.md#lockstepfaultyreplica
+          runbook_url: docs/reference/runbooks.md#lockstepfaultyreplica
       - alert: LockstepDiverged
         # A replica that disagrees with a quorum is fenced immediately and counts no divergence. One that finds a fence
         # or an unreadable state at startup counts only a rebuild. increase() misses events before a process's first
@@ -148,7 +148,7 @@ groups:
             Within the last hour, pod {{ $labels.pod }} found that replica states differ or that its own state is
             unreadable. The service repairs this automatically, but the cause remains: faulty memory, a faulty disk or
             a nondeterministic state machine.
-          runbook_url: docs/runbooks.md#lockstepdiverged
+          runbook_url: docs/reference/runbooks.md#lockstepdiverged
       - alert: LockstepReplicaLags
         expr: lockstep_lag_blocks{namespace=~".*"} > 1000
         for: 5m
@@ -159,7 +159,7 @@ groups:
           description: >-
             Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} has been more than 1000
             blocks behind for five minutes. While it lags, it receives no requests and cannot cover for a failure.
-          runbook_url: docs/runbooks.md#lockstepreplicalags
+          runbook_url: docs/reference/runbooks.md#lockstepreplicalags
       - alert: LockstepLeaderChanges
         expr: max by (namespace, service) (increase(lockstep_leader_changes_total{namespace=~".*"}[15m])) > 4
         labels:
@@ -169,7 +169,7 @@ groups:
           description: >-
             The leader of {{ $labels.namespace }}/{{ $labels.service }} changed more than four times in 15 minutes.
             Each change delays requests by half a second or more.
-          runbook_url: docs/runbooks.md#lockstepleaderchanges
+          runbook_url: docs/reference/runbooks.md#lockstepleaderchanges
       - alert: LockstepRequestsSlow
         expr: >-
           histogram_quantile(0.99, sum by (namespace, service, le) (rate(lockstep_commit_seconds_bucket{namespace=~".*"}[5m]))) > 1
@@ -181,7 +181,7 @@ groups:
           description: >-
             The p99 write latency of {{ $labels.namespace }}/{{ $labels.service }} has exceeded one second for ten
             minutes. It is now {{ $value | humanizeDuration }}.
-          runbook_url: docs/runbooks.md#locksteprequestsslow
+          runbook_url: docs/reference/runbooks.md#locksteprequestsslow
       - alert: LockstepRequestsRefused
         expr: >-
           sum by (namespace, service) (
@@ -196,7 +196,7 @@ groups:
           description: >-
             Replicas of {{ $labels.namespace }}/{{ $labels.service }} have refused more than 1% of requests for five
             minutes. Clients retry until their deadline.
-          runbook_url: docs/runbooks.md#locksteprequestsrefused
+          runbook_url: docs/reference/runbooks.md#locksteprequestsrefused
       - alert: LockstepCertificateExpiring
         # Certificates are renewed after two thirds of their lifetime, which may be hours or months. A replica without
         # certificates reports 0.
@@ -213,7 +213,7 @@ groups:
           description: >-
             The certificate or the CA of pod {{ $labels.pod }} has not been renewed, and has
             {{ $value | humanizeDuration }} left. Once the certificate has expired, peers and clients refuse the replica.
-          runbook_url: docs/runbooks.md#lockstepcertificateexpiring
+          runbook_url: docs/reference/runbooks.md#lockstepcertificateexpiring
       - alert: LockstepLimitNear
         # Abandoned sessions fill the table of a healthy service too.
         expr: lockstep_warning{namespace=~".*",kind!="sessions"} == 1
@@ -224,7 +224,7 @@ groups:
           summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} is near a limit: {{ $labels.kind }}"
           description: >-
             Pod {{ $labels.pod }} has warned for five minutes that something is about to expire, fill up or drift too far.
-          runbook_url: docs/runbooks.md#locksteplimitnear
+          runbook_url: docs/reference/runbooks.md#locksteplimitnear
       - alert: LockstepLimitReached
         expr: lockstep_warning{namespace=~".*"} == 2
         for: 1m
@@ -234,7 +234,7 @@ groups:
           summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} has reached a limit: {{ $labels.kind }}"
           description: >-
             Pod {{ $labels.pod }} reports that something has expired, filled up or drifted too far, or that nothing commits.
-          runbook_url: docs/runbooks.md#locksteplimitreached
+          runbook_url: docs/reference/runbooks.md#locksteplimitreached
   - name: lockstep-disk
     rules:
       - alert: LockstepLogDamaged
@@ -250,7 +250,7 @@ groups:
           description: >-
             Pod {{ $labels.pod }} found its log corrupted when it started within the last hour. It fetches the missing
             blocks from the other replicas of {{ $labels.namespace }}/{{ $labels.service }}, but check its disk.
-          runbook_url: docs/runbooks.md#locksteplogdamaged
+          runbook_url: docs/reference/runbooks.md#locksteplogdamaged
       - alert: LockstepFileDamaged
         # Damage found at startup is counted before the first scrape, so increase() misses it. A damaged log has its own
         # alert.
@@ -267,7 +267,7 @@ groups:
           description: >-
             Within the last hour, pod {{ $labels.pod }} found a corrupted, missing or unreadable data file, which its
             log output names. The replica repairs the file automatically, but the cause remains.
-          runbook_url: docs/runbooks.md#lockstepfiledamaged
+          runbook_url: docs/reference/runbooks.md#lockstepfiledamaged
       - alert: LockstepReplicaReplaced
         # A replica generates a new identity on an empty data directory, so a pod with two identities has lost its data.
         expr: >-
@@ -281,7 +281,7 @@ groups:
           description: >-
             Pod {{ $labels.pod }} of service {{ $labels.namespace }}/{{ $labels.service }} changed its replica identity
             within the last hour. Its volume or data directory was lost or emptied.
-          runbook_url: docs/runbooks.md#lockstepreplicareplaced
+          runbook_url: docs/reference/runbooks.md#lockstepreplicareplaced
       - alert: LockstepSnapshotTrouble
         expr: lockstep_snapshot_trouble{namespace=~".*"} == 1
         for: 15m
@@ -292,7 +292,7 @@ groups:
           description: >-
             Pod {{ $labels.pod }} failed to write, read or fetch its last snapshot, so its log is not compacted and
             keeps growing. Alternatively, it found latent corruption in its log.
-          runbook_url: docs/runbooks.md#lockstepsnapshottrouble
+          runbook_url: docs/reference/runbooks.md#lockstepsnapshottrouble
       - alert: LockstepWalSlow
         expr: >-
           histogram_quantile(0.99, sum by (namespace, service, pod, le) (
@@ -306,7 +306,7 @@ groups:
           description: >-
             The p99 log sync latency of pod {{ $labels.pod }} has exceeded 100 ms for ten minutes. It is now
             {{ $value | humanizeDuration }}. Every write waits for the disks of a quorum.
-          runbook_url: docs/runbooks.md#lockstepwalslow
+          runbook_url: docs/reference/runbooks.md#lockstepwalslow
       - alert: LockstepVolumeFillingUp
         expr: >-
           lockstep_volume_available_bytes{namespace=~".*"} / lockstep_volume_size_bytes{namespace=~".*"} < 0.15
@@ -320,7 +320,7 @@ groups:
           description: >-
             The volume of pod {{ $labels.pod }} is {{ $value | humanizePercentage }} free. It is nearly full, or will be
             full within four hours at the last hour's rate. On full volumes, the service accepts only deletes.
-          runbook_url: docs/runbooks.md#lockstepvolumefillingup
+          runbook_url: docs/reference/runbooks.md#lockstepvolumefillingup
       - alert: LockstepStateNearQuota
         expr: >-
           max by (namespace, service) (
@@ -333,7 +333,7 @@ groups:
           summary: "The state of service {{ $labels.namespace }}/{{ $labels.service }} is near its quota"
           description: >-
             The state has {{ $value | humanizePercentage }} of its quota. At the quota, writes that grow it are refused.
-          runbook_url: docs/runbooks.md#lockstepstatenearquota
+          runbook_url: docs/reference/runbooks.md#lockstepstatenearquota
       - alert: LockstepDiskLow
         expr: lockstep_disk_low{namespace=~".*"} == 1
         for: 1m
@@ -343,7 +343,7 @@ groups:
           summary: "The volume of replica {{ $labels.namespace }}/{{ $labels.pod }} is full"
           description: >-
             The volume of pod {{ $labels.pod }} has only its reserve left. Writes other than deletes may be refused.
-          runbook_url: docs/runbooks.md#lockstepdisklow
+          runbook_url: docs/reference/runbooks.md#lockstepdisklow
   - name: lockstep-operator
     rules:
       - alert: LockstepOperatorDown
@@ -359,7 +359,7 @@ groups:
           description: >-
             No operator has held the lease or been scraped for five minutes. Services keep running, but lost replicas
             are not replaced and changes to resources are not applied.
-          runbook_url: docs/runbooks.md#lockstepoperatordown
+          runbook_url: docs/reference/runbooks.md#lockstepoperatordown
       - alert: LockstepReconcileErrors
         expr: sum by (namespace) (increase(lockstep_operator_passes_total{namespace=~".*",result="failed"}[15m])) > 5
         for: 5m
@@ -370,4 +370,4 @@ groups:
           description: >-
             More than five reconciles failed in 15 minutes. See the operator's log and the conditions of its resources
             for the errors.
-          runbook_url: docs/runbooks.md#lockstepreconcileerrors
+          runbook_url: docs/reference/runbooks.md#lockstepreconcileerrors

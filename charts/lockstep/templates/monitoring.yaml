@@ -72,7 +72,7 @@ spec:
   {{- else }}
   {{- $alerts = $alerts | replace (printf "{%s}" $any) "" | replace (printf "{%s," $any) "{" }}
   {{- end }}
-  {{- $alerts | replace "runbook_url: docs/runbooks.md#" (printf "runbook_url: %s#" $monitoring.rules.runbooks) | nindent 2 }}
+  {{- $alerts | replace "runbook_url: docs/reference/runbooks.md#" (printf "runbook_url: %s#" $monitoring.rules.runbooks) | nindent 2 }}
 {{- end }}
 {{- if $monitoring.dashboard.enabled }}
 ---

@@ -1,4 +1,5 @@
-//! Recovery from a lost quorum: reads the surviving data directories, and never changes them (`docs/recovery.md`).
+//! Recovery from a lost quorum: reads the surviving data directories, and never changes them
+//! (`docs/operations/recovery.md`).
 //!
 //! [`Survivor`] inspects one directory and can load its state. [`plan`] ranks the [`VolumeReport`]s, which may also
 //! come from other processes as JSON, and explains what a recovery would lose. [`restore`](crate::restore) does the

@@ -1,4 +1,4 @@
-//! Imports a state into a new service, in either fault model (`docs/protocol.md#import`).
+//! Imports a state into a new service, in either fault model (`docs/internals/protocol.md#import`).
 //!
 //! Every step is safe to repeat, and the service reports how far it is. A restore therefore continues after a failed
 //! call, and a second run continues where the first one stopped.

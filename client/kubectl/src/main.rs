@@ -40,7 +40,7 @@ use list::{ListArgs, Listed};
 #[command(
     max_term_width = 100,
     after_help = "\
-The plugin uses your kubeconfig. docs/cli.md lists the permissions that each command needs.\n\n\
+The plugin uses your kubeconfig. docs/reference/cli.md lists the permissions that each command needs.\n\n\
 Examples:\n  kubectl lockstep list -A\n  kubectl lockstep status -s kv\n  kubectl lockstep kv put hello world\n  \
 kubectl lockstep why -n apps -s kv"
 )]

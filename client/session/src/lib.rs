@@ -3,7 +3,7 @@
 //! A client that gets no response cannot tell whether its request was executed. Sessions make it safe to retry anyway.
 //! The client opens a session through the log and gives each write a sequence number. The replicated session table
 //! executes each (session, sequence) pair at most once, and answers a repeated one with the stored reply. See
-//! `docs/protocol.md#sessions`.
+//! `docs/internals/protocol.md#sessions`.
 //!
 //! [`Session`] is a pure state machine: [`Session::step`] takes the time and one [`Input`] and returns [`Action`]s. It
 //! does no I/O, reads no clock, and derives its randomness from a seed. `lockstep-client` drives it with real

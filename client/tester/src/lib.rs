@@ -1,5 +1,5 @@
 //! Tests a state machine for determinism on simulated replicas. This is the library behind `lockstep machine test`
-//! (`docs/machine-testing.md`).
+//! (`docs/guides/machine-testing.md`).
 //!
 //! A *reference* run executes the [`Requests`] with a new instance for each call, so no call can see what another one
 //! left in memory. Simulated replicas then execute the same calls in blocks of random sizes, with crashes, snapshots

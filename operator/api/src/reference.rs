@@ -1,4 +1,4 @@
-//! The generator of `docs/reference.md`, which renders the CRD's schema as Markdown.
+//! The generator of `docs/reference/resource.md`, which renders the CRD's schema as Markdown.
 
 mod reasons;
 
@@ -11,7 +11,7 @@ use crate::{GROUP, KIND, VERSION};
 use reasons::{CONDITIONS, EVENTS, REASONS};
 
 /// The path of the page, relative to the workspace root.
-pub const FILE: &str = "docs/reference.md";
+pub const FILE: &str = "docs/reference/resource.md";
 
 /// Fields with standard Kubernetes types, which the page does not expand.
 const KUBERNETES_TYPES: &[&str] = &[

@@ -14,7 +14,7 @@ pub struct Problem {
     pub message: String,
 }
 
-/// The kind of a [`Problem`]. `docs/reference.md` describes each.
+/// The kind of a [`Problem`]. `docs/reference/resource.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     ConfigMapMissing,

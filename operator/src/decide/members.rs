@@ -1,4 +1,4 @@
-//! Membership changes: replacing lost replicas and scaling (docs/protocol.md#membership).
+//! Membership changes: replacing lost replicas and scaling (docs/internals/protocol.md#membership).
 //!
 //! A new replica is added as a standby, joins, catches up and is then promoted to a voter. A lost voter is removed only
 //! after its replacement votes. When scaling down, the member is removed first, and its pod and claim afterwards. Two

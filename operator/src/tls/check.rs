@@ -86,8 +86,9 @@ fn invalid(message: String) -> Unusable {
 }
 
 fn holder(secrets: &Secrets, name: &str, identity: &Identity, now: SystemTime) -> Result<Holder, Unusable> {
-    Holder::usable(secrets.get(name), identity, now)
-        .map_err(|cause| invalid(format!("Secret {name} is not usable: {}; see docs/tls.md", quoted(&cause))))
+    Holder::usable(secrets.get(name), identity, now).map_err(|cause| {
+        invalid(format!("Secret {name} is not usable: {}; see docs/operations/tls.md", quoted(&cause)))
+    })
 }
 
 /// Checks that a replica can start with the replicas' Secret.

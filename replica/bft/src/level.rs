@@ -1,4 +1,4 @@
-//! Decides when a Byzantine service moves to feature level 5 (`docs/protocol-byzantine.md#feature-level`).
+//! Decides when a Byzantine service moves to feature level 5 (`docs/internals/protocol-byzantine.md#feature-level`).
 //!
 //! The first block with a tick raises the level. An older release cannot decode that block, so the raise cuts off
 //! every member that still runs one. The voters therefore wait for all members, but not for ever, because a faulty

@@ -32,7 +32,7 @@
 //! on any thread, passes it to [`Replica::receive`], calls [`Replica::poll`] and carries out the [`Effects`]. A message
 //! that no correct replica would send is reported as a [`Fault`] and changes nothing.
 //!
-//! `docs/protocol-byzantine.md` specifies the protocol.
+//! `docs/internals/protocol-byzantine.md` specifies the protocol.
 
 mod ballots;
 mod barrier;

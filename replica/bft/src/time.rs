@@ -1,4 +1,5 @@
-//! The two times in a block: what a proposer states, and what a voter accepts (`docs/protocol-byzantine.md#time`).
+//! The two times in a block: what a proposer states, and what a voter accepts
+//! (`docs/internals/protocol-byzantine.md#time`).
 //!
 //! The *timestamp* is the time of day, which voters compare with their wall clocks. The *tick* advances the service
 //! clock, which drives timers and the age of idempotency keys. Voters compare it with their monotonic clocks, so no

@@ -1,5 +1,5 @@
-//! Catch-up: fetching missing blocks from any peer (`docs/protocol.md#catch-up`; Viewstamped Replication Revisited
-//! §5.2).
+//! Catch-up: fetching missing blocks from any peer (`docs/internals/protocol.md#catch-up`; Viewstamped Replication
+//! Revisited §5.2).
 //!
 //! In Raft the leader repairs each follower's log. Here the lagging replica pulls, preferably from another follower. It
 //! names a block that it has (the anchor) and the block that it wants to reach (the tip). A peer that has the tip sends

@@ -125,7 +125,7 @@ pub enum Input {
     /// The snapshot requested by [`Effects::install`] could not be fetched.
     InstallFailed,
     /// Fences or unfences the replica. The host fences it while its state may have diverged
-    /// (`docs/protocol.md#divergence`).
+    /// (`docs/internals/protocol.md#divergence`).
     ///
     /// A fenced replica still replicates and votes, because its log is intact. It confirms no reads, offers no snapshot
     /// and starts no election. It leads only as a last resort, while no other voter can.

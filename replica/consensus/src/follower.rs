@@ -1,4 +1,4 @@
-//! The follower: accepting a leader's blocks and acknowledging them (`docs/protocol.md#replication`).
+//! The follower: accepting a leader's blocks and acknowledging them (`docs/internals/protocol.md#replication`).
 //!
 //! A follower accepts messages from the leader of its current view or of a higher one. It appends a proposed block if
 //! the parent is on its chain. The parent's hash covers the whole history, so this check does the job of Raft's

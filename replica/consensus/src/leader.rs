@@ -1,4 +1,4 @@
-//! The leader: proposing blocks, counting acknowledgements and committing (`docs/protocol.md#replication`).
+//! The leader: proposing blocks, counting acknowledgements and committing (`docs/internals/protocol.md#replication`).
 //!
 //! A new leader first proposes an empty block, the no-op. Its chain may end with blocks of earlier views, and it cannot
 //! commit those by counting acknowledgements: a chain with a higher rank could still replace them (Raft §5.4.2, Figure

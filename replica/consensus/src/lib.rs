@@ -68,7 +68,7 @@
 //! An invalid or stale message is reported in [`Effects::rejected`]. Assertions stop a replica whose own invariants are
 //! broken, or that sees two different blocks with the same view and height.
 //!
-//! `docs/protocol.md` specifies the protocol and describes the counterexamples that comments cite by name.
+//! `docs/internals/protocol.md` specifies the protocol and describes the counterexamples that comments cite by name.
 //! `testscripts/RULES.md` maps each rule to its source line and to a script that fails without it.
 #![cfg_attr(not(test), no_std)]
 

@@ -1,4 +1,4 @@
-//! Membership changes and quorums (`docs/protocol.md#membership`; Raft thesis §4).
+//! Membership changes and quorums (`docs/internals/protocol.md#membership`; Raft thesis §4).
 //!
 //! The configuration is stored in the chain. A block can carry one change, which adds a standby, promotes a standby or
 //! removes a member. The change applies to the blocks above it. A leader proposes a change only when its no-op and all

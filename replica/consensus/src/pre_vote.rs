@@ -1,5 +1,5 @@
 //! Pre-vote: a replica votes for a view change only after a quorum has said that it would too (Raft thesis §9.6;
-//! `docs/protocol.md#view-changes`).
+//! `docs/internals/protocol.md#view-changes`).
 //!
 //! A vote is durable and locks its sender out of the current view. If replicas voted whenever they missed a few
 //! heartbeats, one bad link would force a view change on the whole service. A pre-vote (`PreCheck`) commits neither

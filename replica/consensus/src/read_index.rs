@@ -1,4 +1,4 @@
-//! Linearizable reads without a log write. This is Raft's ReadIndex (thesis §6.4; `docs/protocol.md#reads`).
+//! Linearizable reads without a log write. This is Raft's ReadIndex (thesis §6.4; `docs/internals/protocol.md#reads`).
 //!
 //! A leader cannot simply read its own state, because a newer leader may have committed writes without its knowledge.
 //! It therefore notes its committed height, starts a round of heartbeats, and waits for a quorum to reply. The host

@@ -1,5 +1,5 @@
 //! Snapshots as consensus sees them: accepting an offer, installing a snapshot and compacting the chain
-//! (`docs/protocol.md#snapshots`).
+//! (`docs/internals/protocol.md#snapshots`).
 //!
 //! The host creates, transfers and stores snapshots. The core only knows a snapshot's block, which is always committed.
 //! A peer that has compacted the requested blocks offers a snapshot instead. The core asks the host to install it, and

@@ -1,4 +1,4 @@
-//! Adding fetched blocks to the chain (`docs/protocol.md#catch-up`).
+//! Adding fetched blocks to the chain (`docs/internals/protocol.md#catch-up`).
 //!
 //! Blocks that extend the head are appended at once. Blocks that branch off below the head are staged in memory until
 //! they outrank the head, and only then replace the diverged suffix. Truncating earlier would lower the rank that this

@@ -1,4 +1,4 @@
-//! View changes: voting for a new view and becoming its leader (`docs/protocol.md#view-changes`; Viewstamped
+//! View changes: voting for a new view and becoming its leader (`docs/internals/protocol.md#view-changes`; Viewstamped
 //! Replication Revisited §4.2).
 //!
 //! After a successful pre-vote, a replica picks the next view and votes for it by persisting and broadcasting a

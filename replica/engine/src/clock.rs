@@ -1,4 +1,4 @@
-//! The time of day that this replica gives to blocks and queries (`docs/protocol.md#time`).
+//! The time of day that this replica gives to blocks and queries (`docs/internals/protocol.md#time`).
 //!
 //! Log time never decreases, so one reading of a clock that is far ahead would freeze it. Two filters keep such a
 //! reading out:

@@ -1,4 +1,4 @@
-//! Decides when a leader may raise the service's feature level (`docs/protocol.md#feature-levels`).
+//! Decides when a leader may raise the service's feature level (`docs/internals/protocol.md#feature-levels`).
 //!
 //! The leader raises the level only when a command needs it. A service that uses no new feature can therefore still be
 //! rolled back to the previous release.

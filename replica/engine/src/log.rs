@@ -32,7 +32,8 @@
 //! [`Log::open`] replays the WAL against every possible base and picks the lowest one from which the blocks form an
 //! unbroken chain to the end of the log. The WAL discards a torn tail by itself. If it finds corruption, the engine
 //! truncates the log and fetches the lost blocks from its peers. The [`recovery`] module explains how that stays safe,
-//! and [`reservation`] covers the case in which the latest metadata is lost too. See `docs/protocol.md#storage`.
+//! and [`reservation`] covers the case in which the latest metadata is lost too. See
+//! `docs/internals/protocol.md#storage`.
 
 mod base;
 mod certified;

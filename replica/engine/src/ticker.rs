@@ -1,4 +1,4 @@
-//! The leader's part of the service clock (`docs/protocol.md#timers`).
+//! The leader's part of the service clock (`docs/internals/protocol.md#timers`).
 //!
 //! Each block starts with a tick that carries the time since the leader's previous proposal. A leader counts only time
 //! within its own view, so the ticks of different leaders never cover the same interval. While timers are set, an idle

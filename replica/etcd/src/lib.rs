@@ -1,4 +1,4 @@
-//! The state machine behind etcd's v3 API (`docs/etcd.md`). The crate does no I/O.
+//! The state machine behind etcd's v3 API (`docs/guides/etcd.md`). The crate does no I/O.
 //!
 //! The machine is a multi-version store. Each change of a key is an *event* with a [`Position`]: the revision of its
 //! request and its index within that request. Events are immutable and link to the previous event of their key, so the

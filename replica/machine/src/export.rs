@@ -1,4 +1,4 @@
-//! Turns a state into the steps that import it into a new service (`docs/protocol.md#import`).
+//! Turns a state into the steps that import it into a new service (`docs/internals/protocol.md#import`).
 //!
 //! The contents are a stream of *records*: first the store, and then the system tables that belong to the machine, each
 //! in key order. A record is one byte for its store, a key and a value. The stream is cut into parts of equal size,

@@ -1,5 +1,5 @@
 //! A state machine that diverges on request, for drills and tests of divergence handling
-//! (`docs/protocol.md#divergence`). Never use it in production.
+//! (`docs/internals/protocol.md#divergence`). Never use it in production.
 //!
 //! It behaves like [`KeyValue`], except that the replica called NAME writes a wrong value for puts to two keys:
 //!

@@ -11,7 +11,8 @@
 //! 3. *Record and evict.* The replies are cached in the session table. Sessions over the limits are then evicted, with
 //!    effect from the next block.
 //! 4. *Digest.* The previous digest, the block hash, the ordered writes, the outcomes and the evictions are hashed into
-//!    the next execution digest. Replicas compare digests to detect divergence (`docs/protocol.md#divergence`).
+//!    the next execution digest. Replicas compare digests to detect divergence
+//!    (`docs/internals/protocol.md#divergence`).
 //!
 //! The executor also counts the bytes of the blocks, so that all replicas take snapshots at the same heights
 //! ([`Applied::snapshot_point`]). The engine stores, transfers and agrees on the snapshots.

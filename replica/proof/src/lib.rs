@@ -13,7 +13,7 @@
 //!
 //! Verification has two halves. [`verify`] checks that the signatures are valid, which is slow but needs no state. The
 //! `check` methods test that the signers are the right ones, which is fast but needs the membership. A replica runs the
-//! first half on any thread and the second on its consensus thread. See `docs/protocol-byzantine.md`.
+//! first half on any thread and the second on its consensus thread. See `docs/internals/protocol-byzantine.md`.
 
 // Programs depend on this crate, so a new public type must be able to grow.
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]

@@ -72,8 +72,8 @@
 //! rare states occurred, and a large batch of seeds fails if any of them never did. Builds with `--cfg planted` contain
 //! deliberate bugs, which `make planted` requires the checkers to find.
 //!
-//! When a seed fails, [`shrink`] removes the faults that the failure does not need. `docs/testing.md` lists the
-//! commands and describes what is not simulated.
+//! When a seed fails, [`shrink`] removes the faults that the failure does not need. `docs/internals/testing.md` lists
+//! the commands and describes what is not simulated.
 
 pub mod byzantine;
 pub mod checkers;

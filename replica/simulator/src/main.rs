@@ -40,7 +40,7 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B]
   --keep-going           do not stop at a violation, and print one line for each
   --check-determinism K  run every Kth seed twice and compare the digests of the two traces
   --campaign N           run up to N consecutive short seeds that have not passed yet, starting at A or later,
-                         and add them to the totals in docs/testing.md
+                         and add them to the totals in docs/internals/testing.md
   --jobs J               number of seeds to run in parallel (default: one per core)
   --planted NAME         activate this planted bug
   --hunt PART            for each planted bug whose name contains PART, run seeds until a checker finds it";

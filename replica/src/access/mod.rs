@@ -1,4 +1,5 @@
-//! Authorization on the client port (`docs/access-control.md`). Every decision for gRPC and HTTP is made here.
+//! Authorization on the client port (`docs/operations/access-control.md`). Every decision for gRPC and HTTP is made
+//! here.
 //!
 //! | Module | Decides |
 //! |---|---|

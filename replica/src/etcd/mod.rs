@@ -1,4 +1,4 @@
-//! etcd's v3 API on the client port (`docs/etcd.md`). The state machine is in [`lockstep_etcd`].
+//! etcd's v3 API on the client port (`docs/guides/etcd.md`). The state machine is in [`lockstep_etcd`].
 //!
 //! A call's messages are encoded protocol buffers, so that gRPC and the JSON gateway share the table in [`methods`].
 //!

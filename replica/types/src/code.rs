@@ -1,4 +1,4 @@
-//! The code of a user's state machine, which travels through the log (`docs/protocol.md#code`).
+//! The code of a user's state machine, which travels through the log (`docs/internals/protocol.md#code`).
 
 use core::fmt;
 use core::ops::RangeInclusive;

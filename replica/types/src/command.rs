@@ -1,5 +1,5 @@
 //! The commands that blocks contain, and their outcomes. Sessions make it safe to retry a command
-//! (`docs/protocol.md#sessions`).
+//! (`docs/internals/protocol.md#sessions`).
 
 mod outcome;
 

@@ -1,4 +1,5 @@
-//! Feature levels, which let replicas of different releases run one service (`docs/protocol.md#feature-levels`).
+//! Feature levels, which let replicas of different releases run one service
+//! (`docs/internals/protocol.md#feature-levels`).
 
 use core::fmt;
 

@@ -75,7 +75,7 @@ impl fmt::Display for Slot {
 /// A period of leadership, like a Raft term. Views are ordered by round, then by leader.
 ///
 /// The view contains its leader, so replicas agree on who may lead it even if they disagree on the membership
-/// (`docs/protocol.md#views-and-leaders`).
+/// (`docs/internals/protocol.md#views-and-leaders`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct View {
     /// Increases with elections. It is 0 only in [`View::ZERO`].

@@ -1,4 +1,5 @@
-//! The import of another service's state through the log, on which every restore rests (`docs/protocol.md#import`).
+//! The import of another service's state through the log, on which every restore rests
+//! (`docs/internals/protocol.md#import`).
 
 use alloc::string::String;
 use core::fmt;

@@ -1,4 +1,4 @@
-//! Membership configurations, their quorums, and the changes between them (`docs/protocol.md#membership`).
+//! Membership configurations, their quorums, and the changes between them (`docs/internals/protocol.md#membership`).
 //!
 //! Every quorum is counted by a [`Configuration`]. The consensus crate decides when a [`Change`] may be proposed and
 //! when it takes effect.

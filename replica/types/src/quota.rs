@@ -1,4 +1,4 @@
-//! The state quota, which bounds the size of a service's state (`docs/protocol.md#quota`).
+//! The state quota, which bounds the size of a service's state (`docs/internals/protocol.md#quota`).
 
 use core::num::NonZeroU64;
 

@@ -3,7 +3,7 @@
 //! The log gives one guarantee. Once [`Writer::commit`] has returned, [`Wal::open`] either recovers that batch or fails
 //! with an error. It does not silently return a shorter log, and it never returns data that was not written. (The one
 //! exception is described under "Torn writes and corruption".) Records are opaque bytes here. `lockstep-engine` gives
-//! them a meaning and decides which of them are still needed. See `docs/protocol.md#storage`.
+//! them a meaning and decides which of them are still needed. See `docs/internals/protocol.md#storage`.
 //!
 //! | Type | Used by | Purpose |
 //! |---|---|---|

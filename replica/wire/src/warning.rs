@@ -1,4 +1,4 @@
-//! The part of a status that names what is about to expire, fill up or drift too far (`docs/diagnosis.md`).
+//! The part of a status that names what is about to expire, fill up or drift too far (`docs/operations/monitoring.md`).
 
 use crate::v1;
 

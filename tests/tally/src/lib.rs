@@ -1,8 +1,8 @@
 //! Ledgers of long test runs.
 //!
 //! Each simulator campaign and each torture run appends one row to a table in `docs/tallies`. The row states the commit
-//! that was tested. The totals in `docs/testing.md` are generated from all rows, across commits. Paths are relative to
-//! the root of the repository.
+//! that was tested. The totals in `docs/internals/testing.md` are generated from all rows, across commits. Paths are
+//! relative to the root of the repository.
 //!
 //! This crate has no dependencies, because it is rebuilt with the simulator for planted bugs.
 
@@ -20,7 +20,7 @@ pub use counts::Counts;
 pub use run::{Origin, Run};
 
 /// The page that shows the totals.
-const DOCUMENT: &str = "docs/testing.md";
+const DOCUMENT: &str = "docs/internals/testing.md";
 
 /// The source directories that both the simulator and real replicas run.
 const SHARED: [&str; 6] = [

@@ -36,15 +36,15 @@ fn chart_values_and_defaults_are_documented() {
         serde_saphyr::from_str(&read(&root().join("charts/lockstep/values.yaml"))).expect("the values are YAML");
     let mut expected = BTreeMap::new();
     leaves("", &values, &mut expected);
-    let mut documented = rows("docs/install.md");
+    let mut documented = rows("docs/operations/install.md");
     documented.retain(|name, cells| cells.len() == 2 && !name.contains(' '));
     assert!(expected.len() > 15, "only {} values were found", expected.len());
     for (name, value) in &expected {
-        let Some(cells) = documented.remove(name) else { panic!("docs/install.md has no value {name}") };
+        let Some(cells) = documented.remove(name) else { panic!("docs/operations/install.md has no value {name}") };
         let shown = cells[0].trim_matches('`');
         let same = shown == value.as_str().filter(|text| !text.is_empty()).unwrap_or_default()
             || serde_json::from_str::<Value>(shown).is_ok_and(|shown| shown == *value);
-        assert!(same, "docs/install.md says that {name} is {shown}, and the chart {value}");
+        assert!(same, "docs/operations/install.md says that {name} is {shown}, and the chart {value}");
     }
     assert!(documented.is_empty(), "the chart has no values {:?}", documented.keys());
 }
@@ -56,10 +56,10 @@ fn operator_refusals_are_documented_with_a_remedy() {
     let (reasons, _) = reasons.split_once("\n    }\n").expect("the end of the function");
     let given: Vec<&str> = reasons.split('"').skip(1).step_by(2).collect();
     assert!(given.len() > 10, "only {given:?} were found");
-    let documented = rows("docs/operations.md");
+    let documented = rows("docs/operations/manage.md");
     for reason in given {
         let cells = documented.get(reason).map(Vec::len);
-        assert_eq!(cells, Some(2), "docs/operations.md does not say what {reason} is and what to do");
+        assert_eq!(cells, Some(2), "docs/operations/manage.md does not say what {reason} is and what to do");
     }
     let conditions = ["conditions.rs", "conditions/evidence.rs", "conditions/health.rs"]
         .map(|file| read(&root().join("operator/src").join(file)))
@@ -101,16 +101,16 @@ fn defined<'a>(code: &'a str, name: &str) -> Option<&'a str> {
 
 #[test]
 fn limits_are_documented_as_they_are_defined() {
-    let text = read(&root().join("docs/limits.md"));
+    let text = read(&root().join("docs/reference/limits.md"));
     let mut compared = 0;
     for line in text.lines().filter(|line| line.contains("` in `")) {
         let cells: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
-        let [_, shown, place] = cells[..] else { panic!("docs/limits.md: what, value, place: {line}") };
+        let [_, shown, place] = cells[..] else { panic!("docs/reference/limits.md: what, value, place: {line}") };
         let (name, file) = place.trim_matches('`').split_once("` in `").expect("a name in a file");
         let code = read(&root().join(file));
         let defined = defined(&code, name).and_then(value);
         assert!(defined.is_some(), "{file} does not define {name} as a number");
-        assert_eq!(number(shown), defined, "docs/limits.md: {line}");
+        assert_eq!(number(shown), defined, "docs/reference/limits.md: {line}");
         compared += 1;
     }
     assert!(compared > 25, "only {compared} limits were compared");
@@ -157,7 +157,7 @@ fn links_in_docs_resolve() {
 
 #[test]
 fn pages_cited_outside_the_docs_exist() {
-    let citation = Regex::new(r"\b(docs/[a-z-]+\.md)(?:#([a-z0-9-]+))?").expect("valid regex");
+    let citation = Regex::new(r"\b(docs/[a-z/-]+\.md)(?:#([a-z0-9-]+))?").expect("valid regex");
     let (mut citations, mut broken) = (0, Vec::new());
     for (file, text) in text_files() {
         for found in citation.captures_iter(&text) {
@@ -172,14 +172,18 @@ fn pages_cited_outside_the_docs_exist() {
 
 #[test]
 fn cited_counterexamples_are_in_the_protocol() {
-    let known = anchors(&read(&root().join("docs/protocol.md")));
+    let known = anchors(&read(&root().join("docs/internals/protocol.md")));
     // The name may follow on the next comment line, or stand in a string literal.
     let citation = Regex::new(r#"[Cc]ounterexamples?[\s/!#]+\\?"([a-z-]+)"#).expect("valid regex");
     let mut citations = 0;
     for (file, text) in text_files() {
         for found in citation.captures_iter(&text) {
             let name = found[1].to_owned();
-            assert!(known.contains(&name), "{}: docs/protocol.md has no counterexample {name}", file.display());
+            assert!(
+                known.contains(&name),
+                "{}: docs/internals/protocol.md has no counterexample {name}",
+                file.display()
+            );
             citations += 1;
         }
     }
@@ -196,19 +200,19 @@ fn error_messages_in_the_runbooks_exist_in_the_source() {
     let continuation = Regex::new(r"\\\n\s*").expect("valid regex");
     let code: String = files(&[".rs"]).iter().map(|file| read(file)).collect();
     let code = continuation.replace_all(&code, "");
-    let page = read(&root().join("docs/runbooks.md"));
+    let page = read(&root().join("docs/reference/runbooks.md"));
     let (_, section) = page.split_once("\n## Error messages\n").expect("the section of error messages");
     let messages: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     assert!(messages.len() >= 12, "only {} messages were found", messages.len());
     // An ellipsis stands for a value that the message includes.
     for part in messages.iter().flat_map(|message| message.split('…')).map(str::trim) {
-        assert!(code.contains(part), "docs/runbooks.md quotes {part:?}, which the source does not contain");
+        assert!(code.contains(part), "docs/reference/runbooks.md quotes {part:?}, which the source does not contain");
     }
 }
 
 #[test]
 fn every_guarantee_names_tests_that_exist() {
-    let (page, table) = (read(&root().join("docs/guarantees.md")), read(&root().join("tests/GUARANTEES.md")));
+    let (page, table) = (read(&root().join("docs/reference/guarantees.md")), read(&root().join("tests/GUARANTEES.md")));
     let (promises, _) = page.split_once("## Fault model").expect("the page has that section");
     let heading = Regex::new(r"(?m)^- \*\*(.+?)\.?\*\*").unwrap();
     assert!(heading.captures_iter(promises).count() > 10);

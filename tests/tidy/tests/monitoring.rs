@@ -40,7 +40,7 @@ fn alerts_dashboard_and_runbooks_use_metrics_that_exist() {
         "charts/lockstep/monitoring/dashboard.json",
         "tests/monitoring/alerts_test.yaml",
         "tests/monitoring/scoped_test.yaml",
-        "docs/runbooks.md",
+        "docs/reference/runbooks.md",
     ];
     for file in files {
         let names = named(&read(&root().join(file)));
@@ -71,27 +71,27 @@ fn every_metric_has_a_help_text() {
 
 #[test]
 fn every_alert_has_its_runbook_and_every_runbook_its_alert() {
-    let document = read(&root().join("docs/runbooks.md"));
+    let document = read(&root().join("docs/reference/runbooks.md"));
     let rules = read(&root().join("charts/lockstep/monitoring/alerts.yaml"));
     let alerts = alerts();
     for alert in &alerts {
-        let link = format!("runbook_url: docs/runbooks.md#{}\n", alert.to_lowercase());
+        let link = format!("runbook_url: docs/reference/runbooks.md#{}\n", alert.to_lowercase());
         assert!(rules.contains(&link), "{alert} has no {link}");
         let section = document.split("\n## ").find(|section| section.lines().next() == Some(alert));
-        let section = section.unwrap_or_else(|| panic!("docs/runbooks.md has no section {alert}"));
+        let section = section.unwrap_or_else(|| panic!("docs/reference/runbooks.md has no section {alert}"));
         for part in ["**Meaning.** ", "**Impact.** ", "**Diagnosis.**", "**Mitigation.**"] {
             assert!(section.contains(part), "the runbook of {alert} lacks {part}");
         }
     }
     for section in document.lines().filter_map(|line| line.strip_prefix("## Lockstep")) {
         let alert = format!("Lockstep{section}");
-        assert!(alerts.contains(&alert), "docs/runbooks.md has a section {alert}, and no alert is called so");
+        assert!(alerts.contains(&alert), "docs/reference/runbooks.md has a section {alert}, and no alert is called so");
     }
 }
 
 #[test]
 fn runbook_commands_reach_every_replica_and_leave_no_forward_behind() {
-    let document = read(&root().join("docs/runbooks.md"));
+    let document = read(&root().join("docs/reference/runbooks.md"));
     assert!(!document.contains("port-forward service/"), "a forward to a Service reaches one of its pods only");
     let mut commands = 0;
     for command in ["status", "why", "snapshot", "transfer"].map(|command| format!("lockstep {command}")) {

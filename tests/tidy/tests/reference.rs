@@ -45,7 +45,7 @@ fn operator_reasons() -> BTreeSet<String> {
 
 #[test]
 fn reference_names_every_condition_and_reason_of_the_operator() {
-    let document = read(&root().join("docs/reference.md"));
+    let document = read(&root().join("docs/reference/resource.md"));
     let (_, tables) = document.split_once("\n## Conditions\n").expect("the tables");
     let named: BTreeSet<String> = tables
         .lines()

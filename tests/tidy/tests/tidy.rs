@@ -262,6 +262,6 @@ fn planted_bug_list_matches_the_hooks() {
         assert!(there, "the list of planted bugs names test {test}, which does not exist");
     }
     let count = format!("{} planted bugs", listed.len());
-    let document = read(&root().join("docs/testing.md")).replace('\n', " ");
-    assert!(document.contains(&count), "docs/testing.md does not say that there are {count}");
+    let document = read(&root().join("docs/internals/testing.md")).replace('\n', " ");
+    assert!(document.contains(&count), "docs/internals/testing.md does not say that there are {count}");
 }

@@ -100,7 +100,7 @@ struct Cli {
     #[arg(long, value_name = "FILE")]
     porcupine: Option<PathBuf>,
 
-    /// Record this run in docs/tallies and update the totals in docs/testing.md
+    /// Record this run in docs/tallies and update the totals in docs/internals/testing.md
     #[arg(long)]
     report: bool,
 }

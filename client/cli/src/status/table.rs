@@ -138,10 +138,10 @@ r1: low on disk space: failed to write snapshot-25: no space left
         let command = <crate::Cli as clap::CommandFactory>::command();
         let help = command.find_subcommand("status").and_then(clap::Command::get_after_help).map(ToString::to_string);
         let help = help.expect("a help");
-        let document = lockstep_tidy::read(&lockstep_tidy::root().join("docs/cli.md"));
+        let document = lockstep_tidy::read(&lockstep_tidy::root().join("docs/reference/cli.md"));
         for column in HEADER {
             assert!(help.contains(&format!("{column} ")), "{column}: {help}");
-            assert!(document.contains(&format!("| `{column}` | ")), "docs/cli.md does not explain {column}");
+            assert!(document.contains(&format!("| `{column}` | ")), "docs/reference/cli.md does not explain {column}");
         }
     }
 

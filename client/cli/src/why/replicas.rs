@@ -113,7 +113,7 @@ fn check_service(
         );
         let next = format!(
             "restore at least {} of the unreachable voters, with their original disks; if those are lost, see \
-             docs/recovery.md",
+             docs/operations/recovery.md",
             quorum - reachable_voters
         );
         found.push(
@@ -164,7 +164,7 @@ fn no_leader(
         "restore the unreachable voters; a quorum with intact logs has the missing blocks"
     } else {
         "without a quorum of intact logs, it is unknown which writes were acknowledged; back up the data of all \
-         replicas, check their disks, and see \"A majority of logs is damaged\" in docs/runbooks.md"
+         replicas, check their disks, and see \"A majority of logs is damaged\" in docs/reference/runbooks.md"
     };
     finding(message, next)
 }

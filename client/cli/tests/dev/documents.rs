@@ -122,21 +122,23 @@ fn follow_all(blocks: &[Block], shown: usize) {
 
 #[test]
 fn tutorial_breaks_and_repairs_a_service_as_shown() {
-    follow_all(&document("docs/tutorial.md", "## Break a service"), 11);
+    follow_all(&document("docs/guides/tutorial.md", "## Break a service"), 11);
 }
 
 #[test]
 #[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_manual_works_as_shown() {
-    follow_all(&document("docs/byzantine.md", "## Run a service locally"), 4);
-    let [demo] = &document("docs/byzantine.md", "## Watch a faulty replica being caught")[..] else { panic!("a demo") };
+    follow_all(&document("docs/guides/byzantine.md", "## Run a service locally"), 4);
+    let [demo] = &document("docs/guides/byzantine.md", "## Watch a faulty replica being caught")[..] else {
+        panic!("a demo")
+    };
     Reader::new().follow(demo);
 }
 
 #[test]
 #[ignore = "needs Go and a release build: tests/run guides"]
 fn go_machine_is_built_and_upgraded_as_the_tutorial_shows() {
-    follow_all(&document("docs/tutorial.md", "## Write a state machine"), 6);
+    follow_all(&document("docs/guides/tutorial.md", "## Write a state machine"), 6);
 }
 
 #[test]

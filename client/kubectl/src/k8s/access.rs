@@ -209,8 +209,8 @@ fn choose(
 pub fn refused(action: &str, namespace: &str, error: &kube::Error) -> CliError {
     match error {
         kube::Error::Api(status) if status.code == 403 => CliError::failed(format!(
-            "you are not allowed to {action} in namespace {namespace}: {}; docs/cli.md lists the permissions that each \
-             command needs",
+            "you are not allowed to {action} in namespace {namespace}: {}; docs/reference/cli.md lists the \
+             permissions that each command needs",
             status.message
         )),
         kube::Error::Api(status) if status.code == 404 && action.contains("replicatedservices") => CliError::failed(

@@ -19,7 +19,7 @@ pub fn findings(state: &ClusterState, context: &Context, redundancy: &Redundancy
     found.extend(pods::findings(state, context));
     found.extend(conditions::findings(state, context, found.iter().any(|finding| finding.severity < Severity::Note)));
     for text in &state.unread {
-        let next = "the diagnosis may be incomplete; try again, or request the permission (see docs/cli.md)";
+        let next = "the diagnosis may be incomplete; try again, or request the permission (see docs/reference/cli.md)";
         found.push(Finding::new(Severity::Note, Reason::Unread, &state.resource.name_any(), text.clone(), next));
     }
     found
@@ -90,7 +90,8 @@ fn node_problem<'a>(state: &'a ClusterState, pod: &str) -> Option<(&'a str, &'a 
 pub fn without_replicas(mut cluster: Vec<Finding>, state: &ClusterState, why: &str) -> Vec<Finding> {
     let name = state.resource.name_any();
     let message = format!("the replicas cannot be queried: {why}");
-    let next = "this diagnosis relies on the operator's last report; docs/cli.md lists the required permissions";
+    let next =
+        "this diagnosis relies on the operator's last report; docs/reference/cli.md lists the required permissions";
     cluster.push(Finding::new(Severity::Note, Reason::Unread, &name, message, next));
     let status = state.resource.status.as_ref();
     let available = status.and_then(|status| status.condition("Available"));

@@ -1,4 +1,4 @@
-//! Regenerates the CRDs in `crds/`, the chart's copies of them, and `docs/reference.md`.
+//! Regenerates the CRDs in `crds/`, the chart's copies of them, and `docs/reference/resource.md`.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -49,7 +49,7 @@ pub const REASONS: &[(&str, &str)] = &[
     ("QuotaNotApplied", "the service refuses `spec.quota`, for example because its release has no quotas"),
     ("ConnectionLimitReached", "a replica is at its connection limit, or has refused a client within a minute"),
     ("SnapshotsFailing", "a replica cannot write, read or fetch snapshots"),
-    ("ReplicaWarning", "a replica [warns of a limit](diagnosis.md#what-can-expire-fill-up-or-drift)"),
+    ("ReplicaWarning", "a replica [warns of a limit](../operations/monitoring.md#what-can-expire-fill-up-or-drift)"),
     ("TimersFailing", "a timer handler of the state machine fails"),
     ("MemoryLimitTooLow", "the pods' memory limit is below what one call of the WebAssembly code may use"),
     ("ForeignPods", "pods that are not replicas have the replicas' labels"),

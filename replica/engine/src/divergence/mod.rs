@@ -18,7 +18,7 @@
 //! from its peers.
 //!
 //! A replica that starts without any readable snapshot for its log has no state at all. It is fenced in the same way
-//! and fetches the state. See `docs/protocol.md#divergence` and counterexample "wiped-replica".
+//! and fetches the state. See `docs/internals/protocol.md#divergence` and counterexample "wiped-replica".
 //!
 //! | Module | Contents |
 //! |---|---|

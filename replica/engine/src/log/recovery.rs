@@ -1,4 +1,4 @@
-//! Log recovery: how a replica with a corrupt log rejoins safely. See `docs/protocol.md#log-recovery`.
+//! Log recovery: how a replica with a corrupt log rejoins safely. See `docs/internals/protocol.md#log-recovery`.
 //!
 //! A replica cannot simply truncate its log at the damage and carry on. It may have acknowledged the lost blocks as
 //! part of a commit quorum. If it then voted with its shorter log, a leader could be elected without a committed block

@@ -5,7 +5,7 @@
 //! leave every reserved round, so it cannot contradict an earlier vote. It also does not vote until it holds a block
 //! from a later round ([`Recovered::set_recovery_target`](lockstep_consensus::Recovered::owes)). The leader of that
 //! round was elected without it, so the leader's chain contains every block that was committed with its
-//! acknowledgement. See `docs/protocol.md#log-recovery`.
+//! acknowledgement. See `docs/internals/protocol.md#log-recovery`.
 //!
 //! The bound is kept in the file `rounds`, apart from the log. It is raised in steps of 1,024 rounds, a whole step
 //! before it is needed, so elections do not wait for it. The log holds back any batch that the stored bound does not

@@ -5,7 +5,7 @@
 //!
 //! Reads share read indexes in batches. The leader gives consensus one batch per poll. A follower keeps one request to
 //! the leader in flight, and reads that arrive meanwhile form the next batch. They must not join the request in flight,
-//! because its index may predate them. See `docs/protocol.md#reads`.
+//! because its index may predate them. See `docs/internals/protocol.md#reads`.
 //!
 //! A replica that has just started obtains one read index even without a read. It is the floor of its state.
 

@@ -16,7 +16,7 @@
 //!
 //! This is detection and not prevention, and it has two gaps. An observation is lost if the only observer fails within
 //! the second before it gossips. And if only a vote was observed, but no later block, an old copy goes unnoticed if it
-//! casts the same vote again before it connects. See `docs/protocol.md#rollback-detection`.
+//! casts the same vote again before it connects. See `docs/internals/protocol.md#rollback-detection`.
 
 mod detector;
 mod records;

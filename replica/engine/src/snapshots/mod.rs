@@ -14,7 +14,7 @@
 //! The fetcher's window follows the slowest of the disks and the network, and bounds what consensus may wait behind.
 //!
 //! The component is made of the parts below, each of which changes only its own state. `startup`, `events` and `poll`
-//! coordinate them. See also `docs/protocol.md#snapshots`.
+//! coordinate them. See also `docs/internals/protocol.md#snapshots`.
 //!
 //! | Part | Responsibility |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! Keeps the state and the log within the memory and the disks of the voters (`docs/protocol.md#quota`).
+//! Keeps the state and the log within the memory and the disks of the voters (`docs/internals/protocol.md#quota`).
 //!
 //! The host measures its [`Resources`] several times a second. From each measurement the replica derives a
 //! [`SpaceReport`] and sends it to its peers. The leader acts on the voters' reports:

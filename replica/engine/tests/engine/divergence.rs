@@ -1,5 +1,5 @@
 //! Tests of divergence from a quorum. The replica that differs is fenced at the exact block and rebuilds its state. If
-//! it diverges again, the state machine is not deterministic. See `docs/protocol.md#divergence`.
+//! it diverges again, the state machine is not deterministic. See `docs/internals/protocol.md#divergence`.
 //!
 //! `divergence_without_quorum.rs` covers the cases in which no side has a quorum.
 

@@ -1,5 +1,5 @@
 //! Tests of divergence in which no side has a quorum. Both sides stop applying until it is known which is correct,
-//! except for a replica whose state a quorum has already confirmed. See `docs/protocol.md#divergence`.
+//! except for a replica whose state a quorum has already confirmed. See `docs/internals/protocol.md#divergence`.
 
 use std::fs;
 use std::sync::Arc;

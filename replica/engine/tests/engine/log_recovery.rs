@@ -1,5 +1,5 @@
 //! Tests of log recovery. A replica whose log is damaged fetches the lost blocks from its peers, and no acknowledged
-//! write is lost. See `docs/protocol.md#log-recovery`, counterexample "corrupt-tail" and counterexample
+//! write is lost. See `docs/internals/protocol.md#log-recovery`, counterexample "corrupt-tail" and counterexample
 //! "vote-after-log-loss".
 
 use std::fs;

@@ -1,5 +1,6 @@
 //! Tests of a replica whose snapshots are unreadable and whose log is compacted. It starts fenced but still votes and
-//! acknowledges. It fetches the state from its peers and keeps its log and identity. See `docs/protocol.md#divergence`.
+//! acknowledges. It fetches the state from its peers and keeps its log and identity. See
+//! `docs/internals/protocol.md#divergence`.
 
 use std::fs;
 

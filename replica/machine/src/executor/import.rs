@@ -1,4 +1,4 @@
-//! Executes the steps of an import (`docs/protocol.md#import`). A step that is refused changes nothing.
+//! Executes the steps of an import (`docs/internals/protocol.md#import`). A step that is refused changes nothing.
 
 use std::sync::Arc;
 

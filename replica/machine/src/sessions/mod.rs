@@ -1,4 +1,4 @@
-//! The session table, which makes retries safe (`docs/protocol.md#sessions`; Raft thesis §6.3).
+//! The session table, which makes retries safe (`docs/internals/protocol.md#sessions`; Raft thesis §6.3).
 //!
 //! A client numbers the requests of its session. The table executes them in order and caches each reply until the
 //! client acknowledges it, so a retry gets the first reply instead of being executed again.

@@ -1,4 +1,4 @@
-//! The storage of uploaded code, and the bookkeeping of activations (`docs/protocol.md#code`).
+//! The storage of uploaded code, and the bookkeeping of activations (`docs/internals/protocol.md#code`).
 //!
 //! The executor treats code as opaque bytes. Whether it is valid is decided before an activation is proposed, so the
 //! meaning of the log does not depend on the version of a compiler.

@@ -1,4 +1,4 @@
-//! Idempotency keys, which make a retry safe without a session (`docs/protocol.md#idempotency-keys`).
+//! Idempotency keys, which make a retry safe without a session (`docs/internals/protocol.md#idempotency-keys`).
 //!
 //! The table maps each key to the digest of its request and to its outcome. Keys age by the service clock, which never
 //! runs faster than real time. A full table refuses new keys rather than forget a young one, because a client cannot

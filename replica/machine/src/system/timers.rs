@@ -1,4 +1,4 @@
-//! The service clock and the timers that it drives (`docs/protocol.md#timers`).
+//! The service clock and the timers that it drives (`docs/internals/protocol.md#timers`).
 //!
 //! Timers do not use the blocks' timestamps. Those include outages, and after a long outage every lease
 //! would expire before its holder could reconnect. The service clock instead adds up intervals that leaders measured

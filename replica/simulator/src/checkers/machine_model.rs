@@ -1,5 +1,5 @@
 //! A reference model of everything that surrounds a state machine: the feature level, uploads and activations, the
-//! service clock, timers, events, idempotency keys, the quota and the budget of a block (`docs/protocol.md`).
+//! service clock, timers, events, idempotency keys, the quota and the budget of a block (`docs/internals/protocol.md`).
 //!
 //! The model executes each committed block once and keeps the result at every height. A call that fails is never
 //! applied to it, so it needs no rollback.

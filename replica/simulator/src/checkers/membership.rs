@@ -1,6 +1,6 @@
 //! Membership checks. The expected configuration is computed from the proposed changes and the applied blocks.
 //!
-//! See `docs/protocol.md#membership`.
+//! See `docs/internals/protocol.md#membership`.
 
 use lockstep_engine::MembershipStatus;
 use lockstep_types::{Change, Epoch, Height, ReplicaId, View};

@@ -1,4 +1,4 @@
-//! The gateway (`docs/gateway.md`): the unsigned calls of a replica, served by a client that signs and verifies.
+//! The gateway (`docs/guides/gateway.md`): the unsigned calls of a replica, served by a client that signs and verifies.
 //!
 //! It shares the replica's front ends, so both accept the same requests and return the same errors.
 

@@ -1,4 +1,4 @@
-//! The HTTP API on the client port (`docs/http-api.md`): its routes, calls, queries and status.
+//! The HTTP API on the client port (`docs/reference/http-api.md`): its routes, calls, queries and status.
 
 mod body;
 mod error;

@@ -54,7 +54,7 @@ pub async fn run(scope: &Scope) -> Result {
     service.until_equal(READY_WITHIN).await.map(drop)
 }
 
-/// Follows the migration in `docs/etcd.md`. Another service stands in for etcd.
+/// Follows the migration in `docs/guides/etcd.md`. Another service stands in for etcd.
 pub async fn import(scope: &Scope) -> Result {
     let source = apply(scope, "old", 1, "").await?;
     let target = apply(scope, "etcd", 3, "  restore: {manual: true}\n").await?;

@@ -1,4 +1,4 @@
-//! Runs the Kubernetes part of docs/tutorial.md verbatim and compares the output with the output shown there.
+//! Runs the Kubernetes part of docs/guides/tutorial.md verbatim and compares the output with the output shown there.
 
 use std::env;
 use std::fs;
@@ -11,7 +11,7 @@ use crate::process;
 use crate::scope::Scope;
 use crate::{Result, ensure};
 
-const DOCUMENT: &str = "docs/tutorial.md";
+const DOCUMENT: &str = "docs/guides/tutorial.md";
 const HEADING: &str = "## On Kubernetes";
 /// The namespace that the tutorial's output shows.
 const NAMESPACE: &str = "default";
