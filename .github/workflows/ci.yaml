@@ -16,15 +16,9 @@ concurrency:
 
 jobs:
   e2e:
-    name: End-to-end tests on kind (${{ matrix.suite }})
+    name: End-to-end tests on kind
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    strategy:
-      fail-fast: false
-      matrix:
-        suite: [main, long]
-    env:
-      LOCKSTEP_CLUSTER_PROVIDER: kind
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-go@v6
@@ -38,12 +32,12 @@ jobs:
       # The tests download Debian's docker-registry package without root.
       - name: Update the package lists
         run: sudo apt-get update
-      - run: tests/e2e/run --${{ matrix.suite }}
+      - run: make test-kind
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: e2e-logs-${{ matrix.suite }}
-          path: target/e2e-logs
+          name: e2e-logs
+          path: target/*-logs
 
   kind:
     name: make kind

@@ -80,3 +80,4 @@ jobs:
             docs/tallies/long.tsv
             target/*-logs
             target/fuzz/failed
+            target/torture

@@ -68,6 +68,7 @@ jobs:
         run: |
           tar -xzf target/dist/lockstep-*-"$PLATFORM".tar.gz -C "$RUNNER_TEMP" --strip-components 1
           cd "$RUNNER_TEMP"
+          wc -c lockstep kubectl-lockstep
           ./kubectl-lockstep --version
           ./lockstep dev --demo
       - uses: actions/upload-artifact@v4

@@ -25,6 +25,9 @@ need_rust() {
   # Guests have their own target directory, and do not take the workspace's flags.
   export CARGO_TARGET_DIR=$cache/machines/target
   unset RUSTFLAGS
+  # Guests are built outside the repository, where rustup would select another toolchain than the one checked here.
+  RUSTUP_TOOLCHAIN=${RUSTUP_TOOLCHAIN:-$(sed -n 's/^channel = "\(.*\)"$/\1/p' "$repository/rust-toolchain.toml")}
+  export RUSTUP_TOOLCHAIN
   if ! [ -x "$prefix/bin/cargo" ]; then
     has_wasm_target && return
     RUSTUP_MAX_RETRIES=0 rustup target add wasm32-unknown-unknown 2>/dev/null && has_wasm_target && return
