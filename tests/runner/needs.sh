@@ -45,6 +45,13 @@ lacks_nodes() {
   has apt-get || has containerd || echo 'apt: the cluster installs containerd and its network tools with it'
 }
 
+lacks_disks() {
+  lacks_root
+  ! is_root || losetup --find >/dev/null 2>&1 || echo 'loop devices: the tests cut the power of their own disks'
+  installed_by_root mkfs.ext4 e2fsprogs
+  installed_by_root ip iproute2
+}
+
 lacks_rust() {
   has cargo || echo 'cargo: install Rust from https://rustup.rs'
   program cc build-essential
