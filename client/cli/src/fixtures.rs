@@ -3,8 +3,9 @@
 use lockstep_client::{Membership, ReplicaStatus, Role, SnapshotsStatus};
 use lockstep_types::{FaultModel, Genesis, Height, ReplicaId, ServiceId, Slot, View};
 
-use crate::survey::Row;
-use crate::why::{Context, Diagnosis, Finding, Reason, Severity, Tools};
+use crate::commands::why::{Context, Diagnosis, Finding, Reason, Severity};
+use crate::output::tools::Tools;
+use crate::view::Row;
 
 /// Returns a genesis with three voters, whose IDs repeat the bytes 1, 2 and 3.
 pub fn genesis() -> Genesis {

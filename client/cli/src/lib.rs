@@ -1,63 +1,37 @@
 //! The Lockstep command line: the commands of `lockstep`, which the `kubectl lockstep` plugin shares.
 //!
-//! [`Cli`] defines the commands and [`run`] executes one. Each command has its own module. Retries and failover are the
-//! job of `lockstep-client`. [`CliError`] defines the exit codes.
+//! [`Cli`] defines the commands and [`run`] executes one. Retries and failover are the job of `lockstep-client`.
+//! [`CliError`] defines the exit codes. Imports point only down this table:
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`plugin`] | exports what `kubectl lockstep` builds on |
+//! | `program` | parses the command line and dispatches it |
+//! | `commands` | one module for each command |
+//! | `connect` | reaches a service and fetches its statuses |
+//! | `view`, `local` | interpret those statuses; find a service of `lockstep dev` |
+//! | `files`, `output` | read and write files; print results |
+//! | the others | errors, signals, and helpers for text and numbers |
 
-mod agreement;
-mod arguments;
-mod availability;
-mod backup;
-mod bench;
-mod bootstrap;
-mod bundle;
-mod call;
-mod certificate;
-mod chain;
 mod commands;
-mod completeness;
-mod completion;
-mod credentials;
-mod dev;
+mod connect;
 mod error;
-mod evidence;
+mod files;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
-mod gateway;
-mod genesis;
-mod import;
-mod input;
-mod key;
-mod kv;
 mod latency;
-mod load;
-mod machine;
-mod members;
-mod names;
-mod new_file;
-mod options;
+mod local;
 mod output;
 pub mod plugin;
 mod program;
-mod progress;
-mod quota;
-mod receipt;
-mod recover;
-mod replacement;
-mod replica_messages;
-mod report;
-mod restore_status;
-mod shell;
-mod snapshot;
-mod status;
-mod survey;
-mod table;
+mod signals;
 mod text;
-mod transfer;
-mod watch;
-mod why;
+mod values;
+mod view;
 
-pub use crate::commands::{Cli, Command, execute};
+pub use crate::connect::options::{ServiceOptions, TokenOptions};
 pub use crate::error::CliError;
-pub use crate::options::{ServiceOptions, TokenOptions};
 pub use crate::output::{Output, OutputOptions};
+pub use crate::program::dispatch::execute;
+pub use crate::program::tree::{Cli, Command};
 pub use crate::program::{block_on, is_invoked_as, run};

@@ -2,28 +2,29 @@
 //!
 //! The plugin is a separate package, so that installing `lockstep` does not compile a Kubernetes client.
 
-pub use crate::arguments::normalize;
-pub use crate::credentials::Need;
-pub use crate::machine::Operator;
-pub use crate::options::duration;
+pub use crate::commands::machine::Operator;
+pub use crate::commands::recover::confirm;
+pub use crate::connect::credentials::Need;
 pub use crate::output::has_colours;
-pub use crate::progress::spinner;
-pub use crate::recover::confirm;
-pub use crate::replica_messages::{is_disk_full, last_log_error};
-pub use crate::survey::Row;
-pub use crate::table::{Cell, Tone, render};
+pub use crate::output::progress::spinner;
+pub use crate::output::table::{Cell, Tone, render};
+pub use crate::program::arguments::normalize;
+pub use crate::program::help::{GROUPS, grouped};
+pub use crate::values::duration;
+pub use crate::view::Row;
+pub use crate::view::replica_messages::{is_disk_full, last_log_error};
 
 /// The building blocks of a support bundle.
 pub mod bundle {
-    pub use crate::bundle::{
+    pub use crate::commands::bundle::{
         Archive, Contents, LOG_BYTES_MAX, Log, READ_BYTES_MAX, Redactor, add_replicas, begin, print,
     };
 }
 
 /// The directories that hold certificates.
 pub mod certificate {
-    pub use crate::certificate::files::{check_replaceable, write_certificate};
-    pub use crate::certificate::timestamp;
+    pub use crate::commands::certificate::timestamp;
+    pub use crate::files::certificates::{check_replaceable, write_certificate};
 }
 
 /// The building blocks of a recovery.
@@ -43,7 +44,8 @@ pub mod recover {
 
 /// The building blocks of a diagnosis.
 pub mod why {
-    pub use crate::why::{
-        Context, Diagnosis, Finding, Reason, Redundancy, Severity, Tools, fetch_statuses, print, replica_findings,
+    pub use crate::commands::why::{
+        Context, Diagnosis, Finding, Reason, Redundancy, Severity, fetch_statuses, print, replica_findings,
     };
+    pub use crate::output::tools::Tools;
 }

@@ -1,6 +1,7 @@
-//! Presents users' bytes as JSON fields, and as text that cannot control a terminal.
+//! Presents users' bytes as JSON fields, as text that cannot control a terminal, and as arguments for a shell.
 
 use std::fmt::Write;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -35,6 +36,18 @@ fn escape(bytes: &[u8], kept: &[char]) -> String {
         let _ = write!(text, "{}", chunk.invalid().escape_ascii());
     }
     text
+}
+
+/// Quotes `word` as a single shell argument.
+pub fn quoted(word: impl ToString) -> String {
+    let word = word.to_string();
+    // Quoting fails only for a NUL byte, which no command-line argument can contain.
+    shlex::try_quote(&word).map(|quoted| quoted.into_owned()).unwrap_or(word)
+}
+
+/// Makes `path` absolute, so that a command works from any directory.
+pub fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use clap::builder::Resettable;
 use clap::{Arg, Command};
+use lockstep_cli::plugin::grouped;
 use regex::Regex;
 
 /// The commands that only make sense without a cluster.
@@ -19,8 +20,7 @@ const MANAGED_OPTIONS: [(&str, &str); 4] = [
 
 /// Adapts all subcommands of `command`.
 pub fn adapt(command: Command) -> Command {
-    let replace = |local: Command| crate::recover::command().display_order(local.get_display_order());
-    command.mut_subcommands(adapt_one).mut_subcommand(crate::recover::NAME, replace)
+    grouped(command.mut_subcommands(adapt_one).mut_subcommand(crate::recover::NAME, |_| crate::recover::command()))
 }
 
 fn adapt_one(command: Command) -> Command {

@@ -11,6 +11,8 @@ mod help;
 mod k8s;
 mod list;
 mod recover;
+#[cfg(test)]
+mod reference;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet};

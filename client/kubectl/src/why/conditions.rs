@@ -26,7 +26,7 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
         Finding::new(Severity::Note, Reason::Progressing, &name, progressing.message.clone(), next)
     });
     let backups = status.condition("BackedUp").filter(|it| it.status != "True" && it.reason != "NoBackup").map(|it| {
-        let (name, next) = (state.resource.name_any(), "see docs/operations/backups.md#fix-a-failed-backup");
+        let (name, next) = (state.resource.name_any(), "see docs/reference/troubleshooting.md#backups-and-restores");
         let (kubectl, namespace) = (&context.kubectl, state.namespace());
         let command = match it.reason.as_str() {
             "ArchiveStale" | "ArchiverDown" => format!("{kubectl} logs -n {namespace} deployment/{name}-archiver"),

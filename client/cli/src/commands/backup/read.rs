@@ -1,0 +1,149 @@
+//! The commands that read a store, `list` and `verify`, and the choice between the services in a store.
+
+use std::ops::RangeInclusive;
+
+use lockstep_backup::chain::StoredChain;
+use lockstep_backup::{Backup, Catalog, Name, Point, Store, format_time};
+use lockstep_types::Height;
+use serde_json::{Value, json};
+
+use super::args::{ListArgs, VerifyArgs};
+use super::{Printed, describe, describe_range, range_lines, show_progress, space, with_advice};
+use crate::CliError;
+use crate::commands::quota::size;
+use crate::output::completeness::with_completeness;
+use crate::output::table::{Cell, render};
+use crate::output::{has_colours, progress};
+use crate::text::one_line;
+
+pub(super) async fn list(args: ListArgs) -> Result<Printed, CliError> {
+    let (store, spinner) = (args.store.open()?, progress::spinner("reading the store"));
+    let mut listings = Vec::new();
+    for all in Catalog::read_all(&store, args.stored_service).await? {
+        let (intact, chain) =
+            (all.clone().intact(&store).await?, StoredChain::list(&store, all.service).await?.ranges());
+        listings.push(Listing { all, intact, chain });
+    }
+    drop(spinner);
+    let next_backup_bytes = listings.iter().filter_map(|it| it.all.backups.last()).map(Backup::bytes).max();
+    let text = match listings.is_empty() {
+        true => format!("{} has no backups", one_line(store.url())),
+        false => listings.iter().map(Listing::text).collect::<Vec<_>>().join("\n").trim_end().to_owned(),
+    };
+    let each = |part: fn(&Listing) -> Vec<Value>| listings.iter().flat_map(part).collect::<Vec<_>>();
+    let value = json!({
+        "backups": each(|it| it.all.backups.iter().map(|backup| it.backup(backup)).collect()),
+        "ranges": each(|it| it.intact.ranges().iter().map(|range| describe_range(it.all.service, range)).collect()),
+        "gaps": each(|it| it.intact.gaps().iter().map(|gap| it.heights(&(gap.first..=gap.last))).collect()),
+        "chain": each(|it| it.chain.iter().map(|heights| it.heights(heights)).collect()),
+        "unreadable": each(Listing::unreadable),
+        "archives": each(|it| vec![it.archive()]),
+        "storeNearlyFull": space::check(&store, next_backup_bytes.unwrap_or(0)),
+    });
+    Ok((text, value))
+}
+
+/// What a store has of one service.
+struct Listing {
+    all: Catalog,
+    /// The same without what is known to be damaged.
+    intact: Catalog,
+    chain: Vec<RangeInclusive<Height>>,
+}
+
+impl Listing {
+    fn backup(&self, backup: &Backup) -> Value {
+        let mut value = describe(backup);
+        value["damaged"] = json!(!self.intact.has(&backup.name));
+        value
+    }
+
+    fn heights(&self, heights: &RangeInclusive<Height>) -> Value {
+        let (first, last) = (heights.start().get(), heights.end().get());
+        json!({"service": self.all.service.to_string(), "fromHeight": first, "toHeight": last})
+    }
+
+    fn unreadable(&self) -> Vec<Value> {
+        let (service, errors) = (self.all.service.to_string(), self.all.unreadable.iter());
+        errors
+            .map(|(name, error)| json!({"name": name.as_str(), "service": service, "error": error.to_string()}))
+            .collect()
+    }
+
+    /// Returns a summary, which survives when a report shortens the lists.
+    fn archive(&self) -> Value {
+        let current = self.chain.last().filter(|heights| Some(*heights.end()) >= self.all.archived_height());
+        json!({
+            "service": self.all.service.to_string(),
+            "archivedUntil": self.intact.archived_until().map(format_time),
+            "chainFromHeight": current.map(|heights| heights.start().get()),
+        })
+    }
+
+    fn text(&self) -> String {
+        let rows = self.all.backups.iter().map(|backup| {
+            let (height, digest) = (backup.height().to_string(), backup.digest().to_string());
+            [backup.name.to_string(), height, format_time(backup.time), size(backup.bytes()), digest].map(Cell::from)
+        });
+        let table = render(["NAME", "HEIGHT", "TIME", "SIZE", "DIGEST"], &rows.collect::<Vec<_>>(), has_colours());
+        let mut text = format!("service {}\n{table}{}", self.all.service, range_lines(&self.intact.ranges()));
+        for gap in self.intact.gaps() {
+            text += &format!("not recoverable: heights {} to {}, because of a gap\n", gap.first, gap.last);
+        }
+        for heights in &self.chain {
+            text += &format!("certified chain: blocks {} to {}\n", heights.start(), heights.end());
+        }
+        for backup in self.all.backups.iter().filter(|backup| !self.intact.has(&backup.name)) {
+            text += &format!("damaged: backup {} has missing or corrupt chunks\n", backup.name);
+        }
+        for (_, error) in &self.all.unreadable {
+            text += &format!("unreadable: {}\n", one_line(error.to_string()));
+        }
+        text
+    }
+}
+
+pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
+    let (store, name) = (args.store.open()?, args.name.as_ref());
+    let mut catalogs = Catalog::read_all(&store, args.stored_service).await?;
+    // A restored service may reuse the names of the original, but not its digests.
+    let has_digest = |catalog: &Catalog| catalog.backups.iter().any(|backup| Some(backup.digest()) == args.expect);
+    if catalogs.iter().any(has_digest) {
+        catalogs.retain(has_digest);
+    }
+    let catalog = select(&store, catalogs, name)?;
+    let whole = if args.replay { Point::Newest } else { Point::Backup };
+    let plan = catalog.plan(name, args.to_height.map_or(whole, |height| Point::Height(Height::new(height))));
+    let plan = plan.map_err(|error| with_advice(error, |_| "see `lockstep backup list`".to_owned()))?;
+    let (backup, digest) = (plan.backup(), plan.backup().digest().to_hex());
+    if let Some(expected) = args.expect.map(|expected| expected.to_hex()).filter(|expected| *expected != digest) {
+        return Err(CliError::Failed(format!("backup {} has the digest {digest}, not {expected}", backup.name)));
+    }
+    let reached = lockstep_backup::load(&store, &plan, &show_progress()).await?.state.applied();
+    let mut text = format!("backup {} of service {} is intact\ndigest {digest}", backup.name, backup.service());
+    let mut value = describe(backup);
+    if args.replay {
+        text += &format!("\nexecuted {} archived blocks, up to height {reached}", reached.above(backup.height()));
+        value["replayedHeight"] = json!(reached.get());
+        if let Some(later) = catalog.backups.iter().find(|later| later.height() > reached) {
+            text += &format!("\nthis does not lead to backup {} at height {}", later.name, later.height());
+        }
+    }
+    Ok((text, with_completeness(value, None)))
+}
+
+/// Returns the only service that has the backup `name`, or any backup.
+pub(super) fn select(store: &Store, mut catalogs: Vec<Catalog>, name: Option<&Name>) -> Result<Catalog, CliError> {
+    catalogs.retain(|catalog| name.is_none_or(|name| catalog.has(name)));
+    let (url, named) = (one_line(store.url()), name.map(|name| format!(" named {name}")).unwrap_or_default());
+    if catalogs.len() > 1 {
+        let services: Vec<String> = catalogs.iter().map(|catalog| catalog.service.to_string()).collect();
+        let services = services.join(", ");
+        return Err(CliError::Usage(format!(
+            "{url} has backups{named} of several services; pass --service with one of {services}"
+        )));
+    }
+    catalogs
+        .pop()
+        .ok_or_else(|| CliError::Failed(format!("{url} has no matching backup{named}; see `lockstep backup list`")))
+}

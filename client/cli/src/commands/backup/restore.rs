@@ -1,0 +1,117 @@
+//! `lockstep backup restore`: rebuilds a state from a store, and imports it into a new service.
+
+use std::time::Duration;
+
+use lockstep_backup::{BackupError, Catalog, Choice, Loaded, Point, Rebuilt, format_time};
+use lockstep_types::{Genesis, Height};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::args::RestoreArgs;
+use super::{Printed, read, show_progress, source, with_advice};
+use crate::CliError;
+use crate::commands::recover;
+use crate::connect::options::ServiceOptions;
+use crate::text::one_line;
+use crate::view::{Row, agreement};
+
+/// The pause between two attempts to find the new service.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
+    let (store, name, options) = (args.store.open()?, args.name.as_ref(), &args.connection.options);
+    let mut catalogs = Catalog::read_all(&store, args.stored_service).await?;
+    let (rows, genesis) = find_target(options).await?;
+    let new = genesis.service;
+    let target = recover::target(&ServiceOptions { service_id: Some(new), ..options.clone() }, &args.connection.token)?;
+    // By the time of a repeated run, the new service may have its own backups in the store.
+    if catalogs.len() > 1 {
+        catalogs.retain(|catalog| catalog.service != new);
+    }
+    let catalog = read::select(&store, catalogs, name)?;
+    catalog.backups.iter().try_for_each(|backup| check_target(&backup.genesis, &genesis))?;
+    let (source, allow_incomplete) = (catalog.service, args.loss.allow_incomplete);
+    let requested = match (args.to_height, args.to_time, name) {
+        (Some(height), ..) => Point::Height(Height::new(height)),
+        (_, Some(time), _) => Point::Time(time),
+        (.., Some(_)) => Point::Backup,
+        _ => Point::Newest,
+    };
+    // An import can continue only with the state that it began with, although the store may have a newer one by now.
+    let has_begun = rows.iter().filter_map(|row| row.restore.as_ref()).any(|restore| !restore.source.is_empty());
+    let is_repeated = requested == Point::Newest && has_begun;
+    let chosen = if is_repeated { store.choice(source, new).await? } else { None };
+    let point = chosen.as_ref().map_or(requested, |chosen| Point::Height(chosen.height));
+    if let Some(Choice { height, missing: Some(cause) }) = chosen.clone().filter(|_| !allow_incomplete) {
+        return Err(refuse(BackupError::Incomplete { cause, reachable: height }));
+    }
+
+    let progress = show_progress();
+    let rebuilt = lockstep_backup::rebuild(&store, catalog, name, point, allow_incomplete, &progress).await;
+    let Rebuilt { loaded: Loaded { state, time, .. }, backup, damaged, missing, .. } = rebuilt.map_err(refuse)?;
+    let (height, time, missing) = (state.applied(), format_time(time), missing.or(chosen.and_then(|it| it.missing)));
+    if point == Point::Newest
+        && let Err(error) = store.record_choice(source, new, &Choice { height, missing: missing.clone() }).await
+    {
+        let error = one_line(error.to_string());
+        eprintln!("lockstep: warning: {error}; pass --to-height {height} if you have to repeat this restore");
+    }
+    let report = |done, total| progress.report("importing parts", done, total);
+    lockstep_backup::restore(&state, &target, args.numbering.get(), report)
+        .await
+        .map_err(|error| CliError::Failed(one_line(error.to_string())))?;
+    let mut text = format!("restored service {source} at height {height} ({time}) as service {new}");
+    text.extend(damaged.iter().map(|error| format!("\nnot used: {}", one_line(error))));
+    let value = json!({
+        "service": new.to_string(),
+        "sourceService": source.to_string(),
+        "height": height.get(),
+        "time": time,
+        "backup": backup.as_str(),
+        "damaged": damaged,
+    });
+    args.loss.judge((text, value), missing.as_deref(), "pass --allow-incomplete to accept that")
+}
+
+fn refuse(error: BackupError) -> CliError {
+    with_advice(error, |height| {
+        format!("nothing was changed; to accept the loss, pass --to-height {height} or --allow-incomplete")
+    })
+}
+
+/// Waits for the new service, which may still be starting. Only a ready replica knows whether an import has begun.
+async fn find_target(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliError> {
+    let began = Instant::now();
+    let if_ready = |(rows, genesis): (Vec<Row>, Genesis)| {
+        let ready = rows.iter().filter_map(Row::status).filter(|status| status.is_ready()).count();
+        if ready <= agreement::liars_max(&rows) {
+            return Err(CliError::failed("the new service is not ready; run `lockstep why` for details"));
+        }
+        Ok((rows, genesis))
+    };
+    loop {
+        match source::find(options).await.and_then(if_ready) {
+            Err(CliError::Failed(_)) if began.elapsed() < options.timeout => sleep(RETRY_PAUSE).await,
+            result => return result,
+        }
+    }
+}
+
+/// Refuses the targets that are known to be wrong before the download.
+fn check_target(source: &Genesis, target: &Genesis) -> Result<(), CliError> {
+    let cause = if source.service == target.service {
+        "the backup is of this service".to_owned()
+    } else if source.machine != target.machine {
+        format!(
+            "it runs the state machine {}, but the backup is of {}",
+            one_line(&target.machine),
+            one_line(&source.machine)
+        )
+    } else {
+        return Ok(());
+    };
+    Err(CliError::Failed(format!(
+        "cannot restore into service {}: {cause}; create a new, empty service with the same state machine",
+        target.service
+    )))
+}

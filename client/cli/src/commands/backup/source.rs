@@ -1,0 +1,89 @@
+//! Gives a backup the replicas of the service at the endpoints.
+
+use std::collections::BTreeMap;
+
+use lockstep_backup::{BackupError, Service, Survey};
+use lockstep_types::{Genesis, Height};
+use tokio::time::{Instant, timeout};
+
+use super::args::Connection;
+use crate::CliError;
+use crate::commands::snapshot;
+use crate::connect::options::{ServiceOptions, known_epochs};
+use crate::connect::survey::{self, STATUS_TIMEOUT};
+use crate::view::{self, Row, agreement};
+
+/// A running service.
+pub struct Source {
+    options: ServiceOptions,
+    token: String,
+}
+
+impl Source {
+    pub(super) fn new(Connection { options, token }: Connection) -> Result<Self, CliError> {
+        Ok(Source { token: token.token()?, options })
+    }
+
+    async fn find_voters(&self) -> Result<Survey, CliError> {
+        let (rows, genesis) = find(&self.options).await?;
+        let configuration = agreement::require_membership(&rows)?.configuration.clone();
+        // A faulty replica may be posing as other voters. A signed read settles that, but costs a block.
+        let admin = if rows.iter().any(|row| row.is_contested) { self.options.signed_admin()? } else { None };
+        let (mut voters, mut times) = (Vec::new(), BTreeMap::new());
+        for Row { address, response, time, .. } in rows {
+            let Ok(status) = response else { continue };
+            times.extend(time.map(|time| (status.replica, time)));
+            voters.push((self.options.admin(&address, Some(&self.token)).map_err(CliError::failed)?, status));
+        }
+        let epochs = known_epochs(&self.options, &genesis);
+        let survey = Survey::new(genesis, configuration, voters).with_epochs(epochs).with_times(&times);
+        let Some(admin) = admin else { return Ok(survey) };
+        // A service that commits nothing still has blocks to read.
+        Ok(survey.with_proven_height(timeout(STATUS_TIMEOUT, admin.height()).await.ok().and_then(Result::ok)))
+    }
+
+    async fn commit_snapshot_point(&self) -> Result<Height, CliError> {
+        if let Some(admin) = self.options.signed_admin()? {
+            return admin.take_snapshot().await.map_err(CliError::failed);
+        }
+        let (rows, _) = find(&self.options).await?;
+        snapshot::request_snapshot(&self.options, &rows, &self.token, Instant::now() + self.options.timeout).await
+    }
+}
+
+impl Service for Source {
+    async fn survey(&self) -> Result<Survey, BackupError> {
+        self.find_voters().await.map_err(convert)
+    }
+
+    async fn request_snapshot(&self) -> Result<Height, BackupError> {
+        self.commit_snapshot_point().await.map_err(convert)
+    }
+}
+
+/// Surveys the replicas, and returns those of the service with its genesis.
+pub async fn find(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliError> {
+    let mut rows = survey::survey(options, options.timeout.min(STATUS_TIMEOUT)).await?;
+    view::check_reachable(&rows, &options.endpoints())?;
+    view::check_any_service_id(&rows, options.service_id)?;
+    let expected = options.credentials.as_ref().map(|credentials| credentials.genesis().service).or(options.service_id);
+    rows.retain(|row| expected.is_none_or(|expected| row.status().and_then(|status| status.service) == Some(expected)));
+    let unknown = || CliError::failed("too few replicas report the service's genesis; run `lockstep why` for details");
+    let genesis = agreement::genesis(&rows).ok_or_else(unknown)?;
+    // The credentials, and not the replicas, say which fault model protects the backup.
+    let is_other = |row: &Row| row.status().and_then(|status| status.genesis.as_ref()).is_some_and(|it| it != genesis);
+    if options.credentials.as_ref().is_some_and(|it| it.genesis() != genesis) || rows.iter().any(is_other) {
+        return Err(CliError::Usage(
+            "the endpoints and credentials name more than one service; pass --service-id".to_owned(),
+        ));
+    }
+    let genesis = genesis.clone();
+    Ok((rows, genesis))
+}
+
+fn convert(error: CliError) -> BackupError {
+    match error {
+        CliError::Usage(message) => BackupError::Settings(message),
+        error => BackupError::Unavailable(error.to_string()),
+    }
+}

@@ -1,0 +1,184 @@
+//! `lockstep call` and `lockstep query`: send one request to a user's state machine.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use lockstep_client::{Client, ClientError, FailureCode, MachineError};
+use lockstep_types::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
+use serde_json::{Map, json};
+
+use crate::CliError;
+use crate::commands::machine::failure_value;
+use crate::connect::kind::{Access, require_wasm};
+use crate::connect::options::ServiceOptions;
+use crate::connect::receipts::{PendingReceipt, ReceiptOption};
+use crate::error::describe_client_error;
+use crate::files::input;
+use crate::output::{Output, OutputOptions, print_raw};
+use crate::text::{self, text_or_hex};
+
+/// Arguments of `call`.
+#[derive(Debug, Args)]
+pub struct CallArgs {
+    #[command(flatten)]
+    pub(crate) request: RequestArgs,
+    /// Execute the request at most once for this key. Repeating the command prints the first result.
+    #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
+    idempotency_key: Option<String>,
+}
+
+/// Arguments of `query`, which `call` shares.
+#[derive(Debug, Args)]
+pub struct RequestArgs {
+    /// The request, in the state machine's own encoding. Defaults to standard input.
+    #[arg(conflicts_with = "file", allow_negative_numbers = true)]
+    request: Option<OsString>,
+    /// Read the request from FILE (`-` for standard input).
+    #[arg(short, long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Send and print exactly the bytes of the request and the reply: keep a byte order mark, and add no newline.
+    #[arg(long)]
+    raw: bool,
+    #[command(flatten)]
+    receipt: ReceiptOption,
+    #[command(flatten)]
+    pub(crate) service: ServiceOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+}
+
+impl RequestArgs {
+    fn read(&self) -> Result<Bytes, CliError> {
+        self.output.output.check_raw(self.raw)?;
+        let file = match (&self.request, &self.file) {
+            (Some(request), _) => return Ok(Bytes::copy_from_slice(request.as_bytes())),
+            (None, Some(file)) => file.as_path(),
+            (None, None) if io::stdin().is_terminal() => {
+                return Err(CliError::Usage(
+                    "no request was given; pass it as an argument, with --file, or on standard input".to_owned(),
+                ));
+            }
+            (None, None) => Path::new("-"),
+        };
+        let bytes = input::bytes(file, REQUEST_BYTES_MAX).map_err(|error| {
+            CliError::Usage(format!("failed to read the request from {}: {error}", input::name(file)))
+        })?;
+        Ok(Bytes::copy_from_slice(if self.raw { &bytes } else { without_byte_order_mark(&bytes) }))
+    }
+}
+
+/// Removes the byte order mark of UTF-8 text, which JSON parsers reject.
+fn without_byte_order_mark(bytes: &[u8]) -> &[u8] {
+    std::str::from_utf8(bytes).ok().and_then(|text| text.strip_prefix('\u{feff}')).map_or(bytes, str::as_bytes)
+}
+
+fn idempotency_key(key: &str) -> Result<String, String> {
+    match (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => Ok(key.to_owned()),
+        false => Err(format!("a key consists of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters")),
+    }
+}
+
+/// Executes a request and prints the reply.
+///
+/// # Errors
+/// Fails if the state machine fails the request, or the service does not respond.
+pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Result<(), CliError> {
+    let (body, client) = (args.read()?, args.service.client()?);
+    require_wasm(&args.service, "call", Access::Write).await?;
+    let (client, receipt) = args.receipt.prepare(client)?;
+    let result = match &idempotency_key {
+        Some(key) => client.machine().call_with_key(key, body).await,
+        None => client.machine().call(body).await,
+    };
+    finish(client, receipt, &args, result).await
+}
+
+/// Sends a query and prints the reply.
+///
+/// # Errors
+/// As for [`call`].
+pub async fn query(args: RequestArgs) -> Result<(), CliError> {
+    let (body, client) = (args.read()?, args.service.client()?);
+    require_wasm(&args.service, "query", Access::Read).await?;
+    let (client, receipt) = args.receipt.prepare(client)?;
+    let result = client.machine().query(body).await;
+    finish(client, receipt, &args, result).await
+}
+
+async fn finish(
+    client: Client,
+    receipt: PendingReceipt,
+    args: &RequestArgs,
+    result: Result<Bytes, MachineError>,
+) -> Result<(), CliError> {
+    let printed = match result {
+        Ok(reply) if args.raw => print_raw(&reply),
+        result => print(args.output.output, result),
+    };
+    let printed = receipt.save(&client).and(printed);
+    // Closing only frees the session early, so it gets a short timeout.
+    client.with_timeout(Duration::from_secs(1)).close().await;
+    printed
+}
+
+fn print(output: Output, result: Result<Bytes, MachineError>) -> Result<(), CliError> {
+    match result {
+        Ok(reply) => {
+            let value = Map::from_iter([text_or_hex("reply", &reply)]);
+            match io::stdout().is_terminal() {
+                true => output.print(text::lines(&reply).as_bytes(), &value),
+                false => output.print(&reply, &value),
+            }
+        }
+        Err(error) => {
+            if let (MachineError::Failed(failure), Output::Json | Output::Yaml) = (&error, output) {
+                output.print(b"", &json!({"failure": failure_value(failure)}))?;
+            }
+            Err(explain(error))
+        }
+    }
+}
+
+fn explain(error: MachineError) -> CliError {
+    match error {
+        MachineError::Failed(failure) if failure.code == FailureCode::Rejected => CliError::Unmet(failure.to_string()),
+        MachineError::Failed(failure) if failure.code == FailureCode::PermissionDenied => {
+            CliError::Denied(failure.to_string())
+        }
+        MachineError::Failed(failure) => {
+            let advice = match failure.code {
+                FailureCode::OutOfSteps => "; the limit is spec.stateMachine.wasm.limits.steps",
+                FailureCode::OutOfMemory => "; the limit is spec.stateMachine.wasm.limits.memory",
+                FailureCode::NoCode => "; `lockstep machine status` shows what the service has",
+                FailureCode::ReadOnly => "; send the request with `call`",
+                _ => "",
+            };
+            CliError::Failed(format!("{failure}{advice}"))
+        }
+        MachineError::Client(error @ (ClientError::Unknown { .. } | ClientError::Lost { .. })) => {
+            CliError::Failed(format!(
+                "{}; check with a query before you retry; --idempotency-key makes a call safe to repeat",
+                describe_client_error(&error)
+            ))
+        }
+        MachineError::Client(error) => error.into(),
+        error => CliError::failed(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_text_loses_its_byte_order_mark() {
+        assert_eq!(without_byte_order_mark(b"\xef\xbb\xbf{}\r\n"), b"{}\r\n");
+        assert_eq!(without_byte_order_mark(b"\xef\xbb\xbf\xff"), b"\xef\xbb\xbf\xff");
+    }
+}

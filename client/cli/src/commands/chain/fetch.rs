@@ -1,0 +1,132 @@
+//! Fetches the chain from the replicas. Everything is verified on arrival, and a replica that fails is skipped.
+
+use std::collections::BTreeSet;
+
+use lockstep_client::proof::{Body, CertifiedBlock};
+use lockstep_client::{AdminClient, AdminError, Code};
+use lockstep_types::{Genesis, Height};
+
+use super::audit::Audit;
+use crate::CliError;
+use crate::connect::options::{ServiceOptions, known_epochs};
+use crate::connect::survey;
+use crate::text::one_line;
+use crate::view::{Row, agreement};
+
+/// The reachable replicas of a Byzantine service, and what they have delivered.
+pub struct Source {
+    replicas: Vec<AdminClient>,
+    /// The heights up to which the replicas say that their logs are compacted.
+    bases: BTreeSet<Height>,
+    /// The last block that f+1 replicas have.
+    pub head: Height,
+    pub audit: Audit,
+}
+
+impl Source {
+    /// Fetches the membership changes. Only [`Self::blocks`] needs the token.
+    ///
+    /// # Errors
+    /// Fails if too few replicas agree, or their membership does not follow from `genesis`.
+    pub async fn open(
+        service: &ServiceOptions,
+        rows: &[Row],
+        genesis: &Genesis,
+        token: Option<&str>,
+    ) -> Result<Self, CliError> {
+        let epoch = agreement::require_membership(rows)?.configuration.epoch();
+        let mut source = Source {
+            replicas: Vec::new(),
+            bases: rows.iter().filter_map(|row| Some(row.status()?.snapshots.log_begins_above)).collect(),
+            head: agreement::head(rows).unwrap_or_default(),
+            audit: Audit::new(genesis),
+        };
+        source.audit.known = known_epochs(service, genesis).history().clone();
+        let epoch = epoch.max(source.audit.known.newest().epoch());
+        for row in rows.iter().filter(|row| row.status().is_some_and(|status| status.genesis.is_some())) {
+            let replica = service.admin(&row.address, token).map_err(CliError::failed)?;
+            source.replicas.push(replica.with_timeout(service.timeout));
+        }
+        let mut errors = Vec::new();
+        for replica in &source.replicas {
+            if let Err(cause) = fetch_changes(replica, &mut source.audit).await {
+                errors.push(format!("{} ({})", replica.address(), one_line(cause)));
+            }
+            if source.audit.history().newest().epoch() >= epoch {
+                return Ok(source);
+            }
+        }
+        Err(CliError::Failed(format!("no replica proved the membership changes; tried {}", errors.join(", "))))
+    }
+
+    /// Passes the blocks from `from` to `to` to `sink`. If no replica retains `from`, it starts at the oldest block.
+    ///
+    /// # Errors
+    /// Fails if no replica delivers the next block, or `sink` fails.
+    pub async fn blocks(
+        &mut self,
+        from: Height,
+        to: Height,
+        mut sink: impl FnMut(CertifiedBlock, Body) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let (mut after, mut errors) = (from.prev(), Vec::new());
+        while after < to {
+            let Some(replica) = self.replicas.get(errors.len()) else {
+                // A gap is acceptable only before the first block.
+                match self.bases.range(after.next()..).next().filter(|_| self.audit.heights().is_none()) {
+                    Some(base) => (after, errors) = (*base, Vec::new()),
+                    None => return Err(undelivered(after.next(), &errors)),
+                }
+                continue;
+            };
+            let (before, mut cause) = (after, "it does not have the block".to_owned());
+            match replica.blocks(after).await {
+                Err(error) => cause = describe(error),
+                Ok(page) => {
+                    for certified in page.blocks.into_iter().take(to.above(after) as usize) {
+                        let body = match certified.block.height() == after.next() {
+                            true => self.audit.add_block(&certified),
+                            false => Err(format!("it sent block {}", certified.block.height())),
+                        };
+                        let Ok(body) = body.map_err(|invalid| cause = warn(replica, invalid)) else { break };
+                        sink(certified, body)?;
+                        after = after.next();
+                    }
+                }
+            }
+            if after == before {
+                errors.push(format!("{} ({})", replica.address(), one_line(cause)));
+            } else {
+                // Stay with the replica that delivers.
+                self.replicas.rotate_left(std::mem::take(&mut errors).len());
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn fetch_changes(replica: &AdminClient, audit: &mut Audit) -> Result<(), String> {
+    loop {
+        let changes = replica.epochs(audit.history().newest().epoch()).await.map_err(describe)?;
+        if changes.is_empty() {
+            return Ok(());
+        }
+        changes.iter().try_for_each(|change| audit.add_change(change))?;
+    }
+}
+
+fn describe(error: AdminError) -> String {
+    match error {
+        AdminError::Refused { code: Code::Unauthenticated, .. } => "it rejects the admin token".to_owned(),
+        error => survey::error_message(error),
+    }
+}
+
+fn warn(replica: &AdminClient, cause: String) -> String {
+    eprintln!("lockstep: warning: replica {} sent invalid data: {cause}", replica.address());
+    cause
+}
+
+fn undelivered(height: Height, errors: &[String]) -> CliError {
+    CliError::Failed(format!("no replica delivered block {height}; tried {}", errors.join(", ")))
+}

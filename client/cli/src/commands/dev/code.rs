@@ -1,0 +1,156 @@
+//! Keeps the service's code equal to what the resource file names, as the operator does on Kubernetes.
+
+use std::convert::Infallible;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use lockstep_wasm::Module;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::console::print_event;
+use crate::CliError;
+use crate::commands::machine::deploy::Deployer;
+use crate::files::input;
+use crate::files::module::{self, Target, short};
+use crate::files::resource::read_service;
+
+/// The interval at which the files are checked for changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The modification time and size of each file.
+type Stamps = Vec<(PathBuf, Option<(SystemTime, u64)>)>;
+
+/// The files from which a service gets its code.
+pub struct CodeSource {
+    resource: PathBuf,
+    /// The name that selects the service in the file.
+    name: Option<String>,
+    /// The module. If it is `None`, the modules beside the resource are searched.
+    module: Option<PathBuf>,
+    /// The code that the resource named at the start.
+    initial: Target,
+    /// The module of `initial`, if it has already been read.
+    prepared: Option<(PathBuf, Module)>,
+    /// The code that this process activated last.
+    active: Option<Target>,
+    /// The state of the files at the last attempt.
+    attempted: Stamps,
+    /// The file that tells `why` which code the resource names.
+    record: Option<PathBuf>,
+}
+
+impl CodeSource {
+    pub fn new(resource: &Path, name: Option<String>, module: Option<PathBuf>, initial: Target) -> Self {
+        let resource = resource.to_owned();
+        let mut source = CodeSource {
+            resource,
+            name,
+            module,
+            initial,
+            prepared: None,
+            active: None,
+            attempted: Vec::new(),
+            record: None,
+        };
+        source.attempted = source.stamps();
+        source
+    }
+
+    /// Records in the service's `directory`, now and after each change, which code the resource names.
+    pub fn record_in(&mut self, directory: &Path) {
+        self.record = Some(directory.join(crate::local::directory::WANTED_CODE));
+        self.record(self.initial);
+    }
+
+    fn record(&self, target: Target) {
+        // Without the file, `why` at worst mentions a migration that no longer matters.
+        let _ = self.record.as_ref().map(|file| fs::write(file, target.id.to_string()));
+    }
+
+    /// Reads the initial module now, so that a mistake is reported before any replica starts.
+    pub fn prepare(&mut self) -> Result<(), CliError> {
+        self.prepared = Some(module::find(&self.resource, self.initial.id, &self.candidates())?);
+        Ok(())
+    }
+
+    /// Activates the initial code. A failure is an error only if the service has no older code.
+    pub async fn start(&mut self, deployer: &Deployer) -> Result<(), CliError> {
+        match self.deploy(deployer, self.initial).await {
+            Err(error) if has_code(deployer).await => print_event!("{error}; the old code keeps serving"),
+            result => result?,
+        }
+        Ok(())
+    }
+
+    /// Upgrades the service whenever the files change and name other code.
+    pub async fn follow(&mut self, deployer: &Deployer) -> Infallible {
+        // Standard input and pipes can be read only once.
+        if input::is_standard_input(&self.resource) || !self.resource.is_file() {
+            return std::future::pending().await;
+        }
+        let mut before = self.attempted.clone();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let stamps = self.stamps();
+            // A build or an editor may be halfway through its writes, so wait until the files are stable.
+            if stamps == before && stamps != self.attempted {
+                self.attempted.clone_from(&stamps);
+                if let Err(error) = self.upgrade(deployer).await {
+                    print_event!("{error}; the old code keeps serving");
+                }
+            }
+            before = stamps;
+        }
+    }
+
+    async fn upgrade(&mut self, deployer: &Deployer) -> Result<(), CliError> {
+        let target =
+            Target::of(&read_service(&self.resource, self.name.as_deref())?.service).map_err(CliError::Usage)?;
+        match target.inspect(|target| self.record(*target)) {
+            Some(target) if Some(target) == self.active => Ok(()),
+            Some(target) => self.deploy(deployer, target).await,
+            None => Err(CliError::Usage(format!("{} has no spec.stateMachine.wasm", self.resource.display()))),
+        }
+    }
+
+    async fn deploy(&mut self, deployer: &Deployer, target: Target) -> Result<(), CliError> {
+        let notice = |message: String| print_event!("{message}");
+        let prepared = self.prepared.take();
+        // The service may already have the code. Then no module is needed.
+        let origin = if deployer.activate(target, notice).await? {
+            String::new()
+        } else {
+            let (resource, candidates) = (self.resource.clone(), self.candidates());
+            let found =
+                spawn_blocking(move || prepared.map_or_else(|| module::find(&resource, target.id, &candidates), Ok));
+            let (path, module) = found.await.map_err(CliError::failed)??;
+            deployer.deploy(&module, target, notice).await?;
+            format!(" from {}", path.display())
+        };
+        self.active = Some(target);
+        print_event!("code {}{origin} is active", short(target.id));
+        Ok(())
+    }
+
+    fn candidates(&self) -> Vec<PathBuf> {
+        self.module.clone().map_or_else(|| module::beside(&self.resource), |module| vec![module])
+    }
+
+    fn stamps(&self) -> Stamps {
+        let stamp = |path: &Path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
+        let paths = self.candidates().into_iter().chain([self.resource.clone()]);
+        paths.map(|path| (path.clone(), stamp(&path))).collect()
+    }
+}
+
+async fn has_code(deployer: &Deployer) -> bool {
+    for admin in &deployer.admins {
+        let machine = admin.status_report().await.ok().and_then(|report| report.machine);
+        if machine.is_some_and(|machine| machine.deployment.active.is_some()) {
+            return true;
+        }
+    }
+    false
+}

@@ -1,0 +1,175 @@
+//! `lockstep dev --demo`: writes continuously while it kills one leader after another, then checks the keys' versions
+//! to verify that each acknowledged write was executed exactly once.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lockstep_client::{ReplicaStatus, Role, Routes};
+use tokio::sync::watch;
+use tokio::time::{interval, sleep};
+
+use super::console::print_line;
+use super::fleet::{Fleet, StopReason};
+use crate::CliError;
+use crate::commands::load::{LoadOptions, Report, Stats, write};
+
+/// The timeout for an election or for a batch of writes.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for all replicas to become ready before a kill.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The minimum number of writes between two kills.
+const WRITES_BETWEEN_KILLS: u64 = 2000;
+/// The same for a Byzantine service, whose writes take longer.
+const SIGNED_WRITES_BETWEEN_KILLS: u64 = 200;
+/// The number of writers. Each has one write in flight.
+const WRITERS: u32 = 16;
+
+/// Runs the demo, killing the leader `kills` times.
+///
+/// # Errors
+/// Fails if a write was lost or duplicated, or the service did not recover.
+pub async fn run(fleet: &mut Fleet, kills: u32) -> Result<(), StopReason> {
+    let client = fleet.client(Routes::default())?;
+    let options = LoadOptions {
+        keys: 64,
+        prefix: "demo/".into(),
+        concurrency: WRITERS,
+        value_bytes: 64,
+        duration: None,
+        count: None,
+        rate: 0,
+        settle: Duration::from_secs(30),
+    };
+    let times = if kills == 1 { "once".to_owned() } else { format!("{kills} times") };
+    print_line!("writing with {WRITERS} writers while killing the leader {times} (SIGKILL)");
+    let stats = Arc::new(Stats::new(options.keys));
+    let (stop, stopped) = watch::channel(false);
+    let writing = {
+        let (client, stats) = (client.clone(), Arc::clone(&stats));
+        tokio::spawn(async move { write(&client, &options, &stats, stopped).await })
+    };
+    let reporter = tokio::spawn(print_progress(Arc::clone(&stats)));
+
+    let killed = kill_leaders(fleet, &stats, kills).await;
+    let _ = stop.send(true);
+    reporter.abort();
+    match &killed {
+        Err(StopReason::Interrupted(_) | StopReason::OutputClosed) => return killed,
+        Err(StopReason::Failed(error)) => print_line!("FAIL: {error}"),
+        Ok(()) => {}
+    }
+    let report = fleet.supervise_until(writing).await?.map_err(CliError::failed)??;
+    fleet.supervise_until(client.with_timeout(Duration::from_secs(1)).close()).await?;
+    killed?;
+    conclude(&report, kills).map_err(StopReason::from)
+}
+
+async fn kill_leaders(fleet: &mut Fleet, stats: &Stats, kills: u32) -> Result<(), StopReason> {
+    let writes = if fleet.credentials.is_some() { SIGNED_WRITES_BETWEEN_KILLS } else { WRITES_BETWEEN_KILLS };
+    for kill in 1..=kills {
+        wait_for_writes(fleet, stats, writes).await?;
+        // The other replicas must be ready so that a quorum survives the kill.
+        let statuses = fleet.all_ready(READY_TIMEOUT, "the next kill").await?;
+        let Some(leader) = statuses.iter().position(|status| status.role == Role::Leader) else {
+            // Leadership changed between two status responses.
+            continue;
+        };
+        let before: &ReplicaStatus = &statuses[leader];
+        let started = Instant::now();
+        fleet.kill(leader)?;
+        if fleet.len() == 1 {
+            fleet.restart(leader)?;
+        }
+        let next = fleet.next_leader(before, PROGRESS_TIMEOUT).await?;
+        let election_time = started.elapsed();
+        wait_for_writes(fleet, stats, 1).await?;
+        // Restart the old leader only now, to show that the others made progress without it.
+        fleet.restart(leader)?;
+        let Progress { acknowledged, longest_gap_ms } = Progress::of(stats);
+        print_line!(
+            "{kill}/{kills}: killed {} (leader), {} elected after {} ms; {acknowledged} writes acknowledged, longest \
+             gap {longest_gap_ms} ms",
+            fleet.name(leader),
+            fleet.name(next),
+            election_time.as_millis(),
+        );
+    }
+    wait_for_writes(fleet, stats, writes).await
+}
+
+/// Waits until `count` more writes are acknowledged.
+async fn wait_for_writes(fleet: &mut Fleet, stats: &Stats, count: u64) -> Result<(), StopReason> {
+    let goal = Progress::of(stats).acknowledged + count;
+    let started = Instant::now();
+    let reached = async {
+        while Progress::of(stats).acknowledged < goal && started.elapsed() < PROGRESS_TIMEOUT {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    fleet.supervise_until(reached).await?;
+    match Progress::of(stats).acknowledged {
+        acknowledged if acknowledged >= goal => Ok(()),
+        acknowledged => {
+            let missing = goal - acknowledged;
+            Err(CliError::Failed(format!(
+                "timed out after {PROGRESS_TIMEOUT:?} waiting for {missing} more writes; check the replicas' logs"
+            ))
+            .into())
+        }
+    }
+}
+
+/// The writers' progress so far.
+struct Progress {
+    acknowledged: u64,
+    longest_gap_ms: u64,
+}
+
+impl Progress {
+    fn of(stats: &Stats) -> Self {
+        let progress: serde_json::Value = serde_json::from_str(&stats.json()).unwrap_or_default();
+        let number = |name: &str| progress[name].as_u64().unwrap_or_default();
+        Progress { acknowledged: number("acknowledged"), longest_gap_ms: number("longestGapMs") }
+    }
+}
+
+/// Prints a progress line every second.
+async fn print_progress(stats: Arc<Stats>) {
+    let mut ticks = interval(Duration::from_secs(1));
+    ticks.tick().await;
+    let mut before = Progress::of(&stats).acknowledged;
+    for seconds in 1.. {
+        ticks.tick().await;
+        let Progress { acknowledged, longest_gap_ms } = Progress::of(&stats);
+        let rate = acknowledged - before;
+        print_line!("{seconds:>4} s  {acknowledged} writes acknowledged, {rate}/s, longest gap {longest_gap_ms} ms");
+        before = acknowledged;
+    }
+}
+
+fn conclude(report: &Report, kills: u32) -> Result<(), CliError> {
+    let Report { acknowledged, unknown, resolved_executed, resolved_cancelled, unresolved, errors, .. } = report;
+    if *unknown > 0 {
+        print_line!(
+            "{unknown} writes timed out: {resolved_executed} were executed, {resolved_cancelled} were cancelled, \
+             {unresolved} remain unknown"
+        );
+    }
+    if *errors > 0 {
+        let last = report.last_error.as_deref().unwrap_or_default();
+        print_line!("{errors} writes failed and were not executed; last error: {last}");
+    }
+    print_line!("write latency: p50 {} ms, p99 {} ms", report.p50_ms, report.p99_ms);
+    if report.verified {
+        print_line!(
+            "PASS: {acknowledged} writes acknowledged, {kills} leaders killed, 0 lost, 0 duplicated, longest gap {} ms",
+            report.longest_gap_ms
+        );
+        Ok(())
+    } else {
+        print_line!("FAIL: {acknowledged} writes acknowledged, {kills} leaders killed: {}", report.failure());
+        let cause =
+            if report.mismatches.is_empty() { "no write was executed" } else { "a write was lost or duplicated" };
+        Err(CliError::failed(cause))
+    }
+}

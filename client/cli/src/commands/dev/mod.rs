@@ -1,0 +1,340 @@
+//! `lockstep dev`: runs a `ReplicatedService` as local processes, without Kubernetes.
+//!
+//! The resource, the replica and the protocol are the same as on a cluster. Each replica is a child process of this
+//! binary (`lockstep replica`). This command takes the operator's role: it bootstraps the service, restarts replicas
+//! that exit, and shuts them down cleanly.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`credentials`] | the admin key of a Byzantine service |
+//! | [`tls`] | the certificates of a service with `spec.tls` |
+//! | [`fleet`] | starts, restarts and stops the replica processes |
+//! | [`monitor`] | polls the replicas and prints what changes |
+//! | [`code`] | uploads and upgrades a user's state machine |
+//! | [`etcd`] | applies `spec.etcd`, and suggests etcdctl commands |
+//! | [`quota`] | applies `spec.quota` |
+//! | [`restore`] | waits for a restore |
+//! | [`guest_log`] | prints that state machine's log |
+//! | [`faults`] | decides which replicas must be replaced |
+//! | [`process`] | spawns a replica |
+//! | [`console`] | prints to standard output |
+//! | [`demo`] | the `--demo` failover check |
+//! | [`twin`], [`forgery`] | the faulty replicas that `--demo` adds for a Byzantine service |
+
+mod code;
+mod console;
+mod credentials;
+mod demo;
+mod etcd;
+mod faults;
+mod fleet;
+mod forgery;
+mod guest_log;
+mod monitor;
+mod process;
+mod quota;
+mod restore;
+mod tls;
+mod twin;
+
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use lockstep_api::resource::ReplicatedService;
+use lockstep_client::{ReplicaStatus, UPLOAD_CODE_TIMEOUT};
+use lockstep_types::{FaultModel, Genesis, ServiceId};
+
+use crate::CliError;
+use crate::commands::machine::deploy::{COMPILE_TIMEOUT, Deployer};
+use crate::connect::kind::use_etcdctl;
+use crate::files::module::Target;
+use crate::files::resource;
+use crate::local::directory::{ServiceDir, admin_directory};
+use crate::local::ports::Ports;
+use crate::local::running::{SERVICES_DIR, credentials_beside};
+use crate::text::{absolute, quoted};
+use code::CodeSource;
+use console::print_line;
+use fleet::{Fleet, StopReason};
+use guest_log::GuestLog;
+
+/// The timeout for the replicas to start, and again for them to elect a leader.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Arguments of `dev`.
+#[derive(Debug, Args)]
+pub struct DevArgs {
+    /// YAML file with a ReplicatedService, as for `kubectl apply`, or `-` for standard input. Other objects in it are
+    /// ignored. Defaults to a key-value service named kv with three replicas.
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The service to run, if FILE has several.
+    #[arg(long, value_name = "NAME", requires = "file")]
+    name: Option<String>,
+    /// The WebAssembly module that FILE names. Defaults to the .wasm file beside FILE that has its hash.
+    #[arg(long, value_name = "MODULE", requires = "file")]
+    module: Option<PathBuf>,
+    /// Directory for the service's data. Defaults to .lockstep/NAME.
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Client port of the first replica. Its peer and metrics ports are the next two. Each further replica adds 10.
+    #[arg(long, default_value_t = 7400, value_name = "PORT")]
+    port_base: u16,
+    /// Refuse requests until `lockstep recover`, `backup restore` or `import` has put a state into the new service.
+    ///
+    /// `spec.restore.manual` has the same effect.
+    #[arg(long, conflicts_with = "demo")]
+    await_restore: bool,
+    /// Write continuously while killing the leader repeatedly, verify that no write was lost or duplicated, then exit.
+    /// Overwrites the keys demo/0 to demo/63 and leaves them in place.
+    ///
+    /// For a Byzantine service, first shows how a replica that signs two blocks and one that forges a reply are caught.
+    /// The service keeps the evidence, and the key demo/balance.
+    #[arg(long)]
+    demo: bool,
+    /// Number of times that --demo kills the leader.
+    #[arg(long, default_value_t = 5, value_name = "COUNT", requires = "demo")]
+    kills: u32,
+}
+
+/// Runs the service until it is interrupted or the demo finishes.
+///
+/// # Errors
+/// Fails if the service cannot start or the demo fails.
+pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
+    let service = resource::read_with_warnings(args.file.as_deref(), args.name.as_deref())?;
+    args.await_restore |= service.spec.restore.as_ref().is_some_and(|restore| restore.manual);
+    if args.demo && service.spec.state_machine.builtin == Genesis::ETCD {
+        return Err(use_etcdctl("dev --demo", "the built-in machine KeyValue"));
+    }
+    let mut code = code_source(&args, &service)?;
+    let name = service.metadata.name.clone().unwrap_or_default();
+    let replicas = usize::try_from(service.spec.replicas).unwrap_or_default();
+    if replicas == 0 {
+        let sizes = if fault_model(&service) == FaultModel::Byzantine { "4, 7 or 10" } else { "1, 3, 5 or 7" };
+        return Err(CliError::Usage(format!("spec.replicas is 0, so the service is stopped; set it to {sizes}")));
+    }
+    let quota = service.spec.quota_bytes().map_err(CliError::Usage)?;
+    let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
+    let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
+    let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
+    let saved = directory.genesis().map_err(CliError::Failed)?;
+    if let Some(code) = &mut code {
+        code.record_in(directory.path());
+    }
+    // A restored state contains its code.
+    if let (Some(code), None, false) = (&mut code, &saved, args.await_restore) {
+        code.prepare()?;
+    }
+    ports.check_free().map_err(CliError::Failed)?;
+    let tls = tls::prepare(directory.path(), &service)?;
+    directory.save_port(args.port_base).map_err(CliError::Failed)?;
+
+    let origin = if saved.is_some() { ", from an earlier run" } else { "" };
+    let noun = if replicas == 1 { "replica" } else { "replicas" };
+    print_line!("service {name}: {replicas} {noun}, data in {}{origin}", directory.path().display());
+    let started = Instant::now();
+    let machine = code.map(|code| (code, GuestLog::open((0..replicas).map(|index| directory.log(index)))));
+    let mut fleet = Fleet::start(&directory, &service, ports, args.await_restore, tls)?;
+    let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
+        (Ok(genesis), Some((code, mut log))) => {
+            let result = tokio::select! {
+                result = serve_code(&args, &genesis, quota, code, &mut fleet, started) => result,
+                never = log.follow() => match never {},
+            };
+            // The last lines may explain why the first migration failed.
+            log.print_new_lines();
+            result
+        }
+        (Ok(genesis), None) => serve(&args, &genesis, quota, &mut fleet, started).await,
+        (Err(reason), _) => Err(reason),
+    };
+    fleet.stop().await;
+    match result {
+        Ok(()) => Ok(()),
+        Err(StopReason::Interrupted(interrupt)) if args.demo => Err(CliError::Interrupted {
+            code: interrupt.code(),
+            message: "interrupted before the writes were verified".to_owned(),
+        }),
+        Err(StopReason::Interrupted(_)) => {
+            print_line!("stopped; the data remains in {}", directory.path().display());
+            Ok(())
+        }
+        Err(StopReason::OutputClosed) => Err(CliError::OutputClosed),
+        Err(StopReason::Failed(error)) => Err(error),
+    }
+}
+
+/// Returns the source of the service's code, or `None` for a built-in state machine.
+fn code_source(args: &DevArgs, service: &ReplicatedService) -> Result<Option<CodeSource>, CliError> {
+    let usage = |message: &str| Err(CliError::Usage(message.to_owned()));
+    match Target::of(service).map_err(CliError::Usage)?.zip(args.file.as_deref()) {
+        Some(_) if args.demo => usage("--demo needs a key-value service, but the resource names a WebAssembly module"),
+        Some((target, file)) => Ok(Some(CodeSource::new(file, args.name.clone(), args.module.clone(), target))),
+        None if args.module.is_some() => usage("--module needs a resource with spec.stateMachine.wasm"),
+        None => Ok(None),
+    }
+}
+
+/// Sends the genesis to the replicas that need it, and returns it.
+async fn bootstrap(
+    service: &ReplicatedService,
+    directory: &ServiceDir,
+    saved: Option<Genesis>,
+    fleet: &mut Fleet,
+) -> Result<Genesis, StopReason> {
+    let statuses = fleet.wait_for_startup().await?;
+    let genesis = match saved {
+        Some(genesis) => genesis,
+        None => {
+            let genesis = match statuses.iter().flatten().find_map(|status| status.genesis.clone()) {
+                Some(known) => known,
+                None => new_genesis(service, directory, &fleet.require_all(statuses.clone())?)?,
+            };
+            // Save the genesis before any replica receives it, so that a run killed here resumes with the same one.
+            directory.save_genesis(&genesis).map_err(CliError::Failed)?;
+            genesis
+        }
+    };
+    if genesis.fault_model == FaultModel::Byzantine {
+        fleet.credentials = Some(credentials::complete(&genesis, &directory.credentials())?);
+    }
+    let mut refused = Vec::new();
+    for (index, status) in statuses.iter().enumerate().filter_map(|(index, response)| Some((index, response.as_ref()?)))
+    {
+        if status.genesis.as_ref() != Some(&genesis) && genesis.voters.contains(&status.replica) {
+            refused.extend(fleet.send_genesis(index, &genesis).await?.err());
+        }
+    }
+    if refused.len() > genesis.fault_model.tolerated(genesis.voters.len()) {
+        return Err(CliError::Failed(refused.join("; ")).into());
+    }
+    Ok(genesis)
+}
+
+/// Waits for a leader, then runs the demo or monitors the service.
+async fn serve(
+    args: &DevArgs,
+    genesis: &Genesis,
+    quota: Option<NonZeroU64>,
+    fleet: &mut Fleet,
+    started: Instant,
+) -> Result<(), StopReason> {
+    let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
+    quota::apply(fleet, leader, quota).await?;
+    restore::wait(args, genesis, fleet).await?;
+    let examples = match genesis.machine.as_str() {
+        Genesis::ETCD => etcd::examples(fleet),
+        _ => own_commands(&["kv put colour blue", "kv get colour", "status"]),
+    };
+    print_ready(args, fleet, leader, started.elapsed(), &examples);
+    if args.demo && genesis.fault_model == FaultModel::Byzantine {
+        twin::run(fleet, genesis.configuration().liars_max()).await?;
+        forgery::run(fleet).await?;
+    }
+    if args.demo {
+        return demo::run(fleet, args.kills).await;
+    }
+    fleet.watch().await
+}
+
+/// Activates a user's code, then monitors the service and upgrades the code.
+async fn serve_code(
+    args: &DevArgs,
+    genesis: &Genesis,
+    quota: Option<NonZeroU64>,
+    mut code: CodeSource,
+    fleet: &mut Fleet,
+    started: Instant,
+) -> Result<(), StopReason> {
+    // After a restart, a replica is ready only once it has compiled the active code.
+    let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
+    quota::apply(fleet, leader, quota).await?;
+    restore::wait(args, genesis, fleet).await?;
+    let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
+    let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
+    fleet.supervise_until(code.start(&deployer)).await??;
+    let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
+    let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status"]);
+    print_ready(args, fleet, leader, started.elapsed(), &examples);
+    tokio::select! {
+        result = fleet.watch() => result,
+        never = code.follow(&deployer) => match never {},
+    }
+}
+
+fn fault_model(service: &ReplicatedService) -> FaultModel {
+    match service.spec.fault_model {
+        lockstep_api::resource::FaultModel::Byzantine => FaultModel::Byzantine,
+        _ => FaultModel::Crash,
+    }
+}
+
+fn new_genesis(
+    service: &ReplicatedService,
+    directory: &ServiceDir,
+    statuses: &[ReplicaStatus],
+) -> Result<Genesis, CliError> {
+    let genesis = Genesis {
+        service: ServiceId::from_bytes(rand::random()),
+        fault_model: fault_model(service),
+        voters: statuses.iter().map(|status| status.replica).collect(),
+        machine: service.spec.state_machine.builtin.clone(),
+        sessions_max: Genesis::SESSIONS_MAX,
+        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
+        snapshot_bytes: service.spec.snapshots.every().map_err(CliError::Usage)?,
+    };
+    match genesis.fault_model {
+        FaultModel::Byzantine => crate::files::keys::seal(genesis, &directory.credentials()),
+        _ => Ok(genesis),
+    }
+}
+
+fn own_commands(commands: &[&str]) -> Vec<String> {
+    commands.iter().map(|command| format!("lockstep {command}")).collect()
+}
+
+fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, examples: &[String]) {
+    let names: Vec<String> = (0..fleet.len()).map(|index| fleet.name(index)).collect();
+    let width = names.iter().map(String::len).max().unwrap_or_default();
+    for (index, name) in names.iter().enumerate() {
+        let role = if index == leader { "  leader" } else { "" };
+        print_line!(
+            "  {name:width$}  clients {}  metrics http://{}/metrics  log {}{role}",
+            fleet.ports().client(index),
+            fleet.ports().metrics(index),
+            fleet.log(index).display()
+        );
+    }
+    for (role, directory) in fleet.tls.iter().flat_map(|tls| &tls.clients) {
+        print_line!("  certificate with the role {role} in {}", directory.display());
+    }
+    print_line!("ready after {:.1} s", took.as_secs_f64());
+    if args.demo {
+        return;
+    }
+    print_environment(args, fleet);
+    for example in examples {
+        print_line!("  {example}");
+    }
+    print_line!("Replicas restart if you kill them. Ctrl-C stops the service and keeps its data.\n");
+}
+
+/// Prints the variables with which other commands reach the service.
+fn print_environment(args: &DevArgs, fleet: &Fleet) {
+    let endpoints: Vec<String> = (0..fleet.len()).map(|index| fleet.ports().client(index).to_string()).collect();
+    print_line!("\nIn another terminal:");
+    print_line!("  export LOCKSTEP_ENDPOINTS={}", endpoints.join(","));
+    if args.data_dir.is_some() {
+        // Other commands find the token automatically only in the default directory.
+        print_line!("  export LOCKSTEP_ADMIN_TOKEN_FILE={}", quoted(absolute(&fleet.token).display()));
+        if let Some(directory) = credentials_beside(&fleet.token) {
+            print_line!("  export LOCKSTEP_CREDENTIALS={}", quoted(absolute(&directory).display()));
+        }
+        if let Some(directory) = admin_directory(&fleet.directory) {
+            print_line!("  export LOCKSTEP_TLS={}", quoted(absolute(&directory).display()));
+        }
+    }
+}

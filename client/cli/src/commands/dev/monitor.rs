@@ -1,0 +1,380 @@
+//! Polls the replicas of `lockstep dev`: waits for them to start and elect a leader, prints changes in their health,
+//! and prints the commands that replace a failed replica.
+
+use std::future::Future;
+use std::time::{Duration, Instant};
+
+use lockstep_client::{AdminClient, AdminError, Membership, ReplicaStatus, Role, StateDoubt};
+use lockstep_types::{Genesis, ReplicaId};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::console::{print_event, print_line};
+use super::faults::{self, Fault, FaultyReplica, Observation};
+use super::fleet::{ADMIN_TIMEOUT, Fleet, Process, Replica, ReportedHealth, StopReason};
+use crate::CliError;
+use crate::local::replacement::Replacement;
+use crate::view::replica_messages::{is_log_recovery, with_subject};
+
+/// The polling interval while waiting for a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The polling interval once the service is running.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// The silence after which a process counts as hung. It allows for late responses on a busy machine.
+const HANG_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time after which a wait prints what it is waiting for.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+
+impl Fleet {
+    fn admins(&self) -> Vec<AdminClient> {
+        self.replicas.iter().map(|replica| replica.admin.clone()).collect()
+    }
+
+    /// Fetches every replica's status. Prints new warnings, and the recovery of replicas that were reported unhealthy.
+    async fn poll(&mut self) -> Result<Vec<Option<ReplicaStatus>>, StopReason> {
+        let requested_at = Instant::now();
+        let mut statuses = self.supervise_until(fetch_statuses(&self.admins())).await?;
+        for (index, response) in statuses.iter_mut().enumerate() {
+            let replica = &mut self.replicas[index];
+            // Discard the response of a process that has exited since the request.
+            if !matches!(replica.process, Process::Running { since, .. } if since <= requested_at) {
+                *response = None;
+            }
+            let Some(status) = response else { continue };
+            replica.last_response = Instant::now();
+            let message = warning(status);
+            if let Some(message) = message.as_ref().filter(|message| replica.warning.as_ref() != Some(message)) {
+                replica.reported = ReportedHealth::Unhealthy;
+                print_event!("{}", with_subject(&self.name(index), message));
+            }
+            let replica = &mut self.replicas[index];
+            replica.warning = message;
+            replica.slot = status.slot.or(replica.slot);
+            if status.is_ready() {
+                (replica.start_failure, replica.advised) = (None, None);
+                if std::mem::replace(&mut replica.reported, ReportedHealth::Healthy) != ReportedHealth::Healthy {
+                    print_event!("{} is ready", self.name(index));
+                }
+            }
+        }
+        Ok(statuses)
+    }
+
+    /// Prints a hint, once, for each replica whose process is running but does not respond.
+    fn report_hung_replicas(&mut self) {
+        for index in 0..self.len() {
+            let replica = &self.replicas[index];
+            let Process::Running { child, since } = &replica.process else { continue };
+            let silence = replica.last_response.max(*since).elapsed();
+            if let (Some(pid), true, ReportedHealth::Healthy | ReportedHealth::Unhealthy) =
+                (child.id(), silence >= HANG_TIMEOUT, replica.reported)
+            {
+                print_event!(
+                    "{} is not responding, but its process {pid} is running; if it was suspended, resume it with `kill \
+                     -CONT {pid}`; if it is hung, `kill -KILL {pid}` restarts it with its data",
+                    self.name(index)
+                );
+                self.replicas[index].reported = ReportedHealth::Hung;
+            }
+        }
+    }
+
+    /// Waits until every replica has responded or failed to start, or until the startup timeout expires.
+    pub async fn wait_for_startup(&mut self) -> Result<Vec<Option<ReplicaStatus>>, StopReason> {
+        let deadline = Instant::now() + super::STARTUP_TIMEOUT;
+        loop {
+            let statuses = self.poll().await?;
+            let is_pending =
+                |(response, replica): (&Option<_>, &Replica)| response.is_none() && replica.start_failure.is_none();
+            if !statuses.iter().zip(&self.replicas).any(is_pending) || Instant::now() >= deadline {
+                return Ok(statuses);
+            }
+            self.supervise_until(sleep(POLL_INTERVAL)).await?;
+        }
+    }
+
+    /// Waits for a ready leader and returns its index. Fails early if the remaining replicas cannot form a quorum.
+    pub async fn leader(&mut self, genesis: &Genesis, limit: Duration) -> Result<usize, StopReason> {
+        let deadline = Instant::now() + limit;
+        loop {
+            let statuses = self.poll().await?;
+            if let Some((index, _)) = ready_leader(&statuses) {
+                self.starting = false;
+                return Ok(index);
+            }
+            if Instant::now() >= deadline {
+                let descriptions = self.descriptions(&statuses).join("; ");
+                return Err(CliError::Failed(format!(
+                    "timed out after {limit:?} waiting for a leader: {descriptions}"
+                ))
+                .into());
+            }
+            self.check_quorum(&statuses, genesis)?;
+            self.supervise_until(sleep(POLL_INTERVAL)).await?;
+        }
+    }
+
+    /// Fails if the state of every replica is known and the usable members do not form a quorum.
+    fn check_quorum(&self, statuses: &[Option<ReplicaStatus>], genesis: &Genesis) -> Result<(), CliError> {
+        let newest = newest(statuses);
+        let members = newest.map_or_else(|| genesis.configuration(), |newest| newest.configuration.clone());
+        let mut present = Vec::new();
+        for (response, replica) in statuses.iter().zip(&self.replicas) {
+            match response {
+                Some(status) if status.retired.is_some() || status.genesis.is_none() => {}
+                // A replica that is still loading its log may know of a newer membership.
+                Some(status) if status.membership.is_none() => return Ok(()),
+                Some(status) => present.extend(members.slot_of(status.replica)),
+                None if replica.start_failure.is_some() => {}
+                None => return Ok(()),
+            }
+        }
+        if members.is_quorum(present) {
+            return Ok(());
+        }
+        Err(CliError::Failed(format!(
+            "too few replicas remain to form a quorum: {}; restore their data, or remove {} to start a new service",
+            self.descriptions(statuses).join("; "),
+            self.directory.display()
+        )))
+    }
+
+    /// Returns a one-line description of each replica.
+    fn descriptions(&self, statuses: &[Option<ReplicaStatus>]) -> Vec<String> {
+        let describe = |(index, (response, replica)): (usize, (&Option<ReplicaStatus>, &Replica))| {
+            let name = self.name(index);
+            match response {
+                None => match &replica.start_failure {
+                    Some(failure) => format!("{name} {failure} (log: {})", replica.log.display()),
+                    None => format!("{name} is not responding (log: {})", replica.log.display()),
+                },
+                Some(status) if status.retired.is_some() => {
+                    format!("{name} has retired: {}", status.retired.as_deref().unwrap_or_default())
+                }
+                Some(status) if status.genesis.is_none() && !self.starting => {
+                    format!("{name} has lost its data and is a new replica")
+                }
+                Some(status) if status.genesis.is_none() => format!("{name} has no data"),
+                Some(status) => match &status.not_ready {
+                    None => format!("{name} is ready"),
+                    Some(reason) => format!("{name} is not ready: {reason}"),
+                },
+            }
+        };
+        statuses.iter().zip(&self.replicas).enumerate().map(describe).collect()
+    }
+
+    /// Returns all statuses, or fails if any is missing. Bootstrapping needs the ID of every replica.
+    pub fn require_all(&self, statuses: Vec<Option<ReplicaStatus>>) -> Result<Vec<ReplicaStatus>, CliError> {
+        if statuses.iter().all(Option::is_some) {
+            return Ok(statuses.into_iter().flatten().collect());
+        }
+        let descriptions = self.descriptions(&statuses);
+        let missing =
+            descriptions.into_iter().zip(&statuses).filter(|(_, response)| response.is_none()).map(|(text, _)| text);
+        let missing: Vec<String> = missing.collect();
+        Err(CliError::Failed(format!("cannot bootstrap the service without all replicas: {}", missing.join("; "))))
+    }
+
+    /// Sends the genesis to a replica. The inner error describes why the replica did not accept it.
+    pub async fn send_genesis(&mut self, index: usize, genesis: &Genesis) -> Result<Result<(), String>, StopReason> {
+        let admin = self.replicas[index].admin.clone().with_timeout(super::STARTUP_TIMEOUT);
+        match self.supervise_until(async { admin.genesis(genesis).await }).await? {
+            Ok(_) => Ok(Ok(())),
+            Err(error @ (AdminError::Refused { .. } | AdminError::Other { .. })) => {
+                let why = format!("rejected the genesis: {error}");
+                self.replicas[index].start_failure = Some(why.clone());
+                Ok(Err(format!("{} {why}", self.name(index))))
+            }
+            Err(error @ AdminError::Unreachable { .. }) => {
+                // An exiting replica closes its connections first. Wait for the exit, because its log has the real
+                // reason.
+                let deadline = Instant::now() + ADMIN_TIMEOUT;
+                while self.replicas[index].start_failure.is_none() && Instant::now() < deadline {
+                    self.supervise_until(sleep(POLL_INTERVAL)).await?;
+                }
+                let replica = &self.replicas[index];
+                let why = replica.start_failure.clone().unwrap_or_else(|| error.to_string());
+                Ok(Err(format!("{} {why} (log: {})", self.name(index), replica.log.display())))
+            }
+        }
+    }
+
+    /// Waits until all replicas are ready and returns their statuses. If that takes long, prints once which replicas
+    /// are holding up the step named by `before`.
+    pub async fn all_ready(&mut self, limit: Duration, before: &str) -> Result<Vec<ReplicaStatus>, StopReason> {
+        let started = Instant::now();
+        let mut printed = false;
+        loop {
+            let statuses = self.poll().await?;
+            let not_ready = |response: &Option<ReplicaStatus>| !response.as_ref().is_some_and(ReplicaStatus::is_ready);
+            if !statuses.iter().any(not_ready) {
+                return Ok(statuses.into_iter().flatten().collect());
+            }
+            let descriptions: Vec<String> = self.descriptions(&statuses);
+            let missing =
+                || descriptions.iter().zip(&statuses).filter(|(_, response)| not_ready(response)).map(|(text, _)| text);
+            if started.elapsed() >= limit {
+                let missing: Vec<&str> = missing().map(String::as_str).collect();
+                return Err(CliError::Failed(format!(
+                    "timed out after {limit:?} waiting for all replicas before {before}: {}",
+                    missing.join("; ")
+                ))
+                .into());
+            }
+            if !printed && started.elapsed() >= NOTICE_DELAY {
+                printed = true;
+                let names: Vec<&str> = missing().filter_map(|text| text.split(' ').next()).collect();
+                let missing: Vec<&str> = missing().map(String::as_str).collect();
+                print_line!("waiting for {} before {before}: {}", names.join(" and "), missing.join("; "));
+            }
+            self.advise(&statuses)?;
+            self.supervise_until(sleep(POLL_INTERVAL)).await?;
+        }
+    }
+
+    /// Prints replacement advice, once, for each faulty replica. Once the user has moved such a replica's directory
+    /// away, kills its process so that a new replica starts in its place.
+    fn advise(&mut self, statuses: &[Option<ReplicaStatus>]) -> Result<(), StopReason> {
+        let Some((_, leader)) = ready_leader(statuses) else { return Ok(()) };
+        let Some(newest) = newest(statuses) else { return Ok(()) };
+        let voters = leader.genesis.as_ref().map(|genesis| genesis.voters.clone()).unwrap_or_default();
+        let on_disk = |replica: &Replica| lockstep_replica::identity_of(&replica.data).map(|found| found.replica);
+        let known_ids = |(index, (response, replica)): (usize, (&'_ Option<ReplicaStatus>, &'_ Replica))| {
+            [response.is_none().then(|| on_disk(replica)).flatten(), voters.get(index).copied()]
+        };
+        let known: Vec<[Option<ReplicaId>; 2]> =
+            statuses.iter().zip(&self.replicas).enumerate().map(known_ids).collect();
+        let observed: Vec<Observation> = (statuses.iter().zip(&self.replicas).zip(known))
+            .map(|((response, replica), known)| Observation {
+                response: response.as_ref(),
+                start_failure: replica.start_failure.as_deref(),
+                known,
+            })
+            .collect();
+        for found in faults::find(&newest.configuration, &observed) {
+            let is_gone = self.replicas[found.index].data.try_exists().is_ok_and(|exists| !exists);
+            match found.fault {
+                Fault::Retired(_) | Fault::Removed if is_gone => self.send_sigkill(found.index)?,
+                // The next restart creates a new replica.
+                Fault::StartFailure(_) if is_gone => {}
+                Fault::StartFailure(_) | Fault::Lost | Fault::Retired(_) | Fault::Removed => self.advise_on(found),
+            }
+        }
+        Ok(())
+    }
+
+    fn advise_on(&mut self, FaultyReplica { index, fault, old }: FaultyReplica) {
+        let advice = (fault, old);
+        let replica = &mut self.replicas[index];
+        let before = replica.advised.replace(advice.clone());
+        if before.as_ref() == Some(&advice) {
+            return;
+        }
+        let (fault, old) = advice;
+        replica.slot = old.or(replica.slot);
+        replica.reported = ReportedHealth::Unhealthy;
+        let (name, replica) = (self.name(index), &self.replicas[index]);
+        // The user is already running the replacement commands.
+        if fault == Fault::Lost && before.is_some_and(|(before, _)| before.must_move_directory()) {
+            print_event!("{name} restarted with an empty directory and is waiting to be added");
+            return;
+        }
+        let address = self.ports.client(index).to_string();
+        let others = (0..self.len()).filter(|other| *other != index);
+        let others: Vec<String> = others.map(|other| self.ports.client(other).to_string()).collect();
+        let replacement = Replacement {
+            address: &address,
+            others: &others,
+            token: Some(&self.token),
+            data: fault.must_move_directory().then_some(replica.data.as_path()),
+            old,
+        };
+        print_event!("{name} {}", fault.describe());
+        print_line!("  data: {}, log: {}", replica.data.display(), replica.log.display());
+        print_line!("  the other replicas are serving; to replace it, run:");
+        for command in replacement.commands() {
+            print_line!("    {command}");
+        }
+        print_line!("  the new replica starts automatically");
+    }
+
+    /// Waits for a leader other than the process that reported `before`. The same replica counts after a restart.
+    pub async fn next_leader(&mut self, before: &ReplicaStatus, limit: Duration) -> Result<usize, StopReason> {
+        let admins = self.admins();
+        let found = async {
+            loop {
+                let statuses = fetch_statuses(&admins).await;
+                match ready_leader(&statuses) {
+                    Some((index, leader)) if (leader.replica, leader.boot) != (before.replica, before.boot) => {
+                        return index;
+                    }
+                    Some(_) | None => sleep(POLL_INTERVAL / 2).await,
+                }
+            }
+        };
+        self.within(limit, "another leader", found).await
+    }
+
+    /// Monitors the service until it is interrupted. Prints leader changes, hung replicas and replacement advice.
+    pub async fn watch(&mut self) -> Result<(), StopReason> {
+        let mut last_leader = None;
+        loop {
+            let statuses = self.poll().await?;
+            if let Some((index, leader)) = ready_leader(&statuses)
+                && last_leader.replace(index).is_some_and(|before| before != index)
+            {
+                print_event!("{} is the leader of view {}", self.name(index), leader.view);
+            }
+            self.report_hung_replicas();
+            self.advise(&statuses)?;
+            self.supervise_until(sleep(WATCH_INTERVAL)).await?;
+        }
+    }
+
+    async fn within<T>(&mut self, limit: Duration, what: &str, work: impl Future<Output = T>) -> Result<T, StopReason> {
+        match self.supervise_until(timeout(limit, work)).await? {
+            Ok(done) => Ok(done),
+            Err(_) => {
+                let statuses = self.poll().await?;
+                let descriptions = self.descriptions(&statuses).join("; ");
+                Err(CliError::Failed(format!("timed out after {limit:?} waiting for {what}: {descriptions}")).into())
+            }
+        }
+    }
+}
+
+/// Returns a warning if a running replica reports divergence or is recovering its log.
+fn warning(status: &ReplicaStatus) -> Option<String> {
+    if let Some(divergence) = status.divergence.as_ref().filter(|found| found.doubt != StateDoubt::Over) {
+        return Some(divergence.text.clone());
+    }
+    status.not_ready.as_ref().filter(|reason| is_log_recovery(reason)).map(|reason| format!("is not ready: {reason}"))
+}
+
+/// Fetches the status of all replicas concurrently. An entry is `None` if the replica did not respond.
+async fn fetch_statuses(admins: &[AdminClient]) -> Vec<Option<ReplicaStatus>> {
+    let mut requests = JoinSet::new();
+    for (index, admin) in admins.iter().cloned().enumerate() {
+        requests.spawn(async move { (index, admin.status().await.ok()) });
+    }
+    let mut statuses = vec![None; admins.len()];
+    while let Some(Ok((index, response))) = requests.join_next().await {
+        statuses[index] = response;
+    }
+    statuses
+}
+
+/// Returns the ready leader with the highest view.
+fn ready_leader(statuses: &[Option<ReplicaStatus>]) -> Option<(usize, &ReplicaStatus)> {
+    let reachable = statuses.iter().enumerate().filter_map(|(index, response)| Some((index, response.as_ref()?)));
+    reachable
+        .filter(|(_, status)| status.role == Role::Leader && status.is_ready())
+        .max_by_key(|(_, status)| status.view)
+}
+
+/// Returns the newest committed membership that any replica reports.
+fn newest(statuses: &[Option<ReplicaStatus>]) -> Option<&Membership> {
+    let known = statuses.iter().flatten().filter_map(|status| status.membership.as_ref());
+    known.max_by_key(|membership| membership.configuration.epoch())
+}

@@ -1,0 +1,206 @@
+//! `lockstep key`: creates keys for a Byzantine service, and manages those that it authorizes.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use lockstep_client::proof::{AdminPin, PublicKey, SecretKey, Signer};
+use lockstep_client::{Credentials, SignedAdmin};
+use lockstep_types::Genesis;
+use serde_json::json;
+
+use crate::CliError;
+use crate::connect::credentials::{self, Need};
+use crate::connect::options::{self, ServiceOptions};
+use crate::connect::{genesis, survey};
+use crate::files::keys::{read_key, write_key};
+use crate::files::trust;
+use crate::output::{Output, OutputOptions, print_raw};
+
+/// Arguments of `key`.
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(subcommand)]
+    command: KeyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum KeyCommand {
+    /// Create a credentials directory with a new key, and print its public key.
+    ///
+    /// The service accepts the key once the admin has added it.
+    #[command(after_help = "\
+Examples:
+  lockstep key create app
+  lockstep key create other --genesis genesis.json")]
+    Create(CreateArgs),
+    /// Print the public key in a credentials directory.
+    #[command(after_help = "Example:\n  lockstep key show app")]
+    Show {
+        /// The credentials directory.
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
+    /// Authorize a client key. It may then read and write all data.
+    #[command(after_help = "Example:\n  lockstep key add app")]
+    Add(ChangeArgs),
+    /// Revoke a client key, which also ends its sessions. Exits with 3 if the key is not authorized.
+    #[command(after_help = "Example:\n  lockstep key revoke app")]
+    Revoke(ChangeArgs),
+    /// List the authorized client keys. The admin key is always authorized, and is not listed.
+    #[command(after_help = "Example:\n  lockstep key list")]
+    List(ServiceOptions),
+}
+
+#[derive(Debug, Args)]
+struct CreateArgs {
+    /// The directory. It must not hold a key yet.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Take the genesis from this file, and connect to no service.
+    #[arg(long, value_name = "FILE")]
+    genesis: Option<PathBuf>,
+    /// Create only a key, as the admin key for `lockstep bootstrap`.
+    #[arg(long, conflicts_with = "genesis")]
+    admin: bool,
+    #[command(flatten)]
+    service: ServiceOptions,
+}
+
+#[derive(Debug, Args)]
+struct ChangeArgs {
+    /// The public key as 64 hexadecimal digits, or a credentials directory.
+    // clap would quote a pasted secret key, which starts with dashes, as an unknown option.
+    #[arg(value_name = "KEY", allow_hyphen_values = true)]
+    key: String,
+    #[command(flatten)]
+    service: ServiceOptions,
+}
+
+impl KeyArgs {
+    pub(crate) fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
+        match &mut self.command {
+            KeyCommand::Create(CreateArgs { genesis: None, admin: false, service, .. })
+            | KeyCommand::Add(ChangeArgs { service, .. })
+            | KeyCommand::Revoke(ChangeArgs { service, .. })
+            | KeyCommand::List(service) => Some(service),
+            KeyCommand::Create(_) | KeyCommand::Show { .. } => None,
+        }
+    }
+
+    pub(crate) fn need(&self) -> Need {
+        match self.command {
+            KeyCommand::Create(_) | KeyCommand::Show { .. } => Need::Genesis,
+            KeyCommand::Add(_) | KeyCommand::Revoke(_) | KeyCommand::List(_) => Need::AdminKey,
+        }
+    }
+}
+
+/// Runs one `key` command.
+///
+/// # Errors
+/// Fails if a file is unusable, or the service does not confirm the request.
+pub async fn run(KeyArgs { output: OutputOptions { output }, command }: KeyArgs) -> Result<(), CliError> {
+    match command {
+        KeyCommand::Create(args) => create(&args, output).await,
+        KeyCommand::Show { directory } => {
+            let has_genesis = directory.join(Credentials::GENESIS_FILE).exists();
+            let genesis = has_genesis.then(|| trust::read(&directory)).transpose()?;
+            print_key(output, read_key(&directory)?.public_key(), genesis.as_ref())
+        }
+        KeyCommand::Add(ChangeArgs { key, service }) => {
+            check_same_service(Path::new(&key), &service)?;
+            let key = public_key(&key)?;
+            require_admin(&service).await?.add_client_key(key).await.map_err(CliError::failed)?;
+            output.print(
+                format!("key {key} is authorized").as_bytes(),
+                &json!({"key": key.to_string(), "authorized": true}),
+            )
+        }
+        KeyCommand::Revoke(ChangeArgs { key, service }) => revoke(&service, public_key(&key)?, output).await,
+        KeyCommand::List(service) => {
+            let keys = require_admin(&service).await?.client_keys().await.map_err(CliError::failed)?;
+            let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
+            let lines = || keys.iter().map(|key| format!("{key}\n")).collect();
+            print_raw(output.structured(&json!({"keys": keys}))?.unwrap_or_else(lines).as_bytes())
+        }
+    }
+}
+
+async fn require_admin(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
+    match service.signed_admin()? {
+        Some(admin) => Ok(admin),
+        None => survey::survey_service(service).await.and(Err(credentials::not_byzantine("`key`"))),
+    }
+}
+
+async fn create(args: &CreateArgs, output: Output) -> Result<(), CliError> {
+    let genesis = match &args.genesis {
+        _ if args.admin => None,
+        Some(file) => Some(trust::read(file)?),
+        None => Some(genesis::of(&args.service, "key create").await?),
+    };
+    let key = SecretKey::generate();
+    match genesis.clone() {
+        Some(genesis) => {
+            let epochs = match &args.genesis {
+                Some(file) => trust::read_epochs(file, &genesis)?,
+                None => options::known_epochs(&args.service, &genesis),
+            };
+            let saved = Credentials::new(genesis, key.clone()).with_epochs(epochs).save(&args.directory);
+            saved.map_err(|error| CliError::Usage(error.to_string()))?;
+        }
+        None => write_key(&args.directory, &key)?,
+    }
+    print_key(output, key.public_key(), genesis.as_ref())
+}
+
+async fn revoke(service: &ServiceOptions, key: PublicKey, output: Output) -> Result<(), CliError> {
+    let admin = require_admin(service).await?;
+    if service.credentials.as_ref().is_some_and(|credentials| credentials.key().public_key() == key) {
+        return Err(CliError::Usage("this is the admin key, which cannot be revoked".to_owned()));
+    }
+    // A mistyped key must not look revoked while the real one still works.
+    if !admin.client_keys().await.map_err(CliError::failed)?.contains(&key) {
+        return Err(CliError::Unmet(format!("key {key} is not authorized; see `lockstep key list`")));
+    }
+    admin.revoke_client_key(key).await.map_err(CliError::failed)?;
+    output.print(format!("key {key} is revoked").as_bytes(), &json!({"key": key.to_string(), "authorized": false}))
+}
+
+/// Fails if `directory` holds credentials for another service, with which the added key would be useless.
+fn check_same_service(directory: &Path, service: &ServiceOptions) -> Result<(), CliError> {
+    let (Ok(theirs), Some(admin)) = (trust::read(&directory.join(Credentials::GENESIS_FILE)), &service.credentials)
+    else {
+        return Ok(());
+    };
+    let (theirs, ours) = (theirs.service, admin.genesis().service);
+    if theirs == ours {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "{} holds credentials for service {theirs}, not for {ours}; to use the key here, replace its genesis.json with \
+         the output of `lockstep genesis`",
+        directory.display()
+    )))
+}
+
+/// Resolves the argument of `add` and `revoke`. The error does not quote it, because it may be a secret key.
+fn public_key(argument: &str) -> Result<PublicKey, CliError> {
+    match argument.parse() {
+        Ok(key) => Ok(key),
+        Err(_) if Path::new(argument).is_dir() => Ok(read_key(Path::new(argument))?.public_key()),
+        Err(error) => Err(CliError::Usage(format!("KEY is neither a directory nor a usable key: {error}"))),
+    }
+}
+
+/// Prints only the key as text, so that a script can pass it on.
+fn print_key(output: Output, key: PublicKey, genesis: Option<&Genesis>) -> Result<(), CliError> {
+    let value = json!({
+        "key": key.to_string(),
+        "service": genesis.map(|genesis| genesis.service.to_string()),
+        "admin": genesis.and_then(AdminPin::of).map(|pin| pin.matches(&key)),
+    });
+    output.print(key.to_string().as_bytes(), &value)
+}

@@ -1,0 +1,107 @@
+//! `lockstep machine new` and `lockstep machine build`, and the defaults that a project gives to other commands.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use lockstep_project::{Error, Language};
+use lockstep_types::CodeLimits;
+use serde_json::json;
+
+use crate::CliError;
+use crate::files::module::{self, Target};
+use crate::files::resource::read_service;
+use crate::output::Output;
+
+/// The name of a project's resource file.
+const RESOURCE: &str = "service.yaml";
+
+/// Arguments of `machine new`.
+#[derive(Debug, Args)]
+pub struct NewArgs {
+    /// The name of the service and of the project's directory.
+    name: String,
+    /// The programming language.
+    #[arg(short, long, ignore_case = true, value_parser = language())]
+    language: Language,
+}
+
+fn language() -> impl TypedValueParser<Value = Language> {
+    PossibleValuesParser::new(Language::ALL.iter().map(|language| language.name()))
+        .try_map(|name| name.parse::<Language>())
+}
+
+/// Arguments of `machine build`.
+#[derive(Debug, Args)]
+pub struct BuildArgs {
+    /// The project's directory.
+    #[arg(value_name = "DIR", default_value = ".")]
+    directory: PathBuf,
+}
+
+/// Creates a project.
+///
+/// # Errors
+/// Fails if the name is invalid, or the directory already has one of the files.
+pub fn new(NewArgs { name, language }: &NewArgs, output: Output) -> Result<(), CliError> {
+    lockstep_project::create(Path::new(name), name, *language).map_err(explain)?;
+    let text = format!(
+        "created project {name}; the state machine is in {name}/{}\n\nTo run it:\n  cd {name}\n  lockstep machine \
+         build\n  lockstep dev {RESOURCE}",
+        language.source_file()
+    );
+    output.print(text.as_bytes(), &json!({"directory": name, "language": language.name()}))
+}
+
+/// Builds a project.
+///
+/// # Errors
+/// Fails if the directory is not a project, or the build fails.
+pub fn build(args: &BuildArgs, output: Output) -> Result<(), CliError> {
+    let built = lockstep_project::build(&args.directory).map_err(explain)?;
+    let shown = |path: &Path| path.strip_prefix(".").unwrap_or(path).display().to_string();
+    let (path, resource) = (shown(&built.path), built.resource.as_deref().map(shown));
+    let mut text = format!("built {path} ({} KiB) with the SHA-256 {}", built.size.div_ceil(1024), built.sha256);
+    if let Some(resource) = &resource {
+        text += &format!("\n{resource} now names this code");
+    }
+    let value = json!({"file": path, "bytes": built.size, "sha256": built.sha256, "resource": resource});
+    output.print(text.as_bytes(), &value)
+}
+
+fn explain(error: Error) -> CliError {
+    match error {
+        Error::InvalidName(_) | Error::Exists(_) | Error::NotAProject(_) => CliError::Usage(error.to_string()),
+        error => CliError::failed(error),
+    }
+}
+
+/// Returns the module of the project in the current directory, which is the one that its resource names.
+///
+/// # Errors
+/// Fails if there is no project, or it has not been built.
+pub fn module_file() -> Result<PathBuf, CliError> {
+    let Some(target) = target()? else {
+        return Err(CliError::Usage(format!(
+            "the current directory has no {RESOURCE} with spec.stateMachine.wasm; name the module's file"
+        )));
+    };
+    let resource = Path::new(RESOURCE);
+    Ok(module::find(resource, target.id, &module::beside(resource))?.0)
+}
+
+/// Returns the limits of the project in the current directory, or the defaults if there is no project.
+///
+/// # Errors
+/// Fails if the resource file is invalid.
+pub fn limits() -> Result<CodeLimits, CliError> {
+    Ok(target()?.map(|target| target.limits).unwrap_or_default())
+}
+
+fn target() -> Result<Option<Target>, CliError> {
+    let resource = Path::new(RESOURCE);
+    if !resource.exists() {
+        return Ok(None);
+    }
+    Target::of(&read_service(resource, None)?.service).map_err(CliError::Usage)
+}

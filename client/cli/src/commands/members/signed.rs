@@ -1,0 +1,221 @@
+//! `lockstep members add`, `promote`, `remove` and `replace` in the Byzantine model.
+//!
+//! The replicas make any valid change that the admin has signed. This module therefore signs one only after f+1 voters
+//! have reported that a quorum of the resulting voters is connected and has caught up. All commands can be repeated.
+
+use std::time::Duration;
+
+use lockstep_client::{AdminClient, Membership, ReplicaStatus, SignedAdmin};
+use lockstep_types::{Change, Configuration, Genesis, Height, ReplicaId, Slot};
+use tokio::time::{Instant, sleep};
+
+use super::change::{describe_tolerance, print_result, removal_advice};
+use super::{AddArgs, ReplaceArgs};
+use crate::CliError;
+use crate::connect::options::ServiceOptions;
+use crate::connect::survey::{self, STATUS_TIMEOUT};
+use crate::output::{Output, progress};
+use crate::view::names::{self, Named};
+use crate::view::{Row, agreement};
+
+/// The interval between polls of the replicas.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Changes the members of one service.
+pub(super) struct Changer<'a> {
+    pub service: &'a ServiceOptions,
+    pub genesis: &'a Genesis,
+    pub admin: SignedAdmin,
+    pub output: Output,
+}
+
+impl Changer<'_> {
+    pub async fn add(&self, args: &AddArgs) -> Result<(), CliError> {
+        let deadline = Instant::now() + args.wait;
+        let (named, mut membership) = self.join(&args.address, &args.token.token()?, None, deadline).await?;
+        if args.voter {
+            membership = self.change(Change::Promote { slot: named.slot }, deadline).await?;
+        }
+        print_result(self.output, &named, &membership, "")
+    }
+
+    pub async fn promote(&self, name: &str) -> Result<(), CliError> {
+        let (named, _) = self.find(name).await?;
+        let membership = self.change(Change::Promote { slot: named.slot }, self.deadline()).await?;
+        print_result(self.output, &named, &membership, "")
+    }
+
+    pub async fn remove(&self, name: &str) -> Result<(), CliError> {
+        let (named, members) = self.find(name).await?;
+        let membership = self.change(Change::Remove { slot: named.slot }, self.deadline()).await?;
+        let suffix = format!("; {}; {}", describe_tolerance(&membership), removal_advice(&named, &members));
+        print_result(self.output, &named, &membership, &suffix)
+    }
+
+    pub async fn replace(&self, args: &ReplaceArgs) -> Result<(), CliError> {
+        let (deadline, (old, _)) = (Instant::now() + args.wait, self.find(&args.replica).await?);
+        let (new, _) = self.join(&args.with, &args.token.token()?, Some(&old), deadline).await?;
+        self.change(Change::Promote { slot: new.slot }, deadline).await?;
+        let membership = self.change(Change::Remove { slot: old.slot }, deadline).await?;
+        print_result(self.output, &new, &membership, &format!("; it has replaced {}", old.slot))
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.service.timeout
+    }
+
+    async fn survey(&self) -> Result<(Vec<Row>, Membership), CliError> {
+        let rows = survey::survey_service(self.service).await?;
+        let membership = agreement::require_membership(&rows)?.clone();
+        Ok((rows, membership))
+    }
+
+    /// Finds a present or former member. Also returns the present ones.
+    async fn find(&self, name: &str) -> Result<(Named, Vec<Named>), CliError> {
+        let (rows, Membership { configuration, .. }) = self.survey().await?;
+        let members: Vec<Named> = configuration.members().map(|(slot, id)| names::named(slot, id, &rows)).collect();
+        let removed = configuration.removed().iter().map(|(slot, id)| names::named(*slot, *id, &rows));
+        let known: Vec<Named> = members.iter().cloned().chain(removed).collect();
+        Ok((names::find("member", name, &known)?.clone(), members))
+    }
+
+    /// Makes the replica at `address` a standby unless it is a member, and waits until it has caught up.
+    async fn join(
+        &self,
+        address: &str,
+        token: &str,
+        replaced: Option<&Named>,
+        deadline: Instant,
+    ) -> Result<(Named, Membership), CliError> {
+        let newcomer = self.service.admin(address, Some(token)).map_err(|error| CliError::Usage(error.to_string()))?;
+        let found = self.candidate(&newcomer, replaced).await?;
+        let membership = self.change(Change::AddStandby { replica: found.replica }, deadline).await?;
+        let slot = membership.configuration.slot_of(found.replica).expect("the configuration holds the change");
+        if found.genesis.is_none() {
+            newcomer.with_timeout(self.service.timeout).join(self.genesis, slot).await.map_err(CliError::failed)?;
+        }
+        let _spinner = progress::spinner(format!("waiting for {slot} to catch up"));
+        let head = agreement::head(&self.survey().await?.0).unwrap_or_default();
+        retry(deadline, async || match caught_up(&self.survey().await?.0, head).contains(&slot) {
+            true => Ok(()),
+            false => Err(CliError::Failed(format!(
+                "standby {slot} at {address} has not caught up to height {head}; it continues in the background, so \
+                 run the command again or check `lockstep members list`"
+            ))),
+        })
+        .await?;
+        Ok((Named { slot, replica: found.replica, address: Some(address.to_owned()) }, membership))
+    }
+
+    /// Waits for an eligible replica at the address, at which its predecessor may still respond.
+    async fn candidate(&self, newcomer: &AdminClient, replaced: Option<&Named>) -> Result<ReplicaStatus, CliError> {
+        let newcomer = newcomer.clone().with_timeout(self.service.timeout.min(STATUS_TIMEOUT) / 3);
+        let advice = "start a replica there with --fault-model byzantine and an empty data directory";
+        retry(self.deadline(), async || {
+            let report =
+                newcomer.status_report().await.map_err(|error| CliError::Failed(format!("{error}; {advice}")))?;
+            let (found, (_, membership)) = (report.status, self.survey().await?);
+            let cause = match found.service {
+                _ if report.byzantine.is_none() => Some("was started for the crash model"),
+                Some(service) if service != self.genesis.service => Some("belongs to another service"),
+                _ if found.retired.is_some() => Some("has retired"),
+                _ => self.ineligibility(found.replica, &membership.configuration, replaced),
+            };
+            match cause {
+                Some(cause) => {
+                    Err(CliError::Failed(format!("the replica at {} {cause}; {advice}", newcomer.address())))
+                }
+                None => Ok(found),
+            }
+        })
+        .await
+    }
+
+    fn ineligibility(&self, replica: ReplicaId, members: &Configuration, old: Option<&Named>) -> Option<&'static str> {
+        if members.removed().values().any(|removed| *removed == replica) {
+            return Some("was removed and cannot rejoin");
+        }
+        // A later member may be the successor from an interrupted replacement.
+        let (slot, old) = members.slot_of(replica).zip(old)?;
+        (slot <= old.slot || self.genesis.voters.contains(&replica)).then_some("is a member already")
+    }
+
+    /// Makes a change once it is safe, and returns the membership that f+1 voters then report.
+    async fn change(&self, change: Change, deadline: Instant) -> Result<Membership, CliError> {
+        let (rows, membership) = self.survey().await?;
+        if membership.configuration.holds(&change) {
+            return Ok(membership);
+        }
+        let next = membership.configuration.apply(&change).map_err(|error| CliError::Failed(error.to_string()))?;
+        // The reports of a member's progress trail the head under load, so the goal stays fixed.
+        let head = agreement::head(&rows).unwrap_or_default();
+        retry(deadline, async || check_safe(change, &next, &caught_up(&self.survey().await?.0, head))).await?;
+        // The signature covers the epoch, so the change fails if another one came first.
+        self.admin.change_members(change, membership.configuration.epoch()).await.map_err(CliError::failed)?;
+        retry(self.deadline(), async || {
+            let (_, membership) = self.survey().await?;
+            let unseen = || CliError::failed("the change is committed, but too few replicas report it yet");
+            membership.configuration.holds(&change).then_some(membership).ok_or_else(unseen)
+        })
+        .await
+    }
+}
+
+/// Returns the members that f+1 voters have seen at `head`.
+fn caught_up(rows: &[Row], head: Height) -> Vec<Slot> {
+    let members = rows.iter().filter_map(Row::status).map(|status| &status.members).find(|list| !list.is_empty());
+    let members = members.into_iter().flatten();
+    members.filter(|member| member.connected && member.acknowledged >= head).map(|member| member.slot).collect()
+}
+
+/// Checks that the service can go on with the configuration `next`.
+fn check_safe(change: Change, next: &Configuration, caught_up: &[Slot]) -> Result<(), CliError> {
+    let voters = caught_up.iter().filter(|slot| next.voter(**slot).is_some()).count();
+    let cause = match change {
+        Change::Promote { slot } if !caught_up.contains(&slot) => "it is not connected or has not caught up".to_owned(),
+        _ if voters < next.quorum() => {
+            format!("only {voters} voters would be connected and caught up, but a quorum is {}", next.quorum())
+        }
+        _ => return Ok(()),
+    };
+    Err(CliError::Failed(format!("cannot {change}: {cause}; nothing was signed; see `lockstep members list`")))
+}
+
+/// Repeats an attempt until it succeeds. After the deadline, returns its last error.
+async fn retry<T>(deadline: Instant, attempt: impl AsyncFn() -> Result<T, CliError>) -> Result<T, CliError> {
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::id;
+    use crate::view::agreement::tests::with_liar;
+
+    #[test]
+    fn change_needs_a_caught_up_quorum_of_the_next_voters() {
+        let four = agreement::require_membership(&with_liar(|_| {})).expect("all agree").configuration.clone();
+        let apply = |before: &Configuration, change| before.apply(&change).expect("a valid change");
+        let (promote, remove) = (Change::Promote { slot: Slot::new(5) }, Change::Remove { slot: Slot::new(1) });
+        let five = apply(&apply(&four, Change::AddStandby { replica: id(5) }), promote);
+        let check = |change, next: &Configuration, slots: &[u32]| {
+            let slots: Vec<Slot> = slots.iter().copied().map(Slot::new).collect();
+            check_safe(change, next, &slots).err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert_eq!(check(promote, &five, &[1, 2, 3, 5]), "");
+        assert!(check(promote, &five, &[1, 2, 3, 4]).contains("cannot promote r5: it is not connected"));
+        assert!(check(promote, &five, &[1, 2, 5]).contains("only 3 voters would be connected"));
+        assert!(check(remove, &apply(&five, remove), &[1, 2, 3]).contains("only 2 voters"));
+    }
+
+    #[test]
+    fn one_voter_cannot_vouch_for_a_member() {
+        let rows = with_liar(|status| status.members[3].acknowledged = Height::new(40));
+        assert_eq!((caught_up(&rows, Height::new(30)).len(), caught_up(&rows, Height::new(31)).len()), (4, 0));
+    }
+}

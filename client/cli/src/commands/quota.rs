@@ -1,0 +1,260 @@
+//! `lockstep quota`: shows the size of the state against its quota, and changes the quota.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use lockstep_api::quantity::Amount;
+use lockstep_client::{AdminError, Code, SignedAdmin, Usage};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::CliError;
+use crate::connect::options::{ServiceOptions, TokenOptions};
+use crate::connect::survey;
+use crate::output::OutputOptions;
+use crate::view::{Row, agreement};
+
+/// The smallest explicit quota. A smaller one is most likely a size without its unit.
+const QUOTA_BYTES_MIN: u64 = 1 << 20;
+/// The interval between polls of the replicas.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Arguments of `quota`.
+#[derive(Debug, Args)]
+pub struct QuotaArgs {
+    #[command(flatten)]
+    pub(crate) service: ServiceOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(subcommand)]
+    command: Option<QuotaCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum QuotaCommand {
+    /// Set the quota, or return to the automatic one.
+    ///
+    /// A quota below the size of the state deletes nothing. Once a quota has been set, the service cannot be rolled
+    /// back to a release without quotas.
+    #[command(after_help = "\
+Examples (with `lockstep dev` running):
+  lockstep quota set 512Mi
+  lockstep quota set auto")]
+    Set {
+        /// A size such as 512Mi or 2Gi, or `auto` to derive the quota from the replicas' memory limits and volumes.
+        #[arg(value_name = "SIZE", value_parser = setting)]
+        size: Setting,
+        #[command(flatten)]
+        token: TokenOptions,
+    },
+}
+
+/// An explicit quota, or `None` for the automatic one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Setting(Option<NonZeroU64>);
+
+impl QuotaArgs {
+    /// Returns the command that makes the same change to the resource `name`, if these arguments change the quota.
+    pub fn patch_command(&self, kubectl: &str, namespace: &str, name: &str) -> Option<String> {
+        let QuotaCommand::Set { size: Setting(bytes), .. } = self.command.as_ref()?;
+        let amount = bytes.and_then(|bytes| Amount::parse(&bytes.to_string()));
+        let patch = crate::text::quoted(json!({"spec": {"quota": amount.map(|amount| amount.to_string())}}));
+        Some(format!("{kubectl} patch replicatedservice {name} -n {namespace} --type merge -p {patch}"))
+    }
+
+    pub(crate) fn token_mut(&mut self) -> Option<&mut TokenOptions> {
+        self.command.as_mut().map(|QuotaCommand::Set { token, .. }| token)
+    }
+}
+
+fn setting(text: &str) -> Result<Setting, String> {
+    if text == "auto" {
+        return Ok(Setting(None));
+    }
+    match Amount::parse(text.strip_suffix('B').unwrap_or(text)).and_then(Amount::bytes) {
+        Some(bytes @ QUOTA_BYTES_MIN..) => Ok(Setting(NonZeroU64::new(bytes))),
+        _ => Err("expected a size of at least 1Mi, such as 512Mi or 2Gi, or `auto`".to_owned()),
+    }
+}
+
+/// Changes the quota if the arguments ask for that, and prints the usage.
+///
+/// # Errors
+/// Fails if no replica reports its usage or accepts the change.
+pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
+    let mut rows = survey::survey_service(&args.service).await?;
+    if let Some(QuotaCommand::Set { size: Setting(bytes), token }) = &args.command {
+        match args.service.signed_admin()? {
+            Some(admin) => set_signed(&args.service, &admin, *bytes).await?,
+            None => set(&args.service, &rows, &token.token()?, *bytes).await?,
+        }
+        rows = survey::survey_service(&args.service).await?;
+    }
+    if agreement::is_byzantine(&rows) {
+        agreement::require_membership(&rows)?;
+    }
+    let usage = newest_usage(&rows).ok_or_else(|| {
+        CliError::failed("no replica reports the size of the state; they are starting, or run a release without quotas")
+    })?;
+    let value = json!({
+        "stateBytes": usage.state_bytes,
+        "quotaBytes": usage.quota_bytes,
+        "quotaAutomatic": usage.quota_automatic,
+        "capacityBytes": smallest_capacity(&rows),
+    });
+    let text = [vec![describe(&usage)], warnings(&rows)].concat().join("\n");
+    args.output.output.print(text.as_bytes(), &value)
+}
+
+/// Signs the change, and waits until the statuses show it. Its receipt needs only f+1 replicas, so others may lag.
+async fn set_signed(service: &ServiceOptions, admin: &SignedAdmin, bytes: Option<NonZeroU64>) -> Result<(), CliError> {
+    admin.set_quota(bytes).await.map_err(CliError::failed)?;
+    let deadline = Instant::now() + service.timeout;
+    let is_set = |usage: Usage| usage.quota_bytes.filter(|_| !usage.quota_automatic) == bytes.map(NonZeroU64::get);
+    while Instant::now() < deadline && !newest_usage(&survey::survey_service(service).await?).is_some_and(is_set) {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Sends the change to each reachable replica in turn, until one accepts it.
+async fn set(service: &ServiceOptions, rows: &[Row], token: &str, bytes: Option<NonZeroU64>) -> Result<(), CliError> {
+    let mut tried = Vec::new();
+    for address in rows.iter().filter(|row| row.response.is_ok()).map(|row| &row.address) {
+        let client = service.admin(address, Some(token)).map_err(CliError::failed)?;
+        match client.with_timeout(service.timeout).set_quota(bytes).await {
+            Ok(()) => return Ok(()),
+            Err(
+                error @ AdminError::Refused {
+                    code: Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition,
+                    ..
+                },
+            ) => {
+                return Err(error.into());
+            }
+            Err(error) => tried.push(format!("{address} ({})", survey::error_message(error))),
+        }
+    }
+    Err(CliError::Failed(format!("no replica confirmed the change; tried {}", tried.join(", "))))
+}
+
+/// Returns the usage according to the replica that has applied the most blocks, or to f+1 replicas.
+pub(crate) fn newest_usage(rows: &[Row]) -> Option<Usage> {
+    if agreement::is_byzantine(rows) {
+        let quota = |usage: &Usage| (usage.quota_bytes, usage.quota_automatic);
+        return agreement::representative(rows, |row| row.usage.as_ref(), quota, |usage| usage.state_bytes).copied();
+    }
+    let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.usage?)));
+    known.max_by_key(|(applied, _)| *applied).map(|(_, usage)| usage)
+}
+
+/// Returns the smallest capacity, apart from those that faulty replicas may have understated.
+fn smallest_capacity(rows: &[Row]) -> Option<u64> {
+    let mut capacities: Vec<u64> = rows.iter().filter_map(|row| row.usage?.capacity_bytes).collect();
+    capacities.sort_unstable();
+    capacities.get(agreement::liars_max(rows)).copied()
+}
+
+/// Describes the size of the state against its quota in one line.
+pub(crate) fn describe(usage: &Usage) -> String {
+    let state = size(usage.state_bytes);
+    let Some((quota, percent)) = usage.quota_bytes.zip(usage.quota_percent()) else {
+        return format!("state {state}, no quota until every member has connected with a release that supports one");
+    };
+    let origin = if usage.quota_automatic { "automatic" } else { "explicit" };
+    format!("state {state} of {} ({percent}%, {origin} quota)", size(quota))
+}
+
+/// Describes a quota that is clearly above the capacity of a replica.
+pub(crate) fn overcommitment(rows: &[Row]) -> Option<String> {
+    let (quota, capacity) = (newest_usage(rows)?.quota_bytes?, smallest_capacity(rows)?);
+    (quota > capacity.saturating_add(capacity / 16))
+        .then(|| format!("the quota is above the {} that the replicas' memory and volumes hold safely", size(capacity)))
+}
+
+/// Returns the advice for shrinking the state. A delete frees nothing in the etcd machine until it is compacted.
+pub(crate) fn shrink_advice(rows: &[Row]) -> &'static str {
+    if crate::view::is_etcd(rows) { "compact the history with `etcdctl compaction REVISION`" } else { "delete data" }
+}
+
+/// Returns a line for each problem with the quota or a disk.
+pub(crate) fn warnings(rows: &[Row]) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(usage) = newest_usage(rows) {
+        if usage.is_nearly_full() {
+            let position = if usage.quota_bytes < Some(usage.state_bytes) { "above" } else { "near" };
+            let shrink = shrink_advice(rows);
+            lines.push(format!(
+                "the state is {position} its quota, which limits its growth; {shrink}, or raise the quota"
+            ));
+        }
+        lines.extend(overcommitment(rows));
+    }
+    for (row, usage) in rows.iter().filter_map(|row| Some((row, row.usage.filter(|usage| usage.disk_low)?))) {
+        let (free, total) = (size(usage.disk_free_bytes), size(usage.disk_total_bytes));
+        lines.push(format!(
+            "{}: low on disk space ({free} of {total} free); writes other than deletes may be refused",
+            row.name()
+        ));
+    }
+    lines
+}
+
+/// Returns one replica's usage for the structured output of `lockstep status`.
+pub(crate) fn usage_value(usage: Usage) -> Value {
+    json!({
+        "stateBytes": usage.state_bytes,
+        "quotaBytes": usage.quota_bytes,
+        "quotaAutomatic": usage.quota_automatic,
+        "capacityBytes": usage.capacity_bytes,
+        "diskFreeBytes": usage.disk_free_bytes,
+        "diskTotalBytes": usage.disk_total_bytes,
+        "diskLow": usage.disk_low,
+    })
+}
+
+/// Formats a size with the largest binary unit that it reaches.
+pub(crate) fn size(bytes: u64) -> String {
+    let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    match bytes.checked_ilog(1024) {
+        None | Some(0) => format!("{bytes} B"),
+        Some(power) => format!("{:.1} {}", bytes as f64 / (1_u64 << (10 * power)) as f64, units[power as usize - 1]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_client::SnapshotsStatus;
+
+    use super::*;
+    use crate::fixtures::row;
+
+    #[test]
+    fn size_needs_a_unit_or_a_mebibyte() {
+        for (text, bytes) in [("auto", 0), ("1Mi", 1 << 20), ("1.5GiB", 3 << 29), ("2G", 2_000_000_000)] {
+            assert_eq!(setting(text), Ok(Setting(NonZeroU64::new(bytes))), "{text}");
+        }
+        for text in ["", "0", "512", "512m", "-1Gi", "1gi", "99999Ei"] {
+            assert!(setting(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn usage_and_its_problems_are_described() {
+        let mut usage = Usage::default();
+        usage.state_bytes = 1900 << 20;
+        assert!(describe(&usage).starts_with("state 1.9 GiB, no quota until"));
+        (usage.quota_bytes, usage.capacity_bytes) = (Some(2 << 30), Some(256 << 20));
+        (usage.disk_low, usage.disk_free_bytes, usage.disk_total_bytes) = (true, 512, 1 << 30);
+        assert_eq!(describe(&usage), "state 1.9 GiB of 2.0 GiB (92%, explicit quota)");
+        assert_eq!(
+            warnings(&[Row { usage: Some(usage), ..row(1, SnapshotsStatus::default()) }]),
+            [
+                "the state is near its quota, which limits its growth; delete data, or raise the quota",
+                "the quota is above the 256.0 MiB that the replicas' memory and volumes hold safely",
+                "r1: low on disk space (512 B of 1.0 GiB free); writes other than deletes may be refused",
+            ]
+        );
+    }
+}

@@ -1,0 +1,175 @@
+//! `lockstep recover`: starts a new service from the surviving data directories of one that has lost its quorum.
+
+use std::io::{IsTerminal as _, stdin};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, check_epochs, plan};
+use lockstep_backup::{Numbering, Target, restore};
+use lockstep_client::{ClientOptions, Credentials};
+use lockstep_types::Digest;
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+
+use crate::CliError;
+use crate::connect::options::{ServiceOptions, TokenOptions};
+use crate::files::trust;
+use crate::output::completeness::with_completeness;
+use crate::output::report::ReportOptions;
+use crate::output::{OutputOptions, progress};
+
+/// Arguments of `recover`.
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// The data directories of all surviving replicas. They are only read.
+    #[arg(value_name = "DIR", required = true)]
+    directories: Vec<PathBuf>,
+    /// Only describe the directories and what a recovery would lose.
+    #[arg(long, conflicts_with_all = ["yes", "expect_block"])]
+    pub(crate) inspect: bool,
+    /// Do not ask for confirmation. This accepts the loss of writes that the inspection describes.
+    #[arg(long)]
+    yes: bool,
+    /// Fail unless the most advanced directory ends with this block, as --inspect has shown it.
+    #[arg(long, value_name = "HASH", value_parser = block_hash)]
+    expect_block: Option<Digest>,
+    /// The genesis.json or the credentials directory of the old Byzantine service. Directories that contradict it, or
+    /// the epochs.json beside it, are not used.
+    #[arg(long, value_name = "FILE")]
+    genesis: Option<PathBuf>,
+    #[command(flatten)]
+    numbering: NumberingOptions,
+    #[command(flatten)]
+    pub(crate) report: ReportOptions,
+    #[command(flatten)]
+    pub(crate) service: ServiceOptions,
+    #[command(flatten)]
+    pub(crate) token: TokenOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+}
+
+/// The option of the commands that start a service from an earlier state.
+#[derive(Debug, Args)]
+pub(crate) struct NumberingOptions {
+    /// Continue etcd's revisions and the event numbers without a jump. A client that has seen later ones then misses
+    /// changes without an error.
+    #[arg(long)]
+    keep_revisions: bool,
+    /// Add this number to the version of every key of a key-value service, so that a compare-and-set with a version
+    /// from the old service fails. It must exceed the number of writes that any key has lost.
+    #[arg(long, value_name = "COUNT", conflicts_with = "keep_revisions")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
+    raise_versions: Option<u64>,
+}
+
+impl NumberingOptions {
+    pub fn get(&self) -> Numbering {
+        let otherwise = if self.keep_revisions { Numbering::Keep } else { Numbering::Skip };
+        self.raise_versions.map_or(otherwise, Numbering::RaiseVersions)
+    }
+}
+
+/// Inspects the directories, and restores the most advanced state unless `--inspect` is given.
+///
+/// # Errors
+/// Fails if no directory is usable, the user does not confirm, or the new service refuses the state.
+pub async fn run(args: RecoverArgs) -> Result<(), CliError> {
+    let (text, value) = recover(&args).await?;
+    args.report.write(&value)?;
+    args.output.output.print(text.as_bytes(), &value)
+}
+
+/// Fails for a directory that holds the replicas' directories. It would otherwise look like a lost volume.
+fn refuse_parent(directory: &Path) -> Result<(), CliError> {
+    let is_replica = |directory: &Path| directory.join("identity").is_file();
+    let children = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    match children.filter(|child| is_replica(child)).min().filter(|_| !is_replica(directory)) {
+        Some(child) => Err(CliError::Usage(format!("pass the directory of each replica, such as {}", child.display()))),
+        None => Ok(()),
+    }
+}
+
+async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
+    args.directories.iter().try_for_each(|directory| refuse_parent(directory))?;
+    let read = |path| trust::read(path).and_then(|it| Ok((trust::read_epochs(path, &it)?, it)));
+    let trusted = args.genesis.as_deref().map(read).transpose()?;
+    let mut survivors = open(args.directories.clone()).await?;
+    check_epochs(&mut survivors, trusted.as_ref().map(|(epochs, genesis)| (genesis, epochs.history())))
+        .map_err(CliError::failed)?;
+    let mut inspection = Inspection::default();
+    inspection.volumes = survivors.iter().map(|survivor| survivor.report().clone()).collect();
+    let plan = plan(&inspection.volumes);
+    if args.inspect {
+        let text = plan.map_or_else(|error| error.to_string(), |plan| plan.explanation);
+        return Ok((text, serde_json::to_value(&inspection).map_err(CliError::failed)?));
+    }
+
+    let (plan, target) = (plan.map_err(CliError::failed)?, target(&args.service, &args.token)?);
+    let VolumeReport { service: source, height, block, time, .. } = &inspection.volumes[plan.chosen];
+    if let Some(expected) = args.expect_block.map(|hash| hash.to_hex()).filter(|expected| expected != block) {
+        return Err(CliError::Failed(format!(
+            "the most advanced volume ends with block {block} at height {height}, not with {expected}; a replica may \
+             still be writing to it; inspect it again"
+        )));
+    }
+    eprintln!("{}\n", plan.explanation);
+    if !args.yes {
+        confirm(&format!("Recover this state into the new service at {}?", args.service.endpoints().join(","))).await?;
+    }
+
+    let (survivor, loading) = (survivors.swap_remove(plan.chosen), progress::spinner("loading the state"));
+    let state = spawn_blocking(|| survivor.load()).await.map_err(CliError::failed)?.map_err(CliError::failed)?;
+    drop(loading);
+    let bar = progress::bar("restoring", 0);
+    let show = |done, parts| {
+        bar.set_length(parts);
+        bar.set_position(done);
+    };
+    let service =
+        restore(&state, &target, args.numbering.get(), show).await.map_err(CliError::failed)?.service.to_string();
+    let text = format!("recovered service {source} at height {height} ({time}) as service {service}");
+    let value = json!({"service": service, "sourceService": source, "height": height, "time": time});
+    let missing = (!plan.is_complete).then(|| format!("writes after height {height} ({time}) may be lost"));
+    Ok((text, with_completeness(value, missing.as_deref())))
+}
+
+async fn open(directories: Vec<PathBuf>) -> Result<Vec<Survivor>, CliError> {
+    let _spinner = progress::spinner("inspecting the directories");
+    let opened = spawn_blocking(move || directories.iter().map(|path| Survivor::open(path)).collect());
+    let survivors: Result<_, RecoverError> = opened.await.map_err(CliError::failed)?;
+    survivors.map_err(|error| CliError::Usage(error.to_string()))
+}
+
+/// Returns the new service at the endpoints.
+///
+/// # Errors
+/// Fails if there is neither a token nor credentials nor a certificate.
+pub fn target(service: &ServiceOptions, token: &TokenOptions) -> Result<Target, CliError> {
+    let ServiceOptions { service_id, timeout, routes, .. } = service.clone();
+    let target = Target::new(ClientOptions { endpoints: service.endpoints(), service_id, timeout, routes });
+    Ok(match &service.credentials {
+        Some(credentials) => target.with_credentials(Credentials::clone(credentials)),
+        None => target.with_token(token.token()?),
+    })
+}
+
+/// Asks a question on the terminal, and succeeds if the answer is `yes`.
+///
+/// # Errors
+/// Fails on any other answer, or if standard input is not a terminal.
+pub async fn confirm(question: &str) -> Result<(), CliError> {
+    if !stdin().is_terminal() {
+        return Err(CliError::Usage("standard input is not a terminal; confirm the recovery with --yes".to_owned()));
+    }
+    eprint!("{question} Type yes to continue: ");
+    let answer = spawn_blocking(|| stdin().lines().next()).await.map_err(CliError::failed)?;
+    match answer {
+        Some(Ok(answer)) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
+        _ => Err(CliError::Failed("the recovery was not confirmed; nothing was changed".to_owned())),
+    }
+}
+
+fn block_hash(text: &str) -> Result<Digest, &'static str> {
+    Digest::from_hex(text).ok_or("expected 64 hexadecimal digits")
+}

@@ -1,0 +1,174 @@
+//! `lockstep snapshot`: requests a snapshot point and waits until a quorum has that snapshot.
+
+use std::time::Duration;
+
+use clap::Args;
+use lockstep_client::{AdminError, Code};
+use lockstep_types::Height;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until};
+
+use crate::CliError;
+use crate::connect::options::{ServiceOptions, TokenOptions};
+use crate::connect::survey;
+use crate::output::{OutputOptions, progress};
+use crate::view::{self, Row, agreement};
+
+/// The interval between polls of the replicas.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The time for which an unresponsive replica can delay a poll.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time after which the wait prints what it is waiting for.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+
+/// Arguments of `snapshot`.
+#[derive(Debug, Args)]
+pub struct SnapshotArgs {
+    #[command(flatten)]
+    pub(crate) service: ServiceOptions,
+    #[command(flatten)]
+    pub(crate) token: TokenOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+}
+
+/// Requests a snapshot point and waits for the snapshots.
+///
+/// # Errors
+/// Fails if the token is missing, no replica accepts the request, or no quorum has the snapshot within the timeout.
+pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
+    let signed = args.service.signed_admin()?;
+    let token = if signed.is_some() { String::new() } else { args.token.token()? };
+    let started = Instant::now();
+    let deadline = started + args.service.timeout;
+    let rows = survey::survey_service(&args.service).await?;
+    let height = match signed {
+        Some(admin) => admin.take_snapshot().await.map_err(CliError::failed)?,
+        None => request_snapshot(&args.service, &rows, &token, deadline).await?,
+    };
+
+    let bar = progress::bar("replicas that have the snapshot", rows.len() as u64);
+    let mut printed = !bar.is_hidden();
+    loop {
+        let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
+        bar.set_position(rows.iter().filter(|row| has_snapshot(row, height)).count() as u64);
+        if rows.iter().filter(|row| is_agreed(row, height)).count() > agreement::liars_max(&rows) {
+            drop(bar);
+            // Poll again, because some replicas may have finished since they responded.
+            let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
+            let having: Vec<String> = rows.iter().filter(|row| has_snapshot(row, height)).map(Row::name).collect();
+            let text = format!("snapshot at height {height}: a quorum has it ({})", having.join(", "));
+            return args.output.output.print(text.as_bytes(), &describe(&rows, height));
+        }
+        let progress = || rows.iter().map(|row| describe_progress(row, height)).collect::<Vec<_>>().join(", ");
+        let now = Instant::now();
+        if now >= deadline {
+            return Err(CliError::Failed(format!(
+                "no quorum has the snapshot at height {height} after {:?}: {}; the replicas continue in the \
+                 background, see `lockstep status`",
+                args.service.timeout,
+                progress()
+            )));
+        }
+        if !printed && now - started >= NOTICE_DELAY {
+            printed = true;
+            eprintln!("lockstep: waiting for a quorum to have the snapshot at height {height}: {}", progress());
+        }
+        sleep_until(deadline.min(now + POLL_INTERVAL)).await;
+    }
+}
+
+/// Requests a snapshot point from each replica in turn and returns its height. The leader comes first, because the
+/// others would forward the request to it.
+pub(crate) async fn request_snapshot(
+    service: &ServiceOptions,
+    rows: &[Row],
+    token: &str,
+    deadline: Instant,
+) -> Result<Height, CliError> {
+    let leader = view::leader(rows).map(|(row, _)| &row.address);
+    let others = rows.iter().filter(|row| row.response.is_ok()).map(|row| &row.address);
+    let mut tried = Vec::new();
+    for address in leader.into_iter().chain(others.filter(|address| Some(*address) != leader)) {
+        let client = service.admin(address, Some(token)).map_err(CliError::failed)?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            tried.push(format!("{address} (not tried: the timeout expired)"));
+            continue;
+        }
+        match client.with_timeout(remaining).take_snapshot().await {
+            Ok(height) => return Ok(height),
+            Err(error @ AdminError::Refused { code: Code::Unauthenticated | Code::PermissionDenied, .. }) => {
+                return Err(error.into());
+            }
+            Err(error) => tried.push(format!("{address} ({})", survey::error_message(error))),
+        }
+    }
+    Err(CliError::Failed(format!("no replica accepted the request; tried {}", tried.join(", "))))
+}
+
+fn has_snapshot(row: &Row, height: Height) -> bool {
+    row.status().and_then(|status| status.snapshots.newest).is_some_and(|newest| newest >= height)
+}
+
+fn is_agreed(row: &Row, height: Height) -> bool {
+    row.status().and_then(|status| status.snapshots.agreed).is_some_and(|agreed| agreed >= height)
+}
+
+/// Describes one replica's progress.
+fn describe_progress(row: &Row, height: Height) -> String {
+    let name = row.name();
+    let status = match &row.response {
+        Ok(status) => status,
+        Err(reason) => return format!("{name} is unreachable ({reason})"),
+    };
+    let error = status.snapshots.trouble.as_ref().map(|error| format!(" ({error})")).unwrap_or_default();
+    match status.snapshots.newest {
+        Some(newest) if newest >= height => format!("{name} has it"),
+        Some(newest) => format!("{name} is still at snapshot {newest}{error}"),
+        None => format!("{name} has no snapshot{error}"),
+    }
+}
+
+fn describe(rows: &[Row], height: Height) -> Value {
+    let replica = |row: &Row| {
+        json!({
+            "address": row.address,
+            "replica": row.replica.map(|replica| replica.to_string()),
+            "slot": row.status().and_then(|status| status.slot).map(|slot| slot.get()),
+            "has": has_snapshot(row, height),
+        })
+    };
+    json!({"height": height.get(), "replicas": rows.iter().map(replica).collect::<Vec<_>>()})
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_client::SnapshotsStatus;
+
+    use super::*;
+    use crate::fixtures::row;
+
+    #[test]
+    fn snapshot_progress_is_described() {
+        let height = Height::new(20);
+        let at = |newest: u64| SnapshotsStatus { newest: Some(Height::new(newest)), ..SnapshotsStatus::default() };
+        let trouble = Some("failed to write a chunk".to_owned());
+        let unreachable = Row::new("host-5:7400".to_owned(), None, Err("timed out".to_owned()));
+        for (row, expected) in [
+            (row(1, at(20)), "r1 has it"),
+            (row(2, at(21)), "r2 has it"),
+            (row(3, at(19)), "r3 is still at snapshot 19"),
+            (
+                row(4, SnapshotsStatus { trouble, ..SnapshotsStatus::default() }),
+                "r4 has no snapshot (failed to write a chunk)",
+            ),
+            (unreachable, "host-5:7400 is unreachable (timed out)"),
+        ] {
+            assert_eq!(describe_progress(&row, height), expected);
+            assert_eq!(has_snapshot(&row, height), expected.ends_with("has it"));
+            assert!(!is_agreed(&row, height));
+        }
+        assert!(is_agreed(&row(1, SnapshotsStatus { agreed: Some(height), ..at(20) }), height));
+    }
+}

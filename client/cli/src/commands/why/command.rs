@@ -1,0 +1,56 @@
+//! The `lockstep why` command: queries the replicas and prints the diagnosis.
+
+use std::path::Path;
+
+use clap::Args;
+
+use super::local::LocalService;
+use super::{Context, Diagnosis, of_replicas};
+use crate::CliError;
+use crate::commands::status::missing_members;
+use crate::connect::options::ServiceOptions;
+use crate::connect::survey::{STATUS_TIMEOUT, survey};
+use crate::local::running::SERVICES_DIR;
+use crate::output::{Output, OutputOptions};
+use crate::view::{self, Row};
+
+/// Arguments of `why`.
+#[derive(Debug, Args)]
+pub struct WhyArgs {
+    /// The options that locate the service.
+    #[command(flatten)]
+    pub service: ServiceOptions,
+    /// The output format.
+    #[command(flatten)]
+    pub output: OutputOptions,
+}
+
+/// Diagnoses the service from its replicas' statuses.
+///
+/// # Errors
+/// Fails if a problem is found, or if all reachable replicas belong to an unexpected service.
+pub async fn run(args: WhyArgs) -> Result<(), CliError> {
+    let rows = fetch_statuses(&args.service).await?;
+    view::check_any_service_id(&rows, args.service.service_id)?;
+    let context = Context { local_service: LocalService::of(&rows, Path::new(SERVICES_DIR)), ..Context::local() };
+    print(args.output.output, &of_replicas(&rows, &context))
+}
+
+/// Fetches the status of every member, with a failed row for each member that is unreachable.
+///
+/// # Errors
+/// Fails if an endpoint is not `host:port`.
+pub async fn fetch_statuses(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
+    let mut rows = survey(service, service.timeout.min(STATUS_TIMEOUT)).await?;
+    rows.extend(missing_members(&rows));
+    Ok(rows)
+}
+
+/// Prints a diagnosis.
+///
+/// # Errors
+/// Returns [`CliError::Reported`] if the diagnosis contains a problem.
+pub fn print(output: Output, diagnosis: &Diagnosis) -> Result<(), CliError> {
+    output.print(diagnosis.text().trim_end().as_bytes(), diagnosis)?;
+    if diagnosis.fine { Ok(()) } else { Err(CliError::Reported) }
+}

@@ -1,0 +1,95 @@
+//! The context of a diagnosis: how the advice names the service, its replicas and the commands to run.
+
+use std::collections::BTreeMap;
+
+use lockstep_types::{CodeId, ReplicaId, Slot};
+
+use super::local::LocalService;
+use crate::output::tools::Tools;
+use crate::view::Row;
+
+/// The environment in which the service runs, which determines the names and commands in the advice.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// The service's display name.
+    pub service: String,
+    /// The prefix of Lockstep commands, such as `lockstep`.
+    pub program: String,
+    /// The prefix of kubectl commands.
+    pub kubectl: String,
+    /// The prefix of helm commands.
+    pub helm: String,
+    /// Set if an operator manages the membership, so the user must not add or remove replicas.
+    pub has_operator: bool,
+    /// The namespace of a service on Kubernetes.
+    pub namespace: Option<String>,
+    /// The pod of each member, according to the operator.
+    pub pods: BTreeMap<ReplicaId, String>,
+    /// The code that the service's resource names, if that is known.
+    pub wanted_code: Option<CodeId>,
+    /// The service's files, if it runs on this machine.
+    pub local_service: LocalService,
+}
+
+impl Context {
+    /// Returns the context of a service that is run manually or by `lockstep dev`.
+    pub fn local() -> Self {
+        let Tools { kubectl, helm, .. } = Tools::new(None, None);
+        let (service, program) = ("the service".to_owned(), "lockstep".to_owned());
+        Context {
+            service,
+            program,
+            kubectl,
+            helm,
+            has_operator: false,
+            namespace: None,
+            pods: BTreeMap::new(),
+            wanted_code: None,
+            local_service: LocalService::default(),
+        }
+    }
+
+    /// Returns the context of a service that an operator runs in the cluster that `tools` target.
+    pub fn of_cluster(tools: &Tools, namespace: &str, service: &str, pods: BTreeMap<ReplicaId, String>) -> Self {
+        let Tools { kubectl, lockstep, helm } = tools.clone();
+        let program = format!("{lockstep} -n {namespace} -s {service}");
+        Context {
+            service: service.to_owned(),
+            program,
+            kubectl,
+            helm,
+            has_operator: true,
+            namespace: Some(namespace.to_owned()),
+            pods,
+            wanted_code: None,
+            local_service: LocalService::default(),
+        }
+    }
+
+    /// Returns the Lockstep command with these arguments.
+    pub fn command(&self, rest: &str) -> String {
+        format!("{} {rest}", self.program)
+    }
+
+    /// Returns a replica's display name: its pod, or its slot and address.
+    pub(super) fn name(&self, row: &Row) -> String {
+        match row.address.split_once('.') {
+            Some((pod, _)) if self.has_operator => pod.to_owned(),
+            _ => match row.status().and_then(|status| status.slot) {
+                Some(slot) => format!("{slot} ({})", row.address),
+                None => row.address.clone(),
+            },
+        }
+    }
+
+    /// Returns the display name of an unreachable member.
+    pub(super) fn name_of_unreachable(&self, slot: Slot, replica: ReplicaId, row: Option<&Row>) -> String {
+        let row = row.filter(|row| row.address != "-");
+        match (self.has_operator, self.pods.get(&replica), row) {
+            (true, Some(pod), _) => pod.clone(),
+            (true, None, Some(row)) => self.name(row),
+            (false, _, Some(row)) => format!("{slot} ({})", row.address),
+            (_, None, None) | (false, Some(_), None) => slot.to_string(),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Derives findings about a user's state machine from the replicas' statuses.
+
+use lockstep_client::{Deployment, FailedMigration, NotReadyCode};
+
+use super::context::Context;
+use super::finding::{Finding, Reason, Severity};
+use crate::files::module::short;
+use crate::text::one_line;
+use crate::view::{self, Row, restore_status};
+
+/// Returns the findings about the service's code, or about the restore that brings it.
+pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
+    if let Some(restore) = restore_status::unfinished(rows) {
+        let message = format!("every request fails, because the service is {}", restore_status::describe(restore));
+        let next = match context.has_operator {
+            true => "read the resource's conditions; they follow the restore Job, or name the command to run",
+            false if view::is_etcd(rows) => {
+                "run or repeat `lockstep import etcd`, `lockstep backup restore` or `lockstep recover`"
+            }
+            false => {
+                "run or repeat `lockstep backup restore` or `lockstep recover`; a restore continues where it stopped"
+            }
+        };
+        return vec![Finding::new(Severity::Down, Reason::Restoring, &context.service, message, next)];
+    }
+    let Some(machine) = view::machine(rows).filter(|_| view::is_wasm(rows)) else { return Vec::new() };
+    let (deployment, service) = (&machine.deployment, &context.service);
+    let mut found: Vec<Finding> = failing_timer(rows, context).into_iter().collect();
+    if let Some(failed) = deployment.failed.as_ref().filter(|failed| is_still_wanted(failed, deployment, context)) {
+        let message = format!("the migration of code {} failed: {}", short(failed.id), failed.failure);
+        let (severity, next) = match deployment.active {
+            Some(_) => (Severity::Note, "the old code is still active; correct the migration and upload the new code"),
+            None => (Severity::Down, "the service has no code yet; correct the migration and upload the new code"),
+        };
+        found.push(Finding::new(severity, Reason::MigrationFailed, service, message, next));
+    } else if deployment.active.is_none() {
+        let message = "no code is active, so every request fails";
+        let next = match context.has_operator {
+            true => "wait while the operator activates the code; if the resource has no source for it, upload it",
+            false => "upload and activate the state machine's module",
+        };
+        let finding = Finding::new(Severity::Down, Reason::NoCode, service, message, next);
+        found.push(finding.with_command(context.command("machine upload")));
+    }
+    found
+}
+
+/// The service remembers a failed migration until an activation succeeds, and going back to the active code activates
+/// nothing. Without a resource to compare, the failure counts until another upload replaces its code.
+fn is_still_wanted(failed: &FailedMigration, deployment: &Deployment, context: &Context) -> bool {
+    match context.wanted_code.or(context.local_service.wanted_code) {
+        Some(wanted) => wanted == failed.id,
+        None => deployment.staged.is_none_or(|staged| staged.upload.id == failed.id),
+    }
+}
+
+fn failing_timer(rows: &[Row], context: &Context) -> Option<Finding> {
+    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref());
+    let failure = failures.filter(|failure| failure.is_recent()).min_by_key(|failure| failure.age)?;
+    let message = format!("timer {} fails and fires again: {}", one_line(&failure.timer), one_line(&failure.error));
+    let next = "correct the timer handler and upgrade the code";
+    Some(Finding::new(Severity::Wrong, Reason::TimerFailing, &context.service, message, next))
+}
+
+/// Returns a finding if the replica cannot execute blocks.
+pub fn stalled(row: &Row, rows: &[Row], context: &Context) -> Option<Finding> {
+    let why =
+        row.status()?.not_ready.as_ref().filter(|_| row.not_ready_code == Some(NotReadyCode::ExecutionStalled))?;
+    let others_serve = rows.iter().filter_map(Row::status).any(|status| status.is_ready());
+    let severity = if others_serve { Severity::Wrong } else { Severity::Down };
+    let next = "a replica compiles the code after each start, so wait; if the compilation fails, give the replica more \
+                memory; if it needs a newer release, upgrade it";
+    Some(Finding::new(severity, Reason::ExecutionStalled, &context.name(row), format!("not ready: {why}"), next))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use lockstep_client::{CodeId, CodeUpload, Failure, MachineStatus};
+    use lockstep_types::{Digest, Genesis};
+
+    use super::*;
+    use crate::commands::why::of_replicas;
+    use crate::fixtures::{context, first, with};
+
+    fn rows(change: impl Fn(&mut MachineStatus)) -> [Row; 3] {
+        [1, 2, 3].map(|slot| {
+            let mut machine = MachineStatus::default();
+            change(&mut machine);
+            Row { machine: Some(machine), ..with(slot, |status| status.state_machine = Genesis::WASM.to_owned()) }
+        })
+    }
+
+    fn activate(machine: &mut MachineStatus) {
+        machine.deployment.active = Some(CodeUpload { id: CodeId([1; 32]), digest: Digest::ZERO, size: 1 });
+    }
+
+    #[test]
+    fn service_without_code_is_down() {
+        let finding = first(&of_replicas(&rows(|_| {}), &context(false)), Severity::Down, Reason::NoCode);
+        assert_eq!(finding.command.as_deref(), Some("lockstep machine upload"));
+        assert_eq!(of_replicas(&rows(activate), &context(false)).findings, []);
+    }
+
+    #[test]
+    fn failed_migration_is_a_note_while_old_code_serves() {
+        let rows = rows(|machine| {
+            activate(machine);
+            let failure = Failure::rejected("no");
+            machine.deployment.failed =
+                Some(FailedMigration { id: CodeId([2; 32]), limits: Default::default(), failure });
+        });
+        let finding = first(&of_replicas(&rows, &context(false)), Severity::Note, Reason::MigrationFailed);
+        assert!(finding.message.starts_with("the migration of code 020202020202 failed: "), "{finding:?}");
+        let naming = |byte| of_replicas(&rows, &Context { wanted_code: Some(CodeId([byte; 32])), ..context(true) });
+        assert_eq!(naming(2).findings, [finding]);
+        assert_eq!(naming(1).findings, [], "the resource has gone back to the active code");
+    }
+
+    #[test]
+    fn timer_is_reported_while_it_keeps_failing() {
+        let failed = |seconds| {
+            let mut rows = rows(activate);
+            let failure = rows[1].timer_failure.get_or_insert_default();
+            (failure.timer, failure.error, failure.age) = ("tea".into(), "no\x1b".into(), Duration::from_secs(seconds));
+            of_replicas(&rows, &context(false))
+        };
+        let finding = first(&failed(4), Severity::Wrong, Reason::TimerFailing);
+        assert_eq!(finding.message, r"timer tea fails and fires again: no\u{1b}");
+        assert_eq!(failed(60).findings, []);
+    }
+
+    #[test]
+    fn stalled_replicas_are_explained() {
+        let mut rows = rows(activate);
+        for (index, severity) in [(2, Severity::Wrong), (1, Severity::Wrong), (0, Severity::Down)] {
+            rows[index].not_ready_code = Some(NotReadyCode::ExecutionStalled);
+            rows[index].response.as_mut().expect("a status").not_ready = Some("is compiling".to_owned());
+            let diagnosis = of_replicas(&rows, &context(false));
+            assert_eq!(first(&diagnosis, severity, Reason::ExecutionStalled).message, "not ready: is compiling");
+            assert_eq!(diagnosis.findings.len(), 1, "{}", diagnosis.text());
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! `lockstep why`: lists a service's problems by severity, each with a next step.
+//!
+//! The diagnosis is a pure function of the replicas' statuses, and never changes anything. The kubectl plugin adds
+//! findings from the service's Kubernetes objects.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`command`] | the `lockstep why` command |
+//! | [`finding`] | findings and their presentation |
+//! | [`context`] | how replicas and commands are named in the advice |
+//! | [`local`] | the files of a service that `lockstep dev` runs |
+//! | [`replicas`] | findings from the replicas' statuses |
+//! | [`replacing`] | findings about unreachable members and their replacements |
+//! | [`byzantine`] | findings about evidence |
+//! | [`resources`] | findings about disks, connections, corruption and the quota |
+//! | [`tls`] | findings about certificates and plaintext |
+//! | [`machine`] | findings about a user's state machine |
+//! | [`redundancy`] | the safety check before any advice to delete data |
+
+mod byzantine;
+mod command;
+mod context;
+mod finding;
+mod local;
+mod machine;
+mod redundancy;
+mod replacing;
+mod replicas;
+mod resources;
+mod tls;
+
+use crate::view::Row;
+
+pub use command::{WhyArgs, fetch_statuses, print, run};
+pub use context::Context;
+pub use finding::{Diagnosis, Finding, Reason, Severity};
+pub use redundancy::Redundancy;
+pub use replicas::findings as replica_findings;
+
+/// Diagnoses a service from its replicas' statuses alone.
+pub fn of_replicas(rows: &[Row], context: &Context) -> Diagnosis {
+    let redundancy = Redundancy::of(Some(rows), Some(&[]), context);
+    Diagnosis::new(&context.service, replicas::findings(rows, context, &redundancy))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,213 @@
+//! Derives findings about unreachable members and empty replicas.
+//!
+//! Replacing a member has three steps: add an empty replica as a standby, promote it once it has caught up, and remove
+//! the old member. This module infers how far a replacement has got and advises on the remaining steps. All functions
+//! are pure.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use lockstep_client::{Membership, ReplicaStatus};
+use lockstep_types::{ReplicaId, Slot};
+
+use super::context::Context;
+use super::finding::{Finding, Reason, Severity};
+use crate::local::replacement::{Replacement, removal};
+use crate::view::{Row, is_voter};
+
+/// The stage that the replacement of an unreachable member has reached.
+enum Stage<'a> {
+    /// There is no replacement.
+    NotStarted,
+    /// An empty replica is running but has not been added.
+    Empty(&'a Row),
+    /// The replacement is a standby and is catching up.
+    CatchingUp(&'a Row, &'a ReplicaStatus, Slot),
+    /// The replacement votes, so there are more voters than at bootstrap.
+    Promoted,
+}
+
+/// Returns a finding for each unreachable member, and for each empty replica that replaces none of them.
+pub fn findings(rows: &[Row], newest: Option<&Membership>, context: &Context) -> Vec<Finding> {
+    let Some(membership) = newest else { return Vec::new() };
+    let replacements = Replacements::of(rows, membership, context);
+    let mut matched = BTreeSet::new();
+    let mut found = Vec::new();
+    for (slot, replica) in &replacements.missing {
+        let row = rows.iter().find(|row| row.replica == Some(*replica));
+        let stage = replacements.stage(*slot, row);
+        if let Stage::Empty(newcomer) = stage {
+            matched.insert(newcomer.replica);
+        }
+        found.push(replacements.unreachable_member(*slot, *replica, row, &stage));
+    }
+    let unmatched = replacements.empty.iter().filter(|row| !matched.contains(&row.replica));
+    found.extend(unmatched.map(|row| replacements.empty_replica(row)));
+    found
+}
+
+/// Returns the commands that replace the replica at `address`. They first move `data` away, if given, and finally
+/// remove `old`.
+pub fn commands(
+    rows: &[Row],
+    membership: &Membership,
+    context: &Context,
+    address: &str,
+    data: Option<&Path>,
+    old: Option<Slot>,
+) -> String {
+    let other_voters = other_voters(rows, membership, address);
+    let token = context.local_service.token.as_deref();
+    Replacement { address, others: &other_voters, token, data, old }.commands().join("\n")
+}
+
+/// Returns the addresses of the reachable voters, except `address`.
+pub fn other_voters(rows: &[Row], membership: &Membership, address: &str) -> Vec<String> {
+    let votes = |row: &&Row| {
+        let status = row.status().filter(|status| status.retired.is_none());
+        let slot = status.and_then(|status| membership.configuration.slot_of(status.replica));
+        slot.is_some_and(|slot| is_voter(membership, slot)) && row.address != address
+    };
+    rows.iter().filter(votes).map(|row| row.address.clone()).collect()
+}
+
+/// The members and replicas that may be involved in a replacement.
+struct Replacements<'a> {
+    rows: &'a [Row],
+    membership: &'a Membership,
+    context: &'a Context,
+    /// The unreachable members.
+    missing: Vec<(Slot, ReplicaId)>,
+    /// The replicas that belong to no service.
+    empty: Vec<&'a Row>,
+    /// Set if a quorum of voters is reachable, which any membership change requires.
+    quorum: bool,
+}
+
+impl<'a> Replacements<'a> {
+    fn of(rows: &'a [Row], membership: &'a Membership, context: &'a Context) -> Self {
+        let reachable: BTreeSet<ReplicaId> = rows.iter().filter_map(|row| Some(row.status()?.replica)).collect();
+        let members = membership.configuration.members();
+        let missing = members.filter(|(_, replica)| !reachable.contains(replica)).collect();
+        let empty = rows.iter().filter(|row| row.status().is_some_and(|status| status.service.is_none())).collect();
+        let quorum =
+            membership.configuration.is_quorum(reachable.iter().filter_map(|id| membership.configuration.slot_of(*id)));
+        Replacements { rows, membership, context, missing, empty, quorum }
+    }
+
+    /// Returns the stage of a member's replacement. A candidate counts as the replacement if it has the member's
+    /// address, or if it is the only candidate for the only missing member.
+    fn stage(&self, slot: Slot, row: Option<&Row>) -> Stage<'a> {
+        let only_one_missing = self.missing.len() == 1;
+        let is_replacement = |candidate: &&Row, all: usize| {
+            row.is_some_and(|row| row.address == candidate.address) || only_one_missing && all == 1
+        };
+        if let Some(newcomer) = self.empty.iter().copied().find(|row| is_replacement(row, self.empty.len())) {
+            return Stage::Empty(newcomer);
+        }
+        let standbys = self.membership.configuration.standbys();
+        let standby = |row: &'a Row| {
+            let status = row.status()?;
+            let slot = self.membership.configuration.slot_of(status.replica)?;
+            standbys.contains_key(&slot).then_some((row, status, slot))
+        };
+        let mut standing_by = self.rows.iter().filter_map(standby);
+        if let Some((row, status, slot)) = standing_by.find(|(row, ..)| is_replacement(row, standbys.len())) {
+            return Stage::CatchingUp(row, status, slot);
+        }
+        let genesis = self.rows.iter().find_map(|row| row.status()?.genesis.as_ref());
+        let extra = genesis
+            .map_or(0, |genesis| self.membership.configuration.voters().len().saturating_sub(genesis.voters.len()));
+        let lost = self.missing.iter().filter(|(slot, _)| is_voter(self.membership, *slot)).count();
+        if is_voter(self.membership, slot) && extra >= lost { Stage::Promoted } else { Stage::NotStarted }
+    }
+
+    fn unreachable_member(&self, slot: Slot, replica: ReplicaId, row: Option<&Row>, stage: &Stage) -> Finding {
+        let local = self.context.local_service.replicas.get(&replica);
+        let about = match local {
+            Some(local) => format!("{slot} ({})", local.address),
+            None => self.context.name_of_unreachable(slot, replica, row),
+        };
+        let why = row.and_then(|row| row.response.as_ref().err()).map(|why| format!(": {why}")).unwrap_or_default();
+        let role = if is_voter(self.membership, slot) { "voter" } else { "standby" };
+        let message = format!("{role} {slot} is unreachable{why}");
+        let problem =
+            |message: String, next: &str| Finding::new(Severity::Wrong, Reason::ReplicaSilent, &about, message, next);
+        if self.context.has_operator {
+            return problem(message, &self.operator_advice(slot, stage));
+        }
+        if !self.quorum {
+            return problem(message, "restart it with its data");
+        }
+        let replace =
+            |address: &str, data| commands(self.rows, self.membership, self.context, address, data, Some(slot));
+        match stage {
+            Stage::NotStarted => {
+                if let Some((local, failed)) = local.and_then(|local| Some((local, local.failed.as_ref()?))) {
+                    let message = format!("{role} {slot} is unreachable; last error in its log: {failed}");
+                    let next =
+                        "fix the cause in the error; if its data is lost or damaged, replace it with these commands";
+                    return problem(message, next).with_command(replace(&local.address, Some(&local.data)));
+                }
+                let address = row.map(|row| row.address.as_str()).filter(|address| *address != "-");
+                let address = address.or(local.map(|local| local.address.as_str()));
+                // Attach no command: the replica may return, so removing a voter must not be the first thing to try.
+                let next = format!(
+                    "restart it with its data; only if the data is lost, start it with an empty directory, add it with \
+                     `lockstep members add {} --voter`, then remove the old member with `lockstep members remove \
+                     {slot}`",
+                    address.unwrap_or("ADDRESS")
+                );
+                problem(message, &next)
+            }
+            Stage::Empty(newcomer) => {
+                let message = format!("{role} {slot} is lost: the replica at {} is new and empty", newcomer.address);
+                let next = format!("add the new replica as a voter, then remove {slot}");
+                problem(message, &next).with_command(replace(&newcomer.address, None))
+            }
+            Stage::CatchingUp(newcomer, status, standby) => {
+                let lag = status.lag();
+                let message = format!("{message}; its replacement {standby} is still a standby, {lag} blocks behind");
+                let next = format!(
+                    "let {standby} catch up, promote it, then remove {slot}; these commands resume an interrupted \
+                     replacement"
+                );
+                problem(message, &next).with_command(replace(&newcomer.address, None))
+            }
+            Stage::Promoted => {
+                let message = format!("{message}; a new voter has replaced it");
+                let other_voters = other_voters(self.rows, self.membership, "");
+                let command = removal(slot, &other_voters, self.context.local_service.token.as_deref());
+                problem(message, &format!("remove {slot} to complete the replacement")).with_command(command)
+            }
+        }
+    }
+
+    /// Returns the next step for a service whose members the operator replaces.
+    fn operator_advice(&self, slot: Slot, stage: &Stage) -> String {
+        match stage {
+            Stage::NotStarted => {
+                "check its pod and its log; if its volume is intact, it rejoins with its data".to_owned()
+            }
+            Stage::Empty(_) | Stage::CatchingUp(..) | Stage::Promoted if self.quorum => {
+                format!("wait: the operator lets the new replica catch up, promotes it, then removes {slot}")
+            }
+            Stage::Empty(_) | Stage::CatchingUp(..) | Stage::Promoted => {
+                "restore the volumes: a member cannot be replaced without a quorum".to_owned()
+            }
+        }
+    }
+
+    /// Returns the finding for an empty replica that cannot be matched to a missing member.
+    fn empty_replica(&self, row: &Row) -> Finding {
+        let name = self.context.name(row);
+        let message = "the replica is empty and is not a member of the running service".to_owned();
+        let problem = |next| Finding::new(Severity::Wrong, Reason::ReplicaUnborn, &name, message, next);
+        if self.context.has_operator {
+            problem("wait: the operator adds it once the other replicas have a quorum")
+        } else {
+            problem("add it, then remove the member whose data was lost")
+                .with_command(self.context.command("members list"))
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Derives findings about the replicas' disks, connections and files, and about the state quota.
+
+use lockstep_client::{ConnectionLimitSource, Usage, Warning, WarningKind};
+
+use super::context::Context;
+use super::finding::{Finding, Reason, Severity};
+use crate::commands::quota::{newest_usage, overcommitment, shrink_advice};
+use crate::text::one_line;
+use crate::view::Row;
+
+/// Returns the findings about resources that have run out or are damaged.
+pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
+    let checks = [disk, connections, corruption];
+    let of_replicas = rows.iter().flat_map(|row| checks.iter().filter_map(move |check| check(row, context)));
+    let warnings = rows.iter().flat_map(|row| row.warnings.iter().filter_map(move |it| warning(it, row, context)));
+    of_replicas.chain(warnings).chain(quota(rows, context)).chain(capacity(rows, context)).collect()
+}
+
+fn warning(warning: &Warning, row: &Row, context: &Context) -> Option<Finding> {
+    let reason = match warning.kind {
+        WarningKind::Connections if connections(row, context).is_some() => return None,
+        // The verdict on the service covers a stall. If the others commit, this replica shows as lagging.
+        WarningKind::Progress => return None,
+        _ if warning.is_reached => Reason::LimitReached,
+        _ => Reason::LimitNear,
+    };
+    let severity = if warning.needs_action() { Severity::Wrong } else { Severity::Note };
+    Some(Finding::new(severity, reason, &context.name(row), one_line(&warning.message), warning.kind.remedy()))
+}
+
+fn disk(row: &Row, context: &Context) -> Option<Finding> {
+    row.usage.filter(|usage| usage.disk_low)?;
+    let message = "the disk is nearly full, so writes that do not shrink the state may be refused";
+    let next = match context.has_operator {
+        true => "delete data, or raise spec.storage.size; the storage class must allow volume expansion",
+        false => "delete data, or free up space on the disk",
+    };
+    Some(Finding::new(Severity::Wrong, Reason::DiskFull, &context.name(row), message, next))
+}
+
+fn quota(rows: &[Row], context: &Context) -> Option<Finding> {
+    let usage = newest_usage(rows).filter(Usage::is_nearly_full)?;
+    let message = format!(
+        "the state uses {}% of its quota ({} of {} bytes); writes that would exceed the quota are refused",
+        usage.quota_percent()?,
+        usage.state_bytes,
+        usage.quota_bytes?
+    );
+    let raise = match (context.has_operator, usage.quota_automatic) {
+        (true, true) => {
+            "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived"
+        }
+        (true, false) => "raise spec.quota",
+        (false, true) => "give the replicas more memory and disk, from which the quota is derived",
+        (false, false) => "raise the quota with `lockstep quota set SIZE`",
+    };
+    let next = format!("{}, or {raise}", shrink_advice(rows));
+    Some(Finding::new(Severity::Wrong, Reason::QuotaNearlyFull, &context.service, message, &next))
+}
+
+fn capacity(rows: &[Row], context: &Context) -> Option<Finding> {
+    let message = overcommitment(rows)?;
+    let next = match (context.has_operator, newest_usage(rows)?.quota_automatic) {
+        (true, true) => "raise the memory limit in spec.pod.resources and spec.storage.size",
+        (true, false) => {
+            "lower or remove spec.quota, or raise the memory limit in spec.pod.resources and spec.storage.size"
+        }
+        (false, true) => "give the replicas more memory and disk",
+        (false, false) => "lower the quota with `lockstep quota set auto`, or give the replicas more memory and disk",
+    };
+    Some(Finding::new(Severity::Wrong, Reason::QuotaAboveCapacity, &context.service, message, next))
+}
+
+fn connections(row: &Row, context: &Context) -> Option<Finding> {
+    let connections = row.connections.filter(|connections| connections.is_limited())?;
+    let message =
+        format!("the replica reached its limit of {} client connections and refuses new ones", connections.limit);
+    let raise = match (connections.limit_source, context.has_operator) {
+        (ConnectionLimitSource::Memory, true) => "raise the memory limit in spec.pod.resources",
+        (ConnectionLimitSource::Memory, false) => "raise the replica's memory limit",
+        (ConnectionLimitSource::OpenFiles, true) => "raise the container runtime's limit on open files",
+        (ConnectionLimitSource::OpenFiles, false) => "raise the hard limit on open files (ulimit -Hn)",
+        (_, true) => "add replicas",
+        (_, false) => "raise --max-connections",
+    };
+    let next = format!("let clients share connections and close idle ones, or {raise}");
+    Some(Finding::new(Severity::Wrong, Reason::ConnectionLimit, &context.name(row), message, &next))
+}
+
+fn corruption(row: &Row, context: &Context) -> Option<Finding> {
+    let found = row.corruption.as_ref()?;
+    let state = if row.status()?.is_ready() { "repaired" } else { "is repairing" };
+    let message = format!("the replica found corrupt data since its start, and {state} it: {}", one_line(&found.last));
+    let next = "check its disk, and replace the replica if this recurs";
+    Some(Finding::new(Severity::Note, Reason::CorruptionRepaired, &context.name(row), message, next))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use lockstep_client::{ConnectionsStatus, Corruption};
+
+    use super::*;
+    use crate::commands::why::{Diagnosis, of_replicas};
+    use crate::fixtures::{context, first, replica};
+
+    fn diagnose(has_operator: bool, change: impl Fn(&mut Row)) -> Diagnosis {
+        let mut rows = [replica(1), replica(2), replica(3)];
+        rows.iter_mut().for_each(change);
+        of_replicas(&rows, &context(has_operator))
+    }
+
+    #[test]
+    fn low_disk_is_reported_once_for_all_replicas() {
+        let diagnosis = diagnose(true, |row| {
+            row.usage.get_or_insert_default().disk_low = true;
+            row.response.as_mut().expect("a status").snapshots.trouble = Some("no space left".to_owned());
+        });
+        let finding = first(&diagnosis, Severity::Wrong, Reason::DiskFull);
+        assert_eq!((finding.about.as_str(), diagnosis.findings.len()), ("kv-0, kv-1, kv-2", 1));
+        assert!(finding.next.contains("spec.storage.size"), "{finding:?}");
+    }
+
+    #[test]
+    fn warnings_are_escaped_and_get_a_remedy() {
+        let with =
+            |kind, is_reached| diagnose(true, |row| row.warnings = vec![Warning::new(kind, is_reached, "a\nb".into())]);
+        let finding = first(&with(WarningKind::Inodes, false), Severity::Wrong, Reason::LimitNear);
+        assert_eq!((&*finding.message, &*finding.next), (r"a\nb", WarningKind::Inodes.remedy()));
+        first(&with(WarningKind::Sessions, false), Severity::Note, Reason::LimitNear);
+        first(&with(WarningKind::Sessions, true), Severity::Wrong, Reason::LimitReached);
+    }
+
+    #[test]
+    fn quota_is_reported_from_ninety_percent() {
+        let with = |state_bytes| {
+            diagnose(true, |row| {
+                let usage = row.usage.get_or_insert_default();
+                (usage.state_bytes, usage.quota_bytes) = (state_bytes, Some(1000));
+            })
+        };
+        assert_eq!(with(899).findings, []);
+        let finding = first(&with(950), Severity::Wrong, Reason::QuotaNearlyFull);
+        assert!(finding.message.contains("95% of its quota") && finding.next.contains("spec.quota"), "{finding:?}");
+    }
+
+    #[test]
+    fn full_etcd_service_is_advised_to_compact() {
+        let diagnosis = diagnose(true, |row| {
+            let usage = row.usage.get_or_insert_default();
+            (usage.state_bytes, usage.quota_bytes) = (950, Some(1000));
+            row.response.as_mut().expect("a status").state_machine = lockstep_types::Genesis::ETCD.to_owned();
+        });
+        let finding = first(&diagnosis, Severity::Wrong, Reason::QuotaNearlyFull);
+        assert_eq!(finding.next, "compact the history with `etcdctl compaction REVISION`, or raise spec.quota");
+    }
+
+    #[test]
+    fn quota_above_the_capacity_is_a_problem() {
+        let with = |quota_bytes| {
+            diagnose(false, |row| {
+                let usage = row.usage.get_or_insert_default();
+                (usage.quota_bytes, usage.capacity_bytes) = (Some(quota_bytes), Some(1 << 30));
+            })
+        };
+        assert_eq!(with(1 << 30).findings, []);
+        let finding = first(&with(1 << 50), Severity::Wrong, Reason::QuotaAboveCapacity);
+        assert!(finding.message.contains("1.0 GiB") && finding.next.contains("quota set auto"), "{finding:?}");
+    }
+
+    #[test]
+    fn connection_limit_is_reported_with_its_source() {
+        let with = |seconds| {
+            let mut connections = ConnectionsStatus::default();
+            (connections.limit, connections.limit_source) = (800, ConnectionLimitSource::OpenFiles);
+            connections.last_refused = Some(Duration::from_secs(seconds));
+            diagnose(false, |row| row.connections = Some(connections))
+        };
+        assert!(first(&with(1), Severity::Wrong, Reason::ConnectionLimit).next.contains("open files"));
+        assert_eq!(with(600).findings, []);
+    }
+
+    #[test]
+    fn repaired_corruption_is_a_note() {
+        let mut found = Corruption::default();
+        found.last = "chunk-7 is damaged".to_owned();
+        let diagnosis = diagnose(false, |row| row.corruption = Some(found.clone()));
+        let finding = first(&diagnosis, Severity::Note, Reason::CorruptionRepaired);
+        assert!(finding.message.ends_with("repaired it: chunk-7 is damaged"), "{finding:?}");
+    }
+}

@@ -1,0 +1,100 @@
+//! Derives findings about certificates, plaintext clients and failed handshakes.
+
+use std::time::SystemTime;
+
+use lockstep_client::TlsStatus;
+
+use super::context::Context;
+use super::finding::{Finding, Reason, Severity};
+use crate::commands::status::tls::{self, Expiry};
+use crate::view::Row;
+
+/// Returns the findings about the replicas' certificates and ports.
+pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
+    let now = SystemTime::now();
+    let of_replica = |(row, tls): (&Row, &TlsStatus)| {
+        let name = context.name(row);
+        [reload(tls, &name, context), expiry(tls, now, &name, context)]
+    };
+    let of_replicas = rows.iter().filter_map(|row| Some((row, row.tls.as_ref()?))).flat_map(of_replica);
+    of_replicas.chain([plaintext(rows, context)]).flatten().collect()
+}
+
+/// Returns the finding for a service none of whose replicas responded, if TLS is the cause.
+pub fn refusal(rows: &[Row], context: &Context) -> Option<Finding> {
+    let cause = rows.iter().filter(|row| row.is_tls_failure).find_map(|row| row.response.as_ref().err())?;
+    let next = match context.has_operator {
+        true => "check --tls if you passed it; otherwise check status.tls and the Secrets that the resource names",
+        false => "check --tls (LOCKSTEP_TLS), and the replicas' --tls-dir",
+    };
+    let message = format!("no replica accepts this command's connection: {cause}");
+    Some(Finding::new(Severity::Down, Reason::TlsFailed, &context.service, message, next))
+}
+
+fn reload(tls: &TlsStatus, name: &str, context: &Context) -> Option<Finding> {
+    let next = match context.has_operator {
+        true => "correct the replicas' TLS Secret; no restart is needed",
+        false => "correct the files in the replica's --tls-dir; no restart is needed",
+    };
+    Some(Finding::new(Severity::Wrong, Reason::CertificateNotLoaded, name, tls::reload_error(tls)?, next))
+}
+
+fn expiry(tls: &TlsStatus, now: SystemTime, name: &str, context: &Context) -> Option<Finding> {
+    let (expiry, message) = tls::expiry(tls, now)?;
+    let (severity, next) = match (context.has_operator, expiry) {
+        // A certificate with a short lifetime always expires soon, and its renewal is automatic.
+        (true, Expiry::Soon) => (Severity::Note, "check that the operator, or the issuer of your Secrets, renews it"),
+        (true, Expiry::Past) => (Severity::Wrong, "check that the operator, or the issuer of your Secrets, is running"),
+        (false, _) => (Severity::Wrong, "renew it with `lockstep certificate issue`, or restart `lockstep dev`"),
+    };
+    Some(Finding::new(severity, Reason::CertificateExpiring, name, message, next))
+}
+
+fn plaintext(rows: &[Row], context: &Context) -> Option<Finding> {
+    let optional = |tls: &&TlsStatus| !tls.clients_required;
+    let counts = rows.iter().filter_map(|row| row.tls.as_ref()).filter(optional).map(|tls| tls.plaintext_clients);
+    let open = counts.reduce(u64::saturating_add)?;
+    let message = format!("the client port also accepts plaintext, which has no roles (open connections: {open})");
+    let next = match context.has_operator {
+        true => "give every client a certificate, then set spec.tls.clients to Required",
+        false => "give every client a certificate, then require TLS with spec.tls.clients or --tls-clients",
+    };
+    Some(Finding::new(Severity::Note, Reason::PlaintextAccepted, &context.service, message, next))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::why::{Diagnosis, of_replicas};
+    use crate::fixtures::{context, first, replica, unreachable};
+
+    fn diagnose(has_operator: bool, days_left: u64, change: impl Fn(&mut TlsStatus)) -> Diagnosis {
+        let not_after = SystemTime::UNIX_EPOCH.elapsed().expect("a clock after 1970").as_secs() + days_left * 86_400;
+        let mut tls = TlsStatus { clients_required: true, not_after, ..TlsStatus::default() };
+        change(&mut tls);
+        of_replicas(&[1, 2, 3].map(|slot| Row { tls: Some(tls.clone()), ..replica(slot) }), &context(has_operator))
+    }
+
+    #[test]
+    fn expiry_is_a_problem_unless_the_operator_can_still_renew() {
+        assert_eq!(diagnose(true, 8, |_| {}).findings, []);
+        first(&diagnose(true, 6, |_| {}), Severity::Note, Reason::CertificateExpiring);
+        first(&diagnose(false, 6, |_| {}), Severity::Wrong, Reason::CertificateExpiring);
+        first(&diagnose(true, 0, |tls| tls.not_after -= 60), Severity::Wrong, Reason::CertificateExpiring);
+    }
+
+    #[test]
+    fn reload_error_and_plaintext_are_reported() {
+        let diagnosis = diagnose(true, 30, |tls| tls.reload_error = "tls.key is invalid".to_owned());
+        let finding = first(&diagnosis, Severity::Wrong, Reason::CertificateNotLoaded);
+        assert!(finding.about == "kv-0, kv-1, kv-2" && finding.message.ends_with("tls.key is invalid"), "{finding:?}");
+        let diagnosis = diagnose(true, 30, |tls| (tls.clients_required, tls.plaintext_clients) = (false, 2));
+        assert!(first(&diagnosis, Severity::Note, Reason::PlaintextAccepted).message.ends_with("connections: 6)"));
+    }
+
+    #[test]
+    fn failed_handshake_is_not_blamed_on_stopped_replicas() {
+        let rows = [unreachable(1), Row { is_tls_failure: true, ..unreachable(2) }];
+        assert!(first(&of_replicas(&rows, &context(false)), Severity::Down, Reason::TlsFailed).next.contains("--tls"));
+    }
+}

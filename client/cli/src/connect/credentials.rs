@@ -1,0 +1,147 @@
+//! Finds the credentials with which a command signs its requests to a Byzantine service.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use lockstep_client::Credentials;
+use lockstep_client::proof::Signer;
+use lockstep_types::{FailureCode, ServiceId};
+use tokio::task::JoinSet;
+
+use crate::CliError;
+use crate::connect::options::ServiceOptions;
+use crate::connect::survey::{self, STATUS_TIMEOUT, survey_service};
+use crate::files::{keys, trust};
+use crate::local::running::{RunningService, SERVICES_DIR, has_credentials};
+use crate::view::Row;
+
+/// What a command needs for a Byzantine service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Nothing, because it only reads statuses or works offline.
+    Nothing,
+    /// The genesis, which it can also get from the replicas.
+    Genesis,
+    /// An authorized key.
+    ClientKey,
+    /// The admin key.
+    AdminKey,
+}
+
+/// Loads the credentials that a command needs: the given ones, or else those of a service that `lockstep dev` runs from
+/// the current directory.
+///
+/// # Errors
+/// Fails if they are unreadable, belong to another service, or lack the admin key that the command needs.
+pub async fn attach(service: &mut ServiceOptions, need: Need) -> Result<(), CliError> {
+    if let Some(directory) = service.credentials_dir() {
+        service.credentials = Some(Arc::new(load(directory)?));
+    }
+    match service.credentials.clone() {
+        // `key create` must work without a service.
+        Some(_) if need == Need::Genesis => {}
+        Some(credentials) => check_service(service, credentials.genesis().service).await?,
+        // The other commands query the endpoints anyway, and report missing credentials then.
+        None if need == Need::AdminKey || has_credentials(Path::new(SERVICES_DIR)) => find(service, need).await?,
+        None => {}
+    }
+    match service.credentials.as_deref().filter(|credentials| need == Need::AdminKey && !credentials.is_admin()) {
+        Some(credentials) => Err(CliError::Usage(format!(
+            "this command needs the admin key, but the credentials hold the client key {}",
+            credentials.key().public_key()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Reads a credentials directory.
+///
+/// # Errors
+/// Fails if a file is missing or invalid.
+fn load(directory: &Path) -> Result<Credentials, CliError> {
+    if directory.is_file() {
+        return Err(CliError::Usage(format!(
+            "{} is a file; --credentials takes the directory that holds genesis.json and key.pem",
+            directory.display()
+        )));
+    }
+    // Unlike `Credentials::load`, these functions also read UTF-16, and their errors name the file.
+    let genesis = trust::read(&directory.join(Credentials::GENESIS_FILE))?;
+    let epochs = trust::read_epochs(directory, &genesis)?;
+    Ok(Credentials::new(genesis, keys::read_key(directory)?).with_epochs(epochs).storing_epochs_in(directory))
+}
+
+/// Returns the error for a command that must sign and has no key.
+pub fn missing() -> CliError {
+    CliError::Usage(
+        "the service is Byzantine, so requests must be signed: pass --credentials DIR or set LOCKSTEP_CREDENTIALS; \
+         `lockstep dev` keeps the admin's in .lockstep/NAME/credentials, and the operator in the Secret NAME-admin-key"
+            .to_owned(),
+    )
+}
+
+/// Adds the next step to an error message about a key that is not authorized. Any signed request can fail that way.
+pub fn with_remedy(message: String) -> String {
+    if !message.contains(FailureCode::NotAuthorized.description()) {
+        return message;
+    }
+    format!("{message}; the admin can authorize the key with `lockstep key add`, and `lockstep key show DIR` prints it")
+}
+
+/// Returns the error for `what`, which the crash model does not have.
+pub fn not_byzantine(what: &str) -> CliError {
+    CliError::Usage(format!("{what} needs a service with faultModel Byzantine, but this one has the crash model"))
+}
+
+async fn find(service: &mut ServiceOptions, need: Need) -> Result<(), CliError> {
+    let rows = query_until(service, |_| true).await?;
+    let Some(id) = rows.iter().filter(|row| row.byzantine).find_map(|row| row.status()?.service) else { return Ok(()) };
+    match RunningService::find(Path::new(SERVICES_DIR), id).and_then(|running| running.credentials) {
+        Some(directory) => service.credentials = Some(Arc::new(load(&directory)?)),
+        None if need == Need::Genesis => {}
+        None => return Err(missing()),
+    }
+    Ok(())
+}
+
+/// Fails fast if every endpoint belongs to another service. The client would otherwise retry until its timeout.
+async fn check_service(service: &ServiceOptions, own: ServiceId) -> Result<(), CliError> {
+    let mismatch = |other: String| {
+        CliError::Usage(format!(
+            "the credentials (--credentials or LOCKSTEP_CREDENTIALS) are for service {own}, {other}"
+        ))
+    };
+    if let Some(expected) = service.service_id.filter(|expected| *expected != own) {
+        return Err(mismatch(format!("not for {expected}")));
+    }
+    let rows = query_until(service, |found| found == own).await?;
+    let others: Option<Vec<ServiceId>> = rows.iter().map(|row| row.status()?.service.filter(|id| *id != own)).collect();
+    match others.as_deref() {
+        Some([other, ..]) => Err(mismatch(format!("but the endpoints serve {other}"))),
+        _ => Ok(()),
+    }
+}
+
+/// Queries the endpoints until one of them belongs to an accepted service.
+async fn query_until(service: &ServiceOptions, accepts: impl Fn(ServiceId) -> bool) -> Result<Vec<Row>, CliError> {
+    let ((addresses, mut rows), timeout) = (survey::resolve(service).await?, service.timeout.min(STATUS_TIMEOUT) / 3);
+    let query = |address| survey::query(service.routes.clone(), address, timeout);
+    let mut queries: JoinSet<_> = addresses.into_iter().map(query).collect();
+    while let Some(queried) = queries.join_next().await {
+        let (row, _) = queried.map_err(CliError::failed)?;
+        let is_accepted = row.status().and_then(|status| status.service).is_some_and(&accepts);
+        rows.push(row);
+        if is_accepted {
+            break;
+        }
+    }
+    Ok(rows)
+}
+
+/// Returns the admin token file of the service at the endpoints, if it is running from the current directory.
+pub async fn token_file(service: &ServiceOptions) -> Option<PathBuf> {
+    let services = Some(Path::new(SERVICES_DIR)).filter(|services| services.is_dir())?;
+    let rows = survey_service(service).await.ok()?;
+    let id = rows.iter().find_map(|row| row.status()?.service)?;
+    RunningService::find(services, id).map(|running| running.token)
+}

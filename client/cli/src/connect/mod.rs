@@ -1,0 +1,8 @@
+//! Reaches a service: its endpoints, the credentials for it, and the statuses of its replicas.
+
+pub mod credentials;
+pub mod genesis;
+pub mod kind;
+pub mod options;
+pub mod receipts;
+pub mod survey;

@@ -1,0 +1,33 @@
+//! Reads the `ReplicatedService` in a resource file.
+
+use std::path::Path;
+
+use lockstep_api::resource::{Parsed, ReplicatedService, parse, parse_file};
+
+use crate::CliError;
+use crate::files::input;
+
+/// The service that runs when no file is given.
+const DEFAULT_SERVICE: &str = include_str!("../../../../examples/kv.yaml");
+
+/// Returns the service in `file` that has this name, or the only one.
+///
+/// # Errors
+/// Fails if the file is unreadable or invalid.
+pub fn read_service(file: &Path, name: Option<&str>) -> Result<Parsed, CliError> {
+    let shown = input::name(file);
+    let yaml = input::text(file).map_err(|error| {
+        CliError::Usage(format!("failed to read {shown}: {error}; omit the file to run the default service"))
+    })?;
+    parse_file(&yaml, name).map_err(|errors| CliError::Usage(format!("{shown}: {}", errors.join("; "))))
+}
+
+/// Returns the service to run, and prints the warnings about its file.
+pub fn read_with_warnings(file: Option<&Path>, name: Option<&str>) -> Result<ReplicatedService, CliError> {
+    let Some(file) = file else { return Ok(parse(DEFAULT_SERVICE).expect("the default service is valid")) };
+    let Parsed { service, warnings, .. } = read_service(file, name)?;
+    for warning in warnings {
+        eprintln!("lockstep: warning: {}: {warning}", input::name(file));
+    }
+    Ok(service)
+}

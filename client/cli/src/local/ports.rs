@@ -1,0 +1,86 @@
+//! Port assignment for the replicas of `lockstep dev`.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+
+/// The loopback ports of all replicas. Each replica has a client, a peer and a metrics port.
+#[derive(Clone, Copy, Debug)]
+pub struct Ports {
+    base: u16,
+    pub replicas: usize,
+}
+
+impl Ports {
+    const STEP: usize = 10;
+    const KINDS: usize = 3;
+
+    pub fn new(base: u16, replicas: usize) -> Result<Self, String> {
+        let last = usize::from(base) + (replicas.max(1) - 1) * Self::STEP + Self::KINDS - 1;
+        if base == 0 || last > usize::from(u16::MAX) {
+            return Err(format!(
+                "--port-base {base}: {replicas} replicas need ports {base} to {last}; choose a base from 1 to 65400"
+            ));
+        }
+        Ok(Ports { base, replicas })
+    }
+
+    fn address(self, index: usize, kind: usize) -> SocketAddr {
+        let port = usize::from(self.base) + index * Self::STEP + kind;
+        SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(port).expect("the constructor checked the range")))
+    }
+
+    pub fn client(self, index: usize) -> SocketAddr {
+        self.address(index, 0)
+    }
+
+    pub fn peer(self, index: usize) -> SocketAddr {
+        self.address(index, 1)
+    }
+
+    pub fn metrics(self, index: usize) -> SocketAddr {
+        self.address(index, 2)
+    }
+
+    /// Checks that all ports are free. The error names the first one that is not.
+    pub fn check_free(self) -> Result<(), String> {
+        for index in 0..self.replicas {
+            for kind in 0..Self::KINDS {
+                let address = self.address(index, kind);
+                if let Err(error) = TcpListener::bind(address) {
+                    let why = match error.kind() {
+                        io::ErrorKind::AddrInUse => "is in use".to_owned(),
+                        _ => format!("is unavailable ({error})"),
+                    };
+                    return Err(format!(
+                        "port {} on {} {why}; free it, or choose other ports with --port-base",
+                        address.port(),
+                        address.ip()
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_out_of_range_are_rejected() {
+        assert_eq!(
+            Ports::new(65530, 3).unwrap_err(),
+            "--port-base 65530: 3 replicas need ports 65530 to 65552; choose a base from 1 to 65400"
+        );
+        assert_eq!(Ports::new(7400, 3).unwrap().metrics(2).port(), 7422);
+    }
+
+    #[test]
+    fn port_in_use_is_reported() {
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = taken.local_addr().unwrap().port();
+        let refused = Ports { base: port, replicas: 1 }.check_free().unwrap_err();
+        assert!(refused.starts_with(&format!("port {port} on 127.0.0.1 is in use; free it")), "{refused}");
+    }
+}

@@ -1,0 +1,114 @@
+//! Builds the shell commands that replace a replica whose data is lost or unusable. `dev` and `why` print them as
+//! advice.
+
+use std::path::{Path, PathBuf};
+
+use lockstep_types::Slot;
+
+use crate::local::directory::admin_directory;
+use crate::local::running::credentials_beside;
+use crate::text::{absolute, quoted};
+
+/// The replacement of a replica by a new one at the same address.
+#[derive(Debug)]
+pub struct Replacement<'a> {
+    /// The client address of the replica.
+    pub address: &'a str,
+    /// The client addresses of the other replicas.
+    pub others: &'a [String],
+    /// The admin token file, if known. Otherwise the commands need the token from the environment.
+    pub token: Option<&'a Path>,
+    /// The old data directory, if it must be moved away first.
+    pub data: Option<&'a Path>,
+    /// The member to remove once the new replica votes. `None` if it has already been removed.
+    pub old: Option<Slot>,
+}
+
+impl Replacement<'_> {
+    /// Returns the commands, one per line. They can be pasted together into a shell in any directory. They are joined
+    /// by `&&`, so the old voter is removed only after the new one was added.
+    pub fn commands(&self) -> Vec<String> {
+        let options = options(self.others, self.token);
+        let mut commands: Vec<String> = self.data.map(move_away).into_iter().collect();
+        commands.push(format!("lockstep members add {} --voter{options}", self.address));
+        commands.extend(self.old.map(|old| removal(old, self.others, self.token)));
+        let last = commands.len() - 1;
+        commands[..last].iter_mut().for_each(|command| command.push_str(" &&"));
+        commands
+    }
+
+    /// Like [`Self::commands`], with the single command of a Byzantine service. It waits for the old process to end.
+    pub fn single_command(&self) -> Option<String> {
+        let (old, address, options) = (self.old?, quoted(self.address), options(self.others, self.token));
+        let prefix = self.data.map(|data| format!("{} &&\n", move_away(data))).unwrap_or_default();
+        Some(format!("{prefix}lockstep members replace {old} --with {address}{options}"))
+    }
+}
+
+fn move_away(data: &Path) -> String {
+    let data = absolute(data);
+    format!("mv {} {}", quoted(data.display()), quoted(backup_path(&data).display()))
+}
+
+/// Returns the command that removes a replaced member.
+pub fn removal(old: Slot, others: &[String], token: Option<&Path>) -> String {
+    format!("lockstep members remove {old}{}", options(others, token))
+}
+
+fn options(others: &[String], token: Option<&Path>) -> String {
+    let option = |name: &str, path: &Path| format!(" {name} {}", quoted(absolute(path).display()));
+    let credentials = token.and_then(credentials_beside).map(|directory| option("--credentials", &directory));
+    let tls = token.and_then(Path::parent).and_then(admin_directory).map(|directory| option("--tls", &directory));
+    let token = tls.or_else(|| token.map(|token| option("--admin-token-file", token)));
+    format!(" --endpoints {}{}{}", others.join(","), token.unwrap_or_default(), credentials.unwrap_or_default())
+}
+
+/// Returns an unused path next to `data`, ending in `.old` or `.old-N`.
+fn backup_path(data: &Path) -> PathBuf {
+    let named = |suffix: String| {
+        let mut name = data.as_os_str().to_owned();
+        name.push(suffix);
+        PathBuf::from(name)
+    };
+    let first = named(".old".to_owned());
+    if !first.exists() {
+        return first;
+    }
+    (2_u64..).map(|number| named(format!(".old-{number}"))).find(|path| !path.exists()).unwrap_or(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_quoted_and_chained() {
+        let others = ["127.0.0.1:9000".to_owned(), "127.0.0.1:9020".to_owned()];
+        let replacement = Replacement {
+            address: "127.0.0.1:9010",
+            others: &others,
+            token: Some(Path::new("/nowhere/a b/admin-token")),
+            data: None,
+            old: Some(Slot::new(2)),
+        };
+        let options = "--endpoints 127.0.0.1:9000,127.0.0.1:9020 --admin-token-file '/nowhere/a b/admin-token'";
+        let add = format!("lockstep members add 127.0.0.1:9010 --voter {options}");
+        let remove = format!("lockstep members remove r2 {options}");
+        assert_eq!(replacement.commands(), [format!("{add} &&"), remove.clone()]);
+        let data = Some(Path::new("/nowhere/a b/r2"));
+        let mv = "mv '/nowhere/a b/r2' '/nowhere/a b/r2.old' &&".to_owned();
+        let with_data = Replacement { data, ..replacement };
+        assert_eq!(with_data.commands(), [mv.clone(), format!("{add} &&"), remove]);
+        let removed_already = Replacement { old: None, ..with_data };
+        assert_eq!(removed_already.commands(), [mv, add]);
+    }
+
+    #[test]
+    fn backup_path_is_unused() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let data = temp.path().join("r2");
+        assert_eq!(backup_path(&data), temp.path().join("r2.old"));
+        std::fs::create_dir(temp.path().join("r2.old")).expect("a writable directory");
+        assert_eq!(backup_path(&data), temp.path().join("r2.old-2"));
+    }
+}

@@ -1,0 +1,139 @@
+//! Lets other commands find a running `lockstep dev` service through its directory.
+
+use std::fs::{self, File, TryLockError};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use lockstep_types::{CodeId, Genesis, ReplicaId, ServiceId};
+
+use super::directory::{CREDENTIALS, GENESIS, LOCK, TOKEN, WANTED_CODE, admin_directory};
+use super::ports::Ports;
+
+/// The default parent of all service directories.
+pub const SERVICES_DIR: &str = ".lockstep";
+
+/// A service that `lockstep dev` is running.
+#[derive(Debug)]
+pub struct RunningService {
+    /// The path of the admin token file.
+    pub token: PathBuf,
+    /// The admin's credentials directory, if the service is Byzantine.
+    pub credentials: Option<PathBuf>,
+    /// The replicas, in directory order.
+    pub replicas: Vec<LocalReplica>,
+    /// The code that the resource names.
+    pub wanted_code: Option<CodeId>,
+}
+
+/// The address and files of one replica.
+#[derive(Debug)]
+pub struct LocalReplica {
+    /// The ID from the replica's identity file, or else from the genesis.
+    pub replica: ReplicaId,
+    /// The client address.
+    pub address: String,
+    /// The data directory.
+    pub data: PathBuf,
+    /// The log file.
+    pub log: PathBuf,
+}
+
+impl RunningService {
+    /// Finds the directory under `services` from which `service` is running. Returns `None` if there is none, or if
+    /// several copies are running.
+    pub fn find(services: &Path, service: ServiceId) -> Option<Self> {
+        let directories = fs::read_dir(services).into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut found = directories.filter_map(|directory| {
+            let genesis = genesis_in(&directory).ok().filter(|genesis| genesis.service == service)?;
+            Some((port_in(&directory)?, genesis, directory))
+        });
+        let (base, genesis, directory) = found.next().filter(|_| found.next().is_none())?;
+        let ports = Ports::new(base, genesis.voters.len()).ok()?;
+        let local_replica = |(index, initial): (usize, &ReplicaId)| {
+            let data = directory.join(format!("r{}", index + 1));
+            let replica = lockstep_replica::identity_of(&data).map_or(*initial, |identity| identity.replica);
+            LocalReplica { replica, address: ports.client(index).to_string(), log: data.with_extension("log"), data }
+        };
+        let replicas = genesis.voters.iter().enumerate().map(local_replica).collect();
+        let wanted_code = fs::read_to_string(directory.join(WANTED_CODE)).ok().and_then(|text| text.parse().ok());
+        let token = directory.join(TOKEN);
+        Some(RunningService { credentials: credentials_beside(&token), token, replicas, wanted_code })
+    }
+}
+
+/// Returns the credentials directory of the Byzantine service that has this token file.
+pub fn credentials_beside(token: &Path) -> Option<PathBuf> {
+    Some(token.with_file_name(CREDENTIALS)).filter(|directory| directory.is_dir())
+}
+
+/// Returns `true` if any service under `services` is Byzantine.
+pub fn has_credentials(services: &Path) -> bool {
+    fs::read_dir(services).into_iter().flatten().flatten().any(|entry| entry.path().join(CREDENTIALS).is_dir())
+}
+
+/// Returns the admin's certificate directory, if a service with TLS runs at the endpoints from the current directory.
+/// It is found by its ports, because such a service may not reveal its ID to a client without a certificate.
+pub fn tls_dir(endpoints: &[String]) -> Option<PathBuf> {
+    let endpoint_of = |directory: &Path| {
+        let ports = Ports::new(port_in(directory)?, genesis_in(directory).ok()?.voters.len()).ok()?;
+        let names = |client: SocketAddr| [client.to_string(), format!("localhost:{}", client.port())];
+        (0..ports.replicas).flat_map(|index| names(ports.client(index))).find(|name| endpoints.contains(name))
+    };
+    let directories = fs::read_dir(SERVICES_DIR).ok()?.flatten().map(|entry| entry.path());
+    directories.filter(|directory| endpoint_of(directory).is_some()).find_map(|found| admin_directory(&found))
+}
+
+/// Returns the base port if a service is running from the directory.
+fn port_in(directory: &Path) -> Option<u16> {
+    let lock = File::open(directory.join(LOCK)).ok()?;
+    let runs = matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
+    fs::read_to_string(directory.join(LOCK)).ok().filter(|_| runs)?.parse().ok()
+}
+
+/// Returns the ID of the service in a directory.
+///
+/// # Errors
+/// Fails if the genesis is missing or damaged.
+pub fn service_of(directory: &Path) -> Result<ServiceId, String> {
+    genesis_in(directory).map(|genesis| genesis.service)
+}
+
+fn genesis_in(directory: &Path) -> Result<Genesis, String> {
+    let text =
+        fs::read_to_string(directory.join(GENESIS)).map_err(|error| format!("failed to read the genesis: {error}"))?;
+    let genesis = hex::decode(text.trim()).ok().and_then(|bytes| Genesis::decode(bytes.into()).ok());
+    genesis.ok_or_else(|| "the genesis is damaged".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::genesis;
+
+    #[test]
+    fn service_is_found_only_if_one_copy_runs() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let services = temp.path();
+        let runs = |name: &str| {
+            let directory = services.join(name);
+            fs::create_dir(&directory).expect("a writable directory");
+            fs::write(directory.join(GENESIS), hex::encode(genesis().encode())).expect("a writable directory");
+            fs::write(directory.join(LOCK), "9000").expect("a writable directory");
+            let lock = File::open(directory.join(LOCK)).expect("the lock");
+            lock.try_lock().expect("the file is not locked");
+            lock
+        };
+        let find = |service| RunningService::find(services, service);
+        let first = runs("kv");
+        let found = find(genesis().service).expect("the service is running");
+        assert_eq!(found.token, services.join("kv/admin-token"));
+        let third = &found.replicas[2];
+        assert_eq!((third.replica, third.address.as_str()), (genesis().voters[2], "127.0.0.1:9020"));
+        assert_eq!((&third.data, &third.log), (&services.join("kv/r3"), &services.join("kv/r3.log")));
+        assert!(find(ServiceId::from_bytes([8; 16])).is_none(), "a different service");
+        let copy = runs("copy");
+        assert!(find(genesis().service).is_none(), "two copies are ambiguous");
+        drop((first, copy));
+        assert!(find(genesis().service).is_none(), "nothing is running");
+    }
+}

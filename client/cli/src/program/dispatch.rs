@@ -1,0 +1,95 @@
+//! Gives a command its certificates, credentials and token, and executes it.
+
+use clap::CommandFactory;
+use lockstep_client::{Routes, genesis_to_json};
+
+use crate::CliError;
+use crate::commands::{
+    backup, bench, bootstrap, bundle, call, certificate, chain, completion, dev, evidence, gateway, import, key, kv,
+    load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
+};
+use crate::connect::credentials::{self, Need};
+use crate::connect::genesis;
+use crate::local::running;
+use crate::output::print_raw;
+use crate::output::report::ReportOptions;
+use crate::program::tree::{Cli, Command};
+
+/// Executes a command on the current runtime.
+///
+/// # Errors
+/// Returns the command's error.
+pub async fn execute(command: Command) -> Result<(), CliError> {
+    let report = match &command {
+        Command::Backup(args) => args.report.clone(),
+        Command::Recover(args) => args.report.clone(),
+        _ => ReportOptions::default(),
+    };
+    dispatch(command).await.inspect_err(|error| report.write_error(error))
+}
+
+async fn dispatch(mut command: Command) -> Result<(), CliError> {
+    attach_certificates(&mut command)?;
+    let need = command.need();
+    if let Some(service) = command.service_mut().filter(|_| need != Need::Nothing) {
+        credentials::attach(service, need).await?;
+    }
+    default_to_dev_token(&mut command).await;
+    match command {
+        Command::Machine(args) => machine::run(args).await,
+        Command::Call(args) => call::call(args).await,
+        Command::Query(args) => call::query(args).await,
+        Command::Watch(args) => watch::run(args).await,
+        Command::Kv(args) => kv::run(args).await,
+        Command::Status(args) => status::run(args).await,
+        Command::Snapshot(args) => snapshot::run(args).await,
+        Command::Recover(args) => recover::run(args).await,
+        Command::Backup(args) => backup::run(args).await,
+        Command::Import(args) => import::run(args).await,
+        Command::Quota(args) => quota::run(args).await,
+        Command::Transfer(args) => transfer::run(args).await,
+        Command::Members(args) => members::run(args).await,
+        Command::Certificate(args) => certificate::run(&args),
+        Command::Key(args) => key::run(args).await,
+        Command::Genesis(service) => print_raw(genesis_to_json(&genesis::of(&service, "genesis").await?).as_bytes()),
+        Command::Receipt(args) => receipt::run(&args),
+        Command::Chain(args) => chain::run(args).await,
+        Command::Evidence(args) => evidence::run(args).await,
+        Command::Gateway(args) => gateway::run(args).await,
+        Command::Load(args) => load::run(args).await,
+        Command::Why(args) => why::run(args).await,
+        Command::Bundle(args) => bundle::run(args).await,
+        Command::Bench(args) => bench::run(args).await,
+        Command::Bootstrap(args) => bootstrap::run(args).await,
+        Command::Dev(args) => dev::run(args).await,
+        Command::Completion(args) => completion::run(&args, Cli::command()),
+        Command::Replica(_) => unreachable!("`run` starts replicas outside the runtime"),
+    }
+}
+
+/// Loads the given certificates, or else those of a service that `lockstep dev` runs from the current directory. With
+/// them, a command needs no admin token.
+fn attach_certificates(command: &mut Command) -> Result<(), CliError> {
+    let Some(service) = command.service_mut() else { return Ok(()) };
+    if service.tls_dir().is_none() && service.routes == Routes::default() {
+        service.tls_dir = running::tls_dir(&service.endpoints());
+    }
+    service.load_tls()?;
+    let uses_tls = service.routes.tls().is_some();
+    if let Some(token) = command.token_mut() {
+        token.is_unused = uses_tls;
+    }
+    Ok(())
+}
+
+/// Gives an admin command that has no token that of its service, if `lockstep dev` runs it from the current directory.
+async fn default_to_dev_token(command: &mut Command) {
+    if !command.token_mut().is_some_and(|token| token.is_unset() && !token.is_unused) {
+        return;
+    }
+    let Some(service) = command.service_mut() else { return };
+    let file = credentials::token_file(service).await;
+    if let Some(token) = command.token_mut() {
+        token.admin_token_file = file;
+    }
+}

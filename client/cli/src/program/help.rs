@@ -1,0 +1,35 @@
+//! Groups the commands by task in `--help`. Clap has headings only for options.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// The commands of `lockstep` and of the plugin, by task.
+pub const GROUPS: [(&str, &[&str]); 8] = [
+    ("Develop", &["dev", "machine"]),
+    ("Call a service", &["call", "query", "watch", "kv"]),
+    ("Inspect", &["list", "status", "why", "bundle"]),
+    ("Administer", &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "bootstrap"]),
+    ("Back up and recover", &["backup", "recover", "import"]),
+    ("Byzantine services", &["key", "genesis", "gateway", "receipt", "chain", "evidence"]),
+    ("Measure", &["bench", "load"]),
+    ("Other", &["completion"]),
+];
+
+/// Makes the help of `program` list its visible commands under the headings of [`GROUPS`].
+pub fn grouped(program: Command) -> Command {
+    let (heading, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (title, names) in GROUPS {
+        let shown = names.iter().filter_map(|name| program.find_subcommand(name)).filter(|it| !it.is_hide_set());
+        for (index, command) in shown.enumerate() {
+            if index == 0 {
+                let _ = writeln!(template, "\n{heading}{title}:{heading:#}");
+            }
+            let (name, about) = (command.get_name(), command.get_about().unwrap_or_default());
+            let _ = writeln!(template, "  {literal}{name:<12}{literal:#} {about}");
+        }
+    }
+    let _ = write!(template, "\n{heading}Options:{heading:#}\n{{options}}{{after-help}}");
+    program.help_template(template)
+}

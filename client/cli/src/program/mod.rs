@@ -1,0 +1,78 @@
+//! Runs a command as a program: sets up logging and a runtime, and reports the result.
+
+pub mod arguments;
+pub mod dispatch;
+pub mod help;
+pub mod tree;
+
+use std::io::IsTerminal as _;
+use std::path::Path;
+use std::process::ExitCode;
+
+use crate::connect::credentials;
+use crate::{CliError, Command, execute};
+
+/// Returns whether this program was started under a file name, such as that of a link.
+pub fn is_invoked_as(name: &str) -> bool {
+    std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(name))
+}
+
+/// Runs a command and prints any error to standard error, prefixed with `program`.
+///
+/// Must be called on the main thread, because the replicas of `lockstep dev` are killed when the thread that spawned
+/// them exits.
+pub fn run(program: &str, command: Command) -> ExitCode {
+    // A replica sets up its own logging and runtime.
+    if let Command::Replica(args) = command {
+        return lockstep_replica::main(args);
+    }
+    block_on(program, execute(command))
+}
+
+/// Sets up logging and a runtime, runs `work`, and reports its result as [`run`] does.
+pub fn block_on(program: &str, work: impl Future<Output = Result<(), CliError>>) -> ExitCode {
+    // The commands report failed Kubernetes API calls themselves.
+    let default_filter = "warn,kube_client=off";
+    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| default_filter.into());
+    let colours = std::io::stderr().is_terminal();
+    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr).init();
+    let runtime = match tokio::runtime::Runtime::new() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("{program}: failed to start the async runtime: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let result = runtime.block_on(work);
+    // Do not wait for blocking tasks, such as a pending DNS lookup.
+    runtime.shutdown_background();
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error @ (CliError::OutputClosed | CliError::Reported)) => ExitCode::from(error.code()),
+        Err(error) => {
+            eprintln!("{program}: {}", advise_through(program, &credentials::with_remedy(error.to_string())));
+            ExitCode::from(error.code())
+        }
+    }
+}
+
+/// Rewrites the commands that a message advises for `program`, because a user of the plugin may not have `lockstep`.
+fn advise_through(program: &str, message: &str) -> String {
+    let advised = message.replace("`lockstep ", &format!("`{program} "));
+    advised.replace(&format!("`{program} dev"), "`lockstep dev")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plugin_advises_its_own_commands() {
+        let message = "run `lockstep why`, `kubectl lockstep list` or `lockstep dev`";
+        assert_eq!(advise_through("lockstep", message), message);
+        assert_eq!(
+            advise_through("kubectl lockstep", message),
+            message.replace("`lockstep why", "`kubectl lockstep why")
+        );
+    }
+}

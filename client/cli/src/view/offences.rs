@@ -1,0 +1,68 @@
+//! Evidence that a replica signed conflicting ballots. It proves itself, so one replica's report of it is enough.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lockstep_client::proof::{Ed25519, Encoding, Evidence, verify};
+use lockstep_types::{Configuration, ReplicaId, ServiceId, Slot};
+use serde_json::{Value, json};
+
+use crate::view::{self, Row};
+
+/// The number of proofs that are taken from one status. A faulty replica could send any number.
+const REPORTED_MAX: usize = 256;
+
+/// Verified evidence against a present or former member.
+#[derive(Clone, Copy, Debug)]
+pub struct Offence {
+    pub slot: Slot,
+    pub is_removed: bool,
+    pub evidence: Evidence,
+}
+
+impl Offence {
+    pub fn of(evidence: Evidence, configuration: &Configuration) -> Option<Self> {
+        let removed = configuration.removed().iter().map(|(slot, replica)| (*slot, *replica));
+        let (slot, _) = configuration.members().chain(removed).find(|(_, replica)| *replica == evidence.offender())?;
+        Some(Offence { slot, is_removed: configuration.is_removed(slot), evidence })
+    }
+
+    /// Describes the offence in one line.
+    pub fn text(&self) -> String {
+        let removed = if self.is_removed { "; it has been removed" } else { "" };
+        format!("{} is faulty: {}{removed}", self.slot, self.evidence)
+    }
+
+    /// Returns the structured form.
+    pub fn value(&self) -> Value {
+        let ballots = self.evidence.ballots().map(|signed| signed.ballot);
+        json!({
+            "replica": self.evidence.offender().to_string(),
+            "slot": self.slot.get(),
+            "removed": self.is_removed,
+            "height": ballots[0].height.get(),
+            "round": ballots[0].round,
+            "step": ballots[0].step.to_string(),
+            "blocks": ballots.map(|ballot| ballot.block.map(|block| block.to_hex())),
+        })
+    }
+}
+
+/// Returns the evidence in a status whose signatures are valid for `service`.
+pub fn verified(service: Option<ServiceId>, reported: &[Bytes]) -> Vec<Evidence> {
+    let check = |bytes: &Bytes| verify(service?, &Ed25519::default(), Evidence::decode(bytes.clone()).ok()?).ok();
+    reported.iter().take(REPORTED_MAX).filter_map(check).map(|evidence| evidence.into_inner()).collect()
+}
+
+/// Returns one offence for each member against which any replica holds evidence, ordered by slot.
+pub fn offences(rows: &[Row]) -> Vec<Offence> {
+    let Some(membership) = view::membership(rows) else { return Vec::new() };
+    let reported = rows.iter().flat_map(|row| &row.evidence);
+    let found = reported.filter_map(|evidence| Offence::of(*evidence, &membership.configuration));
+    found.map(|offence| (offence.slot, offence)).collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+/// Returns the offence of one replica.
+pub fn against(rows: &[Row], replica: ReplicaId) -> Option<Offence> {
+    offences(rows).into_iter().find(|offence| offence.evidence.offender() == replica)
+}
