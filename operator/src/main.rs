@@ -3,52 +3,33 @@
 //! The operator bootstraps a service, rolls out new pod templates, scales it and replaces lost replicas. It takes no
 //! part in consensus, so a service keeps working while the operator is down.
 //!
-//! [`controller`] watches the cluster and triggers [`reconcile`], which is the place to start reading. The logic is in
-//! pure functions: [`validate`], [`build`], [`decide`] and [`conditions`]. Within a reconcile, only [`observe`],
-//! [`tls`], [`network_policy`], [`obstacles`], [`report`] and [`apply`] talk to the API server or to replicas. [`code`]
-//! delivers WebAssembly code in the background, and [`backup`] runs the Jobs of backups and restores.
+//! Start reading at [`runtime::reconcile`]. Imports point only down this table, and its last four rows do no I/O.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`runtime`] | watches the cluster and runs the reconciles |
+//! | [`observe`], [`apply`] | read the state of a service; carry out an action |
+//! | [`state`] | what the process remembers about a service |
+//! | [`features`] | TLS, the NetworkPolicy, the quota, code, backups and restores |
+//! | [`cluster`] | calls to the API server and to replicas |
+//! | [`conditions`] | computes the status |
+//! | [`decide`] | chooses the next action |
+//! | [`build`] | builds the desired objects |
+//! | [`model`] | the validated spec and the observation |
 
-mod admin;
-mod admission;
 mod apply;
-mod args;
-mod backup;
 mod build;
-mod byzantine;
-mod client;
-mod code;
+mod cluster;
 mod conditions;
-mod context;
-mod controller;
 mod decide;
-mod drift;
-mod error;
-mod failure_detector;
-#[cfg(test)]
-mod fake_api;
-mod history;
-mod introductions;
-mod lease;
-mod metrics;
-mod network_policy;
-mod object;
+mod features;
+mod model;
 mod observe;
-mod observed;
-mod obstacles;
-mod quota;
-mod reconcile;
-mod replicas;
-mod report;
-mod rollout_limit;
-mod server;
+mod runtime;
 mod state;
-mod stranded;
-mod tls;
-mod validate;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use clap::Parser;
 use kube::runtime::events::{Recorder, Reporter};
@@ -57,12 +38,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing_subscriber::EnvFilter;
 
-use crate::args::{Args, LogFormat};
-use crate::context::Context;
-use crate::lease::Lease;
-use crate::metrics::Metrics;
-use crate::rollout_limit::RolloutLimiter;
-use crate::validate::Defaults;
+use crate::cluster::context::Context;
+use crate::cluster::metrics::Metrics;
+use crate::cluster::rollout_limit::RolloutLimiter;
+use crate::cluster::{client, events};
+use crate::features::code;
+use crate::model::object;
+use crate::model::validate::Defaults;
+use crate::runtime::args::{Args, LogFormat};
+use crate::runtime::lease::Lease;
+use crate::runtime::{controller, server};
 
 // The operator mostly waits for I/O, and each additional thread would hold memory of its own.
 #[tokio::main(flavor = "current_thread")]
@@ -118,19 +103,18 @@ async fn run(args: Args) -> Result<ExitCode, String> {
 
     let identity = args.identity.clone().unwrap_or_else(|| format!("lockstep-operator-{:08x}", rand::random::<u32>()));
     let reporter = Reporter { controller: object::MANAGER.to_owned(), instance: Some(identity.clone()) };
-    let context = Arc::new(Context {
+    let context = Context {
         recorder: Recorder::new(client.clone(), reporter),
         defaults: Defaults { image: args.image.clone(), assigned_ids: args.assigned_ids },
         poll: args.poll,
         metrics: metrics.clone(),
         no_retry: client_of(config)?,
         rollouts: RolloutLimiter::new(usize::from(args.concurrent_rolls)).into(),
-        event_lists: obstacles::EventLists::default(),
+        event_lists: events::EventLists::default(),
         fetch_slots: Default::default(),
         backups: Default::default(),
-        states: Default::default(),
         client: client.clone(),
-    });
+    };
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"), %identity, image = %args.image,
         namespace = args.namespace.as_deref().unwrap_or("all"), "starting"

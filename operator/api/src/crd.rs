@@ -79,6 +79,7 @@ mod tests {
     #[test]
     fn reference_page_is_up_to_date() {
         compare(crate::reference::FILE, &crate::reference::markdown());
+        compare(crate::reference::TROUBLESHOOTING_FILE, &crate::reference::troubleshooting());
     }
 
     #[test]

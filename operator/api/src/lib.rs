@@ -13,6 +13,7 @@ pub mod crd;
 mod frozen;
 pub mod parse;
 pub mod quantity;
+pub mod reason;
 pub mod reference;
 pub mod resource;
 pub mod rules;

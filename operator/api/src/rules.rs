@@ -3,6 +3,8 @@
 //! The CRD, [`validate`](crate::validate()), the reference page and the tests all take the rules from here. Each
 //! message states the problem and the remedy. Expressions and messages must not contain line breaks, which the API
 //! server rejects.
+//!
+//! Some CRD fields use CEL rules in place of enums. A rule's message can say how to fix the value.
 
 pub mod backup;
 

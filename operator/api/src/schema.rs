@@ -1,4 +1,8 @@
 //! The schemas and decoders of fields that a user can write in several forms.
+//!
+//! The schema does not accept numbers or booleans for strings. kubectl turns `1.10` into `1.1` and `off` into `false`
+//! before the API server sees them, so a label would change silently. `lockstep dev` warns about such values. Sizes and
+//! resource limits may be numbers, because those keep their meaning.
 
 use std::borrow::Cow;
 

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::objects::by_operator;
 use super::{Executor, owners};
 use crate::build;
-use crate::byzantine::AdminKey;
-use crate::error::Error;
-use crate::object::{Kind, REPLICA_ID};
+use crate::cluster::error::Error;
+use crate::model::admin_key::AdminKey;
+use crate::model::object::{Kind, REPLICA_ID};
 
 impl Executor<'_> {
     pub(super) async fn create_admin_key(&self) -> Result<(), Error> {

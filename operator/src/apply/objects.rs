@@ -5,9 +5,9 @@ use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use super::{Executor, delete, only_if, restored};
-use crate::error::Error;
-use crate::object::{Kind, MANAGER, Object, RETRIED_AT};
-use crate::report;
+use crate::cluster::error::Error;
+use crate::cluster::report;
+use crate::model::object::{Kind, MANAGER, Object, RETRIED_AT};
 
 impl Executor<'_> {
     /// Makes the resource the controller of `object`. Fails with a conflict if it has changed since it was observed.

@@ -6,7 +6,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry, ObjectMeta};
 use serde_json::Value;
 
-use crate::object::{APPLIED_ANNOTATIONS, APPLIED_LABELS, Kind, MANAGER, Object, annotation};
+use crate::model::object::{APPLIED_ANNOTATIONS, APPLIED_LABELS, Kind, MANAGER, Object, annotation};
 
 /// The optional settings in the spec of the client Service. `nodePort` and `loadBalancerClass` are left out, because
 /// the API server keeps the first and does not allow removing the second.
@@ -74,7 +74,7 @@ mod tests {
 
     use super::*;
     use crate::build::tests::objects;
-    use crate::validate::tests::example;
+    use crate::model::validate::tests::example;
 
     #[test]
     fn client_service_gives_up_only_what_came_from_the_resource() {

@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use super::*;
+use crate::cluster::fake_api::{FakeApi, Reply};
 use crate::decide::Decision;
-use crate::fake_api::{FakeApi, Reply};
-use crate::stranded::Cause;
-use crate::validate::tests::example;
+use crate::model::stranded::Cause;
+use crate::model::validate::tests::example;
 
 #[test]
 fn eviction_has_a_uid_precondition() {

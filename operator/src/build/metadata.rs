@@ -1,36 +1,12 @@
-//! The labels, selectors and metadata that all objects of a service share.
-
-use std::collections::BTreeMap;
+//! The metadata that all objects of a service share, and the forms of its selector.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 
-use crate::object::MANAGER;
-use crate::validate::Service;
+use crate::model::object::{labels, selector};
+use crate::model::validate::Service;
 
 /// The label in which a StatefulSet puts each pod's name.
 pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
-
-/// Returns the labels of every object of the service.
-pub fn labels(service: &Service) -> BTreeMap<String, String> {
-    let mut labels = selector(&service.name);
-    labels.insert("app.kubernetes.io/managed-by".to_owned(), MANAGER.to_owned());
-    labels
-}
-
-/// Returns true if an object has all of [`labels`].
-pub fn has_labels(service: &Service, metadata: &ObjectMeta) -> bool {
-    labels(service).iter().all(|(key, value)| metadata.labels.as_ref().and_then(|found| found.get(key)) == Some(value))
-}
-
-/// Returns the labels that select the service's pods and claims. They must not change between releases, because a
-/// StatefulSet's selector is immutable.
-pub fn selector(name: &str) -> BTreeMap<String, String> {
-    BTreeMap::from([
-        ("app.kubernetes.io/name".to_owned(), "lockstep".to_owned()),
-        ("app.kubernetes.io/instance".to_owned(), name.to_owned()),
-        ("app.kubernetes.io/component".to_owned(), "replica".to_owned()),
-    ])
-}
 
 /// Returns [`selector`] in the syntax of list requests.
 pub fn selector_text(name: &str) -> String {

@@ -3,10 +3,10 @@
 use k8s_openapi::api::core::v1::{Service as KubernetesService, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::metadata::{meta, selector};
+use super::metadata::meta;
 use super::pod::{CLIENT_PORT, PEER_PORT};
-use crate::object::{APPLIED_ANNOTATIONS, APPLIED_LABELS};
-use crate::validate::Service;
+use crate::model::object::{APPLIED_ANNOTATIONS, APPLIED_LABELS, selector};
+use crate::model::validate::Service;
 
 /// Builds the headless Service that gives each replica a stable DNS name. It includes pods that are not ready, because
 /// replicas must find each other before any of them can become ready.
@@ -74,7 +74,7 @@ fn port(name: &str, number: i32, protocol: &str) -> ServicePort {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::tests::{example, service};
+    use crate::model::validate::tests::{example, service};
 
     #[test]
     fn peer_service_is_headless_and_publishes_not_ready_addresses() {
@@ -110,7 +110,10 @@ mod tests {
     #[test]
     fn client_service_with_tls_does_not_declare_plaintext() {
         let protocol = |service| serde_json::json!(clients(&service))["spec"]["ports"][0]["appProtocol"].clone();
-        assert_eq!([example(), crate::tls::fixtures::with_tls("{}")].map(protocol), ["kubernetes.io/h2c", "tcp"]);
+        assert_eq!(
+            [example(), crate::features::tls::fixtures::with_tls("{}")].map(protocol),
+            ["kubernetes.io/h2c", "tcp"]
+        );
     }
 
     #[test]

@@ -15,8 +15,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use lockstep_api::spec::PodOptions;
 use lockstep_types::FaultModel;
 
-use super::metadata::{label_selector, labels};
-use crate::validate::{CLAIM, Service};
+use super::metadata::label_selector;
+use crate::model::object::labels;
+use crate::model::validate::{CLAIM, Service};
 
 /// The port for clients, admin calls and probes.
 pub const CLIENT_PORT: i32 = 7400;
@@ -249,8 +250,8 @@ fn probe(service: &str, period_seconds: i32, failures: i32) -> Probe {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate::tests::{example, resource, service};
-    use crate::validate::{Defaults, validate};
+    use crate::model::validate::tests::{example, resource, service};
+    use crate::model::validate::{Defaults, validate};
 
     fn spec(service: &Service) -> PodSpec {
         template(service).spec.expect("a spec")

@@ -11,8 +11,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::metadata::{label_selector, meta};
 use super::pod::{CLIENT_PORT, METRICS_PORT, PEER_PORT};
 use super::with_hash;
-use crate::object::MANAGER;
-use crate::validate::Service;
+use crate::model::object::MANAGER;
+use crate::model::validate::Service;
 
 /// Builds the policy if the spec asks for one. `operator` is the namespace of the operator's pods.
 pub fn network_policy(service: &Service, operator: &str) -> Option<NetworkPolicy> {

@@ -15,8 +15,8 @@ use lockstep_api::quantity::Amount;
 
 use super::metadata::{int, label_selector, meta};
 use super::pod;
-use crate::object::{MADE_FOR, NO_PRUNING, STORAGE};
-use crate::validate::{CLAIM, Service};
+use crate::model::object::{MADE_FOR, NO_PRUNING, STORAGE};
+use crate::model::validate::{CLAIM, Service};
 
 /// The variable parts of the volume claim template. Kubernetes forbids updating the template, so an existing
 /// StatefulSet keeps its values and volumes are grown through their claims.
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use crate::build::build;
     use crate::build::tests::initial_sizing;
-    use crate::validate::tests::{example, service};
+    use crate::model::validate::tests::{example, service};
 
     #[test]
     fn stateful_set_never_replaces_pods_itself() {

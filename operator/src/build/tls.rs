@@ -7,8 +7,9 @@ use lockstep_types::FaultModel;
 
 use super::metadata::meta;
 use super::pod::{CONTAINER, METRICS_PORT};
-use crate::object::CERTIFICATE;
-use crate::validate::Service;
+use crate::model::object::CERTIFICATE;
+use crate::model::observed::tls::TlsMode;
+use crate::model::validate::Service;
 
 const VOLUME: &str = "tls";
 const DIRECTORY: &str = "/etc/lockstep/tls";
@@ -16,17 +17,6 @@ const DIRECTORY_VARIABLE: &str = "LOCKSTEP_TLS_DIR";
 const CLIENTS_VARIABLE: &str = "LOCKSTEP_TLS_CLIENTS";
 const PEERS_VARIABLE: &str = "LOCKSTEP_TLS_PEERS";
 const OPTIONAL: &str = "optional";
-
-/// The TLS settings of a pod.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsMode {
-    /// The Secret that the pod mounts.
-    pub secret: String,
-    /// True if the client port refuses plaintext.
-    pub clients_required: bool,
-    /// True if the replica refuses plaintext to and from its peers.
-    pub peers_required: bool,
-}
 
 impl TlsMode {
     /// Reads the settings of a pod or a template. Returns `None` if it has no certificates.
@@ -86,7 +76,8 @@ mod tests {
 
     use super::*;
     use crate::build::pod::template;
-    use crate::validate::tests::{byzantine, example};
+    use crate::model::observed::tls::TlsMode;
+    use crate::model::validate::tests::{byzantine, example};
 
     fn pod(service: &Service, clients_required: bool, peers_required: bool) -> (TlsMode, PodSpec) {
         let mode = TlsMode { secret: "kv.lockstep-replica".to_owned(), clients_required, peers_required };

@@ -1,11 +1,8 @@
 //! The parts of the status that describe volume claims: their size, and unused claims that the operator will not
 //! delete.
 
-use crate::observed::Observed;
-use crate::validate::Service;
-
-/// The reason while there are unused claims that are not marked with a service.
-pub const CLAIMS_UNMARKED: &str = "VolumeClaimsUnmarked";
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Returns a message about the unused claims that are not marked with a service, if there are any.
 ///

@@ -1,12 +1,7 @@
 //! The condition messages for replicas that report a diverged state.
 
-use crate::observed::Observed;
-use crate::validate::Service;
-
-/// The reason while a replica's state differs from that of its peers.
-pub const STATE_DIVERGED: &str = "StateDiverged";
-/// The reason after a diverged state has been rebuilt.
-pub const STATE_REBUILT: &str = "StateRebuilt";
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Returns a message about the replicas whose divergence is, or is not, `resolved`. It names the block and the key.
 pub(super) fn diverged(service: &Service, observed: &Observed, resolved: bool) -> Option<String> {

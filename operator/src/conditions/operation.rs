@@ -5,8 +5,8 @@ use lockstep_api::status::{Operation, OperationKind, OperationStep};
 use lockstep_types::{ReplicaId, Slot};
 
 use crate::decide::{Action, ChangeStep, Decision, MemberChange, Purpose, Wait};
-use crate::observed::Observed;
-use crate::validate::Service;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Returns the operation that `decision` belongs to.
 ///

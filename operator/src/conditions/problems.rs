@@ -1,47 +1,36 @@
 //! Adds problems to the conditions that describe the decision. A problem never hides what they already report.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use lockstep_api::resource::Status;
+use lockstep_api::reason::Reason;
 
-use super::health::{CORRUPTION_REPAIRED, corruption, warnings};
-use super::{DEGRADED, List, PODS_REJECTED, PODS_STUCK, READY, STATE_REBUILT};
-use crate::observed::Observed;
-use crate::validate::Service;
+use super::health::{corruption, warnings};
+use super::{DEGRADED, Draft, READY, Report};
+use crate::model::problem::Problem;
 
-/// Something that is wrong, whatever the operator has decided.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
-    /// The reason for the Degraded condition.
-    pub reason: &'static str,
-    /// The cause and the remedy.
-    pub message: String,
+impl Report for Problem {
+    fn write(&self, draft: &mut Draft<'_>) {
+        draft.problems.push(self.clone());
+    }
 }
 
-/// Adds the `obstacles` to pods and claims, and the problems of the running replicas.
-pub fn add_problems(status: &mut Status, service: &Service, observed: &Observed, obstacles: &[Problem], now: &Time) {
-    let ready = status.condition(READY).filter(|ready| ready.status != "True").cloned();
-    let is_rebuilt = status.condition(DEGRADED).is_some_and(|degraded| degraded.reason == STATE_REBUILT);
-    let conditions = std::mem::take(&mut status.conditions);
-    let mut list = List { previous: &service.status.conditions, generation: service.generation, now, conditions };
-
+/// Adds the reported problems, and those of the running replicas.
+pub fn add(Draft { service, observed, status, list, problems, .. }: &mut Draft<'_>) {
     // `kubectl get` and `kubectl lockstep list` show only the message of Ready.
-    if let Some((ready, first)) = ready.zip(obstacles.iter().find(|problem| problem.reason != super::STALLED)) {
-        list.push(READY, false, &ready.reason, &format!("{}; {}", ready.message, first.message));
+    if let Some(first) = problems.iter().find(|problem| problem.reason != Reason::Stalled && !list.holds(READY)) {
+        list.amend(READY, None, &first.message);
     }
-    for Problem { reason, message } in obstacles.iter().chain(&warnings(service, observed)) {
-        match list.holds(DEGRADED) {
-            None => list.push(DEGRADED, true, reason, message),
-            Some((earlier, text)) => {
-                let is_symptom = *reason == PODS_REJECTED && [PODS_STUCK, "ReplicasNotReady"].contains(&&*earlier);
-                list.push(DEGRADED, true, if is_symptom { reason } else { &earlier }, &format!("{text}; {message}"));
-            }
+    for Problem { reason, message } in problems.iter().chain(&warnings(service, observed)) {
+        if list.holds(DEGRADED) {
+            let is_symptom =
+                [Reason::PodsStuck, Reason::ReplicasNotReady].iter().any(|it| list.has_reason(DEGRADED, *it));
+            list.amend(DEGRADED, (is_symptom && *reason == Reason::PodsRejected).then_some(*reason), message);
+        } else {
+            list.push(DEGRADED, true, *reason, message);
         }
     }
-    let is_degraded = list.holds(DEGRADED).is_some();
+    let (is_degraded, is_rebuilt) = (list.holds(DEGRADED), list.has_reason(DEGRADED, Reason::StateRebuilt));
     if let Some(message) = corruption(service, observed).filter(|_| !is_degraded && !is_rebuilt) {
-        list.push(DEGRADED, false, CORRUPTION_REPAIRED, &message);
+        list.push(DEGRADED, false, Reason::CorruptionRepaired, &message);
     }
     status.unprovisioned =
         is_degraded && status.genesis.is_none() && observed.claims.values().all(|claim| claim.vacant.is_some());
-    status.conditions = list.conditions;
 }

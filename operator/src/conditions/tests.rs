@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 use lockstep_api::status::{Operation, OperationStep};
 use lockstep_types::{Change, Configuration, Epoch, NotReadyCode, ReplicaId, Slot, View};
 
 use super::*;
 use crate::decide::{Blocker, ChangeStep, MemberChange, Refusal, Removal};
-use crate::object::{Kind, ObjectKey};
-use crate::observed::{Claim, Diverged, Members, Pod, Replica, Revision};
-use crate::validate::tests::{example, genesis};
+use crate::model::object::{Kind, ObjectKey};
+use crate::model::observed::{Claim, Diverged, Members, Pod, Replica, Revision};
+use crate::model::validate::tests::{example, genesis};
 
 pub fn at(second: i64) -> Time {
     Time(Timestamp::from_second(second).expect("a time"))
@@ -64,7 +65,7 @@ fn summary(status: &Status) -> String {
 
 #[test]
 fn converged_service_is_ready_and_names_leader_and_members() {
-    let status = status(&bootstrapped(), &observed(3), &Decision::Converged, None, &at(1));
+    let status = status(&bootstrapped(), &observed(3), &Decision::Converged, None, &[], &at(1));
     assert_eq!(summary(&status), "Ready=T Available=T FaultTolerant=T Progressing=F Degraded=F");
     assert_eq!(status.leader.as_deref(), Some("kv-0"));
     assert_eq!(status.service_id, Some("09".repeat(16)));
@@ -77,9 +78,9 @@ fn converged_service_is_ready_and_names_leader_and_members() {
 #[test]
 fn status_does_not_change_with_time() {
     let mut service = bootstrapped();
-    let first = status(&service, &observed(3), &Decision::Converged, None, &at(1));
+    let first = status(&service, &observed(3), &Decision::Converged, None, &[], &at(1));
     service.status = first.clone();
-    assert_eq!(status(&service, &observed(3), &Decision::Converged, None, &at(99)), first);
+    assert_eq!(status(&service, &observed(3), &Decision::Converged, None, &[], &at(99)), first);
 }
 
 #[test]
@@ -88,21 +89,21 @@ fn divergence_degrades_and_a_rebuild_is_reported() {
         let mut observed = observed(3);
         let replica = observed.pods.get_mut(&1).and_then(|pod| pod.replica.as_mut()).expect("a replica");
         replica.diverged = Some(Diverged { resolved, text: "block 57, key \"a\"".into() });
-        let status = status(&bootstrapped(), &observed, &Decision::Converged, None, &at(1));
+        let status = status(&bootstrapped(), &observed, &Decision::Converged, None, &[], &at(1));
         let degraded = status.condition(DEGRADED).expect("a Degraded condition");
         (degraded.status.clone(), degraded.reason.clone(), degraded.message.clone())
     };
     let message = "kv-1: block 57, key \"a\"".to_owned();
-    assert_eq!(with(false), ("True".into(), STATE_DIVERGED.into(), message.clone()));
-    assert_eq!(with(true), ("False".into(), STATE_REBUILT.into(), message));
+    assert_eq!(with(false), ("True".into(), "StateDiverged".into(), message.clone()));
+    assert_eq!(with(true), ("False".into(), "StateRebuilt".into(), message));
 }
 
 #[test]
 fn transition_time_changes_only_with_the_status_of_its_condition() {
     let mut service = bootstrapped();
-    service.status = status(&service, &observed(3), &Decision::Converged, None, &at(1));
+    service.status = status(&service, &observed(3), &Decision::Converged, None, &[], &at(1));
     let wait = Decision::Wait(Wait::NotReady(vec![(2, None)]));
-    let later = status(&service, &observed(2), &wait, None, &at(99));
+    let later = status(&service, &observed(2), &wait, None, &[], &at(99));
     assert_eq!(summary(&later), "Ready=F Available=T FaultTolerant=F Progressing=F Degraded=T");
     let time = |type_: &str| later.condition(type_).map(|c| c.last_transition_time.clone());
     assert_eq!(time(READY), Some(at(99)));
@@ -112,17 +113,17 @@ fn transition_time_changes_only_with_the_status_of_its_condition() {
 #[test]
 fn unresponsive_member_keeps_its_last_known_pod() {
     let mut service = bootstrapped();
-    service.status = status(&service, &observed(3), &Decision::Converged, None, &at(1));
+    service.status = status(&service, &observed(3), &Decision::Converged, None, &[], &at(1));
     let mut unresponsive = observed(3);
     unresponsive.pods.get_mut(&1).expect("a pod").replica = None;
     let wait = Decision::Wait(Wait::NotReady(vec![(1, None)]));
-    assert_eq!(status(&service, &unresponsive, &wait, None, &at(2)).members, service.status.members);
+    assert_eq!(status(&service, &unresponsive, &wait, None, &[], &at(2)).members, service.status.members);
 }
 
 #[test]
 fn lost_quorum_is_not_available() {
     let wait = Decision::Wait(Wait::NotReady(vec![(1, None), (2, None)]));
-    let status = status(&bootstrapped(), &observed(1), &wait, None, &at(1));
+    let status = status(&bootstrapped(), &observed(1), &wait, None, &[], &at(1));
     assert_eq!(summary(&status), "Ready=F Available=F FaultTolerant=F Progressing=F Degraded=T");
     assert_eq!(status.operation.map(|operation| operation.kind), Some(OperationKind::Recover));
 }
@@ -131,27 +132,27 @@ fn lost_quorum_is_not_available() {
 fn bootstrap_is_degraded_only_after_its_grace_period() {
     let decision = Decision::Act(Action::RecordGenesis { genesis: genesis(3), adopted: false });
     let mut service = bootstrapped();
-    service.status = status(&example(), &observed(0), &decision, None, &at(0));
+    service.status = status(&example(), &observed(0), &decision, None, &[], &at(0));
     let wait = Decision::Wait(Wait::NotReady(vec![(0, None), (1, None), (2, None)]));
-    let soon = status(&service, &observed(0), &wait, None, &at(5));
+    let soon = status(&service, &observed(0), &wait, None, &[], &at(5));
     assert_eq!(summary(&soon), "Ready=F Available=F FaultTolerant=F Progressing=T Degraded=F");
     assert_eq!(soon.operation.as_ref().map(|operation| operation.kind), Some(OperationKind::Bootstrap));
-    let late = status(&service, &observed(0), &wait, None, &at(BOOTSTRAP_SECONDS + 1));
+    let late = status(&service, &observed(0), &wait, None, &[], &at(BOOTSTRAP_SECONDS + 1));
     assert_eq!(summary(&late), "Ready=F Available=F FaultTolerant=F Progressing=F Degraded=T");
     service.status = soon;
-    service.status = status(&service, &observed(3), &Decision::Converged, None, &at(6));
-    let later = status(&service, &observed(2), &wait, None, &at(7));
+    service.status = status(&service, &observed(3), &Decision::Converged, None, &[], &at(6));
+    let later = status(&service, &observed(2), &wait, None, &[], &at(7));
     assert_eq!(summary(&later), "Ready=F Available=T FaultTolerant=F Progressing=F Degraded=T");
 }
 
 #[test]
 fn service_is_not_ready_right_after_a_template_change() {
     let apply = apply(Kind::StatefulSet, "spec.template");
-    assert_eq!(summary(&status(&bootstrapped(), &observed(3), &apply, None, &at(1)))[..7], *"Ready=F");
+    assert_eq!(summary(&status(&bootstrapped(), &observed(3), &apply, None, &[], &at(1)))[..7], *"Ready=F");
     let mut stale = observed(3);
     stale.revision = Some(Revision { update_revision: "new".into(), up_to_date: false });
     let wait = Decision::Wait(Wait::Kubernetes);
-    assert_eq!(summary(&status(&bootstrapped(), &stale, &wait, None, &at(1)))[..7], *"Ready=F");
+    assert_eq!(summary(&status(&bootstrapped(), &stale, &wait, None, &[], &at(1)))[..7], *"Ready=F");
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn surplus_pod_does_not_affect_readiness() {
     observed.pods.insert(4, gone);
     let report = |overdue: bool| {
         let wait = Decision::Wait(Wait::SurplusPods(vec![(4, overdue)]));
-        summary(&status(&bootstrapped(), &observed, &wait, None, &at(1)))
+        summary(&status(&bootstrapped(), &observed, &wait, None, &[], &at(1)))
     };
     assert_eq!(report(false), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=F");
     assert_eq!(report(true), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
@@ -172,17 +173,17 @@ fn surplus_pod_does_not_affect_readiness() {
 fn rollout_is_degraded_once_a_pod_is_overdue() {
     let wait = Decision::Wait(Wait::Rolling(vec![(2, None)]));
     let mut observed = observed(2);
-    let now = status(&bootstrapped(), &observed, &wait, None, &at(1));
+    let now = status(&bootstrapped(), &observed, &wait, None, &[], &at(1));
     assert_eq!(summary(&now), "Ready=F Available=T FaultTolerant=F Progressing=T Degraded=F");
     observed.pods.get_mut(&2).expect("a pod").overdue = true;
-    let later = status(&bootstrapped(), &observed, &wait, None, &at(99));
+    let later = status(&bootstrapped(), &observed, &wait, None, &[], &at(99));
     assert_eq!(summary(&later), "Ready=F Available=T FaultTolerant=F Progressing=T Degraded=T");
 }
 
 #[test]
 fn status_carries_the_genesis_to_record() {
     let decision = Decision::Act(Action::RecordGenesis { genesis: genesis(3), adopted: false });
-    let status = status(&example(), &observed(0), &decision, None, &at(1));
+    let status = status(&example(), &observed(0), &decision, None, &[], &at(1));
     assert_eq!(status.genesis, Some(write_genesis(&genesis(3))));
     assert_eq!(summary(&status), "Ready=F Available=F FaultTolerant=F Progressing=T Degraded=F");
 }
@@ -196,7 +197,7 @@ fn recorded_genesis_survives_every_decision() {
         Decision::Act(Action::CreateToken),
     ];
     for decision in decisions {
-        let status = status(&bootstrapped(), &Observed::default(), &decision, None, &at(1));
+        let status = status(&bootstrapped(), &Observed::default(), &decision, None, &[], &at(1));
         assert_eq!(status.genesis, Some(write_genesis(&genesis(3))), "{decision}");
     }
 }
@@ -215,19 +216,19 @@ fn member_replacement_is_one_operation_across_its_steps() {
     let change = |change, plan| Decision::Act(Action::ChangeMembers { leader: 0, change, epoch: Epoch::FIRST, plan });
     let mut service = bootstrapped();
     let add = change(Change::AddStandby { replica: new }, step(ChangeStep::AddStandby, target));
-    service.status = status(&service, &observed(2), &add, None, &at(1));
+    service.status = status(&service, &observed(2), &add, None, &[], &at(1));
     let first = service.status.operation.clone().expect("an operation");
     assert_eq!((first.kind, first.step), (OperationKind::ReplaceMember, Some(OperationStep::AddStandby)));
     assert_eq!((first.pod.as_deref(), first.since.clone()), (Some("kv-2"), Some(at(1))));
     assert_eq!(summary(&service.status), "Ready=F Available=T FaultTolerant=F Progressing=T Degraded=F");
     let apply = apply(Kind::PodDisruptionBudget, "spec");
-    service.status = status(&service, &observed(2), &apply, None, &at(2));
+    service.status = status(&service, &observed(2), &apply, None, &[], &at(2));
     assert_eq!(service.status.operation, Some(first));
     let last = change(Change::Remove { slot: Slot::new(3) }, step(ChangeStep::Remove, target));
-    service.status = status(&service, &observed(3), &last, None, &at(3));
+    service.status = status(&service, &observed(3), &last, None, &[], &at(3));
     let last = service.status.operation.clone().expect("an operation");
     assert_eq!((last.step, last.since), (Some(OperationStep::Remove), Some(at(1))));
-    assert_eq!(status(&service, &observed(3), &Decision::Converged, None, &at(4)).operation, None);
+    assert_eq!(status(&service, &observed(3), &Decision::Converged, None, &[], &at(4)).operation, None);
 }
 
 #[test]
@@ -243,10 +244,10 @@ fn operation_keeps_its_details_after_a_missed_response() {
     let wait = |plan| Decision::Wait(Wait::Members(plan, Blocker::Newcomer, vec![]));
     let mut service = bootstrapped();
     let catching_up = wait(plan(Some((Slot::new(3), lost)), Some((new, Some(2)))));
-    service.status = status(&service, &observed(2), &catching_up, None, &at(1));
+    service.status = status(&service, &observed(2), &catching_up, None, &[], &at(1));
     let first = service.status.operation.clone().expect("an operation");
     assert_eq!((first.pod.as_deref(), first.since.clone()), (Some("kv-2"), Some(at(1))));
-    let later = |decision: &Decision| status(&service, &observed(2), decision, None, &at(9)).operation;
+    let later = |decision: &Decision| status(&service, &observed(2), decision, None, &[], &at(9)).operation;
     // The new replica does not respond, so this reconcile cannot tell which member is lost.
     assert_eq!(later(&wait(plan(None, Some((new, None))))), Some(first.clone()));
     assert_eq!(later(&wait(plan(None, None))), Some(first.clone()));
@@ -276,7 +277,8 @@ fn operation_keeps_its_details_after_a_missed_response() {
         let configuration = changes.iter().fold(genesis(3).configuration(), next);
         replica.members = Some(Members { configuration, settled: true });
     }
-    let recover = status(&service, &resolved, &Decision::Wait(Wait::NotReady(vec![(2, None)])), None, &at(9)).operation;
+    let recover =
+        status(&service, &resolved, &Decision::Wait(Wait::NotReady(vec![(2, None)])), None, &[], &at(9)).operation;
     assert_eq!(recover.map(|it| (it.kind, it.target)), Some((OperationKind::Recover, None)));
 }
 
@@ -289,8 +291,9 @@ fn rollout_keeps_its_target_while_waiting() {
         by: Removal::Eviction,
         why: "its template is outdated",
     });
-    service.status = status(&service, &observed(3), &evict, None, &at(1));
-    let waits = status(&service, &observed(2), &Decision::Wait(Wait::Rolling(vec![(2, None)])), None, &at(2)).operation;
+    service.status = status(&service, &observed(3), &evict, None, &[], &at(1));
+    let waits =
+        status(&service, &observed(2), &Decision::Wait(Wait::Rolling(vec![(2, None)])), None, &[], &at(2)).operation;
     let waits = waits.expect("an operation");
     assert_eq!((waits.kind, waits.target.as_deref()), (OperationKind::Roll, Some("kv-2")));
     assert_eq!(waits.since, Some(at(1)));
@@ -302,14 +305,14 @@ fn unused_unmarked_claim_is_reported_with_remedy() {
     let claim = |service| Claim { uid: "claim".into(), service, ..Claim::default() };
     observed.claims = (0..3).map(|ordinal| (ordinal, claim(Some(genesis(3).service)))).collect();
     let degraded = |observed: &Observed| {
-        let status = status(&bootstrapped(), observed, &Decision::Converged, None, &at(1));
+        let status = status(&bootstrapped(), observed, &Decision::Converged, None, &[], &at(1));
         let degraded = status.condition(DEGRADED).expect("a Degraded condition");
         (degraded.status.clone(), degraded.reason.clone(), degraded.message.clone())
     };
     assert_eq!(degraded(&observed).1, "AsExpected");
     observed.claims.insert(4, claim(None));
     let (status, reason, message) = degraded(&observed);
-    assert_eq!((status.as_str(), reason.as_str()), ("False", CLAIMS_UNMARKED));
+    assert_eq!((status.as_str(), reason.as_str()), ("False", "VolumeClaimsUnmarked"));
     assert!(message.ends_with("kubectl delete pvc -n apps data-kv-4"), "{message}");
     // A claim that has a pod is not reported, because its replica will identify it.
     observed.claims.remove(&4);
@@ -327,7 +330,7 @@ fn service_with_a_standby_is_not_ready() {
         let known = Members { configuration: with_standby.clone(), settled: true };
         pod.replica.as_mut().expect("a replica").members = Some(known);
     }
-    let status = status(&bootstrapped(), &observed, &Decision::Wait(Wait::Kubernetes), None, &at(1));
+    let status = status(&bootstrapped(), &observed, &Decision::Wait(Wait::Kubernetes), None, &[], &at(1));
     assert_eq!(summary(&status)[..24], *"Ready=F Available=T Faul");
     let members: Vec<_> = status.members.iter().map(|member| member.standby).collect();
     assert_eq!(members, [false, false, false, true]);
@@ -336,7 +339,7 @@ fn service_with_a_standby_is_not_ready() {
 #[test]
 fn refusal_degrades_with_its_message() {
     let decision = Decision::Refuse(Refusal::ReplicaLost { pods: vec![2] });
-    let status = status(&bootstrapped(), &observed(2), &decision, None, &at(1));
+    let status = status(&bootstrapped(), &observed(2), &decision, None, &[], &at(1));
     assert_eq!(summary(&status), "Ready=F Available=T FaultTolerant=F Progressing=F Degraded=T");
     let degraded = status.condition(DEGRADED).expect("a condition");
     assert_eq!(degraded.reason, "ReplicaLost");
@@ -347,7 +350,7 @@ fn refusal_degrades_with_its_message() {
 fn failed_action_degrades_with_its_error() {
     let evict = Removal::Eviction;
     let decision = Decision::Act(Action::ReplacePod { ordinal: 2, uid: "uid-2".into(), by: evict, why: "it is old" });
-    let status = status(&bootstrapped(), &observed(3), &decision, Some("forbidden"), &at(1));
+    let status = status(&bootstrapped(), &observed(3), &decision, Some("forbidden"), &[], &at(1));
     assert_eq!(summary(&status), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
     assert_eq!(status.condition(DEGRADED).map(|c| c.message.as_str()), Some("forbidden"));
 }
@@ -366,7 +369,7 @@ fn failed_growth_does_not_hide_a_lost_replica() {
     let lost = Decision::Wait(Wait::NotReady(vec![(2, Some("its node n3 is gone".into()))]));
     let report = |ready: usize, underlying: Decision, failure: Option<&str>| {
         let decision = Decision::Act(Action::GrowVolumes { claims: vec![0], underlying: Box::new(underlying) });
-        let status = status(&bootstrapped(), &observed(ready), &decision, failure, &at(1));
+        let status = status(&bootstrapped(), &observed(ready), &decision, failure, &[], &at(1));
         let message = |type_: &str| status.condition(type_).map(|condition| condition.message.clone()).expect(type_);
         (summary(&status), message(READY), message(DEGRADED))
     };
@@ -389,7 +392,7 @@ fn status_reports_the_largest_granted_size() {
     // One claim got less than it requested, and the other got more.
     observed.claims = [(0, claim("5Gi", "2Gi")), (1, claim("1Gi", "9Gi"))].into();
     let granted =
-        |observed: &Observed| status(&bootstrapped(), observed, &Decision::Converged, None, &at(1)).volume_size;
+        |observed: &Observed| status(&bootstrapped(), observed, &Decision::Converged, None, &[], &at(1)).volume_size;
     assert_eq!(granted(&observed).as_deref(), Some("2Gi"));
     observed.claims.clear();
     assert_eq!(granted(&observed), None);
@@ -398,7 +401,7 @@ fn status_reports_the_largest_granted_size() {
 #[test]
 fn invalid_resource_keeps_its_genesis() {
     let service = bootstrapped();
-    let previous = status(&service, &observed(3), &Decision::Converged, None, &at(1));
+    let previous = status(&service, &observed(3), &Decision::Converged, None, &[], &at(1));
     let wrong = Invalid::Spec(vec!["no".into()]);
     let status = invalid(&previous, Some(2), &wrong, &at(2));
     assert_eq!((&status.genesis, &status.members), (&previous.genesis, &previous.members));

@@ -18,9 +18,9 @@ use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
 use super::wait::Wait;
 use super::{identity, volumes};
-use crate::history::History;
-use crate::observed::{Observed, Replica};
-use crate::validate::Service;
+use crate::model::history::History;
+use crate::model::observed::{Observed, Replica};
+use crate::model::validate::Service;
 
 /// Returns the next step toward a recorded genesis. A new service gets the ID `fresh`, unless it is Byzantine.
 pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fresh: ServiceId) -> Decision {

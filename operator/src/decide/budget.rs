@@ -4,8 +4,8 @@ use lockstep_types::{Configuration, FaultModel, Genesis, ReplicaId};
 
 use super::ownership::is_inherited;
 use super::placement::blocker;
-use crate::observed::Observed;
-use crate::validate::Service;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Returns the number of ready pods that evictions must leave.
 ///

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use lockstep_api::reason::Reason;
 use lockstep_types::{ReplicaId, Slot};
 
 use super::text::list;
-use crate::validate::Service;
+use crate::model::validate::Service;
 
 /// A member's slot and identity.
 pub type Member = (Slot, ReplicaId);
@@ -72,11 +73,11 @@ pub enum Blocker {
 
 impl MemberChange {
     /// Returns the reason for conditions.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self.purpose {
-            Purpose::Replace => "ReplacingMember",
-            Purpose::ScaleUp => "ScalingUp",
-            Purpose::ScaleDown => "ScalingDown",
+            Purpose::Replace => Reason::ReplacingMember,
+            Purpose::ScaleUp => Reason::ScalingUp,
+            Purpose::ScaleDown => Reason::ScalingDown,
         }
     }
 

@@ -2,17 +2,18 @@
 
 use std::fmt;
 
+use lockstep_api::reason::Reason;
 use lockstep_types::{Change, Epoch, Genesis, ReplicaId, ServiceId, Slot};
 
 use super::change::{MemberChange, Purpose};
 use super::refusal::Refusal;
 use super::text::names;
 use super::wait::Wait;
-use crate::history::History;
-use crate::object::ObjectKey;
-use crate::observed::Observed;
-use crate::stranded::{Cause, Outage};
-use crate::validate::Service;
+use crate::model::history::History;
+use crate::model::object::ObjectKey;
+use crate::model::observed::Observed;
+use crate::model::stranded::{Cause, Outage};
+use crate::model::validate::Service;
 
 /// The default reason for replacing a pod.
 pub const OUTDATED: &str = "its template is outdated";
@@ -237,35 +238,35 @@ pub enum ReplaceReason {
 
 impl Action {
     /// Returns the reason for the event that follows the action.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Action::Adopt(_) => "ObjectsAdopted",
-            Action::DeleteStatefulSet { .. } | Action::DeleteVacantClaims { .. } => "StorageReset",
-            Action::CreateToken => "TokenCreated",
-            Action::CreateAdminKey => "AdminKeyCreated",
-            Action::StoreAdminKey { .. } => "AdminKeyUpdated",
-            Action::RecordIdentities { .. } => "IdentitiesRecorded",
-            Action::Apply(_) => "Applied",
-            Action::RecordGenesis { adopted: false, .. } => "GenesisRecorded",
-            Action::RecordGenesis { adopted: true, .. } => "VolumesAdopted",
-            Action::SendGenesis { .. } => "GenesisSent",
-            Action::HandOver { .. } => "LeaderHandedOver",
-            Action::ChangeMembers { change: Change::AddStandby { .. }, .. } => "StandbyAdded",
-            Action::ChangeMembers { change: Change::Promote { .. }, .. } => "StandbyPromoted",
-            Action::ChangeMembers { change: Change::Remove { .. }, .. } => "MemberRemoved",
-            Action::Join { .. } => "StandbyJoined",
-            Action::ReplacePod { .. } => "PodReplaced",
-            Action::ReplaceVolume { .. } => "VolumeReplaced",
-            Action::DeleteClaims { .. } => "VolumesDeleted",
-            Action::MarkVolumes { .. } => "VolumesMarked",
-            Action::RecordOutages { .. } => "VolumesOutOfReach",
-            Action::OwnVolumes { .. } => "VolumesOwned",
-            Action::GrowVolumes { .. } => "VolumesGrown",
+            Action::Adopt(_) => Reason::ObjectsAdopted,
+            Action::DeleteStatefulSet { .. } | Action::DeleteVacantClaims { .. } => Reason::StorageReset,
+            Action::CreateToken => Reason::TokenCreated,
+            Action::CreateAdminKey => Reason::AdminKeyCreated,
+            Action::StoreAdminKey { .. } => Reason::AdminKeyUpdated,
+            Action::RecordIdentities { .. } => Reason::IdentitiesRecorded,
+            Action::Apply(_) => Reason::Applied,
+            Action::RecordGenesis { adopted: false, .. } => Reason::GenesisRecorded,
+            Action::RecordGenesis { adopted: true, .. } => Reason::VolumesAdopted,
+            Action::SendGenesis { .. } => Reason::GenesisSent,
+            Action::HandOver { .. } => Reason::LeaderHandedOver,
+            Action::ChangeMembers { change: Change::AddStandby { .. }, .. } => Reason::StandbyAdded,
+            Action::ChangeMembers { change: Change::Promote { .. }, .. } => Reason::StandbyPromoted,
+            Action::ChangeMembers { change: Change::Remove { .. }, .. } => Reason::MemberRemoved,
+            Action::Join { .. } => Reason::StandbyJoined,
+            Action::ReplacePod { .. } => Reason::PodReplaced,
+            Action::ReplaceVolume { .. } => Reason::VolumeReplaced,
+            Action::DeleteClaims { .. } => Reason::VolumesDeleted,
+            Action::MarkVolumes { .. } => Reason::VolumesMarked,
+            Action::RecordOutages { .. } => Reason::VolumesOutOfReach,
+            Action::OwnVolumes { .. } => Reason::VolumesOwned,
+            Action::GrowVolumes { .. } => Reason::VolumesGrown,
         }
     }
 
     /// Returns the reason and the message that conditions show while the action is in progress.
-    pub fn progress(&self, service: &Service) -> (&'static str, String) {
+    pub fn progress(&self, service: &Service) -> (Reason, String) {
         match self {
             Action::Adopt(_)
             | Action::DeleteStatefulSet { .. }
@@ -274,25 +275,31 @@ impl Action {
             | Action::CreateAdminKey
             | Action::StoreAdminKey { .. }
             | Action::RecordIdentities { .. }
-            | Action::Apply(_) => ("Building", "creating and updating the objects".to_owned()),
+            | Action::Apply(_) => (Reason::Building, "creating and updating the objects".to_owned()),
             Action::RecordGenesis { .. } | Action::SendGenesis { .. } => {
-                ("Bootstrapping", "sending the genesis to all replicas".to_owned())
+                (Reason::Bootstrapping, "sending the genesis to all replicas".to_owned())
             }
             Action::HandOver { leader: ordinal, plan: None, .. } | Action::ReplacePod { ordinal, .. } => {
-                ("Rolling", format!("replacing pods one by one; {} is next", service.pod_name(*ordinal)))
+                (Reason::Rolling, format!("replacing pods one by one; {} is next", service.pod_name(*ordinal)))
             }
             Action::HandOver { plan: Some(plan), .. }
             | Action::ChangeMembers { plan, .. }
             | Action::Join { plan, .. } => (plan.reason(), plan.describe(service)),
             Action::ReplaceVolume { ordinal, why, .. } => (
-                "ReplacingMember",
+                Reason::ReplacingMember,
                 format!("replacing the volume of {}: {}", service.pod_name(*ordinal), why.describe()),
             ),
-            Action::DeleteClaims { .. } => ("ScalingDown", "deleting the volume claims of removed replicas".to_owned()),
-            Action::MarkVolumes { .. } => ("Bootstrapping", "marking the volume claims with the service ID".to_owned()),
-            Action::RecordOutages { .. } => ("NotingVolumes", "recording which volumes are unreachable".to_owned()),
-            Action::OwnVolumes { .. } => ("OwningVolumes", "updating the owners of the volume claims".to_owned()),
-            Action::GrowVolumes { .. } => ("GrowingVolumes", format!("growing the volumes to {}", service.size)),
+            Action::DeleteClaims { .. } => {
+                (Reason::ScalingDown, "deleting the volume claims of removed replicas".to_owned())
+            }
+            Action::MarkVolumes { .. } => {
+                (Reason::Bootstrapping, "marking the volume claims with the service ID".to_owned())
+            }
+            Action::RecordOutages { .. } => {
+                (Reason::NotingVolumes, "recording which volumes are unreachable".to_owned())
+            }
+            Action::OwnVolumes { .. } => (Reason::OwningVolumes, "updating the owners of the volume claims".to_owned()),
+            Action::GrowVolumes { .. } => (Reason::GrowingVolumes, format!("growing the volumes to {}", service.size)),
         }
     }
 

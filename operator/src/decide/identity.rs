@@ -8,10 +8,10 @@ use lockstep_types::{FaultModel, Genesis, ServiceId};
 use super::decision::{Action, Decision};
 use super::refusal::Refusal;
 use super::wait::Wait;
-use crate::byzantine::AdminKey;
-use crate::object::Kind;
-use crate::observed::Observed;
-use crate::validate::Service;
+use crate::model::admin_key::AdminKey;
+use crate::model::object::Kind;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Stores the recorded genesis beside the admin key, and makes the Secret follow `spec.storage.onDelete`.
 pub fn store(service: &Service, observed: &Observed) -> Option<Decision> {

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use super::placement::last_known_pod;
-use crate::history::History;
-use crate::observed::Observed;
-use crate::validate::Service;
+use crate::model::history::History;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Returns the UIDs of the pods that neither the operator nor the leader reaches in this observation.
 pub fn unreachable_pods(service: &Service, observed: &Observed) -> BTreeSet<String> {

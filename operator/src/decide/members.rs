@@ -22,8 +22,8 @@ use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
 use super::text::PodReasons;
 use super::wait::Wait;
-use crate::observed::{Observed, Replica};
-use crate::validate::Service;
+use crate::model::observed::{Observed, Replica};
+use crate::model::validate::Service;
 
 /// Returns the next step of a membership change. Returns `None` if no change is needed, or if no new replica is
 /// available for it yet.

@@ -10,9 +10,9 @@ use super::decision::{Action, Decision};
 use super::refusal::Refusal;
 use super::wait::Wait;
 use crate::build::ClaimTemplate;
-use crate::object::Ownership;
-use crate::observed::Observed;
-use crate::validate::Service;
+use crate::model::object::Ownership;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Returns the next step towards owning all objects, or `None` if the resource owns those that exist.
 pub fn next(service: &Service, observed: &Observed) -> Option<Decision> {

@@ -9,8 +9,8 @@ use lockstep_types::{Configuration, Genesis, ReplicaId};
 use super::change::{Blocker, Member};
 use super::ownership::{is_inherited, service_to_adopt};
 use super::stop;
-use crate::observed::Observed;
-use crate::validate::Service;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// The voters, classified by what should happen to them, and the candidates for joining.
 #[derive(Clone, Debug)]

@@ -8,8 +8,8 @@ use lockstep_types::NotReadyCode;
 use super::liveness::is_connected_to_leader;
 use super::text::{PodReasons, overdue_pod};
 use super::volumes;
-use crate::observed::{Observed, Pod};
-use crate::validate::Service;
+use crate::model::observed::{Observed, Pod};
+use crate::model::validate::Service;
 
 /// Returns the ordinals within `spec.replicas` that fail `is_ready`, with their reasons.
 pub fn not_ready(service: &Service, observed: &Observed, is_ready: impl Fn(usize) -> bool) -> PodReasons {

@@ -2,12 +2,13 @@
 //!
 //! Each message tells the administrator what is wrong and what the options are.
 
+use lockstep_api::reason::Reason;
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
 use super::text::names;
-use crate::conditions::Problem;
-use crate::object::ObjectKey;
-use crate::validate::Service;
+use crate::model::object::ObjectKey;
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
 
 /// A situation that needs an administrator. It lasts until the cluster or the resource changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,26 +108,26 @@ pub enum Refusal {
 
 impl Refusal {
     /// Returns the reason for events and conditions.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Refusal::NameTaken { .. } => "NameTaken",
+            Refusal::NameTaken { .. } => Reason::NameTaken,
             Refusal::Tls(problem) => problem.reason,
-            Refusal::TokenMalformed => "TokenMalformed",
-            Refusal::AdminKeyMalformed => "AdminKeyMalformed",
-            Refusal::AdminKeyMissing { .. } => "AdminKeyMissing",
-            Refusal::WrongIdentity { .. } => "WrongIdentity",
-            Refusal::VolumesFromAnotherService { .. } => "VolumesFromAnotherService",
-            Refusal::AdoptsAnother { .. } => "AdoptsAnotherService",
-            Refusal::AdoptsNothing { .. } => "NothingToAdopt",
-            Refusal::AdoptsDifferent { .. } => "AdoptsDifferentService",
-            Refusal::AdoptsTooFew { .. } => "NoQuorumToAdopt",
-            Refusal::IsAnother { .. } => "ServiceIdDiffers",
-            Refusal::VolumeBeingDeleted { .. } => "VolumeBeingDeleted",
-            Refusal::ForeignVolume { .. } => "ForeignVolume",
-            Refusal::ClonedVolume { .. } => "ClonedVolume",
-            Refusal::RemovedReplica { .. } => "RemovedReplica",
-            Refusal::RetiredReplica { .. } => "RetiredReplica",
-            Refusal::ReplicaLost { .. } => "ReplicaLost",
+            Refusal::TokenMalformed => Reason::TokenMalformed,
+            Refusal::AdminKeyMalformed => Reason::AdminKeyMalformed,
+            Refusal::AdminKeyMissing { .. } => Reason::AdminKeyMissing,
+            Refusal::WrongIdentity { .. } => Reason::WrongIdentity,
+            Refusal::VolumesFromAnotherService { .. } => Reason::VolumesFromAnotherService,
+            Refusal::AdoptsAnother { .. } => Reason::AdoptsAnotherService,
+            Refusal::AdoptsNothing { .. } => Reason::NothingToAdopt,
+            Refusal::AdoptsDifferent { .. } => Reason::AdoptsDifferentService,
+            Refusal::AdoptsTooFew { .. } => Reason::NoQuorumToAdopt,
+            Refusal::IsAnother { .. } => Reason::ServiceIdDiffers,
+            Refusal::VolumeBeingDeleted { .. } => Reason::VolumeBeingDeleted,
+            Refusal::ForeignVolume { .. } => Reason::ForeignVolume,
+            Refusal::ClonedVolume { .. } => Reason::ClonedVolume,
+            Refusal::RemovedReplica { .. } => Reason::RemovedReplica,
+            Refusal::RetiredReplica { .. } => Reason::RetiredReplica,
+            Refusal::ReplicaLost { .. } => Reason::ReplicaLost,
         }
     }
 

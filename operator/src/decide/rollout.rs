@@ -11,15 +11,18 @@
 //! A new template is treated as suspect until a pod has run with it, so a bad template stops the rollout at its first
 //! pod. In a Byzantine service, that pod may be faulty instead. The rollout therefore continues past one
 //! [straggler](Observed::straggler), but only while a quorum stays ready.
+//!
+//! Unhealthy pods are not always updated first. Without a quorum, a replica that was ready before may be the one that
+//! the quorum needs, so it does not get a template that has failed elsewhere.
 
 use lockstep_types::Genesis;
 
 use super::decision::{Action, Decision};
 use super::readiness::not_ready;
 use super::wait::Wait;
-use crate::history::History;
-use crate::observed::{Observed, Pod, Replica};
-use crate::validate::Service;
+use crate::model::history::History;
+use crate::model::observed::{Observed, Pod, Replica};
+use crate::model::validate::Service;
 
 /// Replaces an outdated pod that cannot run. Such a pod contributes nothing, so this does not wait for a quorum.
 ///

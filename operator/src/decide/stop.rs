@@ -6,7 +6,7 @@
 use super::decision::Decision;
 use super::wait::Wait;
 use super::{readiness, volumes};
-use crate::observed::Observed;
+use crate::model::observed::Observed;
 
 /// Returns the size of the StatefulSet. A claim that is being deleted lasts only as long as its pod, so the pods stay.
 pub fn size(observed: &Observed) -> usize {

@@ -1,12 +1,12 @@
 //! Applies a corrected `spec.storage` to a service that never got a volume, for example after a misspelt class.
 //!
 //! Neither a StatefulSet's claim template nor an unbound claim can be changed, so both are deleted and created again.
-//! Only [vacant](crate::observed::Claim::vacant) claims are deleted, so no data is at stake.
+//! Only [vacant](crate::model::observed::Claim::vacant) claims are deleted, so no data is at stake.
 
 use super::decision::{Action, Decision};
 use crate::build::ClaimTemplate;
-use crate::observed::Observed;
-use crate::validate::Service;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
 
 /// Returns the next deletion: first the StatefulSet, which would recreate the claims, and then the claims.
 pub fn reset(service: &Service, observed: &Observed) -> Option<Decision> {

@@ -1,6 +1,6 @@
 //! Phrases that several status and event messages share.
 
-use crate::validate::Service;
+use crate::model::validate::Service;
 
 /// Pod ordinals, each with the reason why the pod is being waited for, if one is known.
 pub type PodReasons = Vec<(usize, Option<String>)>;

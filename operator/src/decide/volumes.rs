@@ -1,9 +1,10 @@
 //! Decisions about volumes: which may be used, which are replaced or deleted, who owns them, and which must grow.
 //!
 //! Deleting a claim is the only operator action that destroys data. It happens in three cases: the replica was removed
-//! from the service, the volume has been [stranded](crate::stranded) for `replaceAfter`, or the resource is deleted
-//! with `onDelete: Delete`. After bootstrap, the first two also require a ready quorum that does not need the volume.
-//! So does a fourth case in a Byzantine service: the replica reports that its volume is empty, under a new identity.
+//! from the service, the volume has been [stranded](crate::model::stranded) for `replaceAfter`, or the resource is
+//! deleted with `onDelete: Delete`. After bootstrap, the first two also require a ready quorum that does not need the
+//! volume. So does a fourth case in a Byzantine service: the replica reports that its volume is empty, under a new
+//! identity.
 //!
 //! Once a replica reports its service, the operator *marks* its claim with the service ID. The mark shows what a volume
 //! holds even when no pod runs on it.
@@ -18,11 +19,11 @@ use super::liveness::{is_connected_to_leader, is_down};
 use super::ownership::service_to_adopt;
 use super::placement::{blocker, last_known_pod, may_run_a_member, size};
 use super::refusal::Refusal;
-use crate::history::History;
-use crate::object::Kind;
-use crate::observed::{Claim, Observed};
-use crate::stranded::{Cause, Outage, Verdict};
-use crate::validate::Service;
+use crate::model::history::History;
+use crate::model::object::Kind;
+use crate::model::observed::{Claim, Observed};
+use crate::model::stranded::{Cause, Outage, Verdict};
+use crate::model::validate::Service;
 
 /// Refuses to start pods on volumes that are marked with another service, whose replicas would elect a leader and serve
 /// clients. Unmarked volumes are identified once their replicas start.

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use lockstep_api::reason::Reason;
 use lockstep_types::FaultModel;
 
 use super::change::{Blocker, MemberChange, scaling_progress};
 use super::text::{PodReasons, list, names, overdue_pod};
-use crate::admission;
-use crate::object::Kind;
-use crate::observed::MIN_READY;
-use crate::validate::Service;
+use crate::model::object::Kind;
+use crate::model::observed::MIN_READY;
+use crate::model::problem;
+use crate::model::validate::Service;
 
 /// The reason why the operator does nothing for now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,24 +104,24 @@ impl Wait {
     }
 
     /// Returns the reason for conditions.
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> Reason {
         match self {
-            Wait::FormerObject { .. } => "WaitingForDeletion",
-            Wait::Kubernetes => "WaitingForPods",
-            Wait::Starting(_) => "ReplicasStarting",
+            Wait::FormerObject { .. } => Reason::WaitingForDeletion,
+            Wait::Kubernetes => Reason::WaitingForPods,
+            Wait::Starting(_) => Reason::ReplicasStarting,
             Wait::Rolling(_) | Wait::Stabilizing(_) | Wait::NoLeader | Wait::Unsettled | Wait::NoSpareVoter(..) => {
-                "Rolling"
+                Reason::Rolling
             }
-            Wait::EvictionBlocked(_) => "EvictionHeldBack",
-            Wait::ReplacementRejected(..) => "PodsRejected",
-            Wait::Stopping(_) => "Stopping",
-            Wait::Stopped => "Stopped",
-            Wait::RolloutLimit => "WaitingForTurn",
+            Wait::EvictionBlocked(_) => Reason::EvictionHeldBack,
+            Wait::ReplacementRejected(..) => Reason::PodsRejected,
+            Wait::Stopping(_) => Reason::Stopping,
+            Wait::Stopped => Reason::Stopped,
+            Wait::RolloutLimit => Reason::WaitingForTurn,
             Wait::Members(plan, ..) => plan.reason(),
-            Wait::NewPods(..) => "ScalingUp",
-            Wait::SurplusPods(_) | Wait::SurplusClaims(_) => "ScalingDown",
-            Wait::Growing(_) => "GrowingVolumes",
-            Wait::NotReady(_) => "ReplicasNotReady",
+            Wait::NewPods(..) => Reason::ScalingUp,
+            Wait::SurplusPods(_) | Wait::SurplusClaims(_) => Reason::ScalingDown,
+            Wait::Growing(_) => Reason::GrowingVolumes,
+            Wait::NotReady(_) => Reason::ReplicasNotReady,
         }
     }
 
@@ -159,7 +160,7 @@ impl Wait {
             Wait::ReplacementRejected(pod, rejection) => format!(
                 "pod {} is kept, because its replacement would be rejected: {}",
                 service.pod_name(*pod),
-                admission::explain(rejection)
+                problem::explain(rejection)
             ),
             Wait::Stopped => {
                 let voters = service.status.members.iter().filter(|member| !member.standby).count();

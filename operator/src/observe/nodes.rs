@@ -8,10 +8,10 @@ use k8s_openapi::api::core::v1::{Node as KubernetesNode, PersistentVolume, Pod a
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ListParams};
 
-use crate::context::Context;
-use crate::error::Error;
-use crate::observed::Claim;
-use crate::stranded::{Evidence, HOSTNAME, NodeState, Stranded, VolumeAffinity, may_be_stranded};
+use crate::cluster::context::Context;
+use crate::cluster::error::Error;
+use crate::model::observed::Claim;
+use crate::model::stranded::{Evidence, HOSTNAME, NodeState, Stranded, VolumeAffinity, may_be_stranded};
 
 /// Diagnoses whether `pod` is stranded. `volume` is the name of the PersistentVolume that is bound to its `claim`.
 pub async fn stranded(
@@ -86,8 +86,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::fake_api::{FakeApi, Reply};
-    use crate::stranded::{KeepReason, Verdict};
+    use crate::cluster::fake_api::{FakeApi, Reply};
+    use crate::model::stranded::{KeepReason, Verdict};
 
     const LABELLED: &str = "/api/v1/nodes?&labelSelector=kubernetes.io%2Fhostname%3Dh3";
 

@@ -45,3 +45,14 @@ pub fn packages() -> Vec<serde_json::Value> {
 pub fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("failed to read {}: {error}", path.display()))
 }
+
+/// Returns the code of a Rust file without its comment lines and its tests. That is nothing for a file of tests.
+pub fn product_code(path: &Path) -> String {
+    let mut in_crate = path.iter().rev().take_while(|part| *part != "src");
+    if in_crate.any(|part| ["tests", "tests.rs", "fixtures.rs"].iter().any(|name| part == *name)) {
+        return String::new();
+    }
+    let text = read(path);
+    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+    lines.filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line, "\n"]).collect()
+}

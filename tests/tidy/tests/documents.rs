@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use lockstep_tidy::{files, read, root};
+use lockstep_tidy::{files, product_code, read, root};
 use regex::Regex;
 use serde_json::Value;
 
@@ -36,38 +36,32 @@ fn chart_values_and_defaults_are_documented() {
         serde_saphyr::from_str(&read(&root().join("charts/lockstep/values.yaml"))).expect("the values are YAML");
     let mut expected = BTreeMap::new();
     leaves("", &values, &mut expected);
-    let mut documented = rows("docs/operations/install.md");
+    let mut documented = rows("docs/reference/chart.md");
     documented.retain(|name, cells| cells.len() == 2 && !name.contains(' '));
     assert!(expected.len() > 15, "only {} values were found", expected.len());
     for (name, value) in &expected {
-        let Some(cells) = documented.remove(name) else { panic!("docs/operations/install.md has no value {name}") };
+        let Some(cells) = documented.remove(name) else { panic!("docs/reference/chart.md has no value {name}") };
         let shown = cells[0].trim_matches('`');
         let same = shown == value.as_str().filter(|text| !text.is_empty()).unwrap_or_default()
             || serde_json::from_str::<Value>(shown).is_ok_and(|shown| shown == *value);
-        assert!(same, "docs/operations/install.md says that {name} is {shown}, and the chart {value}");
+        assert!(same, "docs/reference/chart.md says that {name} is {shown}, and the chart {value}");
     }
     assert!(documented.is_empty(), "the chart has no values {:?}", documented.keys());
 }
 
 #[test]
-fn operator_refusals_are_documented_with_a_remedy() {
-    let code = read(&root().join("operator/src/decide/refusal.rs"));
-    let (_, reasons) = code.split_once("pub fn reason(").expect("the reasons of refusals");
-    let (reasons, _) = reasons.split_once("\n    }\n").expect("the end of the function");
-    let given: Vec<&str> = reasons.split('"').skip(1).step_by(2).collect();
-    assert!(given.len() > 10, "only {given:?} were found");
-    let documented = rows("docs/operations/manage.md");
-    for reason in given {
-        let cells = documented.get(reason).map(Vec::len);
-        assert_eq!(cells, Some(2), "docs/operations/manage.md does not say what {reason} is and what to do");
-    }
-    let conditions = ["conditions.rs", "conditions/evidence.rs", "conditions/health.rs"]
-        .map(|file| read(&root().join("operator/src").join(file)))
-        .concat();
+fn documented_reasons_are_reported_and_refusals_have_a_remedy() {
+    let sources = files(&[".rs"]).into_iter().filter(|file| file.starts_with(root().join("operator/src")));
+    let code: String = sources.map(|file| product_code(&file)).collect();
+    let used: Vec<&str> = Regex::new(r"\bReason::\w+").unwrap().find_iter(&code).map(|it| it.as_str()).collect();
+    let documented = rows("docs/reference/troubleshooting.md");
+    assert!(documented.len() > 100, "only {} reasons were found", documented.len());
     for name in documented.keys() {
-        let known = code.contains(&format!("\"{name}\"")) || conditions.contains(&format!("\"{name}\""));
-        let elsewhere = ["InvalidSpec", "GenesisUnreadable", "StateDiverged"].contains(&name.as_str());
-        assert!(known || elsewhere, "the operator does not report {name}");
+        assert!(used.contains(&format!("Reason::{name}").as_str()), "the operator does not report {name}");
+    }
+    let refusals = product_code(&root().join("operator/src/decide/refusal.rs"));
+    for found in Regex::new(r"\bReason::(\w+)").unwrap().captures_iter(&refusals) {
+        assert_eq!(documented[&found[1]].len(), 2, "the refusal {} has no remedy", &found[1]);
     }
 }
 

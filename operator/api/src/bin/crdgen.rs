@@ -1,4 +1,4 @@
-//! Regenerates the CRDs in `crds/`, the chart's copies of them, and `docs/reference/resource.md`.
+//! Regenerates the CRDs in `crds/`, the chart's copies of them, and the pages of the manual about them.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -11,6 +11,7 @@ fn main() -> ExitCode {
         (crd::CRD_FILE, crd::crd_yaml()),
         (crd::CHART_FILE, crd::chart_yaml()),
         (reference::FILE, reference::markdown()),
+        (reference::TROUBLESHOOTING_FILE, reference::troubleshooting()),
     ];
     for (file, text) in files.into_iter().chain(crd::backup_files()) {
         let path = root.join(file);

@@ -5,9 +5,9 @@ use lockstep_types::ReplicaId;
 
 use super::*;
 use crate::conditions::tests::{at, observed};
-use crate::conditions::{AVAILABLE, DEGRADED, add_problems, is_ready, status};
+use crate::conditions::{AVAILABLE, DEGRADED, is_ready, status};
 use crate::decide::Decision;
-use crate::validate::tests::{example, genesis, service};
+use crate::model::validate::tests::{example, genesis, service};
 
 /// Returns a converged observation in which kv-1 has sent a report after `edit`.
 fn reporting(edit: impl FnOnce(&mut StatusReport)) -> Observed {
@@ -22,8 +22,7 @@ fn reporting(edit: impl FnOnce(&mut StatusReport)) -> Observed {
 /// Returns the Degraded condition as "status reason: message".
 fn degraded(service: Service, observed: &Observed) -> String {
     let service = Service { recorded: Some(genesis(3)), ..service };
-    let mut status = status(&service, observed, &Decision::Converged, None, &at(1));
-    add_problems(&mut status, &service, observed, &[], &at(1));
+    let status = status(&service, observed, &Decision::Converged, None, &[], &at(1));
     assert!(is_ready(&status) && !status.unprovisioned);
     let found = status.condition(DEGRADED).expect("a condition");
     format!("{} {}: {}", found.status, found.reason, found.message)
@@ -95,7 +94,7 @@ fn corruption_is_reported_for_an_hour() {
 
 #[test]
 fn memory_limit_must_exceed_the_guest_memory_and_its_stack() {
-    let wasm = |pod: &str| service(&format!("{}\n  pod: {pod}\n", crate::code::fixtures::yaml("")));
+    let wasm = |pod: &str| service(&format!("{}\n  pod: {pod}\n", crate::features::code::fixtures::yaml("")));
     let limited =
         |memory: &str| degraded(wasm(&format!("{{resources: {{limits: {{memory: {memory}}}}}}}")), &observed(3));
     assert_starts(
@@ -129,7 +128,7 @@ fn warnings_degrade_the_service_without_their_figures() {
 fn ready_replicas_that_commit_nothing_are_not_available() {
     let service = Service { recorded: Some(genesis(3)), ..example() };
     let reason = |observed: &Observed| {
-        let status = status(&service, observed, &Decision::Converged, None, &at(1));
+        let status = status(&service, observed, &Decision::Converged, None, &[], &at(1));
         status.condition(AVAILABLE).expect("a condition").reason.clone()
     };
     for (kind, of_leader) in [(WarningKind::Progress, "NoProgress"), (WarningKind::DiskStalled, "QuorumReady")] {

@@ -7,13 +7,15 @@ use lockstep_types::{Change, Digest, FaultModel, Height};
 use super::model_check::model::{Bounds, Model};
 use super::model_check::reports::{sealed, secret};
 use super::*;
-use crate::byzantine::{AdminKey, facts};
 use crate::conditions::tests::at;
 use crate::conditions::{self, FAULT_TOLERANT, REPLICA_FAULTY};
-use crate::validate::tests::byzantine;
+use crate::model::admin_key::AdminKey;
+use crate::model::validate::tests::byzantine;
+use crate::observe::byzantine::facts;
 
 fn model() -> Model {
-    let none = Bounds { unresponsive: 0, losses: 0, nodes: 0, dead: 0, edits: 0, templates: 0, stops: 0 };
+    let none =
+        Bounds { unresponsive: 0, losses: 0, nodes: 0, dead: 0, edits: 0, templates: 0, stops: 0, certificates: 0 };
     Model::converged(FaultModel::Byzantine, 4, 4, none)
 }
 
@@ -119,7 +121,7 @@ fn leader_code_and_quota_need_two_of_four_voters() {
             }
         });
         let usage = cluster.byzantine.as_ref().and_then(|facts| facts.usage);
-        let code = crate::code::reporter(&recorded(), &cluster);
+        let code = crate::features::code::reporter(&recorded(), &cluster);
         assert_eq!([cluster.leader(&sealed(4)).is_some(), code.is_some(), usage.is_some()], [liars == 2; 3]);
     }
 }
@@ -158,8 +160,8 @@ fn only_valid_evidence_against_a_member_is_reported() {
         report(&mut cluster, 1).byzantine.get_or_insert_default().evidence = vec!["junk".into(), evidence.encode()];
         facts::establish(&mut cluster, Some((&genesis, &configuration)), Default::default());
         let service = Service { recorded: Some(genesis.clone()), ..byzantine(4) };
-        let mut status = conditions::status(&service, &cluster, &Decision::Converged, None, &at(1));
-        let problem = conditions::add_evidence(&mut status, &service, &cluster, &at(1));
+        let status = conditions::status(&service, &cluster, &Decision::Converged, None, &[&cluster.byzantine], &at(1));
+        let problem = status.condition(conditions::DEGRADED).filter(|it| it.reason == "ConflictingVotes").cloned();
         let [faulty, tolerant] =
             [REPLICA_FAULTY, FAULT_TOLERANT].map(|it| status.condition(it).expect(it).status == "True");
         (faulty, tolerant, problem.map(|problem| problem.message))

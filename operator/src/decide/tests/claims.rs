@@ -1,5 +1,6 @@
 //! Tests for volume claims: deletion under a running pod, retained volumes, owners and growth.
 
+use lockstep_api::reason::Reason;
 use lockstep_types::{Change, Slot};
 
 use super::scaling::next;
@@ -42,7 +43,7 @@ fn bootstrap_is_refused_while_a_claim_is_being_deleted() {
     let mut service = example();
     let fresh = deleting_claims(&service, &[(Fresh, N); 3], &[0]);
     let Decision::Refuse(refusal) = run(&service, &fresh) else { panic!("a refusal") };
-    assert_eq!(refusal.reason(), "VolumeBeingDeleted");
+    assert_eq!(refusal.reason(), Reason::VolumeBeingDeleted);
     assert!(refusal.describe(&service).contains("delete pod kv-0"), "{}", refusal.describe(&service));
     let outdated = deleting_claims(&service, &[(Fresh, O), (Fresh, N), (Fresh, N)], &[0]);
     assert_eq!(summary(&run(&service, &outdated)), "refuse VolumeBeingDeleted");
@@ -91,7 +92,7 @@ fn left(marked: Option<ServiceId>) -> Cluster {
 fn marked_volumes_are_refused_before_pods_start() {
     let mut service = example();
     let Decision::Refuse(refusal) = run(&service, &left(Some(OTHER))) else { panic!("a refusal") };
-    assert_eq!(refusal.reason(), "VolumesFromAnotherService");
+    assert_eq!(refusal.reason(), Reason::VolumesFromAnotherService);
     let text = refusal.describe(&service);
     assert!(text.contains(&format!("set spec.serviceId: \"{OTHER}\"")), "{text}");
     service.adopt = Some(FRESH);

@@ -56,6 +56,7 @@ fn inherited_stateful_set_continues_its_service_at_its_size() {
         observed: Observed { budget: Some(2), ..cluster(&example(), pods).observed },
         ..Cluster::default()
     };
+    let run_pods = |service: &Service, adopted: &Cluster| decide_pods(service, adopted, &adopted.history, FRESH);
     assert_eq!(summary(&run_pods(&recreated(), &inherited(&RUNNING))), "record 3 adopted");
     assert_eq!(summary(&run_pods(&example(), &inherited(&RUNNING))), "refuse VolumesFromAnotherService");
     // The objects were restored, but the contents of the volumes were not.

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::failure_detector::FailureDetector;
+use crate::state::failure_detector::FailureDetector;
 
 #[test]
 fn contact_with_the_leader_resets_the_failure_detector() {

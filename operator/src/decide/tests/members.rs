@@ -1,5 +1,6 @@
 //! Tests for replacing lost members.
 
+use lockstep_api::reason::Reason;
 use lockstep_types::{Change, Slot};
 
 use super::stranded::placed;
@@ -214,7 +215,7 @@ fn removed_replica_on_an_unmarked_claim_is_refused() {
     let mut cluster = changed(&service, &[Leader, Ready, NotReady], &[other, PROMOTE, REMOVE]);
     cluster.claims.get_mut(&2).expect("a claim").service = None;
     let Decision::Refuse(refusal) = run(&service, &cluster) else { panic!("a refusal") };
-    assert_eq!(refusal.reason(), "RemovedReplica");
+    assert_eq!(refusal.reason(), Reason::RemovedReplica);
     let text = refusal.describe(&service);
     assert!(text.contains("delete claim data-kv-2 and pod kv-2"), "{text}");
 }
@@ -225,7 +226,7 @@ fn retired_replica_is_refused_with_remedy() {
     let mut cluster = changed(&service, &[Leader, Ready, NotReady], &[]);
     cluster.pods.get_mut(&2).and_then(|pod| pod.replica.as_mut()).expect("a replica").retired = true;
     let Decision::Refuse(refusal) = run(&service, &cluster) else { panic!("a refusal") };
-    assert_eq!(refusal.reason(), "RetiredReplica");
+    assert_eq!(refusal.reason(), Reason::RetiredReplica);
     let text = refusal.describe(&service);
     assert!(
         text.contains("its volume is an old copy") && text.contains("delete claim data-kv-2 and pod kv-2"),

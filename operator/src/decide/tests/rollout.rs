@@ -1,5 +1,6 @@
 //! Tests for rollouts.
 
+use lockstep_api::reason::Reason;
 use lockstep_api::status::Member;
 
 use super::scaling::next;
@@ -61,7 +62,7 @@ fn pod_that_is_not_ready_in_kubernetes_stops_the_rollout() {
     (pod.stable, pod.overdue) = (false, true);
     let Decision::Wait(wait) = run(&service, &cluster) else { panic!("a wait") };
     assert!(wait.describe(&service).contains("kv-2 (not ready in Kubernetes: "), "{}", wait.describe(&service));
-    assert_eq!(wait.reason(), "Rolling");
+    assert_eq!(wait.reason(), Reason::Rolling);
 }
 
 #[test]
@@ -254,7 +255,7 @@ fn blocked_eviction_is_retried_and_reported_as_a_wait() {
     let decision = run(&service, &cluster);
     assert_eq!(summary(&decision), "evict 2");
     let Decision::Wait(wait) = decision.visible(&cluster.history) else { panic!("a wait") };
-    assert_eq!(wait.reason(), "EvictionHeldBack");
+    assert_eq!(wait.reason(), Reason::EvictionHeldBack);
     assert!(wait.describe(&service).contains("blocks the eviction of kv-2"), "{}", wait.describe(&service));
     // The block does not apply to another pod, or to another action.
     cluster.history.blocked_eviction = Some("uid-1".into());

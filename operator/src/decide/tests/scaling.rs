@@ -1,5 +1,6 @@
 //! Tests for scaling. Scaling down removes members first, then pods, then claims.
 
+use lockstep_api::reason::Reason;
 use lockstep_types::{Change, Configuration, Slot};
 
 use super::stranded::placed;
@@ -374,7 +375,7 @@ fn scale_up_onto_a_foreign_claim_is_refused() {
     let claim = Claim { service: Some(OTHER), ..cluster.claims[&0].clone() };
     cluster.claims.insert(4, claim);
     let Decision::Refuse(refusal) = run(&service, &cluster) else { panic!("a refusal") };
-    assert_eq!(refusal.reason(), "ForeignVolume");
+    assert_eq!(refusal.reason(), Reason::ForeignVolume);
     let text = refusal.describe(&service);
     assert!(text.contains("data-kv-4 holds") && text.contains("delete claim data-kv-4"), "{text}");
     assert_eq!(summary(&run(&wanting(3), &cluster)), "converged");

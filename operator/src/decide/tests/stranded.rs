@@ -9,7 +9,7 @@ use lockstep_types::{Change, Slot};
 
 use super::scaling::{next, scaled, scaled_from, wanting};
 use super::*;
-use crate::stranded::{Cause, KeepReason, Outage, Stranded, Verdict};
+use crate::model::stranded::{Cause, KeepReason, Outage, Stranded, Verdict};
 
 fn outage(ordinal: usize) -> Outage {
     let since = Time(Timestamp::from_second(1_800_000_000).expect("a time"));

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use lockstep_api::reason::Reason;
 use lockstep_types::{Change, Configuration, FaultModel};
 
 use super::super::*;
-use crate::stranded::{Cause, Outage, Stranded, Verdict};
+use crate::decide::hold::Block;
+use crate::model::problem::Problem;
+use crate::model::stranded::{Cause, Outage, Stranded, Verdict};
 
 /// The volume and the pod of one ordinal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,6 +70,8 @@ pub struct Model {
     pub size: usize,
     /// The disruption budget's `minAvailable`.
     pub budget: usize,
+    /// True if no replica could start with the Secret of its certificate.
+    pub bad_certificate: bool,
     /// The faults and edits that may still happen.
     pub left: Bounds,
 }
@@ -88,6 +93,8 @@ pub struct Bounds {
     pub templates: u8,
     /// Stops of the service. Each is followed by a start with any size.
     pub stops: u8,
+    /// Times that the replicas' certificate becomes unusable. An administrator repairs it eventually.
+    pub certificates: u8,
 }
 
 const EMPTY: Instance = Instance {
@@ -120,6 +127,7 @@ impl Model {
             wanted: size,
             size,
             budget,
+            bad_certificate: false,
             left,
         }
     }
@@ -202,6 +210,8 @@ impl Model {
         let quorum = self.ready_voters(&configuration) >= configuration.quorum();
         let mut cluster = cluster_of_pods(&vec![(Ready, N); self.instances.len()]);
         (cluster.size, cluster.budget) = (Some(self.size), Some(self.budget));
+        let cause = Block::Problem(Problem { reason: Reason::CertificateInvalid, message: String::new() });
+        cluster.hold = self.bad_certificate.then_some(Hold { cause, prevents_restarts: true });
         for (ordinal, instance) in self.instances.iter().enumerate() {
             match instance.disk {
                 None => cluster.claims.remove(&ordinal).map(drop).unwrap_or_default(),
@@ -352,6 +362,9 @@ impl Model {
                 push(&|next| next.leader = Some(ordinal));
             }
         }
+        if self.bad_certificate {
+            push(&|next| next.bad_certificate = false);
+        }
         if quorum && !self.settled {
             push(&|next| next.settled = true);
         }
@@ -414,6 +427,9 @@ impl Model {
             all.extend(sizes().map(|wanted| Model { wanted, ..self.clone() }));
         } else if self.left.stops > 0 {
             all.push(Model { wanted: 0, left: Bounds { stops: self.left.stops - 1, ..self.left }, ..self.clone() });
+        }
+        if let Some(certificates) = self.left.certificates.checked_sub(1) {
+            all.push(Model { bad_certificate: true, left: Bounds { certificates, ..self.left }, ..self.clone() });
         }
         if self.left.templates > 0 {
             let mut edited = self.clone();

@@ -9,8 +9,8 @@ use lockstep_types::Height;
 
 use super::super::*;
 use super::model::Model;
-use crate::byzantine::key::KeySecret;
-use crate::byzantine::{AdminKey, facts};
+use crate::model::admin_key::{AdminKey, KeySecret};
+use crate::observe::byzantine::facts;
 
 /// The height of every replica that has caught up.
 const HEAD: Height = Height::new(10_000);

@@ -1,0 +1,290 @@
+//! The reasons of the operator's conditions and events, each with its meaning and its remedy.
+//!
+//! `docs/reference/troubleshooting.md` is generated from this table, so links are relative to that page. Users match
+//! on the names, which therefore never change.
+
+use std::fmt;
+
+macro_rules! reasons {
+    ($($topic:literal { $($name:ident: $meaning:literal $(=> $remedy:literal)?,)+ })+) => {
+        /// The reason of a condition or an event.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[non_exhaustive]
+        pub enum Reason {
+            $($(#[doc = $meaning] $name,)+)+
+        }
+
+        impl Reason {
+            /// All reasons, by topic.
+            pub(crate) const TOPICS: &[(&str, &[Reason])] = &[$(($topic, &[$(Reason::$name),+])),+];
+
+            /// Returns the name that conditions and events carry.
+            pub fn as_str(self) -> &'static str {
+                match self { $($(Reason::$name => stringify!($name),)+)+ }
+            }
+
+            /// Returns the meaning, in Markdown.
+            pub fn meaning(self) -> &'static str {
+                match self { $($(Reason::$name => $meaning,)+)+ }
+            }
+
+            /// Returns what an administrator should do, in Markdown, or `None` if nothing is wrong.
+            pub fn remedy(self) -> Option<&'static str> {
+                match self { $($(Reason::$name => None$(.or(Some($remedy)))?,)+)+ }
+            }
+        }
+    };
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+reasons! {
+    "Availability" {
+        NoQuorum: "Too few voters are ready for requests to commit."
+            => "Run `why`, and bring the voters back. Delete no volume.",
+        NoProgress: "Enough voters are ready, but they commit no blocks."
+            => "Run `why`. It names the voters that wait for their disks.",
+        NoSpareReplica: "Requests commit, but the service tolerates no further failure."
+            => "Run `why` if this lasts. Do not drain a node meanwhile.",
+        ReplicasNotReady: "Replicas are not ready, and no action of the operator would help."
+            => "Run `why`.",
+        ReplicaLost: "Replicas are lost, and no quorum remains to replace them."
+            => "Bring one back, [recover](../operations/recovery.md) from the others, or [restore a \
+                backup](../operations/backups.md#restore-a-service).",
+    }
+    "The resource and its pods" {
+        InvalidSpec: "The spec violates a rule; possible only if the CRD is older or was bypassed."
+            => "Correct it and upgrade the CRD.",
+        Unreadable: "The resource itself does not decode."
+            => "Correct it, or install the CRD of this release.",
+        GenesisUnreadable: "`status.genesis` was edited and does not decode."
+            => "Restore its previous value.",
+        NameTaken: "Objects with required names have another owner, or were not created by the operator."
+            => "Rename or delete those objects, or rename the service. The operator never overwrites them.",
+        TokenMalformed: "The admin token Secret holds no valid token."
+            => "Delete the Secret and the pods.",
+        PodsStuck: "Pods cannot start, for example because the image cannot be pulled, or do not terminate."
+            => "Follow the message. Force-delete the pod if its node is lost.",
+        PodsRejected: "The API server rejects a pod or a claim, for example because of a ResourceQuota or a policy."
+            => "Change the resource or the policy. The operator retries within a minute.",
+        ForeignPods: "Pods that are not replicas have the replicas' labels."
+            => "Delete or relabel it.",
+        EvictionHeldBack: "A disruption budget blocks the next eviction, which will be retried."
+            => "If this lasts, look for another budget that selects the pods.",
+        Stalled: "The operator has been waiting for Kubernetes for much longer than is normal."
+            => "Follow the message.",
+        ActionFailed: "The operator's last action failed with the stated error and will be retried."
+            => "Fix the quoted error.",
+    }
+    "Running replicas" {
+        DiskNearlyFull: "A replica's volume is nearly full."
+            => "Delete data, or raise `spec.storage.size`.",
+        QuotaNearlyFull: "The state has reached 90% of its quota, or more."
+            => "Delete data (with `Etcd`, compact the history), or [raise the \
+                quota](../operations/sizing.md#size-memory-and-disks).",
+        QuotaNotApplied: "The service refuses `spec.quota`, because a member runs a release without quotas or has not \
+                connected."
+            => "Upgrade `spec.image` and bring all members up, or remove `spec.quota`. The operator retries.",
+        ConnectionLimitReached: "A replica is at its connection limit, or has refused a client within a minute."
+            => "Let clients share connections.",
+        SnapshotsFailing: "A replica cannot write, read or fetch snapshots."
+            => "Run `why` for the error.",
+        ReplicaWarning: "A replica [warns of a limit](diagnosis.md#what-can-expire-fill-up-or-drift)."
+            => "Follow the message. `why` shows the figures.",
+        TimersFailing: "A timer handler of the state machine fails."
+            => "Run `why` for the error, and upgrade the code.",
+        MemoryLimitTooLow: "The pods' memory limit is below what one call of the WebAssembly code may use."
+            => "Raise that limit, or lower the code's.",
+        CorruptionRepaired: "A replica found corrupt files within the last hour, and repairs them by itself."
+            => "[Check the disk](runbooks.md#lockstepfiledamaged).",
+        StateDiverged: "A replica's state differs from that of the others, or is unreadable."
+            => "Save a bundle and await the rebuild.",
+        StateRebuilt: "A diverged or unreadable state was rebuilt."
+            => "[Find the cause](runbooks.md#lockstepdiverged).",
+    }
+    "Volumes" {
+        VolumesFromAnotherService: "The volumes hold an earlier service, and `spec.serviceId` is not set to adopt it."
+            => "Adopt or delete them.",
+        AdoptsAnotherService: "`spec.serviceId` names one service, and the volumes hold another."
+            => "Correct `spec.serviceId`.",
+        NothingToAdopt: "`spec.serviceId` names a service that no volume holds."
+            => "Remove `spec.serviceId`, or provide the volumes.",
+        AdoptsDifferentService: "The retained service has another fault model, state machine or snapshot interval."
+            => "Recreate the resource with the quoted values.",
+        NoQuorumToAdopt: "The retained volumes do not form a quorum."
+            => "Provide the others.",
+        ServiceIdDiffers: "`spec.serviceId` differs from the id of the running service."
+            => "Revert it.",
+        VolumeBeingDeleted: "A running pod's claim is being deleted and will disappear with the pod."
+            => "Keep the pod while you save the data, or delete it to replace the replica.",
+        ForeignVolume: "A volume belongs to another service."
+            => "Provide the right one, or replace the replica.",
+        ClonedVolume: "Two volumes hold the same replica identity."
+            => "Never run both; follow the message.",
+        RemovedReplica: "A volume holds a removed replica, which can never rejoin."
+            => "Replace the replica.",
+        RetiredReplica: "A replica's data was rolled back, so its volume must be replaced."
+            => "Replace the replica and check the disk.",
+        VolumeClaimsUnmarked: "An unused claim records no service id, so it is kept; this is harmless."
+            => "Delete the claim if you do not need its data.",
+    }
+    "TLS" {
+        SecretsForbidden: "The operator may not read Secrets in this namespace."
+            => "Add the namespace to the chart's \
+                [`secretNamespaces`](chart.md#limit-access-to-secrets).",
+        CertificateInvalid: "A Secret that TLS needs is missing, or holds no usable certificate."
+            => "Create or correct the Secret, or the entry of `clientCertificates`.",
+        CertificateExpiring: "A certificate in `spec.tls.secrets` is in the last tenth of its lifetime."
+            => "Renew your certificate. It is in the last tenth of its lifetime.",
+        CertificateRejected: "A replica cannot load its new certificate, or it and the operator reject each other."
+            => "Wait two minutes if the Secrets have just changed. Otherwise read the pod's log.",
+        TlsUnsupported: "The service requires TLS, but a pod has an image of release 0.1.0."
+            => "Use a newer image, or [roll back](compatibility.md#roll-back-to-release-010) in order.",
+    }
+    "Byzantine services" {
+        AdminKeyMalformed: "The admin key Secret of a new Byzantine service holds no valid key."
+            => "Correct or delete the Secret.",
+        AdminKeyMissing: "The admin key Secret is missing, or holds the credentials of another service."
+            => "[Restore it](../operations/byzantine.md#back-up-the-admin-key).",
+        WrongIdentity: "A pod of a Byzantine service reports an identity or a service that it cannot have."
+            => "Provide the right volume, or replace the replica.",
+        ConflictingVotes: "A member has signed conflicting votes, so it is faulty or its key was copied."
+            => "[Replace it](../operations/byzantine.md#replace-a-faulty-replica).",
+    }
+    "Backups and restores" {
+        BackupOverdue: "A scheduled backup is more than an hour late."
+            => "Make the service available.",
+        BackupStuck: "A Job of the current backup does not start, or is retrying after an error."
+            => "Provide what the message names, such as a Secret or a claim. The backup fails if its pod has not \
+                started after ten minutes.",
+        BackupFailed: "The newest backup could not be taken."
+            => "Fix the error in the message, and take a backup. Images of release 0.1.0 have no backup command.",
+        BackupUnverified: "The newest backup was taken, but its verification failed."
+            => "Do not rely on this backup. Check the store, or raise the memory limit if the message says so.",
+        PruneFailed: "The newest backup is verified, but older ones could not be removed."
+            => "Let the credentials delete objects. The next scheduled backup prunes again.",
+        ArchiverDown: "The pod that archives blocks does not start, or keeps exiting."
+            => "Fix the error in the message. Kubernetes restarts the pod.",
+        ArchiveStale: "The archive in the store is more than two minutes old, or cannot be read."
+            => "Follow the [runbook](runbooks.md#locksteparchivestale).",
+        ArchiveUnverified: "The archived blocks do not lead from the previous backup to the newest one."
+            => "Some moments between the two backups cannot be restored. Check the store and the archiver, and take a \
+                backup.",
+        StoreNearlyFull: "Another full backup would leave little space on the store's volume."
+            => "Enlarge the claim, or keep fewer backups. The next backup or check of the archive clears the reason.",
+        ChainIncomplete: "The certified chain in the store starts late, has a gap, or ends before the archive."
+            => "Check the archiver's log. A gap never closes, so accept it with `spec.backup.chainFromHeight`.",
+        AmbiguousRetention: "`spec.backup.keepFor` could mean minutes or months, so nothing is pruned."
+            => "Write `keepFor` in `min`, `h` or `d`.",
+        InvalidSchedule: "`spec.backup.schedule` has a field that is out of range, or never matches."
+            => "Correct `spec.backup.schedule`.",
+        BackupsUnavailable: "The operator lacks the backup CRD or a permission, or the API server rejects a Job."
+            => "[Upgrade](../operations/upgrade.md#upgrade) both charts, or follow the API server's message.",
+        RestoreStuck: "The restore's Job cannot be created, does not start, or is retrying after an error."
+            => "Provide what the message names, such as a Secret or a claim.",
+        RestoreFailed: "The restore's Job has given up."
+            => "Fix the cause and [retry the restore](../operations/backups.md#retry-a-failed-restore).",
+        RestoreRefused: "The service existed before the resource asked for a restore, and is left as it is."
+            => "Remove `spec.restore`, and restore under another name.",
+    }
+    "Code" {
+        NoCode: "The service has never activated code, so it refuses requests."
+            => "See the condition `CodeActive`.",
+        WaitingForUpload: "The service does not have the code, and the spec names no source."
+            => "Run `kubectl lockstep machine upload`.",
+        ConfigMapMissing: "A ConfigMap that the spec names does not exist."
+            => "Create the source, or correct its name.",
+        ConfigMapKeyMissing: "The ConfigMap does not have the key that the spec names."
+            => "Create the source, or correct its name.",
+        PullSecretInvalid: "The pull secret is missing, has the wrong type, or has no credentials for the registry."
+            => "Correct the pull secret. It needs an entry for the registry's host and port.",
+        SourceUnreadable: "The operator failed to read a ConfigMap, a Secret or a certificate."
+            => "Check that the operator may get ConfigMaps and Secrets in this namespace.",
+        RegistryUnreachable: "The registry does not respond, fails, or has a certificate that is not trusted."
+            => "Check the network from the operator's pod, `caConfigMap` and `plainHttp`.",
+        RegistryDenied: "The registry requires other credentials."
+            => "Correct the pull secret. It needs an entry for the registry's host and port.",
+        ArtifactMissing: "The registry does not have the repository, tag or digest."
+            => "Create the source, or correct its name.",
+        ArtifactInvalid: "The reference is malformed, or the artifact does not hold exactly one code file."
+            => "Publish a component from `lockstep machine build`.",
+        HashMismatch: "The source holds code with another SHA-256 than the spec."
+            => "The message has both hashes. Builds can differ, so hash the file that you published.",
+        CodeTooLarge: "The code exceeds 64 MiB, or 16 MiB compressed."
+            => "Publish a component from `lockstep machine build`.",
+        CodeInvalid: "The file is not a valid component for this release."
+            => "Publish a component from `lockstep machine build`.",
+        CompilationFailed: "A replica could not compile the code, for example for lack of memory."
+            => "Give the pods more memory, or use smaller code.",
+        MigrationFailed: "The migration of the new code failed and was rolled back; it is not retried."
+            => "Fix the hook and deploy the new hash, or raise `limits.memory`. The data is unchanged.",
+        ActivationInterrupted: "Three or more attempts to upload or activate the code did not finish."
+            => "Run `kubectl lockstep why -s bank`, and check that nobody else is uploading.",
+    }
+    "Normal states" {
+        AllReplicasReady: "All voters are ready and their pods are up to date.",
+        QuorumReady: "Enough voters are ready for requests to commit.",
+        NoGenesis: "The service is not bootstrapped yet.",
+        SingleReplica: "The service has one replica and tolerates no failure.",
+        SpareReplicas: "The service tolerates the stated number of further failures.",
+        Converged: "There is nothing to do.",
+        AsExpected: "Nothing is wrong.",
+        Building: "The operator is creating or updating its objects.",
+        Bootstrapping: "The genesis is being sent to the replicas or recorded on their volume claims.",
+        WaitingForDeletion: "An object of an earlier resource with this name is still being deleted.",
+        WaitingForPods: "Kubernetes has not yet created the pods or updated their status.",
+        ReplicasStarting: "Bootstrap is waiting for all replicas to respond.",
+        Rolling: "A rollout is replacing pods one at a time, or is waiting to continue.",
+        WaitingForTurn: "Pods are outdated, but the rollout concurrency limit is reached.",
+        ReplacingMember: "A replica whose volume is lost or unreachable is being replaced.",
+        ScalingUp: "Voters are being added, one at a time.",
+        ScalingDown: "Members are being removed, followed by their pods and volume claims.",
+        NotingVolumes: "Claims are being annotated to record which volumes are on unreachable nodes.",
+        OwningVolumes: "The claims' ownership is being updated to match `spec.storage.onDelete`.",
+        GrowingVolumes: "Volume expansion is being requested or has not finished.",
+        Stopping: "`spec.replicas` is 0, and pods are still terminating.",
+        Stopped: "`spec.replicas` is 0; the members and their volumes are kept.",
+        NoEvidence: "No replica has evidence against a member.",
+        Restoring: "The service refuses clients until `spec.restore` has been imported.",
+        BackupVerified: "The newest backup is recent and verified.",
+        NoBackup: "No backup has been verified yet.",
+        CodeActivated: "The code and the limits of the spec are active.",
+        WaitingForReplicas: "No ready replica reports which code is active.",
+        FetchingCode: "The operator is fetching the code from its source and uploading it.",
+        CompilingCode: "The replicas are compiling the code, and will then activate it.",
+    }
+    "Events" {
+        Unavailable: "Requests stopped committing.",
+        Available: "Requests commit again.",
+        Ready: "Every replica is ready.",
+        TokenCreated: "The admin token Secret was created.",
+        AuthorityChanged: "The operator's CA was created, or its rotation took a step.",
+        CertificatesIssued: "Secrets received new certificates, new trusted CAs or a new owner.",
+        AdminKeyCreated: "The admin key Secret of a Byzantine service was created.",
+        AdminKeyUpdated: "The admin key Secret received the genesis, or its owner now matches \
+                `spec.storage.onDelete`.",
+        IdentitiesRecorded: "The identities of new replicas of a Byzantine service were recorded on their claims.",
+        Applied: "Objects were created or updated.",
+        ObjectsAdopted: "Objects of an earlier resource with this name, or from a backup, were adopted.",
+        StorageReset: "The StatefulSet or claims that never had a volume were deleted, to apply `spec.storage`.",
+        GenesisRecorded: "The genesis was recorded in the status.",
+        VolumesAdopted: "An earlier service's genesis and volumes were adopted.",
+        GenesisSent: "The genesis was sent to a replica.",
+        LeaderHandedOver: "The leader was asked to transfer leadership before its pod is removed.",
+        StandbyAdded: "A new replica was added as a standby.",
+        StandbyJoined: "A new replica received its genesis and slot.",
+        StandbyPromoted: "A standby was promoted to a voter.",
+        MemberRemoved: "A member was removed permanently.",
+        PodReplaced: "A pod was evicted or deleted, to be recreated from the current template.",
+        VolumeReplaced: "A claim and its pod were deleted to make way for a new replica.",
+        VolumesDeleted: "The claims of removed replicas were deleted.",
+        VolumesMarked: "The service's id was recorded on its claims.",
+        VolumesOutOfReach: "Claims were annotated with the time at which their nodes became unreachable.",
+        VolumesOwned: "The claims' ownership was updated to match `spec.storage.onDelete`.",
+        VolumesGrown: "A larger size was requested for the claims.",
+    }
+}

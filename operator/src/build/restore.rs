@@ -1,0 +1,36 @@
+//! The part of the pod template that makes replicas wait for a restore.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::EnvVar;
+use lockstep_api::resource::RestorePhase;
+
+use crate::model::validate::Service;
+
+/// The variable that makes a replica refuse clients until an import has finished.
+const AWAIT_RESTORE: &str = "LOCKSTEP_AWAIT_RESTORE";
+
+/// Makes the replicas of `set` wait for a restore, if they should.
+///
+/// An `existing` StatefulSet keeps its setting. Removing `spec.restore` therefore restarts nothing, and adopting a
+/// running service with that field does not shut out its clients.
+pub fn await_restore(mut set: StatefulSet, service: &Service, existing: Option<&StatefulSet>) -> StatefulSet {
+    let is_new = service.restore.is_some() && recorded_phase(service) != Some(RestorePhase::Refused);
+    if existing.map_or(is_new, is_awaiting) {
+        let containers =
+            set.spec.iter_mut().flat_map(|spec| &mut spec.template.spec).flat_map(|pod| &mut pod.containers);
+        for container in containers {
+            let variable = EnvVar { name: AWAIT_RESTORE.to_owned(), value: Some("true".to_owned()), value_from: None };
+            container.env.get_or_insert_default().push(variable);
+        }
+    }
+    set
+}
+
+pub fn is_awaiting(set: &StatefulSet) -> bool {
+    let containers = set.spec.iter().flat_map(|spec| &spec.template.spec).flat_map(|pod| &pod.containers);
+    containers.flat_map(|container| container.env.iter().flatten()).any(|variable| variable.name == AWAIT_RESTORE)
+}
+
+pub fn recorded_phase(service: &Service) -> Option<RestorePhase> {
+    service.status.restore.as_ref().map(|status| status.phase)
+}

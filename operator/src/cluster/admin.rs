@@ -1,0 +1,119 @@
+//! The admin calls that change a service: its members, its quota and its code.
+//!
+//! In the crash model, they go to one replica with the admin certificate or the token. In the Byzantine model, they are
+//! signed with the admin key, go to any replica that cooperates, and count only with a receipt.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use lockstep_client::{
+    Activation, AdminClient, Client, ClientError, ClientOptions, Credentials, Routes, SignedAdmin, SignedAdminError,
+};
+use lockstep_types::{Change, CodeId, CodeLimits, Epoch};
+
+use crate::cluster::error::Error;
+use crate::cluster::replicas::Link;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
+
+/// The timeout for setting the quota in the crash model. It is short because the call delays the rest of the reconcile.
+const QUOTA_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause before a signed activation is repeated because the service is busy.
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The means to change one service.
+pub enum Admin {
+    /// One replica.
+    Direct(Link),
+    /// Replicas that all use TLS or all use plaintext, and the admin's credentials.
+    Signed(Vec<Link>, Box<Credentials>),
+}
+
+impl Admin {
+    /// Returns `None` if an address or the credentials are missing. `ordinal` is the pod to call in the crash model.
+    pub fn new(service: &Service, observed: &Observed, ordinal: usize) -> Option<Self> {
+        if observed.byzantine.is_none() {
+            return observed.link(ordinal).map(Admin::Direct);
+        }
+        let credentials = observed.admin_key.credentials(service.recorded.as_ref()?)?;
+        let running = observed.replicas().filter(|(_, replica)| replica.service.is_some());
+        // A client has one transport. While the pods differ, it takes the larger group.
+        let links = running.filter_map(|(ordinal, _)| observed.link(ordinal));
+        let (tls, plain): (Vec<_>, Vec<_>) = links.partition(|link| link.certificates.is_some());
+        Some(Admin::Signed(if tls.len() >= plain.len() { tls } else { plain }, Box::new(credentials)))
+    }
+
+    /// Applies `change`, and returns once it has settled. A change that is already in effect succeeds. Otherwise the
+    /// service rejects it unless the membership is still at `epoch`.
+    pub async fn change_members(&self, change: Change, epoch: Epoch) -> Result<(), Error> {
+        match self.connect()? {
+            Connection::Direct(replica) => replica.change_members(change, epoch).await.map_err(Error::Replica)?,
+            Connection::Signed(admin) => admin.change_members(change, epoch).await.map_err(signed_error)?,
+        };
+        Ok(())
+    }
+
+    /// Sets the quota. `None` selects the automatic one. Idempotent.
+    pub async fn set_quota(&self, bytes: Option<NonZeroU64>) -> Result<(), Error> {
+        match self.connect()? {
+            Connection::Direct(to) => to.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await.map_err(Error::Replica),
+            Connection::Signed(admin) => admin.set_quota(bytes).await.map_err(signed_error),
+        }
+    }
+
+    /// Stores code in the service. A Byzantine service does not check it.
+    pub async fn upload_code(&self, id: CodeId, packed: Vec<u8>) -> Result<(), Error> {
+        match self.connect()? {
+            Connection::Direct(replica) => replica.upload_code(id, packed.into()).await.map_err(Error::Replica),
+            Connection::Signed(admin) => admin.upload_code(id, packed.into()).await.map_err(signed_error),
+        }
+    }
+
+    /// Activates stored code, and waits for as long as the replicas compile it. The caller must limit that time.
+    pub async fn activate_code(&self, id: CodeId, limits: CodeLimits) -> Result<Activation, Error> {
+        match self.connect()? {
+            Connection::Direct(to) => to.activate_code_and_wait(id, limits, || true).await.map_err(Error::Replica),
+            Connection::Signed(admin) => loop {
+                match admin.activate_code(id, limits).await.map_err(signed_error)? {
+                    Activation::Compiling { .. } => tokio::time::sleep(BUSY_PAUSE).await,
+                    activation => return Ok(activation),
+                }
+            },
+        }
+    }
+
+    fn connect(&self) -> Result<Connection, Error> {
+        match self {
+            Admin::Direct(link) => link.connect().map(Connection::Direct).map_err(Error::Replica),
+            Admin::Signed(links, credentials) => {
+                let addresses: Vec<_> = links.iter().map(|link| link.address.clone()).collect();
+                // The client gets every pod, and must not connect to any other address that a replica suggests.
+                let routes = addresses.iter().filter_map(|address| Some((address.clone(), address.parse().ok()?)));
+                let routes = Routes::new(routes).exclusive();
+                let routes = links.first().map_or(routes.clone(), |link| link.secure(routes));
+                let options = ClientOptions { routes, ..ClientOptions::new(&addresses) };
+                let client = Client::connect_signed(options, Credentials::clone(credentials));
+                let admin = client.map_err(|error| signed_error(error.into()))?.signed_admin();
+                Ok(Connection::Signed(admin.expect("the client has credentials")))
+            }
+        }
+    }
+}
+
+enum Connection {
+    Direct(AdminClient),
+    Signed(SignedAdmin),
+}
+
+/// A timeout quotes the last response of each replica. That text changes, and a faulty replica chooses its own, so it
+/// stays out of the status.
+fn signed_error(error: SignedAdminError) -> Error {
+    match error {
+        SignedAdminError::Unconfirmed { .. }
+        | SignedAdminError::Client(ClientError::NeverSent { .. } | ClientError::Unanswered { .. }) => {
+            tracing::warn!(error = ?error.to_string(), "signed request timed out");
+            Error::Signed("no replica confirmed it in time".to_owned())
+        }
+        other => Error::Signed(other.to_string()),
+    }
+}

@@ -1,0 +1,20 @@
+//! The calls to the API server and to replicas, and the limits, caches and metrics that all reconciles share.
+
+pub mod admin;
+pub mod admission;
+pub mod backups;
+pub mod client;
+pub mod context;
+pub mod epochs;
+pub mod error;
+pub mod events;
+#[cfg(test)]
+pub mod fake_api;
+pub mod fetch_slots;
+pub mod introductions;
+pub mod link;
+pub mod metrics;
+pub mod read;
+pub mod replicas;
+pub mod report;
+pub mod rollout_limit;

@@ -1,0 +1,198 @@
+//! The problems of a service whose replicas run: exhausted resources, failing timers and unsafe settings.
+//!
+//! The messages contain limits but no current figures, so they stay the same for as long as the problem does.
+//!
+//! A memory limit that is too low for the code is reported, not refused. A refusal would leave such an existing service
+//! unmanaged after an upgrade, and could not see a limit that a LimitRange adds.
+
+use std::time::Duration;
+
+use lockstep_api::quantity::Amount;
+use lockstep_api::reason::Reason;
+use lockstep_client::{ConnectionLimitSource, StatusReport, Usage, WarningKind};
+
+use crate::build::CONTAINER;
+use crate::model::observed::Observed;
+use crate::model::problem::{Problem, quoted};
+use crate::model::validate::Service;
+
+/// The time for which corruption is reported after it was found. The alerts use the same.
+const CORRUPTION_REPORTED_FOR: Duration = Duration::from_secs(3600);
+/// The stack memory that a call of WebAssembly code can touch before it exceeds its call depth.
+const GUEST_STACK_BYTES: u64 = 128 << 20;
+
+/// Returns the problems, most severe first.
+pub fn warnings(service: &Service, observed: &Observed) -> Vec<Problem> {
+    [
+        (Reason::DiskNearlyFull, disk(service, observed)),
+        (Reason::QuotaNearlyFull, quota(service, observed)),
+        (Reason::ConnectionLimitReached, connections(service, observed)),
+        (Reason::SnapshotsFailing, snapshots(service, observed)),
+        (Reason::TimersFailing, timers(service, observed)),
+        (Reason::ReplicaWarning, limits(service, observed)),
+        (Reason::MemoryLimitTooLow, memory(service, observed)),
+        (Reason::ForeignPods, lookalikes(observed)),
+    ]
+    .into_iter()
+    .filter_map(|(reason, message)| Some(Problem { reason, message: message? }))
+    .collect()
+}
+
+/// Returns a message about the replicas that have recently found corrupt files.
+pub fn corruption(service: &Service, observed: &Observed) -> Option<String> {
+    let found = reports(service, observed).filter_map(|(ordinal, report)| {
+        let found = report.corruption.as_ref().filter(|found| found.last_found < CORRUPTION_REPORTED_FOR)?;
+        Some(format!(
+            "{} found corrupt data and repairs it by itself: {}",
+            service.pod_name(ordinal),
+            quoted(&found.last)
+        ))
+    });
+    let found: Vec<String> = found.collect();
+    let remedy = "check the node's disk, and replace the replica if this recurs";
+    (!found.is_empty()).then(|| format!("{}; {remedy}", found.join("; ")))
+}
+
+/// Returns the reports of this service's replicas.
+fn reports<'a>(service: &Service, observed: &'a Observed) -> impl Iterator<Item = (usize, &'a StatusReport)> {
+    let id = service.recorded.as_ref().map(|genesis| genesis.service);
+    let all = observed.details.reports.iter().map(|(ordinal, report)| (*ordinal, report));
+    all.filter(move |(_, report)| id.is_some() && report.status.service == id)
+}
+
+/// Returns the names of the pods whose reports `match`, unless there are none.
+fn pods_where(service: &Service, observed: &Observed, matches: impl Fn(&StatusReport) -> bool) -> Option<String> {
+    let pods = reports(service, observed).filter(|(_, report)| matches(report));
+    let pods: Vec<String> = pods.map(|(ordinal, _)| service.pod_name(ordinal)).collect();
+    (!pods.is_empty()).then(|| pods.join(", "))
+}
+
+fn is_disk_low(report: &StatusReport) -> bool {
+    report.usage.is_some_and(|usage| usage.disk_low)
+}
+
+fn disk(service: &Service, observed: &Observed) -> Option<String> {
+    let pods = pods_where(service, observed, is_disk_low)?;
+    Some(format!(
+        "the disk of {pods} is nearly full, so writes that do not shrink the state may be refused; delete data, or \
+         raise spec.storage.size"
+    ))
+}
+
+fn quota(service: &Service, observed: &Observed) -> Option<String> {
+    let usage = match &observed.byzantine {
+        Some(facts) => facts.usage,
+        None => reports(service, observed).max_by_key(|(_, report)| report.status.applied)?.1.usage,
+    };
+    let usage = usage.filter(Usage::is_nearly_full)?;
+    let raise = match usage.quota_automatic {
+        true => "raise the memory limit in spec.pod.resources and spec.storage.size, from which the quota is derived",
+        false => "raise spec.quota",
+    };
+    // A delete frees nothing in the etcd machine until the history is compacted.
+    let shrink = match service.machine.as_str() {
+        lockstep_types::Genesis::ETCD => "compact the history with etcdctl or spec.etcd.compaction",
+        _ => "delete data",
+    };
+    Some(format!(
+        "the state has reached {}% of its quota of {}, above which writes that grow it are refused; {shrink}, or \
+         {raise}",
+        Usage::NEARLY_FULL_PERCENT,
+        mebibytes(usage.quota_bytes?)
+    ))
+}
+
+fn connections(service: &Service, observed: &Observed) -> Option<String> {
+    let limited = |report: &StatusReport| report.connections.filter(|connections| connections.is_limited());
+    let pods = pods_where(service, observed, |report| limited(report).is_some())?;
+    let first = reports(service, observed).find_map(|(_, report)| limited(report))?;
+    let raise = match first.limit_source {
+        ConnectionLimitSource::Memory => "raise the memory limit in spec.pod.resources",
+        ConnectionLimitSource::OpenFiles => "raise the container runtime's limit on open files",
+        _ => "add replicas",
+    };
+    Some(format!(
+        "{pods} reached the limit of {} client connections and refuses new ones; let clients share connections, or \
+         {raise}",
+        first.limit
+    ))
+}
+
+fn snapshots(service: &Service, observed: &Observed) -> Option<String> {
+    let pods = pods_where(service, observed, |it| it.status.snapshots.trouble.is_some() && !is_disk_low(it))?;
+    Some(format!(
+        "{pods} cannot write or fetch snapshots, so its log is not compacted; kubectl lockstep why shows the error; if \
+         the disk is full, raise spec.storage.size"
+    ))
+}
+
+fn timers(service: &Service, observed: &Observed) -> Option<String> {
+    pods_where(service, observed, |report| report.timer_failure.as_ref().is_some_and(|failure| failure.is_recent()))?;
+    Some("a timer handler fails and is retried; kubectl lockstep why shows the error; upgrade the code".to_owned())
+}
+
+fn warns_of(report: &StatusReport, kind: WarningKind) -> bool {
+    report.warnings.iter().any(|warning| warning.kind == kind && warning.needs_action())
+}
+
+/// The replicas' own messages have figures that change, so they are not quoted.
+fn limits(service: &Service, observed: &Observed) -> Option<String> {
+    let describe = |kind: &WarningKind| {
+        let pods = pods_where(service, observed, |report| warns_of(report, *kind))?;
+        Some(format!("{pods} {}; {}", kind.summary(), kind.remedy()))
+    };
+    let found: Vec<String> = WarningKind::ALL.iter().filter_map(describe).collect();
+    (!found.is_empty()).then(|| found.join("; "))
+}
+
+/// Returns true if the ready voters commit nothing. `spare` is the number of them that the quorum can do without.
+pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool {
+    let Some(genesis) = &service.recorded else { return false };
+    let ready_with = |kinds: &[WarningKind]| -> Vec<usize> {
+        let found = reports(service, observed).filter(|(_, report)| kinds.iter().any(|kind| warns_of(report, *kind)));
+        found.map(|(at, _)| at).filter(|at| observed.is_ready(*at, genesis)).collect()
+    };
+    // A Byzantine leader may lie.
+    let leader = observed.leader(genesis).filter(|_| observed.byzantine.is_none());
+    ready_with(&[WarningKind::Progress, WarningKind::DiskStalled]).len() > spare
+        || leader.is_some_and(|leader| ready_with(&[WarningKind::Progress]).contains(&leader))
+}
+
+/// Every replica executes the same request, and executes it again after a restart. A limit that one call can exceed
+/// therefore stops the whole service.
+fn memory(service: &Service, observed: &Observed) -> Option<String> {
+    let guest = service.code.as_ref()?.limits.memory_bytes;
+    let specified = service.pod.resources.as_ref().and_then(|resources| resources.limits.as_ref()?.get("memory"));
+    // A LimitRange can set a limit that the resource does not name.
+    let containers = observed.details.pods.values().flat_map(|pod| &pod.spec).flat_map(|spec| &spec.containers);
+    let mut own = containers.filter(|container| container.name == CONTAINER);
+    let limit = specified.or_else(|| own.find_map(|it| it.resources.as_ref()?.limits.as_ref()?.get("memory")))?;
+    let needed = guest.saturating_add(GUEST_STACK_BYTES);
+    (Amount::parse(&limit.0)?.bytes()? <= needed).then(|| {
+        format!(
+            "the pods' memory limit is {}, but one call may use {} including its stack, so one request can get every \
+             replica killed; raise the limit in spec.pod.resources to that plus the size of the state, or lower \
+             spec.stateMachine.wasm.limits.memory",
+            limit.0,
+            mebibytes(needed)
+        )
+    })
+}
+
+fn lookalikes(observed: &Observed) -> Option<String> {
+    let names: Vec<&str> = observed.lookalikes.keys().map(String::as_str).take(10).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "pod {} is not a replica but has the replicas' labels, so the Services select it; delete it, or remove its \
+             label app.kubernetes.io/component",
+            names.join(", ")
+        )
+    })
+}
+
+fn mebibytes(bytes: u64) -> String {
+    if bytes >= 1 << 20 { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") }
+}
+
+#[cfg(test)]
+mod tests;

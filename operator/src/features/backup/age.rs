@@ -1,0 +1,129 @@
+//! Reads the age of a service's archive from its store, with a Job that lists it every few minutes.
+//!
+//! A running archiver proves nothing: it may be retrying, or writing segments to which no backup leads. The listing
+//! shows what a restore would find, and works with the images of earlier releases too.
+
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use lockstep_api::resource::{ArchiveStatus, BackupSettings};
+use serde_json::Value;
+
+use super::archiver::Archiver;
+use super::cluster::Cluster;
+use super::job::{self, Found, Progress};
+use super::plan::Step;
+use super::task::Task;
+use crate::cluster::error::Error;
+use crate::model::object::controller;
+use crate::model::validate::Service;
+
+/// The time between two checks, and the time that one may take.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// The time between two checks while the archive is stale.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The age above which the archive is stale. The archiver uploads every ten seconds.
+const STALE_SECONDS: i64 = 120;
+/// The time after which Kubernetes deletes a Job that was left behind.
+const LEFT_JOB_SECONDS: i32 = 600;
+
+fn job_name(service: &Service) -> String {
+    format!("{}-archive-age", service.name)
+}
+
+/// Takes the next step of the check, and updates `status`.
+pub async fn check(
+    cluster: &Cluster<'_>,
+    archiver: &Archiver,
+    status: &mut Option<ArchiveStatus>,
+    now: &Time,
+) -> Result<(), Error> {
+    // The checks begin once an archiver has run, and go on while it is down.
+    if *archiver == Archiver::Absent || (status.is_none() && *archiver != Archiver::Running) {
+        *status = None;
+        return Ok(());
+    }
+    let job = cluster.job(&job_name(cluster.service), now).await?;
+    let step = plan(cluster.service, job.as_ref(), status, now);
+    cluster.carry_out(&[], step.into_iter().collect()).await
+}
+
+/// Returns the change to the Job. Its result enters `status`, and a later reconcile that finds it there deletes it.
+pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveStatus>, now: &Time) -> Option<Step> {
+    let (name, checked) = (job_name(service), status.as_ref().and_then(|status| status.check_time.clone()));
+    let Some(job) = job else {
+        let interval = if status.as_ref().and_then(problem).is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
+        let is_due = checked.is_none_or(|checked| now.0.duration_since(checked.0).unsigned_abs() >= interval);
+        let (store, id) = (&service.backup.as_ref()?.store, service.recorded.as_ref()?.service.to_string());
+        let (owner, task) = (service.owner.clone(), Task::List { store, service: &id });
+        return is_due.then(|| Step::Start(Box::new(job::build(service, name, owner, &task, Some(LEFT_JOB_SECONDS)))));
+    };
+    if controller(&job.metadata).is_none_or(|owner| owner.uid != service.owner.uid) {
+        status.get_or_insert_default().error = Some(format!("Job {name} belongs to something else; delete it"));
+        return None;
+    }
+    let began = job.metadata.creation_timestamp.clone()?;
+    if checked.as_ref() == Some(&began) {
+        return Some(Step::DeleteJob(name));
+    }
+    let listed = match &job.progress {
+        Progress::Succeeded(report) => Ok(report),
+        Progress::Failed(cause) => Err(cause.as_str()),
+        _ if job.age < CHECK_INTERVAL => return None,
+        Progress::Stuck { cause, .. } | Progress::Retrying(cause) => Err(cause.as_str()),
+        Progress::Running => Err("it did not end in time"),
+    };
+    let status = status.get_or_insert_default();
+    match listed {
+        Ok(report) => {
+            let until = archived_until(report);
+            status.error = match &until {
+                None => Some("the store has no archive to which a backup leads".to_owned()),
+                Some(until) if until.0.duration_since(now.0).as_secs() > STALE_SECONDS => {
+                    Some("its times lie in the future and cannot show its age; check the clocks".to_owned())
+                }
+                Some(_) => None,
+            };
+            status.archived_until = until.or(status.archived_until.take());
+            status.chain_from_height = report["archives"][0]["chainFromHeight"].as_i64();
+            status.store_nearly_full = report["storeNearlyFull"] == true;
+        }
+        Err(cause) => status.error = Some(format!("Job {name} cannot read the store: {cause}")),
+    }
+    status.age_seconds = status.archived_until.as_ref().map(|until| began.0.duration_since(until.0).as_secs().max(0));
+    status.check_time = Some(began);
+    None
+}
+
+/// Reads the end of the archive from the report of `backup list`, in the whole seconds that a status stores.
+fn archived_until(report: &Value) -> Option<Time> {
+    let text = match report.get("archives") {
+        Some(archives) => &archives[0]["archivedUntil"],
+        // Release 0.1.1 has only ranges. One without a duration is a single backup.
+        None => &report["ranges"].as_array()?.iter().rfind(|range| range["fromTime"] != range["toTime"])?["toTime"],
+    };
+    Timestamp::from_second(text.as_str()?.parse::<Timestamp>().ok()?.as_second()).ok().map(Time)
+}
+
+/// Says why the archive is stale, if it is.
+pub fn problem(status: &ArchiveStatus) -> Option<String> {
+    let is_old = status.age_seconds > Some(STALE_SECONDS);
+    let cause = status.error.as_deref().or(is_old.then_some("the archiver's log has the cause"))?;
+    Some(match &status.archived_until {
+        Some(until) => format!("the archive is stale, so a restore may lose the writes since {}; {cause}", until.0),
+        None => format!("the archive is stale; {cause}"),
+    })
+}
+
+/// Says what the certified chain lacks. A gap never closes, so the spec can accept it.
+pub fn chain_problem(settings: &BackupSettings, status: &ArchiveStatus) -> Option<String> {
+    match status.chain_from_height {
+        _ if !settings.chain => None,
+        None => Some("the certified chain ends before the archive; the archiver's log has the cause".to_owned()),
+        Some(from) if from <= settings.chain_from_height.unwrap_or(1) => None,
+        Some(from) => Some(format!(
+            "the certified chain lacks blocks below {from}; to accept that, set spec.backup.chainFromHeight to {from}"
+        )),
+    }
+}

@@ -1,0 +1,155 @@
+//! Takes, verifies and prunes the backups of a service, and keeps its archiver running. [`restore`] fills a new one.
+//!
+//! The work is done by Jobs that run `lockstep backup` from the service's image, so the operator never holds a state
+//! or reads the storage credentials. Each `ReplicatedServiceBackup` goes through up to four Jobs ([`plan`]), whose
+//! results are their pods' termination messages ([`job`]). The [`schedule`] only creates such resources. A further
+//! Job reads the [`age`] of the archive.
+//!
+//! The image may be of an earlier release, so a command gets a newer option only if a newer field asks for it.
+//!
+//! Everything is derived from the resources and the Jobs, and every command may be repeated, so the operator can
+//! restart at any point. A failure here appears in the status ([`health`]) and never fails the reconcile. A service
+//! without backups causes no request.
+
+mod age;
+mod archiver;
+mod cluster;
+mod health;
+mod job;
+mod plan;
+mod pod;
+pub mod restore;
+mod retention;
+mod schedule;
+mod status;
+mod task;
+pub mod watch;
+
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use lockstep_api::backup::{Phase, ReplicatedServiceBackup};
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::BackupSummary;
+
+use crate::cluster::context::Context;
+use crate::cluster::error::Error;
+use crate::cluster::metrics::Metrics;
+use crate::cluster::report;
+use crate::model::observed::Observed;
+use crate::model::validate::Service;
+use archiver::Archiver;
+use cluster::Cluster;
+pub use health::Health;
+use plan::Step;
+
+/// The delay of the next reconcile after a step. No watch event marks its effect.
+const AFTER_STEP: Duration = Duration::from_millis(200);
+
+/// What the operator remembers about the backups of one service. It only saves time and requests.
+#[derive(Debug, Default)]
+pub struct State {
+    /// The delay after which the service should be reconciled again.
+    pub recheck: Option<Duration>,
+    /// True once the Job of a completed restore is known to be gone.
+    restore_job_is_gone: bool,
+}
+
+/// The backups' part of the service's status.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The value of `status.backup`.
+    pub summary: Option<BackupSummary>,
+    /// The BackedUp condition.
+    pub health: Option<Health>,
+}
+
+impl Report {
+    /// Updates the service's metrics. Only a service with a schedule has a health, because an alert rests on it.
+    pub fn export(&self, metrics: &Metrics, service: &Service) {
+        let is_scheduled = service.backup.as_ref().is_some_and(|settings| settings.schedule.is_some());
+        let is_good = self.health.as_ref().filter(|_| is_scheduled).map(Health::is_good);
+        let time = self.summary.as_ref().and_then(|summary| summary.last_backup_time.as_ref());
+        let archived = self.summary.as_ref().and_then(|summary| summary.archive.as_ref()?.archived_until.as_ref());
+        let [time, archived] = [time, archived].map(|time| time.map(|time| time.0.as_second()));
+        metrics.set_backups(&service.namespace, &service.name, is_good, time, archived);
+    }
+}
+
+/// Takes the next steps without waiting for anything. Nothing starts while the service `is_restoring`.
+pub async fn step(
+    context: &Context,
+    service: &Service,
+    observed: &Observed,
+    is_restoring: bool,
+    state: &mut State,
+) -> Report {
+    // The summary outlives `spec.backup` until the archiver is gone.
+    if service.backup.is_none() && service.status.backup.is_none() && !context.backups.has_unfinished(service) {
+        return Report::default();
+    }
+    let has_quorum = service.recorded.as_ref().is_some_and(|genesis| {
+        observed.members_are_known(genesis)
+            && observed.ready(genesis) >= observed.members(genesis).configuration.quorum()
+    });
+    let is_available = has_quorum && !is_restoring && !service.is_stopped();
+    run(&Cluster { context, service }, is_available, &report::now(), state).await
+}
+
+async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut State) -> Report {
+    let service = cluster.service;
+    let archiver = archiver::reconcile(cluster, now).await;
+    // The snapshot of the first backup would let the replicas drop blocks that the chain does not have yet.
+    let awaits_chain =
+        archiver::precedes_backups(service) && matches!(archiver, Ok(Archiver::Absent | Archiver::Starting));
+    let advanced = advance(cluster, is_available && !awaits_chain, now, state).await;
+    let Some(settings) = &service.backup else {
+        return Report { summary: service.status.backup.clone().filter(|_| archiver.is_err()), health: None };
+    };
+    let mut summary = health::summary(service, settings, advanced.as_deref().unwrap_or_default(), now);
+    let archiver = match archiver {
+        Ok(archiver) => age::check(cluster, &archiver, &mut summary.archive, now).await.map(|()| archiver.problem()),
+        Err(error) => Err(error),
+    };
+    let health = match (advanced, archiver) {
+        (Ok(backups), Ok(archiver)) => health::assess(service, settings, &summary, &backups, archiver, now),
+        (Err(error), _) | (_, Err(error)) => {
+            Health { reason: Reason::BackupsUnavailable, message: cluster::explain(&error) }
+        }
+    };
+    Report { summary: Some(summary), health: Some(health) }
+}
+
+/// Advances the service's backups, and returns them as they were before, oldest first.
+async fn advance(
+    cluster: &Cluster<'_>,
+    is_available: bool,
+    now: &Time,
+    state: &mut State,
+) -> Result<Vec<ReplicatedServiceBackup>, Error> {
+    let (service, backups) = (cluster.service, cluster.backups().await?);
+    let current = plan::current(&backups);
+    let job = match current.and_then(plan::job_name) {
+        Some(name) => cluster.job(&name, now).await,
+        None => Ok(None),
+    };
+    let result = async {
+        let job = job?;
+        let steps = plan::plan(service, &backups, job.as_ref().map(|job| &job.progress), is_available, now);
+        state.recheck = if steps.is_empty() { job.map(|job| job.recheck()) } else { Some(AFTER_STEP) };
+        cluster.carry_out(&backups, steps).await
+    };
+    match result.await {
+        Err(error) if !error.is_conflict() => {
+            state.recheck = None;
+            // A manual backup of a service without `spec.backup` has no other place for the error.
+            let started = current.filter(|backup| backup.phase() != Phase::Pending);
+            let note: Option<Step> = started.and_then(|backup| plan::note(backup, Some(cluster::explain(&error))));
+            cluster.carry_out(&backups, note.into_iter().collect()).await.and(Err(error))
+        }
+        Ok(()) | Err(_) => Ok(backups),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,297 @@
+//! Decides the next steps for the backups of one service. The functions are pure.
+//!
+//! One backup runs at a time, and has a Job in each of the phases Running, Verifying and Pruning. The result of a Job
+//! is recorded before the Job is deleted. Only a scheduled backup that has been verified leads to pruning.
+//!
+//! With an archive, Verifying has a second Job, which replays the blocks since the previous backup. Its failure does
+//! not fail the new backup, which is then needed all the more.
+
+use std::time::Duration;
+
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::{Resource, ResourceExt};
+use lockstep_api::backup::{self, BackupStatus, Phase, ReplayStatus, ReplicatedServiceBackup as Backup};
+use serde_json::Value;
+
+use super::job::{self, Progress, START_TIMEOUT};
+use super::retention;
+use super::schedule::{self, is_scheduled};
+use super::task::Task;
+use crate::model::validate::Service;
+
+/// The time that the archiver gets to upload the blocks up to a new backup.
+const REPLAY_DELAY: Duration = Duration::from_secs(15);
+/// The further time that it gets, once, if the replay ended below that backup.
+const REPLAY_GRACE: Duration = Duration::from_secs(120);
+/// The number of resources that are kept of scheduled backups that stored nothing.
+const FAILURES_KEPT: usize = 3;
+/// The time for which a failed Job and its logs are kept.
+const FAILED_JOB_SECONDS: i32 = 3600;
+
+/// One write to the API server.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Create the resource of a scheduled backup.
+    Create(Box<Backup>),
+    /// Write the status of the backup with this name.
+    Record(String, Box<BackupStatus>),
+    /// Delete the resource with this name. Its data stays.
+    Delete(String),
+    /// Create this Job.
+    Start(Box<Job>),
+    /// Delete the Job with this name.
+    DeleteJob(String),
+}
+
+/// Returns the backup that has started, or else the oldest that waits. `backups` are sorted by age.
+pub fn current(backups: &[Backup]) -> Option<&Backup> {
+    backups.iter().filter(|backup| !backup.is_finished()).min_by_key(|backup| backup.phase() == Phase::Pending)
+}
+
+/// Returns the name of the Job for the backup's phase. It fits in a label.
+pub fn job_name(backup: &Backup) -> Option<String> {
+    let step = match backup.phase() {
+        Phase::Running => "create",
+        Phase::Verifying => match replay(backup) {
+            None => "verify",
+            Some(ReplayStatus { height: None, .. }) => "replay",
+            Some(_) => "repeat",
+        },
+        Phase::Pruning => "prune",
+        _ => return None,
+    };
+    let start: String = backup.name_any().replace('.', "-").chars().take(46).collect();
+    Some(format!("{start}-{step}-{}", schedule::suffix(backup)))
+}
+
+/// Returns the replay, if that is the backup's current step.
+fn replay(backup: &Backup) -> Option<&ReplayStatus> {
+    backup.status.as_ref().filter(|status| status.phase == Phase::Verifying && status.verified)?.replay.as_ref()
+}
+
+/// Returns the steps, in order. `job` is the progress of the Job of the [`current`] backup, if that exists.
+pub fn plan(
+    service: &Service,
+    backups: &[Backup],
+    job: Option<&Progress>,
+    is_available: bool,
+    now: &Time,
+) -> Vec<Step> {
+    let Some(backup) = current(backups) else {
+        let is_new = |due: &Backup| is_available && backups.iter().all(|backup| backup.name_any() != due.name_any());
+        let due = schedule::due(service, now).map(|(due, _)| due).filter(is_new);
+        return due.map(|due| Step::Create(Box::new(due))).into_iter().chain(old_failures(service, backups)).collect();
+    };
+    let mut steps = match job_name(backup) {
+        None => start(service, backup, is_available, now).into_iter().collect(),
+        Some(name) => Running { service, backups, backup, job: name, now }.next(job),
+    };
+    let queued =
+        backups.iter().filter(|other| other.phase() == Phase::Pending && other.name_any() != backup.name_any());
+    steps.extend(queued.filter_map(|other| note(other, Some("waiting for an earlier backup".to_owned()))));
+    steps
+}
+
+/// Returns the step that sets the backup's message, unless it has that message.
+pub fn note(backup: &Backup, message: Option<String>) -> Option<Step> {
+    let is_known = backup.status.as_ref().is_some_and(|status| status.message == message);
+    (!is_known).then(|| record(backup, |status| status.message = message))
+}
+
+fn record(backup: &Backup, change: impl FnOnce(&mut BackupStatus)) -> Step {
+    let mut status = backup.status.clone().unwrap_or_default();
+    status.message = None;
+    change(&mut status);
+    Step::Record(backup.name_any(), Box::new(status))
+}
+
+/// Ends a backup. It has completed if it is verified, even if pruning then fails.
+fn finish(status: &mut BackupStatus, message: Option<String>, now: &Time) {
+    status.phase = if status.verified { Phase::Completed } else { Phase::Failed };
+    (status.message, status.completion_time) = (message, Some(now.clone()));
+}
+
+/// Starts a pending backup. Its store is recorded, so that a change of the spec cannot separate its Jobs.
+fn start(service: &Service, backup: &Backup, is_available: bool, now: &Time) -> Option<Step> {
+    let fail = |message: String| Some(record(backup, |status| finish(status, Some(message), now)));
+    if let Err(errors) = backup::validate(backup) {
+        return fail(errors.join("; "));
+    }
+    let Some(store) = backup.spec.store.as_ref().or(service.backup.as_ref().map(|settings| &settings.store)) else {
+        return fail(
+            "the backup has no store; create another with spec.store, or set the service's spec.backup".into(),
+        );
+    };
+    let Some(genesis) = service.recorded.as_ref().filter(|_| is_available) else {
+        return note(backup, Some("waiting until the service is available".to_owned()));
+    };
+    Some(record(backup, |status| {
+        (status.phase, status.start_time, status.store) = (Phase::Running, Some(now.clone()), Some(store.clone()));
+        status.service_id = Some(genesis.service.to_string());
+        status.backup_name = Some(schedule::stored_name(service, backup));
+    }))
+}
+
+fn old_failures(service: &Service, backups: &[Backup]) -> impl Iterator<Item = Step> {
+    let failed = backups.iter().rev().filter(move |backup| is_scheduled(service, backup) && !is_stored(backup));
+    failed.skip(FAILURES_KEPT).map(|backup| Step::Delete(backup.name_any()))
+}
+
+fn is_stored(backup: &Backup) -> bool {
+    backup.status.as_ref().is_some_and(|status| status.digest.is_some())
+}
+
+/// A backup that has started.
+struct Running<'a> {
+    service: &'a Service,
+    backups: &'a [Backup],
+    backup: &'a Backup,
+    /// The name of the Job for its phase.
+    job: String,
+    now: &'a Time,
+}
+
+impl Running<'_> {
+    fn next(&self, job: Option<&Progress>) -> Vec<Step> {
+        let (backup, delete_job) = (self.backup, Step::DeleteJob(self.job.clone()));
+        let Some(task) = self.task() else {
+            // Pruning may be suspended, or the schedule may have been removed since the verification.
+            let changed = "the service was replaced while the backup was running".to_owned();
+            return vec![self.finish(Some(changed).filter(|_| backup.phase() != Phase::Pruning)), delete_job];
+        };
+        match job {
+            None if replay(backup).is_some_and(|replay| replay.start_time.as_ref() > Some(self.now)) => Vec::new(),
+            None => {
+                let (owner, ttl) = (backup.controller_owner_ref(&()).unwrap_or_default(), Some(FAILED_JOB_SECONDS));
+                vec![Step::Start(Box::new(job::build(self.service, self.job.clone(), owner, &task, ttl)))]
+            }
+            Some(Progress::Running) => note(backup, None).into_iter().collect(),
+            Some(Progress::Stuck { cause, waited }) if *waited >= START_TIMEOUT => vec![self.fail(cause), delete_job],
+            Some(Progress::Stuck { cause, .. } | Progress::Retrying(cause)) => {
+                note(backup, Some(format!("Job {}: {cause}", self.job))).into_iter().collect()
+            }
+            Some(Progress::Failed(error)) => vec![self.fail(error)],
+            Some(Progress::Succeeded(report)) => [self.conclude(report), vec![delete_job]].concat(),
+        }
+    }
+
+    /// Returns the command of the phase, unless it no longer applies to the service.
+    fn task(&self) -> Option<Task<'_>> {
+        let status = self.backup.status.as_ref()?;
+        let (store, name, id) = (status.store.as_ref()?, status.backup_name.as_deref()?, status.service_id.as_deref()?);
+        let is_same_service = self.service.recorded.as_ref().is_some_and(|genesis| genesis.service.to_string() == id);
+        match status.phase {
+            Phase::Running => is_same_service.then_some(Task::Create { store, name }),
+            Phase::Verifying => Some(match replay(self.backup) {
+                Some(replay) => Task::Replay { store, service: id, from: replay.from_backup.as_deref()? },
+                None => Task::Verify { store, name, digest: status.digest.as_deref()? },
+            }),
+            _ => {
+                let settings = self.service.backup.as_ref().filter(|it| it.schedule.is_some() && it.store == *store)?;
+                let stored: Vec<_> = self.siblings().map(|(_, status)| status).collect();
+                let (keep, keep_for) = (retention::keep(settings, &stored, self.now), settings.keep_for.as_deref());
+                let prefix = schedule::prefix(self.service).filter(|_| is_same_service)?;
+                let is_clear = retention::ambiguity(settings, self.now).is_none();
+                is_clear.then_some(Task::Prune { store, service: id, prefix, keep, keep_for })
+            }
+        }
+    }
+
+    /// Returns the scheduled backups in this backup's store, newest first.
+    fn siblings(&self) -> impl Iterator<Item = (String, &BackupStatus)> {
+        let store = self.backup.status.as_ref().and_then(|status| status.store.as_ref());
+        let stored = self.backups.iter().rev().filter(|backup| is_scheduled(self.service, backup) && is_stored(backup));
+        let statuses = stored.filter_map(|backup| Some((backup.name_any(), backup.status.as_ref()?)));
+        statuses.filter(move |(_, status)| status.store.as_ref() == store)
+    }
+
+    /// Plans the replay if the service archives to this backup's store. A backup from before the archive has no
+    /// `replay`, and is not expected to lead anywhere.
+    fn plan_replay(&self, own: &BackupStatus) -> Option<ReplayStatus> {
+        self.service
+            .backup
+            .as_ref()
+            .filter(|settings| settings.archive && Some(&settings.store) == own.store.as_ref())?;
+        let statuses = self.backups.iter().filter_map(|backup| backup.status.as_ref());
+        let earlier = statuses.filter(|it| it.verified && it.store == own.store && it.service_id == own.service_id);
+        let mut replay = ReplayStatus::default();
+        if let Some(previous) = earlier.max_by_key(|it| it.height).filter(|previous| previous.replay.is_some()) {
+            (replay.from_backup, replay.start_time) =
+                (previous.backup_name.clone(), Some(Time(self.now.0 + REPLAY_DELAY)));
+        }
+        Some(replay)
+    }
+
+    /// Records the height that the replay has reached, or its error.
+    fn conclude_replay(&self, result: Result<i64, &str>) -> Step {
+        record(self.backup, |status| {
+            let (goal, replay) = (status.height.unwrap_or_default(), status.replay.get_or_insert_default());
+            let is_first = std::mem::replace(&mut replay.height, result.ok()).is_none();
+            match result {
+                Ok(height) if height >= goal => {}
+                Ok(_) if is_first => {
+                    replay.start_time = Some(Time(self.now.0 + REPLAY_GRACE));
+                    return;
+                }
+                Ok(height) => replay.error = Some(format!("it ends at height {height}, below {goal}")),
+                Err(error) => replay.error = Some(error.to_owned()),
+            }
+            self.end_verification(status);
+        })
+    }
+
+    fn end_verification(&self, status: &mut BackupStatus) {
+        status.phase = Phase::Pruning;
+        if !is_scheduled(self.service, self.backup) {
+            finish(status, None, self.now);
+        }
+    }
+
+    /// Records the report of the phase's Job, and moves to the next phase.
+    fn conclude(&self, report: &Value) -> Vec<Step> {
+        let text = |field: &str| report[field].as_str().map(str::to_owned);
+        let digest = text("digest").filter(|digest| digest.chars().all(|digit| digit.is_ascii_hexdigit()));
+        let recorded = self.backup.status.as_ref().and_then(|status| status.digest.clone());
+        match self.backup.phase() {
+            Phase::Running if digest.is_some() => vec![record(self.backup, |status| {
+                (status.phase, status.digest, status.time) = (Phase::Verifying, digest, text("time"));
+                (status.height, status.bytes) = (report["height"].as_i64(), report["bytes"].as_i64());
+                status.uploaded_bytes = report["uploadedBytes"].as_i64();
+                status.store_nearly_full = report["storeNearlyFull"] == true;
+                status.replay = self.plan_replay(status);
+            })],
+            Phase::Verifying if replay(self.backup).is_some() => {
+                vec![self.conclude_replay(report["replayedHeight"].as_i64().ok_or("the command reported no height"))]
+            }
+            Phase::Verifying if digest == recorded => vec![record(self.backup, |status| {
+                status.verified = true;
+                if status.replay.as_ref().is_none_or(|replay| replay.from_backup.is_none()) {
+                    self.end_verification(status);
+                }
+            })],
+            Phase::Pruning => {
+                // The list may be truncated, or lack what an interrupted attempt removed. Pruning goes by age, so
+                // whatever is older than a removed backup is gone too.
+                let removed = report["removed"].as_array().map_or(&[][..], Vec::as_slice);
+                let gone = self.siblings().skip_while(|(name, _)| !removed.iter().any(|it| it == name.as_str()));
+                gone.map(|(name, _)| Step::Delete(name)).chain([self.finish(None)]).collect()
+            }
+            _ => vec![self.fail("the command did not report the expected digest")],
+        }
+    }
+
+    fn fail(&self, error: &str) -> Step {
+        let what = match self.backup.phase() {
+            Phase::Running => "the backup",
+            Phase::Verifying if replay(self.backup).is_some() => return self.conclude_replay(Err(error)),
+            Phase::Verifying => "the verification",
+            _ => "pruning",
+        };
+        self.finish(Some(format!("{what} failed: {error}")))
+    }
+
+    fn finish(&self, message: Option<String>) -> Step {
+        record(self.backup, |status| finish(status, message, self.now))
+    }
+}

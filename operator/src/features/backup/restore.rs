@@ -1,0 +1,213 @@
+//! Fills a new service with the state that `spec.restore` names.
+//!
+//! The service is bootstrapped as usual, but its replicas refuse clients until a Job or the user has imported the
+//! state through their log. The replicas are the authority on whether the import has finished. The status then records
+//! that, so that a service that is down can never be taken for one that still needs its restore.
+//!
+//! `spec.restore` can be corrected after a failure. A misspelt bucket would otherwise cost the resource and its
+//! volumes. The replicas refuse a second import, so a correction cannot mix two states.
+
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
+use lockstep_types::Genesis;
+use serde_json::json;
+
+use super::cluster::{Cluster, explain};
+use super::job::{self, Found, Progress};
+use super::pod::typed;
+use super::task::Task;
+use super::{AFTER_STEP, State};
+use crate::build::restore::{is_awaiting, recorded_phase};
+use crate::cluster::context::Context;
+use crate::cluster::error::Error;
+use crate::model::object::{HASH, annotation, controller};
+use crate::model::observed::Observed;
+use crate::model::problem::quoted;
+use crate::model::validate::Service;
+
+/// The state of a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The value of `status.restore`.
+    pub status: RestoreStatus,
+    /// True if the Job cannot be created, does not start, or is retrying.
+    pub is_stuck: bool,
+}
+
+impl Report {
+    fn new(phase: RestorePhase, message: Option<String>) -> Self {
+        let mut status = RestoreStatus::default();
+        (status.phase, status.message) = (phase, message);
+        Report { status, is_stuck: false }
+    }
+
+    fn stuck(phase: RestorePhase, message: String) -> Self {
+        Report { is_stuck: true, ..Report::new(phase, Some(message)) }
+    }
+
+    /// Returns true while the replicas refuse clients.
+    pub fn is_unfinished(&self) -> bool {
+        !matches!(self.status.phase, RestorePhase::Completed | RestorePhase::Refused)
+    }
+}
+
+/// A change to the Job.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Change {
+    Start(Box<Job>),
+    Delete,
+}
+
+fn job_name(service: &Service) -> String {
+    format!("{}-restore", service.name)
+}
+
+/// Takes the next step without waiting for anything. Returns `None` for a service without a restore.
+pub async fn step(context: &Context, service: &Service, observed: &Observed, state: &mut State) -> Option<Report> {
+    state.recheck = None;
+    let recorded = service.status.restore.clone().filter(|status| status.phase == RestorePhase::Completed);
+    let completed = recorded.map(|status| Report { status, is_stuck: false });
+    if completed.as_ref().map_or(service.restore.is_none(), |_| state.restore_job_is_gone) {
+        return completed;
+    }
+    let result = run(&Cluster { context, service }, observed, &crate::cluster::report::now(), state).await;
+    Some(result.unwrap_or_else(|error| {
+        let finished = || is_finished(service, observed).then(|| Report::new(RestorePhase::Completed, None));
+        completed.or_else(finished).unwrap_or_else(|| Report::stuck(RestorePhase::Pending, explain(&error)))
+    }))
+}
+
+async fn run(cluster: &Cluster<'_>, observed: &Observed, now: &Time, state: &mut State) -> Result<Report, Error> {
+    let (service, name) = (cluster.service, job_name(cluster.service));
+    let found = cluster.job(&name, now).await?;
+    let (report, change) = plan(service, observed, found.as_ref());
+    state.restore_job_is_gone = found.is_none() && recorded_phase(service) == Some(RestorePhase::Completed);
+    let recheck = if change.is_some() { Some(AFTER_STEP) } else { found.as_ref().map(Found::recheck) };
+    match change {
+        Some(Change::Start(mut job)) => {
+            if let Some(volume) = service.restore.as_ref().and_then(|restore| restore.volume.as_ref()) {
+                let replicas = cluster.pods("app.kubernetes.io/name=lockstep,app.kubernetes.io/component=replica");
+                follow_claim(&mut job, &volume.claim_name, &replicas.await?);
+            }
+            cluster.create(&*job).await?;
+        }
+        Some(Change::Delete) => cluster.delete::<Job>(&name).await?,
+        None => {}
+    }
+    state.recheck = recheck;
+    Ok(report)
+}
+
+/// Puts the Job on the node of a pod that uses `claim`, because most volumes can be attached to only one node.
+pub fn follow_claim(job: &mut Job, claim: &str, pods: &[Pod]) {
+    let specs = pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).flat_map(|pod| &pod.spec);
+    let node = specs.into_iter().find_map(|spec| {
+        let mut claims = spec.volumes.iter().flatten().flat_map(|volume| &volume.persistent_volume_claim);
+        claims.any(|source| source.claim_name == claim).then_some(spec.node_name.as_ref()?)
+    });
+    if let Some((node, pod)) = node.zip(job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())) {
+        let terms = json!([{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]);
+        let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
+        (pod.affinity, pod.node_selector) = (Some(typed(json!({"nodeAffinity": required}))), None);
+    }
+}
+
+/// Returns true if a replica reports that the import has finished. A Byzantine service needs f+1 of them.
+fn is_finished(service: &Service, observed: &Observed) -> bool {
+    let Some(genesis) = &service.recorded else { return false };
+    let reports = observed.details.reports.values().filter(|report| report.status.service == Some(genesis.service));
+    let finished = reports.filter(|report| report.restore.as_ref().is_some_and(|restore| restore.finished));
+    finished.count() > observed.members(genesis).configuration.liars_max()
+}
+
+/// Returns the state of the restore, and the change to its Job.
+pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (Report, Option<Change>) {
+    let is_ours = |job: &&Found| controller(&job.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
+    let own = found.filter(is_ours);
+    let was_completed = recorded_phase(service) == Some(RestorePhase::Completed);
+    let Some(restore) = service.restore.as_ref().filter(|_| !was_completed && !is_finished(service, observed)) else {
+        return complete(service, own);
+    };
+    let is_running_service = service.recorded.is_some() && observed.stateful_set().is_some_and(|set| !is_awaiting(set));
+    if is_running_service || recorded_phase(service) == Some(RestorePhase::Refused) {
+        let message = "the service existed before, so nothing is restored; remove spec.restore, and restore under \
+                       another name";
+        return (Report::new(RestorePhase::Refused, Some(message.to_owned())), None);
+    }
+    match (found, own) {
+        // A Job can be left from the spec before a correction.
+        _ if restore.manual => (await_user(service, observed), own.map(|_| Change::Delete)),
+        (Some(_), None) => {
+            let message = format!("Job {} belongs to something else; delete it", job_name(service));
+            (Report::stuck(RestorePhase::Pending, message), None)
+        }
+        _ => import(service, observed, restore, own),
+    }
+}
+
+/// Records the result of the Job, and deletes the Job once the status has it. Its pod would keep a surviving volume's
+/// claim from being deleted.
+fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) {
+    let recorded = service.status.restore.as_ref().filter(|status| status.phase == RestorePhase::Completed);
+    let mut report = Report::new(RestorePhase::Completed, None);
+    report.status = recorded.cloned().unwrap_or(report.status);
+    if let Some(Progress::Succeeded(result)) = job.map(|job| &job.progress) {
+        let text = |field: &str| result[field].as_str().map(str::to_owned);
+        (report.status.source_service_id, report.status.time) = (text("sourceService"), text("time"));
+        report.status.height = result["height"].as_i64();
+        if let Some(restore) = service.restore.as_ref().filter(|restore| restore.store.is_some()) {
+            report.status.complete = result["complete"].as_bool();
+            let is_newest = restore.backup.is_none() && restore.to_height.is_none() && restore.to_time.is_none();
+            let unchecked = "the image stops at a gap in the archive without an error; check status.restore.time";
+            let doubt = (is_newest && report.status.complete.is_none()).then_some(unchecked);
+            report.status.message = result["missing"].as_str().or(doubt).map(quoted);
+        }
+    }
+    let has_ended = job.is_some_and(|job| !matches!(job.progress, Progress::Running | Progress::Retrying(_)));
+    let change = (has_ended && recorded == Some(&report.status)).then_some(Change::Delete);
+    (report, change)
+}
+
+/// Reports an import that the user runs.
+fn await_user(service: &Service, observed: &Observed) -> Report {
+    let command =
+        if service.machine == Genesis::ETCD { "import etcd --from URL" } else { "backup restore --store URL" };
+    let command = format!("kubectl lockstep {command} -n {} -s {}", service.namespace, service.name);
+    let mut imports = observed.details.reports.values().filter_map(|report| report.restore.as_ref());
+    let (phase, message) = match imports.any(|import| !import.source.is_empty()) {
+        true => (RestorePhase::Running, format!("the import has begun; if it was interrupted, repeat: {command}")),
+        false => (RestorePhase::Pending, format!("waiting for you to import a state; run: {command}")),
+    };
+    Report::new(phase, Some(message))
+}
+
+fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option<&Found>) -> (Report, Option<Change>) {
+    let name = job_name(service);
+    let desired = job::build(service, name.clone(), service.owner.clone(), &Task::Restore(restore), None);
+    let pending = |message: &str| Report::new(RestorePhase::Pending, Some(message.to_owned()));
+    let Some(job) = job else {
+        return match service.recorded.as_ref().is_some_and(|genesis| observed.all_are_ready(genesis)) {
+            true => (pending("starting the Job"), Some(Change::Start(Box::new(desired)))),
+            false => (pending("waiting until all replicas are ready"), None),
+        };
+    };
+    let is_outdated = annotation(&job.metadata, HASH) != annotation(&desired.metadata, HASH);
+    let report = match &job.progress {
+        Progress::Running | Progress::Succeeded(_) => Report::new(RestorePhase::Running, None),
+        Progress::Retrying(error) => Report::stuck(RestorePhase::Running, format!("Job {name} is retrying: {error}")),
+        Progress::Stuck { .. } | Progress::Failed(_) if is_outdated => {
+            return (pending("starting the Job"), Some(Change::Delete));
+        }
+        Progress::Stuck { cause, .. } => Report::stuck(RestorePhase::Pending, format!("Job {name}: {cause}")),
+        Progress::Failed(error) => {
+            let error = error
+                .replace("pass --to-height", "set toHeight:")
+                .replace("--allow-incomplete", "allowIncomplete: true");
+            let retry = format!("correct spec.restore, or run: kubectl delete job {name} -n {}", service.namespace);
+            Report::new(RestorePhase::Failed, Some(format!("the restore failed: {error}; to try again, {retry}")))
+        }
+    };
+    (report, None)
+}

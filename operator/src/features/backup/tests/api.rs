@@ -1,0 +1,122 @@
+//! Tests of the requests that backups cause, against a fake API server.
+
+use lockstep_api::backup::Phase;
+use lockstep_api::reason::Reason;
+use serde_json::json;
+
+use super::*;
+use crate::cluster::fake_api::{FakeApi, Reply};
+use crate::conditions;
+use crate::decide::Decision;
+use crate::features::backup::cluster::Cluster;
+use crate::features::backup::plan::{self, Step};
+use crate::features::backup::{self, Report, State, archiver};
+use crate::model::observed::Observed;
+
+async fn run(api: &FakeApi, service: &Service) -> Report {
+    backup::run(&Cluster { context: &api.context(), service }, true, &at("08:30"), &mut State::default()).await
+}
+
+/// Returns the method and the last part of the path of each write.
+fn writes(api: &FakeApi) -> Vec<String> {
+    let lines = api.requests().into_iter().map(|(line, _)| line).filter(|line| !line.starts_with("GET"));
+    let short = |line: String| {
+        let line = line.split('?').next().unwrap_or_default();
+        format!("{} {}", line.split(' ').next().unwrap_or_default(), line.split("/apps/").last().unwrap_or_default())
+    };
+    lines.map(short).collect()
+}
+
+#[tokio::test]
+async fn service_without_backups_causes_no_request() {
+    let (api, service, mut state) = (FakeApi::new(|_: &str, _: &str| Reply::Forbidden), with(""), State::default());
+    let (context, observed) = (api.context(), Observed::default());
+    assert_eq!(backup::restore::step(&context, &service, &observed, &mut state).await, None);
+    assert_eq!(backup::step(&context, &service, &observed, false, &mut state).await.health, None);
+    assert_eq!(api.requests(), []);
+}
+
+#[tokio::test]
+async fn older_installation_is_reported_with_its_remedy() {
+    let forbidden = Reply::Failure(403, "Forbidden", "User \"operator\" cannot list resource".into());
+    for (reply, remedy) in [(Reply::NotFound, "upgrade charts/lockstep-crds"), (forbidden, "upgrade charts/lockstep,")]
+    {
+        let api = FakeApi::new(move |_: &str, _: &str| reply.clone());
+        let health = run(&api, &with("backup: {S3}")).await.health.expect("a condition");
+        assert!(health.reason == Reason::BackupsUnavailable && health.message.contains(remedy), "{health:?}");
+    }
+}
+
+#[tokio::test]
+async fn result_is_recorded_before_its_job_is_deleted() {
+    let (service, mut backup) = (with("backup: {S3}"), manual("first", "1"));
+    let steps = plan::plan(&service, std::slice::from_ref(&backup), None, true, &at("08:00"));
+    let [Step::Record(_, status)] = &steps[..] else { panic!("the backup does not start: {steps:?}") };
+    backup.status = Some(*status.clone());
+    let job = plan::job_name(&backup).expect("a Job");
+    for is_accepted in [false, true] {
+        let backup = backup.clone();
+        let api = FakeApi::new(move |method: &str, path: &str| {
+            let state = json!({"terminated": {"exitCode": 0, "message": r#"{"digest": "d1"}"#}});
+            let pod = json!({"metadata": {}, "status": {"containerStatuses": [{"name": "lockstep", "state": state}]}});
+            Reply::Ok(match method {
+                "PUT" if !is_accepted => return Reply::Conflict,
+                "PUT" => json!(backup),
+                _ if path.contains("/jobs/") => json!({"metadata": {"uid": "job"}}),
+                _ if path.contains("/pods") => json!({"metadata": {}, "items": [pod]}),
+                _ => json!({"metadata": {}, "items": [backup]}),
+            })
+        });
+        assert_eq!(run(&api, &service).await.health.expect("a condition").reason, Reason::NoBackup);
+        let expected = ["PUT replicatedservicebackups/first/status".to_owned(), format!("DELETE jobs/{job}")];
+        assert_eq!(writes(&api), expected[..1 + usize::from(is_accepted)]);
+        let (_, written) = api.requests().into_iter().find(|(line, _)| line.starts_with("PUT")).expect("a write");
+        assert_eq!(written["status"]["phase"], json!(Phase::Verifying));
+    }
+}
+
+#[tokio::test]
+async fn archiver_is_applied_once_and_removed_with_the_settings() {
+    let mut service = with("backup: {S3, schedule: '@daily', archive: true}");
+    let summary = service.status.backup.get_or_insert_default();
+    (summary.last_backup, summary.last_schedule_time) = (Some("b".into()), Some(at("00:00")));
+    let deployment = json!(archiver::build(&service).expect("a Deployment"));
+    let removed = Service { backup: None, ..service.clone() };
+    for (service, exists, expected) in [
+        (&service, false, &["PATCH deployments/kv-archiver"][..]),
+        (&service, true, &[]),
+        (&removed, true, &["DELETE deployments/kv-archiver"]),
+    ] {
+        let deployment = deployment.clone();
+        let api = FakeApi::new(move |method: &str, path: &str| match path.contains("/deployments/") {
+            true if method == "GET" && !exists => Reply::NotFound,
+            true => Reply::Ok(deployment.clone()),
+            false => Reply::Ok(json!({"metadata": {}, "items": []})),
+        });
+        assert_eq!(run(&api, service).await.summary.is_some(), service.backup.is_some());
+        assert_eq!(writes(&api), expected);
+    }
+}
+
+#[tokio::test]
+async fn archiver_of_a_chain_runs_before_the_first_backup_and_is_then_checked() {
+    let mut service = with("backup: {S3, schedule: '@daily', archive: true}");
+    service.status =
+        conditions::status(&service, &conditions::tests::observed(3), &Decision::Converged, None, &[], &at("08:00"));
+    service.status.backup = Some(Default::default());
+    assert_eq!(archiver::build(&service), None);
+    service.backup.as_mut().expect("settings").chain = true;
+    for (available, expected) in [(0, &[][..]), (1, &["POST replicatedservicebackups", "POST jobs"])] {
+        let mut deployment = json!(archiver::build(&service).expect("a Deployment"));
+        assert!(deployment.to_string().contains("--chain"));
+        deployment["status"] = json!({"availableReplicas": available});
+        let api = FakeApi::new(move |method: &str, path: &str| match method {
+            _ if path.contains("/deployments/") => Reply::Ok(deployment.clone()),
+            _ if path.contains("/jobs/") => Reply::NotFound,
+            "POST" if path.contains("backups") => Reply::Ok(json!(manual("due", "1"))),
+            _ => Reply::Ok(json!({"metadata": {}, "items": []})),
+        });
+        assert_eq!(run(&api, &service).await.health.expect("a condition").reason, Reason::NoBackup);
+        assert_eq!(writes(&api), expected);
+    }
+}

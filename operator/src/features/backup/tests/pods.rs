@@ -1,0 +1,73 @@
+//! Tests of what the pods get, and of what they do not.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::build;
+use crate::features::backup::pod;
+use crate::features::backup::task::Task;
+
+/// Returns the templates of the pods that create and that verify a backup.
+fn create_and_verify(service: &Service) -> [Value; 2] {
+    let store = &service.backup.as_ref().expect("settings").store;
+    [Task::Create { store, name: "n" }, Task::Verify { store, name: "n", digest: "d" }]
+        .map(|task| json!(pod::template(service, &task)))
+}
+
+fn mounted_secrets(template: &Value) -> Vec<&str> {
+    let volumes = template["spec"]["volumes"].as_array().into_iter().flatten();
+    volumes.filter_map(|volume| volume["secret"]["secretName"].as_str()).collect()
+}
+
+#[test]
+fn backups_change_no_object_of_the_service() {
+    let with_backups = with("backup: {S3, schedule: '@daily', archive: true}");
+    assert_eq!(build::tests::objects(&with_backups), build::tests::objects(&with("")));
+}
+
+#[test]
+fn pod_is_as_restricted_as_a_replica_but_is_not_selected_as_one() {
+    let service = with("backup: {S3}\n  pod: {imagePullSecrets: [{name: registry}], affinity: {podAntiAffinity: {}}}");
+    let replica = json!(build::pod_template(&service));
+    for pod in create_and_verify(&service) {
+        for field in ["securityContext", "imagePullSecrets", "containers/0/securityContext", "containers/0/image"] {
+            let pointer = format!("/spec/{field}");
+            assert!(pod.pointer(&pointer).is_some() && pod.pointer(&pointer) == replica.pointer(&pointer), "{field}");
+        }
+        assert_eq!(pod["spec"]["automountServiceAccountToken"], false);
+        assert_eq!(pod["spec"]["affinity"], json!({}));
+        let labels = &pod["metadata"]["labels"];
+        assert!(labels["lockstep.dev/backup-of"] == "kv" && labels["app.kubernetes.io/component"] != "replica");
+        assert_eq!(labels["app.kubernetes.io/instance"], Value::Null);
+        let key = &pod["spec"]["containers"][0]["env"][1]["valueFrom"]["secretKeyRef"];
+        assert_eq!(*key, json!({"name": "keys", "key": "AWS_SECRET_ACCESS_KEY", "optional": false}));
+    }
+}
+
+#[test]
+fn only_a_pod_that_calls_the_replicas_gets_their_secrets() {
+    let mut service = with("backup: {S3}");
+    assert_eq!(mounted_secrets(&create_and_verify(&service)[0]), ["kv-admin"]);
+    service.status.tls.get_or_insert_default().admin_secret = Some("kv.lockstep-admin".into());
+    service.fault_model = lockstep_types::FaultModel::Byzantine;
+    let [create, verify] = create_and_verify(&service);
+    assert_eq!(
+        (mounted_secrets(&create), mounted_secrets(&verify)),
+        (vec!["kv.lockstep-admin", "kv-admin-key"], vec![])
+    );
+}
+
+#[test]
+fn only_verification_reserves_the_memory_of_a_replica() {
+    let store = "store: {volume: {claimName: c, path: kv}}";
+    let service = with(&format!("backup: {{{store}}}\n  pod: {{resources: {{limits: {{memory: 4Gi}}}}}}"));
+    let [create, verify] = create_and_verify(&service).map(|mut template| template["spec"].take());
+    let limits = json!({"memory": "4Gi"});
+    assert_eq!(create["containers"][0]["resources"], json!({"limits": limits, "requests": {"memory": "128Mi"}}));
+    assert_eq!(verify["containers"][0]["resources"], json!({"limits": limits}));
+    assert_eq!(
+        [&create, &verify].map(|pod| pod["volumes"][0]["persistentVolumeClaim"]["readOnly"] == true),
+        [false, false]
+    );
+    assert_eq!(verify["containers"][0]["args"][4], "--store=/volume/kv");
+}

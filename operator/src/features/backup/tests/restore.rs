@@ -1,0 +1,182 @@
+//! Tests of the plan for a restore, and of the status that it gives.
+
+use std::time::Duration;
+
+use k8s_openapi::api::batch::v1::Job;
+use lockstep_api::resource::{RestorePhase, Status};
+use lockstep_client::{ReplicaStatus, StatusReport};
+use lockstep_types::{FaultModel, Genesis};
+use serde_json::json;
+
+use super::*;
+use crate::decide::Decision;
+use crate::features::backup::job::{Found, Progress};
+use crate::features::backup::pod::typed;
+use crate::features::backup::restore::{Change, Report, follow_claim, plan};
+use crate::model::observed::Observed;
+use crate::{build, conditions};
+
+const RESTORE: &str = "restore: {S3, backup: nightly, toTime: '2027-01-15T08:00:00Z'}";
+
+/// Returns three ready replicas in the objects of `service`. The first `finished` report the end of the import.
+fn observed(service: &Service, finished: usize) -> Observed {
+    let mut observed = conditions::tests::observed(3);
+    observed.objects = build::tests::objects(service).into_iter().map(|object| (object.key(), object)).collect();
+    for (ordinal, id) in genesis(3).voters.into_iter().enumerate() {
+        let status = ReplicaStatus { service: Some(genesis(3).service), ..ReplicaStatus::unborn(id, 1) };
+        let mut report = StatusReport::new(status, None);
+        report.restore.get_or_insert_default().finished = ordinal < finished;
+        observed.details.reports.insert(ordinal, report);
+    }
+    observed
+}
+
+fn started(service: &Service) -> Job {
+    match plan(service, &observed(service, 0), None) {
+        (_, Some(Change::Start(job))) => *job,
+        other => panic!("no Job starts: {other:?}"),
+    }
+}
+
+fn found(service: &Service, progress: Progress) -> Found {
+    Found { metadata: started(service).metadata, age: Duration::ZERO, progress }
+}
+
+fn status(service: &Service, report: &Report) -> Status {
+    conditions::status(service, &observed(service, 0), &Decision::Converged, None, &[report], &at("08:00"))
+}
+
+/// Returns the status and the reason of Ready, Available and Degraded.
+fn summary(status: &Status) -> String {
+    let each = ["Ready", "Available", "Degraded"].map(|type_| status.condition(type_).expect("a condition"));
+    each.map(|condition| format!("{}:{}", &condition.status[..1], condition.reason)).join(" ")
+}
+
+fn awaits(service: &Service, existing: Option<&Observed>) -> bool {
+    let sizing = build::tests::initial_sizing(service);
+    let objects = build::build(service, sizing, existing.and_then(Observed::stateful_set), None);
+    objects.iter().any(|object| object.to_json().to_string().contains("LOCKSTEP_AWAIT_RESTORE"))
+}
+
+#[test]
+fn service_is_unavailable_until_a_replica_reports_the_end_and_is_never_restored_again() {
+    let mut service = with(RESTORE);
+    assert_eq!(plan(&service, &Observed::default(), None).1, None, "the replicas are not ready");
+    let arguments = json!(started(&service))["spec"]["template"]["spec"]["containers"][0]["args"].take();
+    let expected = json!(["backup", "restore", "--name=nightly", "--to-time=2027-01-15T08:00:00Z"]);
+    assert_eq!(json!(arguments.as_array().expect("arguments")[..4]), expected);
+
+    let job = found(&service, Progress::Succeeded(json!({"sourceService": "old", "height": 7})));
+    let (report, _) = plan(&service, &observed(&service, 0), Some(&job));
+    assert_eq!(summary(&status(&service, &report)), "F:Restoring F:Restoring F:AsExpected");
+
+    let (report, change) = plan(&service, &observed(&service, 1), Some(&job));
+    assert_eq!((report.status.height, change), (Some(7), None), "the Job stays until its result is recorded");
+    service.status = status(&service, &report);
+    assert_eq!(summary(&service.status), "T:AllReplicasReady T:QuorumReady F:AsExpected");
+    assert_eq!(plan(&service, &Observed::default(), Some(&job)), (report.clone(), Some(Change::Delete)));
+    assert_eq!(plan(&service, &observed(&service, 0), None), (report, None));
+}
+
+#[test]
+fn one_byzantine_replica_cannot_end_the_restore() {
+    let service =
+        Service { recorded: Some(Genesis { fault_model: FaultModel::Byzantine, ..genesis(4) }), ..with(RESTORE) };
+    let is_unfinished = |finished| {
+        let mut observed = observed(&service, finished);
+        observed.pods.clear();
+        plan(&service, &observed, None).0.is_unfinished()
+    };
+    assert_eq!([is_unfinished(1), is_unfinished(2)], [true, false]);
+}
+
+#[test]
+fn failed_restore_stays_until_its_job_is_deleted_or_its_spec_is_corrected() {
+    let service = with(RESTORE);
+    let job = found(&service, Progress::Failed("no backup nightly".into()));
+    let (report, change) = plan(&service, &observed(&service, 0), Some(&job));
+    assert_eq!(change, None);
+    assert_eq!(summary(&status(&service, &report)), "F:RestoreFailed F:Restoring T:RestoreFailed");
+    let message = report.status.message.expect("a message");
+    assert!(message.contains("no backup nightly") && message.ends_with("kubectl delete job kv-restore -n apps"));
+
+    let corrected = with(&RESTORE.replace("nightly", "daily"));
+    assert_eq!(plan(&corrected, &observed(&service, 0), Some(&job)).1, Some(Change::Delete));
+    let running = found(&service, Progress::Running);
+    assert_eq!(plan(&corrected, &observed(&service, 0), Some(&running)).1, None);
+}
+
+#[test]
+fn manual_restore_starts_no_job_and_follows_the_replicas() {
+    let mut service = Service { machine: Genesis::ETCD.to_owned(), ..with("restore: {manual: true}") };
+    assert!(awaits(&service, None));
+    let mut waiting = observed(&service, 0);
+    let (report, change) = plan(&service, &waiting, None);
+    assert_eq!((report.status.phase, change), (RestorePhase::Pending, None));
+    assert_eq!(summary(&status(&service, &report)), "F:Restoring F:Restoring F:AsExpected");
+    assert!(report.status.message.expect("a message").ends_with("lockstep import etcd --from URL -n apps -s kv"));
+
+    let failed = found(&with(RESTORE), Progress::Failed("no backup nightly".into()));
+    assert_eq!(plan(&service, &waiting, Some(&failed)).1, Some(Change::Delete), "the spec was corrected");
+
+    waiting.details.reports.get_mut(&0).expect("a report").restore.get_or_insert_default().source = vec![1].into();
+    assert_eq!(plan(&service, &waiting, None).0.status.phase, RestorePhase::Running);
+    let (report, change) = plan(&service, &observed(&service, 1), None);
+    assert_eq!((report.status.phase, change), (RestorePhase::Completed, None));
+    service.status = status(&service, &report);
+    assert_eq!(summary(&service.status), "T:AllReplicasReady T:QuorumReady F:AsExpected");
+}
+
+#[test]
+fn adopted_service_is_not_restored_over_and_keeps_its_clients() {
+    let (mut service, running) = (with(RESTORE), observed(&with(""), 0));
+    assert!(awaits(&service, None) && !awaits(&service, Some(&running)));
+    let (report, change) = plan(&service, &running, None);
+    assert_eq!((report.status.phase, change), (RestorePhase::Refused, None));
+    service.status = status(&service, &report);
+    assert_eq!(summary(&service.status), "F:RestoreRefused T:QuorumReady T:RestoreRefused");
+    assert!(!awaits(&service, None), "not even if the StatefulSet is deleted");
+}
+
+#[test]
+fn removing_the_field_restarts_no_replica() {
+    assert!(awaits(&with(""), Some(&observed(&with(RESTORE), 3))));
+}
+
+#[test]
+fn surviving_volume_is_read_in_place_without_a_change_of_ownership() {
+    let mut job = started(&with(&format!("restore: {{volume: {{claimName: data-old-1, block: {}}}}}", "a".repeat(64))));
+    let user = |claim: &str, node: &str| {
+        let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}});
+        typed(json!({"metadata": {}, "spec": {"containers": [], "nodeName": node, "volumes": [volume]}}))
+    };
+    follow_claim(&mut job, "data-old-1", &[user("data-old-0", "n0"), user("data-old-1", "n1")]);
+    let pod = json!(job)["spec"]["template"]["spec"].take();
+    assert!(pod["affinity"].to_string().contains(r#""values":["n1"]"#), "{}", pod["affinity"]);
+    assert_eq!(pod["volumes"][0]["persistentVolumeClaim"], json!({"claimName": "data-old-1", "readOnly": true}));
+    assert_eq!(pod["containers"][0]["volumeMounts"][0]["readOnly"], true);
+    let context = &pod["securityContext"];
+    assert!(context["fsGroup"].is_null() && context["supplementalGroups"] == json!([65532]), "{context}");
+    assert_eq!(pod["volumes"][1]["secret"]["defaultMode"], 0o444, "the token is readable without fsGroup");
+}
+
+#[test]
+fn loss_is_accepted_only_by_the_field_and_stays_in_the_status() {
+    let accepts = |service: &Service| json!(started(service)).to_string().contains("--allow-incomplete");
+    let service = with("restore: {S3, allowIncomplete: true}");
+    assert_eq!([accepts(&with("restore: {S3}")), accepts(&service)], [false, true]);
+    let result = |report| {
+        let status =
+            plan(&service, &observed(&service, 1), Some(&found(&service, Progress::Succeeded(report)))).0.status;
+        (status.complete, status.message)
+    };
+    assert_eq!(result(json!({"complete": true})), (Some(true), None));
+    assert_eq!(result(json!({"complete": false, "missing": "a gap"})), (Some(false), Some("a gap".into())));
+    assert!(matches!(result(json!({})), (None, Some(doubt)) if doubt.contains("stops at a gap")));
+}
+
+#[test]
+fn versions_are_raised_only_on_request() {
+    let raises = |spec| json!(started(&with(spec))).to_string().contains("--raise-versions");
+    assert_eq!(["restore: {S3}", "restore: {S3, raiseVersions: 1000}"].map(raises), [false, true]);
+}

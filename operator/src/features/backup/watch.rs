@@ -1,0 +1,58 @@
+//! Watches the backup resources, so that a service without `spec.backup` learns of a manual backup without a request.
+//!
+//! The watch is separate from the controller's. It fails for as long as the CRD or the permission is missing, and the
+//! controller would then delay the events of all its watches.
+//!
+//! Jobs are polled for the same reason.
+
+use futures::StreamExt;
+use kube::core::DeserializeGuard;
+use kube::runtime::reflector;
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Api, ResourceExt};
+use lockstep_api::backup::ReplicatedServiceBackup as Backup;
+
+use super::cluster;
+use super::plan::{self, Step};
+use crate::cluster::context::Context;
+
+/// Keeps the cache of `context` up to date. `exists` tells whether a namespace has a service of a name. Never returns.
+pub async fn run(
+    context: &Context,
+    api: Api<DeserializeGuard<Backup>>,
+    config: watcher::Config,
+    exists: impl Fn(&str, &str) -> bool,
+) {
+    let (store, writer) = reflector::store();
+    context.backups.attach(store);
+    let events = watcher(api, config).default_backoff().modify(|backup| backup.managed_fields_mut().clear());
+    let mut is_failing = false;
+    let watching = events.reflect(writer).for_each(|event| {
+        match event {
+            Err(error) if !std::mem::replace(&mut is_failing, true) => {
+                tracing::warn!(%error, "failed to watch ReplicatedServiceBackups; retrying");
+            }
+            Ok(watcher::Event::InitDone) => is_failing = false,
+            Ok(_) | Err(_) => {}
+        }
+        std::future::ready(())
+    });
+    tokio::join!(watching, report_orphans(context, exists));
+}
+
+/// Tells the backups whose service does not exist, because no reconcile does.
+async fn report_orphans(context: &Context, exists: impl Fn(&str, &str) -> bool) {
+    loop {
+        tokio::time::sleep(context.poll).await;
+        for backup in context.backups.unfinished() {
+            let service = &backup.spec.service;
+            if !exists(&backup.namespace().unwrap_or_default(), service)
+                && let Some(Step::Record(_, status)) =
+                    plan::note(&backup, Some(format!("this namespace has no ReplicatedService {service}")))
+                && let Err(error) = cluster::record(context, &backup, *status).await
+            {
+                tracing::debug!(%error, "failed to report a backup without a service");
+            }
+        }
+    }
+}

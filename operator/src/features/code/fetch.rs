@@ -1,0 +1,170 @@
+//! Fetches code from its source. ConfigMaps and Secrets are read by name, and only in the resource's namespace.
+
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kube::{Api, Client};
+use lockstep_api::resource::{ConfigMapKey, Oci};
+use lockstep_types::CodeId;
+
+use super::credentials::{self, Credentials};
+use super::oci::{Pull, parse_reference};
+use super::pack::Packer;
+use super::problem::{Cause, Problem, quote};
+use super::puller;
+use crate::cluster::error::Error;
+use crate::model::code::Source;
+
+const PULL_SECRET_TYPE: &str = "kubernetes.io/dockerconfigjson";
+const PULL_SECRET_KEY: &str = ".dockerconfigjson";
+
+/// Fetches code for the services of one namespace.
+pub struct Fetcher {
+    /// The client for the API server.
+    pub client: Client,
+    /// The namespace.
+    pub namespace: String,
+}
+
+impl Fetcher {
+    /// Returns the file at `source` in gzip form, if it has the hash `id`.
+    pub async fn fetch(&self, source: &Source, id: CodeId) -> Result<Vec<u8>, Problem> {
+        match source {
+            Source::ConfigMap(key) => {
+                let (file, mut packer) = (self.value(key).await?, Packer::new(source.to_string()));
+                // The operator has one thread, and decompression may take a second.
+                let packed = tokio::task::spawn_blocking(move || packer.push(&file).and_then(|()| packer.finish(id)));
+                packed.await.map_err(|error| Cause::Interrupted.because(quote(error)))?
+            }
+            Source::Oci(oci) => puller::run(&self.pull(oci, id).await?).await,
+        }
+    }
+
+    async fn value(&self, ConfigMapKey { name, key, .. }: &ConfigMapKey) -> Result<Vec<u8>, Problem> {
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &self.namespace);
+        let Some(map) = api.get_opt(name).await.map_err(unreadable("ConfigMap", name))? else {
+            let message = format!("ConfigMap {name} does not exist in namespace {}; create it", self.namespace);
+            return Err(Cause::ConfigMapMissing.because(message));
+        };
+        // kubectl stores a file in `data` if it happens to be valid UTF-8.
+        let (mut binary, mut text) = (map.binary_data.unwrap_or_default(), map.data.unwrap_or_default());
+        let value = binary.remove(key).map(|bytes| bytes.0).or_else(|| text.remove(key).map(String::into_bytes));
+        value.ok_or_else(|| {
+            let keys: Vec<String> = binary.into_keys().chain(text.into_keys()).collect();
+            let message = format!("ConfigMap {name} has no key {key}; its keys are [{}]", quote(keys.join(", ")));
+            Cause::ConfigMapKeyMissing.because(message)
+        })
+    }
+
+    async fn pull(&self, oci: &Oci, id: CodeId) -> Result<Pull, Problem> {
+        let credentials = match &oci.pull_secret {
+            Some(name) => Some(self.credentials(name, &oci.reference).await?),
+            None => None,
+        };
+        let authorities = match &oci.ca_config_map {
+            Some(key) => Some(self.value(key).await?),
+            None => None,
+        };
+        Ok(Pull {
+            reference: oci.reference.clone(),
+            sha256: id.0,
+            plain_http: oci.plain_http,
+            credentials,
+            authorities,
+        })
+    }
+
+    async fn credentials(&self, name: &str, reference: &str) -> Result<Credentials, Problem> {
+        let invalid = |why: &str| {
+            let advice = "create it with kubectl create secret docker-registry";
+            Cause::PullSecretInvalid.because(format!("Secret {name} {why}; {advice}"))
+        };
+        let api: Api<Secret> = Api::namespaced(self.client.clone(), &self.namespace);
+        let secret = api.get_opt(name).await.map_err(unreadable("Secret", name))?;
+        let secret = secret.ok_or_else(|| invalid("does not exist"))?;
+        let data = secret.data.filter(|_| secret.type_.as_deref() == Some(PULL_SECRET_TYPE));
+        let config = data.and_then(|mut data| data.remove(PULL_SECRET_KEY));
+        let config = config.ok_or_else(|| invalid(&format!("is not of type {PULL_SECRET_TYPE}")))?;
+        let reference = parse_reference(reference)?;
+        credentials::find(&config.0, reference.registry(), reference.repository()).map_err(|why| invalid(&why))
+    }
+}
+
+fn unreadable(kind: &str, name: &str) -> impl Fn(kube::Error) -> Problem + use<> {
+    let explain = Error::kube(&format!("failed to read {kind} {name}"));
+    move |error| Cause::SourceUnreadable.because(quote(explain(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::ByteString;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::cluster::fake_api::{FakeApi, Reply};
+    use crate::features::code::pack::tests::{FILE, gunzip, gzip, id};
+
+    fn fetcher() -> Fetcher {
+        let config = json!({"auths": {"example.com": {"username": "ann", "password": "secret"}}});
+        let secret = move |type_: &str| {
+            let data = json!({PULL_SECRET_KEY: ByteString(config.to_string().into_bytes())});
+            Reply::Ok(json!({"metadata": {}, "type": type_, "data": data}))
+        };
+        let api = FakeApi::new(move |_: &str, path: &str| match path.trim_start_matches("/api/v1/namespaces/apps/") {
+            "configmaps/code" => Reply::Ok(json!({
+                "metadata": {},
+                "binaryData": {"gzip": ByteString(gzip(FILE)), "raw": ByteString(FILE.to_vec())},
+                "data": {"text": str::from_utf8(FILE).unwrap()},
+            })),
+            "configmaps/forbidden" => Reply::Forbidden,
+            "secrets/pull" => secret(PULL_SECRET_TYPE),
+            "secrets/opaque" => secret("Opaque"),
+            _ => Reply::NotFound,
+        });
+        Fetcher { client: api.context().client, namespace: "apps".into() }
+    }
+
+    async fn from_config_map(name: &str, key: &str) -> Result<Vec<u8>, Problem> {
+        let source = Source::ConfigMap(serde_json::from_value(json!({"name": name, "key": key})).unwrap());
+        fetcher().fetch(&source, id(FILE)).await
+    }
+
+    async fn pull(oci: Value) -> Result<Pull, Problem> {
+        fetcher().pull(&serde_json::from_value(oci).unwrap(), id(FILE)).await
+    }
+
+    #[tokio::test]
+    async fn config_map_may_hold_the_code_in_any_form() {
+        for key in ["gzip", "raw", "text"] {
+            assert_eq!(gunzip(&from_config_map("code", key).await.unwrap()), FILE, "{key}");
+        }
+    }
+
+    #[tokio::test]
+    async fn unusable_config_map_names_the_cause() {
+        for (name, cause, message) in [
+            ("absent", Cause::ConfigMapMissing, "ConfigMap absent does not exist in namespace apps; create it"),
+            ("code", Cause::ConfigMapKeyMissing, "ConfigMap code has no key typo; its keys are [gzip, raw, text]"),
+            ("forbidden", Cause::SourceUnreadable, "failed to read ConfigMap forbidden: Forbidden"),
+        ] {
+            assert_eq!(from_config_map(name, "typo").await, Err(cause.because(message)));
+        }
+    }
+
+    #[tokio::test]
+    async fn pull_gets_the_credentials_and_the_authorities() {
+        let authorities = json!({"name": "code", "key": "text"});
+        let pull = pull(json!({"reference": "example.com/a", "pullSecret": "pull", "caConfigMap": authorities})).await;
+        let Pull { credentials, authorities, plain_http, .. } = pull.unwrap();
+        assert_eq!(credentials.map(|it| it.username).as_deref(), Some("ann"));
+        assert_eq!((authorities.as_deref(), plain_http), (Some(FILE), false));
+    }
+
+    #[tokio::test]
+    async fn unusable_pull_secret_names_the_cause() {
+        for (secret, why) in [("absent", "does not exist"), ("opaque", "is not of type"), ("pull", "has no entry for")]
+        {
+            let problem = pull(json!({"reference": "other.test/a", "pullSecret": secret})).await.err().unwrap();
+            assert_eq!(problem.cause, Cause::PullSecretInvalid);
+            assert!(problem.message.starts_with(&format!("Secret {secret} {why}")), "{problem:?}");
+        }
+    }
+}

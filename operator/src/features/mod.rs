@@ -1,0 +1,89 @@
+//! What a service needs besides its pods, volumes and members.
+//!
+//! Every feature has one `step` for each reconcile. It reads the objects that are the feature's own, passes them with
+//! the spec and the observation to a `plan` function that does no I/O, and carries out that plan. The step does not
+//! wait for progress, and returns a [`Report`](crate::conditions::Report) for the status. A failed write becomes a part
+//! of that report. Only [`tls`] can end the reconcile, after a failed read or a conflict.
+//!
+//! No feature changes a pod, a claim or a member. One that must hold such a change back gives the decision an input, as
+//! [`tls`] does.
+
+pub mod backup;
+pub mod code;
+pub mod network_policy;
+mod quota;
+pub mod tls;
+
+use std::time::{Duration, Instant};
+
+use lockstep_api::resource::ReplicatedService;
+
+use crate::cluster::context::Context;
+use crate::cluster::error::Error;
+use crate::decide::{self, Decision};
+use crate::model::observed::Observed;
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
+
+/// What the features remember about one service.
+#[derive(Debug, Default)]
+pub struct Features {
+    /// The Secrets that hold certificates. The observation needs them to call the replicas.
+    pub tls: tls::Store,
+    policy: network_policy::Policy,
+    code: code::Driver,
+    backup: backup::State,
+}
+
+/// The reports of [`Features::prepare`].
+pub struct Prepared {
+    pub tls: tls::Step,
+    pub policy: Option<Problem>,
+}
+
+/// The reports of [`Features::advance`].
+pub struct Advanced {
+    pub quota: Option<Problem>,
+    pub restore: Option<backup::restore::Report>,
+    pub code: Option<code::Progress>,
+    pub backups: backup::Report,
+}
+
+impl Features {
+    /// Steps the features whose objects must exist before the pods do.
+    pub async fn prepare(
+        &mut self,
+        context: &Context,
+        resource: &ReplicatedService,
+        service: &Service,
+        observed: &Observed,
+    ) -> Result<Prepared, Error> {
+        let tls = tls::step(context, resource, service, observed, &mut self.tls).await?;
+        let owns_objects = decide::owns_objects(service, observed);
+        Ok(Prepared { tls, policy: if owns_objects { self.policy.step(context, service).await } else { None } })
+    }
+
+    /// Steps the features that work on a running service.
+    pub async fn advance(
+        &mut self,
+        context: &Context,
+        service: &Service,
+        observed: &Observed,
+        decision: &Decision,
+        now: Instant,
+    ) -> Advanced {
+        // A refusal is expected while replicas start or are upgraded.
+        let quota = quota::step(service, observed).await.filter(|_| *decision == Decision::Converged);
+        let restore = backup::restore::step(context, service, observed, &mut self.backup).await;
+        // The restored state brings its own code, and a service with code is not empty.
+        let is_restoring = restore.as_ref().is_some_and(|restore| restore.is_unfinished());
+        let code = if is_restoring { None } else { self.code.step(context, service, observed, now) };
+        let backups = backup::step(context, service, observed, is_restoring, &mut self.backup).await;
+        Advanced { quota, restore, code, backups }
+    }
+
+    /// Returns the delay after which a feature needs its next step, if no watch event marks its progress.
+    pub fn recheck(&self) -> Option<Duration> {
+        self.code.recheck().into_iter().chain(self.backup.recheck).min()
+    }
+}

@@ -1,0 +1,74 @@
+//! Keeps the quota of a service equal to `spec.quota`.
+//!
+//! The quota is part of the replicated state, so a change needs no restart and is independent of the decision.
+
+use std::num::NonZeroU64;
+
+use lockstep_api::reason::Reason;
+use lockstep_client::Usage;
+use lockstep_types::Genesis;
+
+use crate::cluster::admin::Admin;
+use crate::model::observed::Observed;
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
+
+/// What it takes to put `spec.quota` in force.
+#[derive(Debug, PartialEq, Eq)]
+enum Plan {
+    /// Set the quota through the pod of this ordinal.
+    Set(usize),
+    /// The replicas know no quotas.
+    Unsupported,
+}
+
+/// Sets the quota if the service reports a different one. Returns the problem if that fails.
+pub async fn step(service: &Service, observed: &Observed) -> Option<Problem> {
+    let cause = match plan(service, observed)? {
+        Plan::Unsupported => {
+            "the replicas run a release without quotas; upgrade spec.image or remove spec.quota".to_owned()
+        }
+        Plan::Set(pod) => {
+            let result = Admin::new(service, observed, pod)?.set_quota(service.quota).await;
+            let (service, namespace, bytes) = (&service.name, &service.namespace, service.quota);
+            result.inspect(|()| tracing::info!(%service, %namespace, ?bytes, "set the quota")).err()?.to_string()
+        }
+    };
+    Some(Problem { reason: Reason::QuotaNotApplied, message: format!("spec.quota is not in force: {cause}") })
+}
+
+fn plan(service: &Service, observed: &Observed) -> Option<Plan> {
+    let (pod, usage) = reported(service.recorded.as_ref()?, observed)?;
+    (explicit_quota(usage) != service.quota).then_some(if usage.is_some() { Plan::Set(pod) } else { Plan::Unsupported })
+}
+
+/// Returns a pod that can take the call, and the usage as the leader reports it. In a Byzantine service, f+1 voters
+/// must agree on it, and a quorum must be ready so that the call does not hold up the reconcile.
+fn reported(genesis: &Genesis, observed: &Observed) -> Option<(usize, Option<Usage>)> {
+    let Some(facts) = &observed.byzantine else {
+        let leader = observed.leader(genesis)?;
+        return Some((leader, observed.details.reports.get(&leader)?.usage));
+    };
+    let has_quorum = observed.ready(genesis) >= observed.members(genesis).configuration.quorum();
+    let (pod, _) = observed.replicas().next().filter(|_| has_quorum)?;
+    Some((pod, Some(facts.usage?)))
+}
+
+fn explicit_quota(usage: Option<Usage>) -> Option<NonZeroU64> {
+    usage.filter(|usage| !usage.quota_automatic)?.quota_bytes.and_then(NonZeroU64::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn automatic_quota_and_old_release_match_an_absent_field() {
+        let mut usage = Usage::default();
+        usage.quota_bytes = Some(1 << 20);
+        assert_eq!(explicit_quota(Some(usage)), NonZeroU64::new(1 << 20));
+        usage.quota_automatic = true;
+        assert_eq!(explicit_quota(Some(usage)), None);
+        assert_eq!(explicit_quota(None), None);
+    }
+}

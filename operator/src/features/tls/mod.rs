@@ -1,0 +1,185 @@
+//! Mutual TLS for a service: its certificates, the mode of its pods, and the operator's own connections.
+//!
+//! While it observes, the operator reads the Secrets ([`store`]) and calls each pod in the way that the pod permits
+//! ([`link`](crate::cluster::link)). [`step`] then does the following:
+//!
+//! 1. If the operator is the issuer, it writes the Secrets that [`plan`] asks for.
+//! 2. It checks the Secrets of the replicas and the admin, whoever issued them ([`check`]).
+//! 3. It chooses the [`mode`] of the pod template. If the check has failed, the template keeps its certificates.
+//!
+//! A new mode is an ordinary change of the template. Unusable certificates reach the decision as a [`Hold`].
+
+mod authority;
+mod check;
+#[cfg(test)]
+pub mod fixtures;
+mod leaves;
+mod mode;
+mod plan;
+mod store;
+
+use std::time::SystemTime;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::{ReplicatedService, TlsLevel, TlsStatus};
+
+use crate::cluster::context::Context;
+use crate::cluster::error::Error;
+use crate::conditions::{Draft, Report};
+use crate::decide::hold::{Block, Hold};
+use crate::decide::{self, Decision, Refusal};
+use crate::model::object::Ownership;
+use crate::model::observed::Observed;
+use crate::model::observed::tls::{Contact, Seen, TlsMode};
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
+pub use mode::is_enabled;
+use plan::{Loaded, Plan};
+use store::Secrets;
+pub use store::Store;
+
+/// The result of one reconcile's work on TLS.
+#[derive(Debug, Default)]
+pub struct Step {
+    /// The mode of the pod template. `None` for a template without certificates.
+    pub mode: Option<TlsMode>,
+    /// The value of `status.tls`.
+    pub status: Option<TlsStatus>,
+    /// The time at which the first certificate in the service's Secrets expires.
+    pub not_after: Option<SystemTime>,
+    /// Set if the service cannot use TLS as its spec asks.
+    pub hold: Option<Hold>,
+    problems: Vec<Problem>,
+}
+
+impl Report for Step {
+    fn write(&self, draft: &mut Draft<'_>) {
+        draft.status.tls = self.status.clone();
+        let blocking = match self.hold.as_ref().map(|hold| &hold.cause) {
+            Some(Block::Problem(problem)) => Some(problem),
+            Some(Block::Former(_)) | None => None,
+        };
+        let unreported = blocking.filter(|_| !matches!(draft.decision, Decision::Refuse(Refusal::Tls(_))));
+        let others = self.problems.iter().filter(|problem| Some(*problem) != blocking);
+        draft.problems.extend(unreported.into_iter().chain(others).cloned());
+    }
+}
+
+/// Issues and checks the certificates, and chooses the mode of the pod template.
+pub async fn step(
+    context: &Context,
+    resource: &ReplicatedService,
+    service: &Service,
+    observed: &Observed,
+    store: &mut Store,
+) -> Result<Step, Error> {
+    // The objects may belong to a running service that this resource will refuse to adopt. Pods that it owns need their
+    // certificates renewed, whatever has happened to its other objects.
+    let owns_pods = observed.stateful_set().is_some_and(|set| Ownership::of(service, &set.metadata) == Ownership::Ours);
+    if !owns_pods && !decide::owns_objects(service, observed) {
+        return Ok(Step { mode: observed.tls.current(), status: service.status.tls.clone(), ..Step::default() });
+    }
+    if !is_enabled(service, &observed.tls) {
+        return Ok(Step { status: mode::levels(service, &observed.tls, None), ..Step::default() });
+    }
+    let plan = if service.tls.is_issuer {
+        store.issue(context, resource, service, &loaded(service, observed)).await?
+    } else {
+        Plan::default()
+    };
+    let step = assess(service, observed, store.secrets(), plan, SystemTime::now());
+    let all_respond = observed.pods.values().all(|pod| pod.replica.is_some());
+    store.set_steady(all_respond && step.hold.is_none() && step.problems.is_empty());
+    Ok(step)
+}
+
+/// Returns what each replica that has certificates reports about them.
+fn loaded(service: &Service, observed: &Observed) -> Vec<Loaded> {
+    let pods = observed.tls.pods.iter().filter(|(_, pod)| !pod.is_plaintext());
+    pods.map(|(ordinal, _)| {
+        let report = observed.details.reports.get(ordinal).and_then(|report| report.tls.clone()).unwrap_or_default();
+        Loaded { pod: service.pod_name(*ordinal), certificate: report.certificate, authorities: report.authorities }
+    })
+    .collect()
+}
+
+fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan, now: SystemTime) -> Step {
+    let seen = &observed.tls;
+    let unusable = || {
+        let found = check::secrets(service, seen, secrets, now).err()?;
+        // If the operator failed to issue a certificate, that failure is the cause.
+        Some(Block::Problem(plan.problems.first().filter(|_| !found.is_switch).cloned().unwrap_or(found.problem)))
+    };
+    let block = plan.block.clone().or_else(unusable);
+    let mode = if block.is_some() { seen.current() } else { Some(mode::next(service, observed)) };
+    let is_mounted = mode.as_ref().is_some_and(|mode| mode.secret == service.tls.replica_secret);
+    let not_after = check::first_expiry(service, secrets);
+
+    let before = service.status.tls.clone().unwrap_or_default();
+    let status = mode::levels(service, seen, mode.as_ref()).map(|mut status| {
+        let admin = before.admin_secret.filter(|_| block.is_some()).unwrap_or_else(|| service.tls.admin_secret.clone());
+        status.admin_secret = (status.clients != TlsLevel::Plaintext).then_some(admin);
+        status.not_after = not_after.and_then(|time| Timestamp::try_from(time).ok()).map(Time);
+        status.ca_generation = plan.generation.or(before.ca_generation).filter(|_| service.tls.is_issuer);
+        status.rotation = plan.rotation;
+        status
+    });
+    let mut problems = plan.problems;
+    problems.extend(check::expiring(service, secrets, now));
+    problems.extend(rejections(service, observed));
+    let prevents_restarts = block.is_some() && is_mounted && check::replica(service, secrets, now).is_err();
+    let cause = block.or_else(|| unsupported(service, seen).map(Block::Problem));
+    Step { hold: cause.map(|cause| Hold { cause, prevents_restarts }), mode, status, not_after, problems }
+}
+
+/// Reports pods that ignore their certificates although the spec requires TLS.
+fn unsupported(service: &Service, seen: &Seen) -> Option<Problem> {
+    let settings = &service.tls;
+    let (ordinal, _) = seen.pods.iter().find(|(_, pod)| pod.mode.is_some() && pod.contact == Contact::Plaintext)?;
+    let message = format!(
+        "the image of pod {} does not support TLS; upgrade spec.image, or set spec.tls.clients and spec.tls.peers to \
+         Optional",
+        service.pod_name(*ordinal)
+    );
+    let is_required = settings.is_explicit && (settings.clients_required || settings.peers_required);
+    is_required.then_some(Problem { reason: Reason::TlsUnsupported, message })
+}
+
+/// Reports the first pod with which TLS fails, and the first that cannot load its files. A replica's own text stays
+/// out of the status, because a faulty one chooses it.
+fn rejections(service: &Service, observed: &Observed) -> Vec<Problem> {
+    let failed = observed.tls.pods.iter().find_map(|(ordinal, pod)| {
+        let state = observed.pods.get(ordinal).filter(|state| !state.terminating)?;
+        let name = service.pod_name(*ordinal);
+        match pod.contact {
+            Contact::Rejected => Some(Problem {
+                reason: Reason::CertificateRejected,
+                message: format!(
+                    "pod {name} and the operator do not accept each other's certificates; if the Secrets were \
+                     replaced, this ends when the kubelet updates the pod's files"
+                ),
+            }),
+            Contact::NoHandshake if state.was_ready || state.overdue || state.stuck.is_some() => Some(Problem {
+                reason: Reason::TlsUnsupported,
+                message: format!(
+                    "pod {name} does not speak TLS, but the service requires it; use a newer image, or see \
+                     docs/reference/compatibility.md#roll-back-to-release-010"
+                ),
+            }),
+            Contact::Unknown | Contact::NoHandshake | Contact::Tls | Contact::Plaintext => None,
+        }
+    });
+    let stale = observed.details.reports.iter().find_map(|(ordinal, report)| {
+        let name = service.pod_name(*ordinal);
+        let message =
+            format!("pod {name} cannot load its new certificate and keeps the old one; its log has the cause");
+        (!report.tls.as_ref()?.reload_error.is_empty())
+            .then_some(Problem { reason: Reason::CertificateRejected, message })
+    });
+    failed.into_iter().chain(stale).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,12 @@
+//! The plain data of a reconcile: the validated spec, the observation, and the objects of a service.
+
+pub mod admin_key;
+pub mod code;
+pub mod drift;
+pub mod history;
+pub mod object;
+pub mod observed;
+pub mod problem;
+pub mod stranded;
+pub mod tls_settings;
+pub mod validate;

@@ -1,0 +1,178 @@
+//! Turns the reports of a Byzantine service into facts. The functions are pure.
+//!
+//! A status call proves no identity, so the operator records the first identity that it sees on each claim, before it
+//! uses that identity. From then on the pod can neither take the place of another member nor obtain a second vote by
+//! posing as a new replica. A pod that reports anything else is a *stranger*, and counts as not responding. Only a
+//! person replaces it: a faulty replica that got a new volume on its own node would hold two votes.
+//!
+//! A replica is believed if it says that it is not ready, because that affects only itself. Every other statement needs
+//! f+1 voters, one of which must be correct.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_client::{ReplicaStatus, StatusReport, Usage};
+use lockstep_types::{Configuration, Deployment, Epoch, Genesis, NotReadyCode, ReplicaId};
+
+use super::evidence;
+use crate::cluster::replicas;
+use crate::model::observed::proven::Facts;
+use crate::model::observed::{Diverged, Members, Observed, Replica};
+
+/// The blocks by which a voter may see a standby behind itself. Peers announce their heads only with each heartbeat, so
+/// this exceeds the lag that the standby itself may report.
+const WITNESSED_LAG: u64 = 512;
+
+/// Rewrites the replicas in `observed` from their reports. `service` is the genesis and the newest certified
+/// configuration. `aged` becomes [`Facts::aged`].
+pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configuration)>, aged: BTreeSet<usize>) {
+    let mut facts = Facts { strangers: strangers(observed, service), aged, ..Facts::default() };
+    if let Some((genesis, configuration)) = service {
+        facts.faulty = evidence::offenders(genesis.service, configuration, observed.details.reports.values());
+    }
+    // Without its claim, a pod's identity cannot be checked.
+    let Observed { details, claims, pods, .. } = observed;
+    details.reports.retain(|ordinal, _| claims.contains_key(ordinal) && !facts.strangers.contains(ordinal));
+    for (ordinal, pod) in pods.iter_mut() {
+        pod.replica = details.reports.get(ordinal).map(self_report);
+        pod.stable |= facts.aged.contains(ordinal);
+    }
+    if let Some((genesis, configuration)) = service {
+        let voters = Voters::new(configuration, &details.reports);
+        voters.establish(&mut facts);
+        let (leader, deployment) = (voters.leader(), voters.deployment());
+        for replica in pods.values_mut().filter_map(|pod| pod.replica.as_mut()) {
+            replica.is_leader = Some(replica.id) == leader;
+            replica.deployment = deployment.clone();
+            replica.caught_up &= voters.confirm(|report| sees_caught_up(&report.status, replica.id));
+            correct(replica, genesis, &facts);
+        }
+        if !voters.confirm(|report| report.timer_failure.as_ref().is_some_and(|failure| failure.is_recent())) {
+            details.reports.values_mut().for_each(|report| report.timer_failure = None);
+        }
+    }
+    observed.byzantine = Some(facts);
+}
+
+fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -> BTreeSet<usize> {
+    let reports = &observed.details.reports;
+    let recorded = |ordinal: &usize| observed.claims.get(ordinal).and_then(|claim| claim.replica);
+    let is_taken = |ordinal: &usize, id: ReplicaId| {
+        let mut rivals = reports.iter().filter(|(other, _)| *other != ordinal && recorded(other).is_none());
+        observed.claims.values().any(|claim| claim.replica == Some(id))
+            || rivals.any(|(_, report)| report.status.replica == id)
+            || service.is_some_and(|(_, configuration)| configuration.removed().values().any(|gone| *gone == id))
+    };
+    let is_stranger = |ordinal: &usize, status: &ReplicaStatus| {
+        let is_foreign = status.service.zip(service).is_some_and(|(found, (genesis, _))| found != genesis.service);
+        match recorded(ordinal) {
+            Some(id) => id != status.replica || is_foreign,
+            None => is_taken(ordinal, status.replica) || is_foreign,
+        }
+    };
+    reports
+        .iter()
+        .filter(|(ordinal, report)| is_stranger(ordinal, &report.status))
+        .map(|(ordinal, _)| *ordinal)
+        .collect()
+}
+
+/// Returns what a replica says about itself, without the parts that would affect others or put its text into the
+/// status.
+fn self_report(report: &StatusReport) -> Replica {
+    let replica = replicas::replica(report.clone());
+    let diverged = replica.diverged.map(|Diverged { resolved, .. }| {
+        let text = if resolved { "reports that it rebuilt its state" } else { "reports that its state is wrong" };
+        Diverged { resolved, text: format!("{text}; kubectl lockstep why shows the details") }
+    });
+    Replica {
+        is_leader: false,
+        connected_peers: BTreeSet::new(),
+        not_ready: replica.not_ready.or(replica.retired.then_some(NotReadyCode::Retired)),
+        retired: false,
+        diverged,
+        deployment: None,
+        ..replica
+    }
+}
+
+/// Replaces a replica's account of its service, and checks that it is in contact with the others.
+fn correct(replica: &mut Replica, genesis: &Genesis, facts: &Facts) {
+    let Some(members) = &facts.members else { return };
+    let votes = members.configuration.voters().values().any(|id| *id == replica.id);
+    // A voter that keeps asking for the genesis must not take every turn of a running service. It gets the genesis in
+    // the background instead.
+    let is_running = facts.is_confirmed || members.configuration.epoch() > Epoch::FIRST;
+    if replica.service.is_none() && votes && is_running {
+        (replica.service, replica.not_ready) = (Some(genesis.service), Some(NotReadyCode::NotBootstrapped));
+    }
+    let is_bootstrapped = replica.service.is_some();
+    replica.genesis = is_bootstrapped.then(|| genesis.clone());
+    replica.members = (is_bootstrapped && (members.settled || replica.members.is_some())).then(|| members.clone());
+    if !facts.connected.contains(&replica.id) {
+        replica.not_ready.get_or_insert(NotReadyCode::NoLeader);
+    }
+}
+
+fn sees_connected(status: &ReplicaStatus, id: ReplicaId) -> bool {
+    status.members.iter().any(|member| member.replica == id && member.connected)
+}
+
+fn sees_caught_up(status: &ReplicaStatus, id: ReplicaId) -> bool {
+    let member = status.members.iter().find(|member| member.replica == id && member.connected);
+    member.is_some_and(|member| status.head.above(member.acknowledged) <= WITNESSED_LAG)
+}
+
+/// One report for each voter that has responded.
+struct Voters<'a> {
+    configuration: &'a Configuration,
+    reports: Vec<&'a StatusReport>,
+}
+
+impl<'a> Voters<'a> {
+    fn new(configuration: &'a Configuration, reports: &'a BTreeMap<usize, StatusReport>) -> Self {
+        let report_of = |id: &ReplicaId| reports.values().find(|report| report.status.replica == *id);
+        Voters { configuration, reports: configuration.voters().values().filter_map(report_of).collect() }
+    }
+
+    fn count(&self, says: impl Fn(&StatusReport) -> bool) -> usize {
+        self.reports.iter().filter(|report| says(report)).count()
+    }
+
+    /// Returns true if f+1 voters say so.
+    fn confirm(&self, says: impl Fn(&StatusReport) -> bool) -> bool {
+        self.count(says) > self.configuration.liars_max()
+    }
+
+    /// Returns the report with the most common `value`, if f+1 voters have that value.
+    fn agree<T: PartialEq>(&self, value: impl Fn(&StatusReport) -> Option<T>) -> Option<&'a StatusReport> {
+        let support = |report: &&'a StatusReport| {
+            let own = value(report)?;
+            Some((self.count(|other| value(other).as_ref() == Some(&own)), *report))
+        };
+        let (support, report) = self.reports.iter().filter_map(support).max_by_key(|(support, _)| *support)?;
+        (support > self.configuration.liars_max()).then_some(report)
+    }
+
+    fn establish(&self, facts: &mut Facts) {
+        let configuration = self.configuration;
+        let is_current = |report: &StatusReport| {
+            report.status.membership.as_ref().is_some_and(|known| known.configuration.epoch() == configuration.epoch())
+        };
+        let settled = self.count(is_current) >= configuration.quorum();
+        facts.members = Some(Members { configuration: configuration.clone(), settled });
+        facts.is_confirmed = self.confirm(is_current);
+        let members = configuration.members().map(|(_, id)| id);
+        facts.connected = members.filter(|id| self.confirm(|report| sees_connected(&report.status, *id))).collect();
+        let summary = |usage: Usage| (usage.quota_bytes, usage.quota_automatic, usage.is_nearly_full());
+        facts.usage = self.agree(|report| report.usage.map(summary)).and_then(|report| report.usage);
+    }
+
+    fn leader(&self) -> Option<ReplicaId> {
+        self.agree(|report| report.status.leader)?.status.leader
+    }
+
+    fn deployment(&self) -> Option<Box<Deployment>> {
+        let deployment = |report: &StatusReport| Some(report.machine.as_ref()?.deployment.clone());
+        self.agree(deployment).and_then(deployment).map(Box::new)
+    }
+}

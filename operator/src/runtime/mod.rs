@@ -1,0 +1,8 @@
+//! The process: its flags, leader election, the watches, and the reconcile that they trigger.
+
+pub mod args;
+pub mod controller;
+pub mod lease;
+mod operator;
+pub mod reconcile;
+pub mod server;
