@@ -5,7 +5,7 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long test-kind test-status image dist kind kind-down crds scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help test test-fast test-long test-kind test-status image dist kind kind-down crds reference scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -37,8 +37,11 @@ kind: ## runs the operator and an example on a local kind cluster; needs Docker,
 kind-down: ## deletes that cluster
 	@packaging/kind down
 
-crds: ## generates crds/, the chart's copy and docs/reference/resource.md from operator/api
+crds: ## generates crds/, the chart's copy, the resource reference and the troubleshooting page from operator/api
 	cargo run --quiet -p lockstep-api --bin crdgen
+
+reference: ## generates docs/reference/commands.md from the help texts
+	UPDATE_REFERENCE=1 cargo test --quiet --workspace --bin kubectl-lockstep reference::
 
 scripts: ## updates the golden scripts of the consensus tests; review the diff
 	UPDATE_GOLDENFILES=1 cargo test --quiet -p lockstep-consensus -p lockstep-bft --test scripts
@@ -87,7 +90,7 @@ cluster-down: ## removes that cluster
 e2e: ## runs all end-to-end scenarios
 	@tests/e2e/run
 
-bench: ## compares Lockstep with etcd, runs bench-etcd, bench-scaling, bench-machines, bench-tls, bench-byzantine and bench-backup, and updates docs/reference/performance.md; QUICK=1 is a smoke test
+bench: ## compares Lockstep with etcd, runs bench-etcd, bench-scaling, bench-machines, bench-tls, bench-byzantine and bench-backup, and updates tests/bench/RESULTS.md; QUICK=1 is a smoke test
 	@QUICK=$(QUICK) tests/bench/run
 	@QUICK=$(QUICK) tests/bench/etcd
 	@QUICK=$(QUICK) tests/bench/machines
@@ -117,7 +120,7 @@ bench-byzantine: ## compares four Byzantine replicas with four CometBFT validato
 bench-backup: ## measures the cost of a backup under load and the size of the next one; option: MIB=1024
 	@QUICK=$(QUICK) MIB=$(MIB) tests/bench/backup
 
-bench-failover: ## measures leader kills and freezes and updates docs/reference/performance.md; QUICK=1 measures 10 of each
+bench-failover: ## measures leader kills and freezes and updates tests/bench/RESULTS.md; QUICK=1 measures 10 of each
 	@QUICK=$(QUICK) tests/bench/run failover
 
 bench-operator: ## measures the operator with 10, 100 and 1,000 services on a real Kubernetes

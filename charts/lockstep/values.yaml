@@ -17,7 +17,8 @@ replicaCount: 1
 # operator cannot read nodes or persistent volumes, so spec.storage.replaceAfter has no effect.
 watchNamespace: ""
 # The only namespaces in which the operator may read Secrets and create workloads. They must exist. A service elsewhere
-# is not managed, and gets a condition that says so. If empty, all watched namespaces are allowed.
+# is not managed, and gets a condition that says so. If empty, all watched namespaces are allowed. Workloads are
+# restricted too, because a pod can mount any Secret of its namespace.
 secretNamespaces: []
 
 serviceAccount:

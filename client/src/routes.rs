@@ -1,5 +1,8 @@
 //! How a client reaches replicas: address overrides and TLS. Replicas report each other by names that resolve only
 //! inside their cluster. A client outside the cluster maps those names to local port-forwards.
+//!
+//! Certificates are part of a client's routes. Every connection already takes its routes, and the released
+//! `ClientOptions` cannot gain a field.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -3,6 +3,9 @@
 //!
 //! The transport only authenticates. The protocol on top decides what the other end may do.
 //!
+//! The first byte of a connection selects TLS or plaintext. A second port would change Services, policies and the
+//! addresses that replicas advertise, and all of them would have to change in step while a service moves to TLS.
+//!
 //! | Module | Subject |
 //! |---|---|
 //! | [`certificates`] | Handshakes with certificates, and the choice between TLS and plaintext |

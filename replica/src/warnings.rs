@@ -1,4 +1,4 @@
-//! Decides what to warn of, for the status and the metrics alike. `docs/operations/monitoring.md` lists the thresholds.
+//! Decides what to warn of, for the status and the metrics alike. `docs/reference/diagnosis.md` lists the thresholds.
 
 use std::time::SystemTime;
 

@@ -12,7 +12,7 @@ source "$repository/tests/cluster/lib/binaries.sh"
 here=$repository/tests/bench
 
 # Runs a subcommand of lockstep-bench in place of the script. REPLICA and BENCH name programs that are already built.
-# With `--report` first, the tables go into docs/reference/performance.md.
+# With `--report` first, the tables go into tests/bench/RESULTS.md.
 run_bench() { # [--report] SUBCOMMAND OPTION…
   local variable bench options=(--dir "$target/bench")
   command -v setpriv >/dev/null || die "setpriv is missing, which ends the servers with this script: install util-linux"
@@ -26,7 +26,7 @@ run_bench() { # [--report] SUBCOMMAND OPTION…
   bench=$(realpath "${BENCH:-$target/release/lockstep-bench}")
   options+=(--replica "$(realpath "${REPLICA:-$target/release/lockstep-replica}")")
   if [[ $1 == --report ]]; then
-    options+=(--report "$repository/docs/reference/performance.md")
+    options+=(--report "$repository/tests/bench/RESULTS.md")
     shift
   fi
   cd "$repository" || exit

@@ -17,6 +17,8 @@
 //! their own, so a dead process delays others briefly. Both times come from the store, and no clocks need to agree. A
 //! holder that has not renewed for [`VALIDITY`] by its own clock sends no further request and fails. The protocol
 //! assumes that a request takes effect within the rest of the expiry time or never.
+//!
+//! Conditional writes would be simpler, but not every S3 server has them.
 
 use std::future::poll_fn;
 use std::pin::pin;

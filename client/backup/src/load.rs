@@ -1,4 +1,7 @@
 //! Rebuilds a state in memory from a backup and from archived blocks, and verifies backups that way.
+//!
+//! `backup verify` marks a corrupt chunk and does not delete it. The fault may lie in the read, and deleting would then
+//! damage good backups.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //!
 //! The name has the heights and the time up to which the archive was current, so a listing shows what can be restored.
 //! Segments of two archivers may overlap. A segment without blocks says that the service was idle until its time.
+//!
+//! Log time stands still in an idle service and can lag the clocks, so it alone cannot say which state belongs to a
+//! time.
 
 use std::fmt;
 

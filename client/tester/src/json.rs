@@ -1,4 +1,4 @@
-//! Renders a report as JSON (`docs/guides/machine-testing.md#read-the-result-from-a-program`). Nothing is shortened.
+//! Renders a report as JSON (`docs/reference/machine-test.md#read-the-result-from-a-program`). Nothing is shortened.
 
 use lockstep_types::Failure;
 use serde_json::{Value as Json, json};

@@ -1,4 +1,4 @@
-//! The requests file (`docs/guides/machine-testing.md#write-a-requests-file`).
+//! The requests file (`docs/reference/machine-test.md#requests-file`).
 //!
 //! A line is a JSON request, a `#` comment or an `@` directive. No JSON value starts with either character, so a JSON
 //! Lines file is valid as it is. Any other line is an error, because it is more likely a mistake than a request.

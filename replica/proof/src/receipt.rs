@@ -1,4 +1,7 @@
 //! Statements about the execution of a block, and the receipts that prove replies with them.
+//!
+//! A receipt's tree has one leaf for each request, not for each session. The replies to one frame are adjacent and
+//! share a path, and large ones can be split over several receipts.
 
 use std::ops::Range;
 

@@ -1,4 +1,6 @@
 //! Checks that a key-value request stays within the prefixes of a grant.
+//!
+//! A scan beyond a client's prefixes is denied, not filtered. A filtered result would look complete.
 
 use lockstep_tls::Grant;
 use lockstep_types::Digest;

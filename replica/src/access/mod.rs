@@ -1,5 +1,4 @@
-//! Authorization on the client port (`docs/operations/access-control.md`). Every decision for gRPC and HTTP is made
-//! here.
+//! Authorization on the client port (`docs/reference/roles.md`). Every decision for gRPC and HTTP is made here.
 //!
 //! | Module | Decides |
 //! |---|---|

@@ -6,6 +6,9 @@
 //!
 //! A session executes its writes in order. A leader with a full disk declines puts and admits deletes and renewals, so
 //! these two kinds never share a session. One client's put would otherwise expire the leases of the others.
+//!
+//! A table of request ids in the machine would not record a write that the quota or the disk reserve refused, so a
+//! delayed copy could still be executed.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! A peer must prove the key of the member that it claims to be. Each member then gets a fixed share of connections,
 //! dialled addresses, verification threads and space in the core thread's queue, so it cannot crowd out the others.
+//!
+//! One message of a hostile peer can hold thousands of signatures, and no vote of another peer should wait behind it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,7 @@
 //! TLS configurations in which both ends present a raw Ed25519 public key (RFC 7250) in place of a certificate.
+//!
+//! TLS accepts any raw public key, and the Hello checks it against the membership. A replica that lags may know none of
+//! the current members, so the two sides exchange certified membership changes in between.
 
 use std::sync::Arc;
 

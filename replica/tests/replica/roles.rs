@@ -196,7 +196,7 @@ async fn each_certificate_may_make_exactly_its_calls() {
 
 #[test]
 fn manual_has_the_same_table() {
-    let manual = include_str!("../../../docs/operations/access-control.md");
+    let manual = include_str!("../../../docs/reference/roles.md");
     let is_row = |line: &&str| line.starts_with("| ") && line.ends_with("| yes |");
     let rows: Vec<Vec<&str>> = manual.lines().filter(is_row).map(|line| line.split(" | ").collect()).collect();
     let table = table();

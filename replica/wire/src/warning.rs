@@ -1,4 +1,4 @@
-//! The part of a status that names what is about to expire, fill up or drift too far (`docs/operations/monitoring.md`).
+//! The part of a status that names what is about to expire, fill up or drift too far (`docs/reference/diagnosis.md`).
 
 use crate::v1;
 

@@ -19,7 +19,8 @@
 //! | `superseded` | Every frame with that admin sequence number is spent. The request is signed with a higher one |
 //!
 //! A write counts as proposed from the moment at which it is signed. Hints change only the choice of the replica.
-//! Claims of leadership are ignored, because every replica accepts frames.
+//! Claims of leadership are ignored, because every replica accepts frames, and a faulty one could attract clients with
+//! them.
 //!
 //! # Old epochs
 //!

@@ -1,4 +1,7 @@
 //! The snapshots that peers have announced, and the pacing of snapshots that are taken on request.
+//!
+//! Snapshot announcements are not signed. They arrive over authenticated connections and are never relayed, so f+1
+//! matching ones prove as much as f+1 signatures.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,6 +6,10 @@
 //!
 //! The points themselves, which are replicated state, do not change. Release 0.1.0 takes every periodic point, so the
 //! other replicas do so too while a member runs it.
+//!
+//! A longer interval in the replicated state would need a new format, and a rule that each replica applies alone would
+//! leave them out of step after an upgrade. The default value of `everyBytes` selects this, because the API server
+//! stores a default as if the user had written it.
 
 use lockstep_machine::STEPS_PER_LOG_BYTE;
 

@@ -1,4 +1,7 @@
 //! Derives the automatic quota from the memory and the disks of the voters.
+//!
+//! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
+//! enforce is no risk, and applying it would restrict services that work today.
 
 use lockstep_types::Capacity;
 

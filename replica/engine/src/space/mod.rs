@@ -12,6 +12,10 @@
 //! Without measurements the component does nothing. In the Byzantine model nobody may act on a peer's report, so each
 //! member signs its own capacity into the log instead, and votes only for blocks that fit on its own disk.
 //!
+//! The first full disk stops writes only if the others are nearly full too. A replica that the others overran would
+//! have no space for the snapshot that frees its log, so deletes could not cure it. A disk that alone is full is a
+//! fault of one replica, which the service must tolerate.
+//!
 //! | Module | Contents |
 //! |---|---|
 //! | `capacity` | The capacity of one replica, and the automatic quota |

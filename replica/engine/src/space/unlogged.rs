@@ -1,6 +1,9 @@
 //! The quota that a leader enforces itself while it cannot raise the feature level to log one.
 //!
 //! The leader cannot tell what a request will do to the state. At the quota it therefore admits only deletes.
+//!
+//! Stored announcements could not justify raising the level, because a member may have been rolled back while it was
+//! down.
 
 use lockstep_types::Height;
 

@@ -9,6 +9,9 @@
 //!
 //! Nodes are reference-counted. A clone of the tree takes constant time, and a write copies the nodes on its path that
 //! a clone shares. The shape of the tree depends on the order of past writes, but no result does.
+//!
+//! The persistent maps on crates.io compare keys through pointers and do not expose their nodes for prefetching. Beside
+//! one of them, the store would need a hash index and a second allocation for each key.
 
 mod node;
 mod range;

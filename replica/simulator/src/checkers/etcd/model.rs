@@ -11,7 +11,7 @@ use lockstep_machine::TICK_MAX;
 use super::Instant;
 use crate::{Micros, SECOND};
 
-/// The time that a lease lasts beyond its TTL (`docs/guides/etcd.md`).
+/// The time that a lease lasts beyond its TTL (`docs/reference/etcd.md`).
 const GRACE: Micros = SECOND / 2;
 
 /// The keys, the leases and the whole history.
