@@ -9,7 +9,7 @@ use lockstep_types::{Block, Change, Command, Configuration, Genesis, Outcome};
 
 fuzz_target!(|data: &[u8]| {
     assert_rejected_or_canonical(data, Block::decode, |block| block.encode_parts().concat());
-    assert_rejected_or_canonical(data, |bytes| decode_body(bytes), |commands| encode_body(commands).into());
+    assert_rejected_or_canonical(data, decode_body, |commands| encode_body(commands).into());
     assert_rejected_or_canonical(data, Change::decode, Change::encode);
     assert_rejected_or_canonical(data, Command::decode, |command| command.encode().into());
     assert_rejected_or_canonical(data, Configuration::decode, Configuration::encode);
