@@ -22,7 +22,7 @@ run_tests() {
     (
       set -eE
       shopt -s inherit_errexit
-      trap 'echo "line $LINENO failed: $BASH_COMMAND" >&2' ERR
+      trap 'echo "failed at line $LINENO: $BASH_COMMAND" >&2' ERR
       cd "$scratch/$test"
       "$test"
     ) >"$scratch/output" 2>&1 </dev/null

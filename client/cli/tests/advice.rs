@@ -73,8 +73,8 @@ fn options_that_the_command_line_mentions_exist() {
     let kubectl = Regex::new(r#"(?:\{kubectl\}|\{\} (?:patch|wait)|`kubectl) [^"`]*"#).unwrap();
     let own = texts().into_iter().filter(|(path, _)| path.starts_with("client/cli/src/"));
     let mut faults = Vec::new();
-    // `why` builds kubectl commands from parts.
-    for (path, text) in own.filter(|(path, _)| !path.contains("/why/")) {
+    // `why` builds kubectl commands from parts, and `tools` has their prefixes.
+    for (path, text) in own.filter(|(path, _)| !path.contains("/why/") && !path.ends_with("/tools.rs")) {
         let text = kubectl.replace_all(&text, "");
         let unknown = option.captures_iter(&text).filter(|found| !is_known(&root, &found[1]));
         faults.extend(unknown.map(|found| format!("{path}: --{}", &found[1])));
