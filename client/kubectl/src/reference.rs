@@ -16,6 +16,9 @@ const INTRODUCTION: &str = "\
 This page has the help texts of `lockstep` and `kubectl lockstep`. [Command line](cli.md) describes how they connect,
 their exit codes and their JSON output.
 
+The plugin finds a service by itself, so it has no `--endpoints`, `--data-dir` or token options. Its `--service` names a
+resource, so the `backup` commands call their own option `--stored-service` there.
+
 ## Shared options
 ";
 
