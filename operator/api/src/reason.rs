@@ -223,7 +223,7 @@ reasons! {
         MigrationFailed: "The migration of the new code failed and was rolled back; it is not retried."
             => "Fix the hook and deploy the new hash, or raise `limits.memory`. The data is unchanged.",
         ActivationInterrupted: "Three or more attempts to upload or activate the code did not finish."
-            => "Run `kubectl lockstep why -s bank`, and check that nobody else is uploading.",
+            => "Run `why`, and check that no other client is uploading code.",
     }
     "Normal states" {
         AllReplicasReady: "All voters are ready and their pods are up to date.",
