@@ -283,7 +283,9 @@ impl<D: Disk> Core<D> {
                 Control::Measured(resources) => self.engine.handle(now, Event::Measured(resources)),
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
-                Control::Change(change, expected, reply) => drop(reply.send(self.engine.change(now, change, expected))),
+                Control::Change(change, expected, reply) => {
+                    self.engine.change(now, change, expected).map(|proposed| reply.send(proposed));
+                }
                 Control::CheckPeer(peer, reply) => {
                     let admitted = self.engine.admit_peer(now, peer.replica, peer.report);
                     if admitted.is_ok() {

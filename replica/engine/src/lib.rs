@@ -20,14 +20,14 @@
 //!
 //! # Structure
 //!
-//! The [`engine`] module routes events to components and steps consensus through the [`consensus`] interface. A
+//! The [`engine`] module routes events to components, and to the `model`, which owns the service's consensus. A
 //! component owns its state and receives read-only access to whatever else it needs. It appends messages, jobs and
 //! replies to an outbox, and it returns anything that it needs from consensus or from another component. Only the
 //! engine acts on those return values.
 //!
 //! | Component | Responsibility |
 //! |---|---|
-//! | `requests` | Tracks client requests from arrival to reply: proposing, forwarding, reads |
+//! | `requests` | In the crash model: tracks client requests from arrival to reply |
 //! | `receipts` | In the Byzantine model: signs statements, and answers frames once f+1 statements match |
 //! | [`execution`] | Owns the replicated state and lends it to the tasks that apply blocks and answer reads |
 //! | `ticker`, `features` | Measure the service clock on the leader, and decide when it may raise the feature level |
@@ -35,7 +35,7 @@
 //! | [`space`] | Derives the automatic quota, and keeps the log and the snapshots within the disks |
 //! | [`divergence`] | Compares execution digests, then fences and rebuilds a state that differs from a quorum's |
 //! | [`scrubbing`] | Rereads idle files to find latent corruption |
-//! | [`rollback`] | Detects replicas whose disks lost data that was reported as durable |
+//! | [`rollback`] | In the crash model: detects replicas whose disks lost data that was reported as durable |
 //! | `recovery` | Completes log recovery once the lost blocks have been fetched again |
 //! | `symptoms` | Notices for diagnosis that nothing commits, or that clients lose their sessions |
 //! | [`jobs`] | Performs slow disk work for the other components, off the consensus thread |
@@ -46,7 +46,7 @@
 
 pub mod client;
 mod clock;
-pub mod consensus;
+mod consensus;
 pub mod damage;
 pub mod divergence;
 pub mod engine;
@@ -58,6 +58,7 @@ pub mod jobs;
 pub mod key;
 pub mod log;
 pub mod message;
+mod model;
 pub mod output;
 mod planted;
 mod receipts;

@@ -102,23 +102,6 @@ pub enum PeerMessage {
     Byzantine(Bytes),
 }
 
-impl PeerMessage {
-    /// Returns true if the receiver would act on the sender's word alone. The Byzantine model has no such messages.
-    pub(crate) fn trusts_sender(&self) -> bool {
-        use PeerMessage::{Chunk, Clock, Digests, FetchChunk, FetchWrites, Snapshots, Writes};
-        !matches!(
-            self,
-            Snapshots { .. }
-                | FetchChunk { .. }
-                | Chunk { .. }
-                | Digests { .. }
-                | FetchWrites { .. }
-                | Writes { .. }
-                | Clock(_)
-        )
-    }
-}
-
 /// The result of a forwarded command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardResult {

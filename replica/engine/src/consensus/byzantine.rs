@@ -1,24 +1,24 @@
-//! The consensus interface over the Byzantine protocol.
+//! The view of the Byzantine protocol.
 
 use std::collections::BTreeSet;
 
 use lockstep_bft::Replica;
-use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Reject, RoleName};
+use lockstep_consensus::{Chain, Membership, Moment, RoleName};
 use lockstep_types::{BlockRef, Configuration, Epoch, Height, Slot, SnapshotRef, View};
 
-use super::{Consensus, ConsensusView, Diagnostics};
+use super::{ConsensusView, Diagnostics};
 
 /// The Byzantine protocol of `lockstep-bft`. Its effects accumulate in the replica, from which the engine takes them.
 #[derive(Debug)]
 pub struct ByzantineConsensus {
-    pub(super) replica: Replica,
-    offer: Option<SnapshotRef>,
+    pub replica: Replica,
+    pub offer: Option<SnapshotRef>,
     /// The microseconds after which a pending write counts as hung.
     slow_disk: u64,
 }
 
 impl ByzantineConsensus {
-    pub(crate) fn new(replica: Replica, slow_disk: u64) -> Self {
+    pub fn new(replica: Replica, slow_disk: u64) -> Self {
         ByzantineConsensus { replica, offer: None, slow_disk }
     }
 }
@@ -34,10 +34,6 @@ impl ConsensusView for ByzantineConsensus {
 
     fn leader(&self, _: Moment) -> Option<Slot> {
         self.replica.leader()
-    }
-
-    fn can_propose(&self) -> bool {
-        false
     }
 
     fn chain(&self) -> &Chain {
@@ -79,42 +75,8 @@ impl ConsensusView for ByzantineConsensus {
         self.replica.progress(member).map(|(head, _)| (head, true))
     }
 
-    fn last_vote(&self, _: Slot) -> Option<(View, BlockRef)> {
-        None
-    }
-
     fn config(&self) -> &Configuration {
         self.replica.config()
-    }
-}
-
-impl Consensus for ByzantineConsensus {
-    fn step(&mut self, now: Moment, input: Input) -> Effects {
-        let replica = &mut self.replica;
-        match input {
-            Input::Durable(seq) => replica.on_durable(now, seq),
-            Input::Applied { height, .. } => replica.on_applied(height),
-            Input::Offer(offer) => self.offer = offer,
-            Input::Installed { snapshot, log_time, configuration } => {
-                replica.on_installed(now, snapshot.block, log_time, configuration);
-            }
-            Input::Fence(is_fenced) => replica.set_fenced(is_fenced),
-            Input::Disconnected(peer) => replica.on_disconnected(peer),
-            Input::Compact(height) => replica.compact(now, height),
-            // The order of the proposers is fixed, so the target cannot be chosen.
-            Input::HandOver { .. } => replica.hand_over(),
-            // Each poll runs the timers, and checks whether a snapshot is still needed.
-            Input::Tick | Input::InstallFailed => {}
-            // These would act on one replica's word.
-            Input::Receive { .. }
-            | Input::Propose { .. }
-            | Input::Change { .. }
-            | Input::Read(_)
-            | Input::RolledBack(_) => {
-                return Effects { rejected: Some(Reject::NotAVoter), ..Effects::default() };
-            }
-        }
-        Effects::default()
     }
 
     fn deadline(&self) -> Moment {

@@ -1,11 +1,11 @@
-//! The consensus interface over the crash-tolerant protocol.
+//! The view of the crash-tolerant protocol.
 
 use std::collections::BTreeSet;
 
 use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Options, Recovered, Replica, RoleName};
 use lockstep_types::{BlockRef, Epoch, Height, ServiceId, Slot, SnapshotRef, View};
 
-use super::{Consensus, ConsensusView, Diagnostics};
+use super::{ConsensusView, Diagnostics};
 
 /// The crash-tolerant protocol of `lockstep-consensus`.
 #[derive(Debug)]
@@ -15,9 +15,25 @@ pub struct CrashConsensus {
 }
 
 impl CrashConsensus {
-    pub(crate) fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
+    pub fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
         let election_timeout = options.election;
         CrashConsensus { replica: Replica::start(service, me, options, recovered, now), election_timeout }
+    }
+
+    /// Returns whether an [`Input::Propose`] would produce a block now.
+    pub fn can_propose(&self) -> bool {
+        self.replica.can_propose()
+    }
+
+    /// The newest view change vote received from `member`: the view, and the last block that it had acknowledged.
+    pub fn last_vote(&self, member: Slot) -> Option<(View, BlockRef)> {
+        self.replica.last_vote(member)
+    }
+
+    /// Processes one input. Inputs must arrive in the order in which they happened, and `now` must never decrease.
+    #[inline]
+    pub fn step(&mut self, now: Moment, input: Input) -> Effects {
+        self.replica.step(now, input)
     }
 }
 
@@ -36,10 +52,6 @@ impl ConsensusView for CrashConsensus {
             Some((contact, _)) if now.since(contact) > self.election_timeout => None,
             Some(_) | None => self.replica.leader(),
         }
-    }
-
-    fn can_propose(&self) -> bool {
-        self.replica.can_propose()
     }
 
     fn chain(&self) -> &Chain {
@@ -76,17 +88,6 @@ impl ConsensusView for CrashConsensus {
 
     fn acknowledged(&self, member: Slot, now: Moment) -> Option<(Height, bool)> {
         self.replica.acknowledged(member, now)
-    }
-
-    fn last_vote(&self, member: Slot) -> Option<(View, BlockRef)> {
-        self.replica.last_vote(member)
-    }
-}
-
-impl Consensus for CrashConsensus {
-    #[inline]
-    fn step(&mut self, now: Moment, input: Input) -> Effects {
-        self.replica.step(now, input)
     }
 
     fn deadline(&self) -> Moment {

@@ -52,9 +52,9 @@ impl<D: Disk> Engine<D> {
         if self.divergence.is_halted() {
             return Ok(Err(BackupRefusal::Diverged));
         }
-        let committed = self.consensus.committed().height;
-        let is_retained = (self.consensus.log_base()..committed).contains(&after);
+        let committed = self.model.committed().height;
+        let is_retained = (self.model.log_base()..committed).contains(&after);
         let blocks = if is_retained { self.read_blocks(now, after, committed)? } else { Vec::new() };
-        Ok(Ok(CommittedBlocks { blocks, base: self.consensus.log_base(), committed }))
+        Ok(Ok(CommittedBlocks { blocks, base: self.model.log_base(), committed }))
     }
 }

@@ -1,6 +1,8 @@
 //! Serves blocks to lagging peers, and compacts the log.
 
-use lockstep_consensus::{FetchRefusal, Input, Message, Moment, Serve};
+use lockstep_bft::BLOCKS_MAX;
+use lockstep_consensus::{FetchRefusal, Message, Moment, Serve};
+use lockstep_proof::CertifiedBlock;
 use lockstep_types::{Block, Height, block};
 use lockstep_wal::Disk;
 
@@ -8,6 +10,7 @@ use super::Engine;
 use crate::consensus::ConsensusView;
 use crate::log::ReadError;
 use crate::message::PeerMessage;
+use crate::model::Notice;
 
 /// The size at which a reply to a lagging peer is full. The last block may exceed it.
 const SERVE_BYTES: usize = 1 << 20;
@@ -17,21 +20,49 @@ impl<D: Disk> Engine<D> {
     pub(super) fn serve_blocks(&mut self, now: Moment) -> Result<(), ReadError> {
         while let Some(Serve { to, after, upto, committed }) = self.to_serve.pop_front() {
             if self.is_byzantine() {
-                self.serve_certified(now, to, after)?;
+                let blocks = self.certified_blocks(now, after)?;
+                self.outbox.send_byzantine(&[to], &lockstep_bft::Message::Blocks(blocks));
                 continue;
             }
-            if after < self.consensus.log_base() {
+            if after < self.model.log_base() {
                 // The range was compacted after consensus accepted the request.
                 continue;
             }
             let blocks = self.read_blocks(now, after, upto)?;
             // The peer can commit only a block that it has. Naming the last one lets it apply while it fetches the rest.
-            let last = blocks.last().filter(|last| last.height() < self.consensus.committed().height);
+            let last = blocks.last().filter(|last| last.height() < self.model.committed().height);
             let committed = last.map_or(committed, Block::reference);
             let blocks = if blocks.is_empty() { Err(FetchRefusal::Nothing) } else { Ok(blocks) };
             self.outbox.send(to, PeerMessage::Consensus(Message::Fetched { after, blocks, committed }));
         }
         Ok(())
+    }
+
+    /// Reads about a megabyte of the blocks above `after`. Returns none if the first one is compacted, undecided or
+    /// unreadable, or in the crash model.
+    ///
+    /// # Errors
+    /// The log cannot be read. The process must stop.
+    pub fn certified_blocks(&mut self, now: Moment, after: Height) -> Result<Vec<CertifiedBlock>, ReadError> {
+        let head = self.model.chain().head().height;
+        if !self.is_byzantine() || !(self.model.log_base()..head).contains(&after) {
+            return Ok(Vec::new());
+        }
+        let mut certified = Vec::new();
+        for block in self.read_blocks(now, after, head.min(after.plus(BLOCKS_MAX as u64)))? {
+            // Damage to a later block may have made the replica compact its log.
+            if block.height() <= self.model.log_base() {
+                break;
+            }
+            match self.log.certificate(block.height()) {
+                Ok(certificate) => certified.push(CertifiedBlock { block, certificate }),
+                Err(error) => {
+                    self.on_unreadable_block(now, block.height(), &error);
+                    break;
+                }
+            }
+        }
+        Ok(certified)
     }
 
     /// Reads one reply's worth of the blocks in `after + 1 ..= upto`. The chain may have changed since the request,
@@ -41,13 +72,13 @@ impl<D: Disk> Engine<D> {
     /// uncommitted block is an error. This replica may hold the only copy, so no replica can build on it until a
     /// restart truncates it.
     pub(super) fn read_blocks(&mut self, now: Moment, after: Height, upto: Height) -> Result<Vec<Block>, ReadError> {
-        let last = upto.min(self.consensus.chain().head().height);
+        let last = upto.min(self.model.chain().head().height);
         let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, after.next());
         while height <= last && bytes < SERVE_BYTES && blocks.len() < self.limits.serve {
             // One retry absorbs a transient read error.
             let block = match self.log.block(height).or_else(|_| self.log.block(height)) {
                 Ok(block) => block,
-                Err(error) if height > self.consensus.committed().height => return Err(error),
+                Err(error) if height > self.model.committed().height => return Err(error),
                 Err(error) => {
                     self.on_unreadable_block(now, height, &error);
                     break;
@@ -66,7 +97,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn on_unreadable_block(&mut self, now: Moment, height: Height, error: &ReadError) {
         let confirmed = self.scrubber.on_unreadable_block(now, height, error, &self.log, &mut self.outbox);
         if confirmed
-            && let Some(snapshot) = self.consensus.offered_snapshot()
+            && let Some(snapshot) = self.model.offered_snapshot()
             && snapshot.block.height >= height
             && !self.divergence.is_halted()
         {
@@ -76,16 +107,15 @@ impl<D: Disk> Engine<D> {
 
     /// Compacts the log up to `height`, but not beyond what is durable and applied. A snapshot must cover `height`.
     pub(super) fn compact_applied(&mut self, now: Moment, height: Height) {
-        let height = height.min(self.consensus.durable_height()).min(self.execution.applied());
-        if height > self.consensus.log_base() {
+        let height = height.min(self.model.durable_height()).min(self.execution.applied());
+        if height > self.model.log_base() {
             self.compact(now, height);
         }
     }
 
     /// Makes `height` the new log base.
     pub(super) fn compact(&mut self, now: Moment, height: Height) {
-        self.step(now, Input::Compact(height));
-        self.protect_checkpoint();
+        self.notify(now, Notice::Compact(height));
         self.log.compact_through(height);
         self.snapshots.on_log_compacted(height);
         self.scrubber.on_log_compacted(height);

@@ -1,17 +1,18 @@
 //! Routes events, peer messages and job results to the components that own them.
 
 use lockstep_bft::Fault;
-use lockstep_consensus::{Input, Moment};
+use lockstep_consensus::Moment;
 use lockstep_proof::{Frame, Verified};
 use lockstep_types::{Epoch, FeatureLevel, Slot};
 use lockstep_wal::{BatchSeq, Disk};
 
 use super::Engine;
-use crate::client::{Answer, Operation, Refusal, Token};
-use crate::consensus::{Consensus, ConsensusView};
+use crate::client::{Answer, FrameRefusal, Operation, Refusal, Token};
+use crate::consensus::ConsensusView;
 use crate::execution::TaskDone;
 use crate::jobs::{FileError, Job, JobDone};
 use crate::message::PeerMessage;
+use crate::model::{Crash, Model, Notice};
 use crate::snapshots::Audience;
 use crate::space::Resources;
 
@@ -78,27 +79,43 @@ pub enum Event {
 impl<D: Disk> Engine<D> {
     /// Processes one event. Events must be passed in the order in which they happened.
     pub fn handle(&mut self, now: Moment, event: Event) {
-        if self.rollback.own_rollback().is_some() {
+        if self.own_rollback().is_some() {
             return;
         }
         match event {
-            Event::Tick => _ = self.step(now, Input::Tick),
+            Event::Tick => self.notify(now, Notice::Tick),
             Event::Peer { from, epoch, message } => self.on_peer_message(now, from, epoch, message),
-            Event::Verified { from, message } => self.on_verified(now, from, message),
-            Event::Frame { token, frame, deadline } => self.on_frame(now, token, *frame, deadline),
-            Event::Request { token, .. } if self.is_byzantine() => {
-                self.outbox.reply(token, Answer::Refused(Refusal::NoLeader { never_proposed: true }));
+            Event::Verified { from, message } => {
+                if let (Model::Byzantine(byzantine), mut cx) = self.split() {
+                    byzantine.on_verified(now, from, message, &mut cx);
+                }
             }
+            Event::Frame { token, frame, deadline } => match self.split() {
+                (Model::Byzantine(byzantine), mut cx) => byzantine.on_frame(now, token, *frame, deadline, &mut cx),
+                (Model::Crash(_), cx) => cx.outbox.answer_frame(token, Err(FrameRefusal::Unavailable)),
+            },
             Event::Request { token, operation: Operation::Read(_) | Operation::Barrier, .. }
                 if let Some(refusal) = self.read_refusal() =>
             {
                 self.outbox.reply(token, Answer::Refused(refusal));
             }
-            Event::Request { token, operation, deadline } => {
-                self.requests.on_request(now, token, operation, deadline, &self.consensus, &mut self.outbox);
+            Event::Request { token, operation, deadline } => match &mut self.model {
+                Model::Crash(Crash { requests, consensus, .. }) => {
+                    requests.on_request(now, token, operation, deadline, consensus, &mut self.outbox);
+                }
+                Model::Byzantine(_) => {
+                    self.outbox.reply(token, Answer::Refused(Refusal::NoLeader { never_proposed: true }));
+                }
+            },
+            Event::Abandoned(reads) => {
+                if let Some(requests) = self.model.requests() {
+                    requests.on_abandoned(&reads, &mut self.outbox);
+                }
             }
-            Event::Abandoned(reads) => self.requests.on_abandoned(&reads, &mut self.outbox),
-            Event::Written(batch) => self.on_written(now, batch),
+            Event::Written(batch) => {
+                let durable = self.log.written(batch);
+                self.notify(now, Notice::Durable(durable));
+            }
             Event::Job(done) => {
                 if let Some(done) = self.execution.admit_job(done) {
                     self.on_job_done(now, done);
@@ -108,56 +125,43 @@ impl<D: Disk> Engine<D> {
             Event::PeerConnected(peer, supported) => {
                 self.features.on_peer_connected(peer, supported);
                 self.clock.report_now();
-                if let Some(bft) = self.consensus.bft_mut() {
-                    bft.on_connected(now, peer, supported);
+                if let Model::Byzantine(byzantine) = &mut self.model {
+                    byzantine.on_connected(now, peer, supported);
                 }
             }
             Event::PeerDisconnected(peer) => {
                 self.snapshots.on_peer_disconnected(peer);
-                self.step(now, Input::Disconnected(peer));
+                self.notify(now, Notice::Disconnected(peer));
             }
-            Event::Unsent(to, id) => self.requests.on_forward_failed(to, id),
-            Event::HandOver(target) => _ = self.step(now, Input::HandOver { target }),
+            Event::Unsent(to, id) => {
+                if let Some(requests) = self.model.requests() {
+                    requests.on_forward_failed(to, id);
+                }
+            }
+            Event::HandOver(target) => self.notify(now, Notice::HandOver(target)),
             Event::Measured(resources) => self.on_measured(now, resources),
         }
     }
 
     fn on_peer_message(&mut self, now: Moment, from: Slot, epoch: Epoch, message: PeerMessage) {
-        if self.is_byzantine() && message.trusts_sender() {
-            return self.outbox.report_fault(from, Fault::Malformed);
-        }
-        self.requests.on_heard(now, from);
         let out = &mut self.outbox;
         match message {
-            // These count only as `Event::Verified`.
-            PeerMessage::Byzantine(_) => {}
-            _ if self.rollback.distrusts(from) => {}
-            PeerMessage::Consensus(message) => {
-                if let Some(reject) = self.step(now, Input::Receive { from, epoch, message }).rejected {
-                    self.outbox.report_rejected(from, reject);
-                }
-            }
-            // Consensus checks the senders of its own messages. All other messages must come from a member too.
-            _ if !self.consensus.accepts(from, epoch) => {}
-
-            PeerMessage::Forward { id, command } => self.requests.on_forward(from, id, command, &self.consensus, out),
-            PeerMessage::ForwardReply { id, result } => self.requests.on_forward_reply(from, id, result, out),
-            PeerMessage::ReadIndex { id } => {
-                if let Some(read) = self.requests.on_read_index(from, id) {
-                    self.step(now, Input::Read(read));
-                }
-            }
-            PeerMessage::ReadIndexReply { id, height } => {
-                self.requests.on_read_index_reply(now, from, id, height, &self.consensus, out);
-            }
-
-            PeerMessage::PeerRecords(records) => {
-                let distrusted = self.rollback.on_gossip(now, records, self.log.watermark(), &self.consensus);
-                self.discard_votes(now, distrusted);
-            }
+            // The receiver of these acts on the sender's word alone. A signed message counts only as `Event::Verified`.
+            PeerMessage::Consensus(_)
+            | PeerMessage::Forward { .. }
+            | PeerMessage::ForwardReply { .. }
+            | PeerMessage::ReadIndex { .. }
+            | PeerMessage::ReadIndexReply { .. }
+            | PeerMessage::PeerRecords(_)
+            | PeerMessage::Space(_)
+            | PeerMessage::Byzantine(_) => match self.split() {
+                (Model::Crash(crash), mut cx) => crash.on_message(now, from, epoch, message, &mut cx),
+                (Model::Byzantine(_), cx) => cx.outbox.report_fault(from, Fault::Malformed),
+            },
+            _ if !self.model.admits(now, from, epoch) => {}
 
             PeerMessage::Snapshots { kept, wants_reply, wants_snapshot } => {
-                self.snapshots.on_announcement(from, kept, wants_reply, self.consensus.log_base(), out);
+                self.snapshots.on_announcement(from, kept, wants_reply, self.model.log_base(), out);
                 if wants_snapshot {
                     self.propose_snapshot(now);
                 }
@@ -173,9 +177,8 @@ impl<D: Disk> Engine<D> {
             PeerMessage::Writes { height, writes } => self.divergence.on_writes(height, writes),
 
             PeerMessage::Clock(time) => {
-                self.clock.on_report(now, from, time, self.consensus.me(), self.consensus.config());
+                self.clock.on_report(now, from, time, self.model.me(), self.model.config());
             }
-            PeerMessage::Space(report) => self.space.on_report(now, from, report, &self.consensus),
         }
     }
 

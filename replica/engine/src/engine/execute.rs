@@ -1,6 +1,6 @@
 //! Starts the state machine's tasks and distributes their results.
 
-use lockstep_consensus::{Input, Moment};
+use lockstep_consensus::Moment;
 use lockstep_types::{FeatureLevel, Height, Outcome, planted};
 use lockstep_wal::Disk;
 
@@ -9,6 +9,7 @@ use crate::client::Refusal;
 use crate::consensus::ConsensusView;
 use crate::execution::{ExecutedBlock, Results, TaskDone, Work};
 use crate::log::ReadError;
+use crate::model::{Model, Notice};
 use crate::output::AppliedBlock;
 
 /// The bytes of blocks per task. The limit keeps the replica responsive while it replays a long log.
@@ -24,7 +25,7 @@ impl<D: Disk> Engine<D> {
     /// Applies committed blocks and answers reads, or starts a task that does one of the two. Returns whether more work
     /// could start at once.
     pub(super) fn poll_execution(&mut self, now: Moment) -> Result<bool, ReadError> {
-        if let Some(index) = self.requests.lowest_read_index() {
+        if let Some(index) = self.model.requests().and_then(|requests| requests.lowest_read_index()) {
             self.execution.set_floor(index);
         }
         self.publish_view();
@@ -43,13 +44,18 @@ impl<D: Disk> Engine<D> {
             self.check_digests(now);
             self.publish_view();
         }
-        if self.execution.is_ready(now) && self.has_reads_to_answer() {
-            let reads = self.requests.take_ready_reads(self.execution.applied());
+        if self.execution.is_ready(now)
+            && self.has_reads_to_answer()
+            && let Some(requests) = self.model.requests()
+        {
+            let reads = requests.take_ready_reads(self.execution.applied());
             self.start_task(now, Work::Reads(reads, self.clock.read(now).time));
         }
         let refusal = self.read_refusal();
-        if let (false, Some(refusal)) = (std::mem::replace(&mut self.refuses_reads, refusal.is_some()), refusal) {
-            self.requests.refuse_reads(refusal, &mut self.outbox);
+        if let (false, Some(refusal)) = (std::mem::replace(&mut self.refuses_reads, refusal.is_some()), refusal)
+            && let Some(requests) = self.model.requests()
+        {
+            requests.refuse_reads(refusal, &mut self.outbox);
         }
         self.update_fence(now);
         self.evict_blocks();
@@ -58,8 +64,8 @@ impl<D: Disk> Engine<D> {
 
     /// The highest block that may be applied.
     fn apply_limit(&self) -> Height {
-        let committed = self.consensus.committed().height;
-        let committed = if planted!("committed-too-far") { self.consensus.chain().head().height } else { committed };
+        let committed = self.model.committed().height;
+        let committed = if planted!("committed-too-far") { self.model.chain().head().height } else { committed };
         self.divergence.apply_limit().map_or(committed, |limit| committed.min(limit))
     }
 
@@ -68,7 +74,8 @@ impl<D: Disk> Engine<D> {
     }
 
     fn has_reads_to_answer(&self) -> bool {
-        self.may_answer_reads() && self.requests.has_ready_reads(self.execution.applied())
+        self.may_answer_reads()
+            && matches!(&self.model, Model::Crash(crash) if crash.requests.has_ready_reads(self.execution.applied()))
     }
 
     /// Returns why linearizable reads are refused. They would be correct, but another replica can answer much sooner.
@@ -86,8 +93,8 @@ impl<D: Disk> Engine<D> {
     }
 
     /// The number of committed blocks that are not applied yet.
-    pub(super) fn backlog(&self) -> u64 {
-        self.consensus.committed().height.above(self.execution.applied())
+    fn backlog(&self) -> u64 {
+        self.model.committed().height.above(self.execution.applied())
     }
 
     /// Returns whether to leave inline execution to the next poll, so that the disk and the peers get this poll's
@@ -104,7 +111,7 @@ impl<D: Disk> Engine<D> {
         let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, self.execution.applied().next());
         while height <= self.apply_limit() && bytes < APPLY_BYTES && blocks.len() < count {
             let block = self.log.block(height)?;
-            let reference = self.consensus.chain().at(height).expect("a committed block is on the chain");
+            let reference = self.model.chain().at(height).expect("a committed block is on the chain");
             assert!(block.hash() == reference.hash, "the log and the chain disagree on the block at height {height}");
             bytes += block.body().len();
             blocks.push(block);
@@ -117,7 +124,7 @@ impl<D: Disk> Engine<D> {
         if !self.execution.runs_inline() {
             // A repair needs the state, which the snapshot phase of a busy service would never find idle.
             let (state, health) = (self.execution.executor(), self.divergence.health());
-            self.snapshots.start_repair(now, state, health, self.consensus.log_base(), &mut self.outbox);
+            self.snapshots.start_repair(now, state, health, self.model.log_base(), &mut self.outbox);
         }
         let task = self.execution.start(work);
         if self.execution.runs_inline() { self.on_executed(now, task.run()) } else { self.outbox.execute(task) }
@@ -138,7 +145,9 @@ impl<D: Disk> Engine<D> {
                 if !self.may_answer_reads() {
                     unanswered.splice(..0, answers.drain(..).map(|(token, _)| token));
                 }
-                self.requests.on_reads_done(self.execution.applied(), answers, unanswered, &mut self.outbox)
+                if let Some(requests) = self.model.requests() {
+                    requests.on_reads_done(self.execution.applied(), answers, unanswered, &mut self.outbox);
+                }
             }
         }
         for done in self.execution.take_held_jobs() {
@@ -171,28 +180,32 @@ impl<D: Disk> Engine<D> {
 
         if self.divergence.is_halted() {
             // The block ran only for its digest. A suspect state yields neither replies nor snapshots.
-            self.requests.on_outcomes_lost(reference.height, &mut self.outbox);
+            if let Some(requests) = self.model.requests() {
+                requests.on_outcomes_lost(reference.height, &mut self.outbox);
+            }
             return;
         }
         self.observer.on_applied(now, &self.execution.summary().tables, &applied.outcomes);
-        let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.consensus);
+        let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.model);
         self.snapshots.on_block_applied(block.body().len(), applied.steps, has_older_member);
         if let Some(state) = frozen {
             self.before_snapshot_point(now, &block, &applied.outcomes);
             let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
-            self.snapshots.on_snapshot_point(block.header(), reference, requested, self.consensus.chain(), &state);
+            self.snapshots.on_snapshot_point(block.header(), reference, requested, self.model.chain(), &state);
         }
-        if let Some(((receipts, bft), replies)) = self.receipts.as_mut().zip(self.consensus.bft()).zip(replies) {
-            receipts.on_executed(replies.statement(&block, digest), *replies, bft, &mut self.outbox);
+        match (&mut self.model, replies) {
+            (Model::Crash(crash), _) => crash.requests.on_applied(reference, applied.outcomes, &mut self.outbox),
+            (Model::Byzantine(byzantine), Some(replies)) => {
+                byzantine.on_executed(&block, digest, *replies, &mut self.outbox)
+            }
+            (Model::Byzantine(_), None) => {}
         }
-        self.requests.on_applied(reference, applied.outcomes, &mut self.outbox);
     }
 
     /// Reports the executor's height, digest and client keys to consensus.
     pub(super) fn step_applied(&mut self, now: Moment) {
-        self.update_signed_state();
         let summary = self.execution.summary();
-        self.step(now, Input::Applied { height: summary.applied, digest: summary.digest });
+        self.notify(now, Notice::Applied { height: summary.applied, digest: summary.digest });
     }
 
     /// Gives the host the machine's newest events and status, unless the state is suspect.
@@ -206,11 +219,11 @@ impl<D: Disk> Engine<D> {
 
     /// Tells consensus whether this replica should avoid leadership, because it could not answer clients.
     pub(super) fn update_fence(&mut self, now: Moment) {
-        let is_replaying = self.backlog() > BACKLOG_TO_LEAD_MAX && !self.consensus.is_leader() && !self.is_byzantine();
+        let is_replaying = self.backlog() > BACKLOG_TO_LEAD_MAX && !self.model.is_leader() && !self.is_byzantine();
         let is_fenced = self.divergence.is_fenced() || self.execution.stall().is_some() || is_replaying;
         let is_fenced = is_fenced || (planted!("busy-leader-fenced") && self.execution.is_busy());
         if std::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
-            self.step(now, Input::Fence(is_fenced));
+            self.notify(now, Notice::Fence(is_fenced));
         }
     }
 
@@ -219,6 +232,6 @@ impl<D: Disk> Engine<D> {
     fn evict_blocks(&mut self) {
         let is_behind = self.backlog() > BACKLOG_IN_MEMORY;
         let must_wait = is_behind || self.divergence.is_halted() || self.execution.stall().is_some();
-        self.log.evict_blocks(if must_wait { self.consensus.chain().head().height } else { self.execution.applied() });
+        self.log.evict_blocks(if must_wait { self.model.chain().head().height } else { self.execution.applied() });
     }
 }

@@ -12,6 +12,7 @@ use lockstep_wal::Disk;
 
 use super::Engine;
 use crate::consensus::ConsensusView;
+use crate::model::Model;
 
 fn has_marker(block: &Block) -> bool {
     Body::from_bytes(block.body()).is_ok_and(|body| body.snapshot)
@@ -20,11 +21,8 @@ fn has_marker(block: &Block) -> bool {
 impl<D: Disk> Engine<D> {
     /// Prepares for the compaction that may follow the snapshot of `block`. It does nothing in the crash model.
     pub(super) fn before_snapshot_point(&mut self, now: Moment, block: &Block, outcomes: &[Outcome]) {
-        let Some(bft) = self.consensus.bft_mut() else { return };
-        let before = self.log.queued();
-        bft.repeat_history();
-        self.apply_byzantine_effects();
-        self.log.on_history_repeated(before);
+        let (Model::Byzantine(byzantine), mut cx) = self.split() else { return };
+        byzantine.repeat_history(&mut cx);
 
         // Any further request in the block is the admin's.
         let requests = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. })).count();
@@ -35,7 +33,7 @@ impl<D: Disk> Engine<D> {
 
     /// Finds the snapshots that may have been extra before a restart.
     pub(super) fn find_extra_snapshots(&mut self) {
-        let (mut height, head) = (self.consensus.log_base(), self.consensus.chain().head().height);
+        let (mut height, head) = (self.model.log_base(), self.model.chain().head().height);
         while let Some((_, manifest)) = self.snapshots.catalog().manifest_above(height) {
             height = manifest.block.height;
             if self.is_byzantine() && height <= head && self.log.block(height).is_ok_and(|block| has_marker(&block)) {

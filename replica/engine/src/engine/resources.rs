@@ -1,7 +1,5 @@
 //! Passes the host's measurements to the space component, and its reports to the peers.
 
-use std::sync::Arc;
-
 use lockstep_consensus::Moment;
 use lockstep_types::{FeatureLevel, Height};
 use lockstep_wal::Disk;
@@ -9,42 +7,40 @@ use lockstep_wal::Disk;
 use super::Engine;
 use crate::consensus::ConsensusView;
 use crate::message::PeerMessage;
+use crate::model::Model;
 use crate::snapshots::Audience;
-use crate::space::{FrameScreen, Resources, Storage, Usage};
+use crate::space::{Resources, Storage, Usage};
 
 impl<D: Disk> Engine<D> {
     pub(super) fn on_measured(&mut self, now: Moment, resources: Resources) {
         let (storage, state, is_halted) = (self.storage(), self.execution.summary(), self.divergence.is_halted());
         let wanted_snapshot = self.space.wants_snapshot();
         let (report, is_tight, for_frames) =
-            self.space.on_measured(now, resources, &storage, state, is_halted, &self.consensus);
+            self.space.on_measured(now, resources, &storage, state, is_halted, &self.model);
         self.snapshots.set_disk_tight(is_tight);
         self.snapshots.set_disk_bytes(self.space.unreserved_disk_bytes(&resources));
-        if let Some(bft) = self.consensus.bft_mut() {
-            bft.set_log_space(for_frames, Arc::new(FrameScreen(Arc::clone(&self.snapshots.spec().machine))));
-            let capacity = report.to_signed(self.signed_state.capacity);
-            if Some(capacity) != self.signed_state.capacity {
-                bft.report_capacity(now, capacity);
+        match self.split() {
+            (Model::Crash(_), _) => self.send_to_supporters(FeatureLevel::QUOTAS, &PeerMessage::Space(report)),
+            (Model::Byzantine(byzantine), cx) => {
+                byzantine.on_measured(now, &report, for_frames, &cx);
+                if for_frames.wants_snapshot && !wanted_snapshot {
+                    self.announce_snapshots(now, Audience::All);
+                }
             }
-            if for_frames.wants_snapshot && !wanted_snapshot {
-                self.announce_snapshots(now, Audience::All);
-            }
-            return;
         }
-        self.send_to_supporters(FeatureLevel::QUOTAS, &PeerMessage::Space(report));
     }
 
     pub(super) fn usage(&self) -> Usage {
         let state = self.execution.summary();
-        self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus))
+        self.space.usage(state, self.features.allows(FeatureLevel::QUOTAS, state.level, &self.model))
     }
 
     fn storage(&self) -> Storage {
         let (first, active, space) = self.log.extent();
         let agreed = self.snapshots.newest_agreed().unwrap_or(Height::ZERO);
-        let first_uncovered = self.log.segment_of(agreed.max(self.consensus.log_base()).next());
+        let first_uncovered = self.log.segment_of(agreed.max(self.model.log_base()).next());
         // Failed Byzantine rounds fill segments with blocks that are never decided, and only a compaction drops those.
-        let has_leftovers = self.is_byzantine() && first < active && self.consensus.log_base() >= agreed;
+        let has_leftovers = self.is_byzantine() && first < active && self.model.log_base() >= agreed;
         Storage {
             active_segment: (active, space),
             full_segments: active - first,

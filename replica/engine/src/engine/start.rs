@@ -7,18 +7,16 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use lockstep_consensus::{Input, Moment, Recovered};
+use lockstep_consensus::{Moment, Recovered};
 use lockstep_machine::{Executor, MachineError, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::{BlockRef, FaultModel, Genesis, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
 use thiserror::Error;
 
-use super::byzantine::SignedState;
-use super::step::HeldMessages;
 use super::{Engine, EngineOptions};
 use crate::clock::Clock;
-use crate::consensus::{ByzantineConsensus, Consensus, ConsensusView, CrashConsensus, Protocol};
+use crate::consensus::{ByzantineConsensus, ConsensusView, CrashConsensus};
 use crate::damage::Damage;
 use crate::divergence::Divergence;
 use crate::execution::Execution;
@@ -27,6 +25,7 @@ use crate::fence::{self, Fence, FenceError};
 use crate::identity::{Identity, IdentityError};
 use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
 use crate::log::{Log, LogError, reservation, wal_id};
+use crate::model::{Byzantine, Crash, Model, Notice};
 use crate::output::Outbox;
 use crate::receipts::Receipts;
 use crate::recovery::LogRecovery;
@@ -38,7 +37,6 @@ use crate::snapshot_files::{MachineSpec, SnapshotError};
 use crate::snapshots::Snapshots;
 use crate::space::Space;
 use crate::symptoms::Observer;
-use crate::ticker::Ticker;
 
 /// Snapshots leave this fraction of a segment free for the small files that the log depends on. They may use the rest
 /// of the disk's reserve, because only a snapshot can free the log.
@@ -128,19 +126,25 @@ impl<D: Disk> Engine<D> {
         let offer = snapshots.on_log_opened(base, log.base_kind());
 
         let (election_timeout, window) = (options.consensus.election, options.consensus.window);
-        let head = recovered.chain().head().height;
-        let receipts = signer.clone().map(|signer| Box::new(Receipts::new(genesis.service, signer, head)));
-        let consensus = match signer {
+        let boot_report = BootReport { boot: identity.boot, nonce: identity.start, at_boot: log.watermark() };
+        let model = match signer {
             Some(signer) => {
-                let (bft_options, chain) =
-                    (bft_options(&options.consensus, options.block_bytes), recovered.chain().clone());
+                let chain = recovered.chain().clone();
+                let receipts = Receipts::new(genesis.service, Arc::clone(&signer), chain.head().height);
+                let bft_options = bft_options(&options.consensus, options.block_bytes);
                 let replica =
                     lockstep_bft::Replica::start(genesis, me, signer, bft_options, chain, log.take_notes(), now);
-                Protocol::Byzantine(ByzantineConsensus::new(replica, options.consensus.slow_disk))
+                let consensus = ByzantineConsensus::new(replica, options.consensus.slow_disk);
+                Model::Byzantine(Byzantine::new(consensus, receipts, boot_report))
             }
-            None => Protocol::Crash(CrashConsensus::start(genesis.service, me, options.consensus, recovered, now)),
+            None => Model::Crash(Crash::new(
+                CrashConsensus::start(genesis.service, me, options.consensus, recovered, now),
+                Requests::new(identity.boot, options.block_bytes, election_timeout),
+                RollbackDetector::new(identity.replica, boot_report, peer_records),
+                options.announces_commits,
+            )),
         };
-        let reservation = log.initial_reservation(is_recovering || consensus.is_dispensable());
+        let reservation = log.initial_reservation(is_recovering || model.is_dispensable());
         reservation.store(&*disk).map_err(|source| {
             LogError::from(RecoveryError::Disk { action: "write", file: reservation::FILE, source })
         })?;
@@ -148,44 +152,37 @@ impl<D: Disk> Engine<D> {
         // This write comes last. From now on, the absence of any file that startup creates counts as damage.
         identity.record_log_created(&*disk)?;
 
-        let mut outbox = Outbox::new(consensus.config().epoch());
+        let mut outbox = Outbox::new(model.config().epoch());
         outbox.report_damage(damage);
         snapshots.start_verification(executor.applied(), &mut outbox);
-        let report = BootReport { boot: identity.boot, nonce: identity.start, at_boot: log.watermark() };
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
         let execution = Execution::new(now, executor);
         let mut engine = Engine {
-            requests: Requests::new(identity.boot, options.block_bytes, election_timeout),
-            receipts,
             snapshots,
             divergence,
             scrubber: Scrubber::new(now, options.scrub_pause),
-            rollback: RollbackDetector::new(identity.replica, report, peer_records),
             recovery: LogRecovery::new(is_recovering),
-            consensus,
+            model,
+            boot_report,
             writer: Some(log.writer()),
             log,
             observer: Observer::new(now, election_timeout),
             space: Space::new(options.wal.segment_bytes, execution.summary()),
             execution,
             clock: Clock::default(),
-            ticker: Ticker::default(),
             features: Features::default(),
             outbox,
-            held: HeldMessages::default(),
             to_serve: VecDeque::new(),
             apply_deferred: false,
             snapshots_unchecked: false,
             is_fenced: false,
             refuses_reads: false,
-            announced: options.announces_commits.then_some(head),
-            signed_state: SignedState::default(),
             limits: options.batch_limits,
             ready_lag_max: 2 * window,
         };
         engine.find_extra_snapshots();
         engine.step_applied(now);
-        engine.step(now, Input::Offer(offer));
+        engine.notify(now, Notice::Offer(offer));
         let action = match fence {
             Some(fence) => Some(engine.divergence.start_fenced(now, fence, me)),
             None if has_state => None,

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use lockstep_consensus::{Input, Moment};
+use lockstep_consensus::Moment;
 use lockstep_machine::Executor;
 use lockstep_wal::Disk;
 
@@ -14,6 +14,7 @@ use super::Engine;
 use crate::client::Refusal;
 use crate::consensus::ConsensusView;
 use crate::divergence::{Action, LoadPurpose};
+use crate::model::{Model, Notice};
 use crate::snapshot_files::SnapshotError;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
 use crate::snapshots::Audience;
@@ -24,35 +25,40 @@ impl<D: Disk> Engine<D> {
         let health = self.divergence.health();
 
         if self.needs_vouched_snapshot() {
-            self.snapshots.fetch_vouched(&self.consensus);
+            self.snapshots.fetch_vouched(&self.model);
         }
         if self.snapshots.is_announcement_due(now) {
             if self.wants_snapshots(now) {
                 self.propose_snapshot(now);
             }
-            self.snapshots.reread_damaged(now, health, self.consensus.log_base(), &mut self.outbox);
+            self.snapshots.reread_damaged(now, health, self.model.log_base(), &mut self.outbox);
             self.announce_snapshots(now, Audience::Unconfirmed);
         }
 
         // Agreement determines which snapshot is offered and how far the log is compacted.
-        if self.snapshots.update_agreement(&self.consensus) {
+        if self.snapshots.update_agreement(&self.model) {
             self.divergence.on_snapshot_agreed();
         }
-        let offer = self.snapshots.catalog().offer(self.consensus.log_base());
-        if offer != self.consensus.offered_snapshot() {
-            self.step(now, Input::Offer(offer));
+        let offer = self.snapshots.catalog().offer(self.model.log_base());
+        if offer != self.model.offered_snapshot() {
+            self.notify(now, Notice::Offer(offer));
         }
 
         self.snapshots.serve(now, health, &mut self.outbox);
         if self.snapshots.take_failed_fetch(now) {
-            self.step(now, Input::InstallFailed);
+            self.notify(now, Notice::InstallFailed);
         }
-        self.snapshots.start_work(now, health, &self.consensus, &self.log, self.execution.executor(), &mut self.outbox);
+        self.snapshots.start_work(now, health, &self.model, &self.log, self.execution.executor(), &mut self.outbox);
 
-        if let Some(height) = self.snapshots.compaction_height(now, health, &self.consensus, &self.log) {
+        if let Some(height) = self.snapshots.compaction_height(now, health, &self.model, &self.log) {
             self.compact_applied(now, height);
         }
         self.snapshots.report_damage(&mut self.outbox);
+    }
+
+    /// Returns whether the peers of a Byzantine replica have compacted the blocks that it lacks.
+    fn needs_vouched_snapshot(&self) -> bool {
+        matches!(&self.model, Model::Byzantine(it) if it.replica().needs_snapshot() && it.replica().trusts_epoch())
     }
 
     /// Returns whether new snapshots are overdue, or needed to replace damaged files or to free space. A halted replica
@@ -68,17 +74,17 @@ impl<D: Disk> Engine<D> {
     pub(super) fn announce_snapshots(&mut self, now: Moment, audience: Audience) {
         let (health, wanted) = (self.divergence.health(), self.wants_snapshots(now));
         let wanted = wanted || (self.needs_vouched_snapshot() && !self.snapshots.is_fetching());
-        self.snapshots.announce(now, audience, wanted, health, &self.consensus, &mut self.outbox);
+        self.snapshots.announce(now, audience, wanted, health, &self.model, &mut self.outbox);
     }
 
     /// On the leader, queues a command that makes all replicas take a snapshot. An idle service would otherwise never
     /// reach the next snapshot point.
     pub(super) fn propose_snapshot(&mut self, now: Moment) {
-        let may_propose = self.consensus.is_leader() && !self.divergence.is_halted();
+        let may_propose = self.model.is_leader() && !self.divergence.is_halted();
         if may_propose && (self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now)) {
-            match self.consensus.bft_mut() {
-                Some(bft) => bft.request_snapshot(),
-                None => self.requests.queue_snapshot_command(),
+            match &mut self.model {
+                Model::Byzantine(byzantine) => byzantine.request_snapshot(),
+                Model::Crash(crash) => crash.requests.queue_snapshot_command(),
             }
         }
     }
@@ -89,16 +95,16 @@ impl<D: Disk> Engine<D> {
             return;
         }
         self.check_digests(now);
-        let action = self.divergence.advance(now, &self.consensus, &self.snapshots, &mut self.outbox);
+        let action = self.divergence.advance(now, &self.model, &self.snapshots, &mut self.outbox);
         self.perform(now, action);
         self.divergence.retry_load(now, &self.snapshots, &mut self.outbox);
-        self.divergence.send_messages(now, &self.consensus, &mut self.outbox);
+        self.divergence.send_messages(now, &self.model, &mut self.outbox);
     }
 
     /// Compares the local execution digests with those of the peers.
     pub(super) fn check_digests(&mut self, now: Moment) {
         let applied = self.execution.applied();
-        let action = self.divergence.check_digests(now, applied, &self.consensus, &self.snapshots, &mut self.outbox);
+        let action = self.divergence.check_digests(now, applied, &self.model, &self.snapshots, &mut self.outbox);
         self.perform(now, action);
     }
 
@@ -108,7 +114,7 @@ impl<D: Disk> Engine<D> {
             self.snapshots_unchecked = true;
             return;
         }
-        let action = self.divergence.check_snapshots(now, &self.consensus, &self.snapshots, &mut self.outbox);
+        let action = self.divergence.check_snapshots(now, &self.model, &self.snapshots, &mut self.outbox);
         self.perform(now, action);
     }
 
@@ -118,12 +124,14 @@ impl<D: Disk> Engine<D> {
         match action {
             Action::Fence { discard } => {
                 self.update_fence(now);
-                self.requests.refuse_reads(Refusal::Fenced, &mut self.outbox);
+                if let Some(requests) = self.model.requests() {
+                    requests.refuse_reads(Refusal::Fenced, &mut self.outbox);
+                }
                 self.perform(now, discard.map(Action::DiscardSnapshots));
             }
             Action::Unfence => self.update_fence(now),
-            Action::DiscardSnapshots(suspect) => self.snapshots.discard(suspect, self.consensus.log_base()),
-            Action::FetchSnapshot => self.snapshots.fetch_agreed(&self.consensus),
+            Action::DiscardSnapshots(suspect) => self.snapshots.discard(suspect, self.model.log_base()),
+            Action::FetchSnapshot => self.snapshots.fetch_agreed(&self.model),
             Action::ResetState(executor) => {
                 self.execution.replace(now, *executor);
                 self.outbox.report_rebuilt(self.execution.applied());
@@ -144,12 +152,11 @@ impl<D: Disk> Engine<D> {
             self.replace_state(now, executor);
             self.outbox.report_installed(snapshot);
         }
-        let keeps_log = self.consensus.chain().holds(block) || self.consensus.log_base() >= block.height;
+        let keeps_log = self.model.chain().holds(block) || self.model.log_base() >= block.height;
         if !keeps_log {
             self.log.start_above(block.height);
         }
-        self.step(now, Input::Installed { snapshot, log_time, configuration });
-        self.protect_checkpoint();
+        self.notify(now, Notice::Installed { snapshot, log_time, configuration });
         self.step_applied(now);
         if replaces_state {
             self.restart_comparison(now);
@@ -171,8 +178,7 @@ impl<D: Disk> Engine<D> {
             }
             (Some(LoadPurpose::Rebuild), Err(error)) => {
                 self.snapshots.mark_unreadable(manifest, &error);
-                let action =
-                    self.divergence.load_trusted_state(now, &self.consensus, &self.snapshots, &mut self.outbox);
+                let action = self.divergence.load_trusted_state(now, &self.model, &self.snapshots, &mut self.outbox);
                 self.perform(now, action);
             }
             (Some(LoadPurpose::Restore), Ok(executor)) => {
@@ -190,7 +196,7 @@ impl<D: Disk> Engine<D> {
     /// Handles the end of a manifest-only fetch, which lets a fenced replica compact its log.
     pub(super) fn on_base_stored(&mut self, now: Moment, snapshot: Arc<Snapshot>, stored: Result<(), SnapshotError>) {
         let health = self.divergence.health();
-        if let Some(height) = self.snapshots.on_base_stored(snapshot, stored, health, self.consensus.chain()) {
+        if let Some(height) = self.snapshots.on_base_stored(snapshot, stored, health, self.model.chain()) {
             self.compact(now, height);
             self.divergence.on_log_compacted(height);
         }
@@ -200,7 +206,9 @@ impl<D: Disk> Engine<D> {
     /// are unknown.
     fn replace_state(&mut self, now: Moment, executor: Executor) {
         self.execution.replace(now, executor);
-        self.requests.on_outcomes_lost(self.execution.applied(), &mut self.outbox);
+        if let Some(requests) = self.model.requests() {
+            requests.on_outcomes_lost(self.execution.applied(), &mut self.outbox);
+        }
     }
 
     /// Restarts digest comparison from a replaced state, which may end a halt.

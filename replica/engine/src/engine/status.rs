@@ -6,8 +6,9 @@ use lockstep_wal::{Disk, TornTail};
 
 use super::Engine;
 use crate::client::SessionState;
-use crate::consensus::{Consensus, ConsensusView, Diagnostics};
+use crate::consensus::{ConsensusView, Diagnostics};
 use crate::divergence::DivergenceStatus;
+use crate::model::{Crash, Model};
 use crate::rollback::{BootReport, PeerRecord, Watermark};
 use crate::snapshots::SnapshotStatus;
 use crate::status::{ByzantineStatus, MemberStatus, MembershipStatus, Progress, Status};
@@ -17,13 +18,21 @@ impl<D: Disk> Engine<D> {
     pub fn status(&self, now: Moment) -> Status {
         let Progress { role, view, head, committed, applied, digest, divergences, snapshots: _, scrubbing: _ } =
             self.progress();
-        let diagnostics = self.consensus.diagnostics(now);
+        let diagnostics = self.model.diagnostics(now);
         let (not_ready_code, not_ready) = self.not_ready(now, &diagnostics).unzip();
+        let (requests, byzantine) = match &self.model {
+            Model::Crash(crash) => (crash.requests.pending_count(), None),
+            Model::Byzantine(byzantine) => {
+                let bft = byzantine.replica();
+                let (round, evidence) = (bft.round(), bft.evidence().copied().collect());
+                (byzantine.waiting(), Some(ByzantineStatus { round, evidence, buffered_bytes: bft.buffered_bytes() }))
+            }
+        };
         Status {
-            slot: self.consensus.me(),
+            slot: self.model.me(),
             role,
             view,
-            epoch: self.consensus.config().epoch(),
+            epoch: self.model.config().epoch(),
             leader: self.leader(now),
             head,
             committed,
@@ -36,7 +45,7 @@ impl<D: Disk> Engine<D> {
             standing: diagnostics.standing,
             not_ready,
             not_ready_code,
-            requests: self.receipts.as_ref().map_or(self.requests.pending_count(), |receipts| receipts.waiting()),
+            requests,
             queued_bytes: self.log.queued_bytes(),
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
@@ -46,25 +55,21 @@ impl<D: Disk> Engine<D> {
             stall: self.execution.stall().map(ToString::to_string),
             is_rebuilding: self.is_rebuilding(),
             time: self.clock.read(now).time,
-            clock: self.clock.status(now, self.consensus.chain().log_time()),
+            clock: self.clock.status(now, self.model.chain().log_time()),
             snapshots: self.snapshot_status(),
             divergence: self.divergence.status(),
             divergences,
-            byzantine: self.consensus.bft().map(|bft| ByzantineStatus {
-                round: bft.round(),
-                evidence: bft.evidence().copied().collect(),
-                buffered_bytes: bft.buffered_bytes(),
-            }),
+            byzantine,
         }
     }
 
     /// Returns the part of the status that is cheap enough to read after every poll.
     pub fn progress(&self) -> Progress {
         Progress {
-            role: self.consensus.role(),
-            view: self.consensus.view(),
-            head: self.consensus.chain().head().height,
-            committed: self.consensus.committed().height,
+            role: self.model.role(),
+            view: self.model.view(),
+            head: self.model.chain().head().height,
+            committed: self.model.committed().height,
             applied: self.execution.applied(),
             digest: self.execution.summary().digest,
             snapshots: self.snapshots.counters(),
@@ -75,7 +80,7 @@ impl<D: Disk> Engine<D> {
 
     /// Returns the leader, if it is this replica or has been heard from within the election timeout.
     pub fn leader(&self, now: Moment) -> Option<Slot> {
-        self.consensus.leader(now)
+        self.model.leader(now)
     }
 
     /// Returns the current or the most recent divergence, or `None` if there has been none since startup.
@@ -106,20 +111,20 @@ impl<D: Disk> Engine<D> {
 
     /// Returns the membership of the service.
     pub fn membership(&self) -> MembershipStatus {
-        let membership = self.consensus.membership();
+        let membership = self.model.membership();
         MembershipStatus {
             committed: membership.configuration.clone(),
             height: membership.height,
             settled: membership.settled,
-            newest: self.consensus.config().clone(),
+            newest: self.model.config().clone(),
         }
     }
 
     /// Returns the committed epoch, the newest epoch, and whether the committed change is settled. This is a cheap way
     /// to detect a change in [`Engine::membership`].
     pub fn epochs(&self) -> (Epoch, Epoch, bool) {
-        let membership = self.consensus.membership();
-        (membership.configuration.epoch(), self.consensus.config().epoch(), membership.settled)
+        let membership = self.model.membership();
+        (membership.configuration.epoch(), self.model.config().epoch(), membership.settled)
     }
 
     /// Returns the unsynced batch that startup truncated from the end of the log, if there was one.
@@ -129,12 +134,12 @@ impl<D: Disk> Engine<D> {
 
     /// Returns whether this replica still lacks blocks that it acknowledged before its log was damaged.
     pub fn is_recovering(&self) -> bool {
-        self.consensus.is_recovering()
+        self.model.is_recovering()
     }
 
     /// Returns the boot report that this replica presents to its peers. It does not change while the process runs.
     pub fn boot_report(&self) -> BootReport {
-        self.rollback.own_report()
+        self.boot_report
     }
 
     /// Returns the watermark of this replica's log, including the batch in flight.
@@ -144,26 +149,27 @@ impl<D: Disk> Engine<D> {
 
     /// Returns this replica's rollback detection record for another replica.
     pub fn peer_record(&self, replica: ReplicaId) -> Option<PeerRecord> {
-        self.rollback.records().get(replica)
+        self.model.rollback()?.records().get(replica)
     }
 
     /// Notes whether anything waits for a commit.
     pub(super) fn observe_progress(&mut self, now: Moment) {
-        let committed = self.consensus.committed().height;
-        let is_waiting = match self.consensus.bft() {
+        let committed = self.model.committed().height;
+        let (is_waiting, held_since) = match &self.model {
             // Byzantine voters wait for a slow state machine.
-            Some(bft) => bft.awaits_decision() && !self.execution.is_busy(),
-            // A halted leader proposes nothing, so its requests never reach the log.
-            None if self.divergence.is_halted() && self.consensus.is_leader() => true,
-            None => self.consensus.chain().head().height > committed,
+            Model::Byzantine(byzantine) => (byzantine.replica().awaits_decision() && !self.execution.is_busy(), None),
+            Model::Crash(Crash { consensus, requests, .. }) => (
+                // A halted leader proposes nothing, so its requests never reach the log.
+                (self.divergence.is_halted() && consensus.is_leader()) || consensus.chain().head().height > committed,
+                // Held requests are not in the log, and the leader's own blocks keep committing meanwhile.
+                self.space.held_since().filter(|_| requests.has_queued_commands()),
+            ),
         };
-        // Held requests are not in the log, and the leader's own blocks keep committing meanwhile.
-        let held_since = self.space.held_since().filter(|_| self.requests.has_queued_commands());
         self.observer.poll(now, committed, is_waiting, held_since);
     }
 
     fn snapshot_status(&self) -> SnapshotStatus {
-        let status = self.snapshots.status(self.consensus.log_base());
+        let status = self.snapshots.status(self.model.log_base());
         SnapshotStatus {
             last_error: status.last_error.or_else(|| self.scrubber.describe_log_damage(&self.log)),
             ..status
@@ -171,9 +177,9 @@ impl<D: Disk> Engine<D> {
     }
 
     fn members(&self, now: Moment) -> Vec<MemberStatus> {
-        let config = self.consensus.config();
+        let config = self.model.config();
         let status = |(slot, replica)| {
-            let progress = self.consensus.acknowledged(slot, now);
+            let progress = self.model.acknowledged(slot, now);
             MemberStatus {
                 slot,
                 replica,
@@ -207,13 +213,13 @@ impl<D: Disk> Engine<D> {
         if let Some(stall) = self.execution.stall() {
             return Some((NotReadyCode::ExecutionStalled, format!("cannot execute requests: {stall}")));
         }
-        let view = self.consensus.view();
-        if self.consensus.is_recovering() && self.is_byzantine() {
+        let view = self.model.view();
+        if self.model.is_recovering() && self.is_byzantine() {
             let text = "does not vote until the others have decided a block without it, because its log was damaged or \
                         rolled back, or because another process uses its key";
             return reason(NotReadyCode::RecoveringLog, text);
         }
-        if self.consensus.is_recovering() {
+        if self.model.is_recovering() {
             let until = match view.is_nobodys() {
                 true => "a quorum of the other replicas has started a new view",
                 false => "it has fetched the blocks that it had acknowledged",
@@ -231,9 +237,9 @@ impl<D: Disk> Engine<D> {
             let wait = if self.execution.lacks_floor() { ", and waits for a quorum to confirm how far" } else { "" };
             self.is_rebuilding().then(|| (NotReadyCode::Lagging, format!("is rebuilding its state{wait}")))
         };
-        if self.consensus.is_leader() {
+        if self.model.is_leader() {
             let text = || format!("leads view {view}, whose first block is not committed yet");
-            let is_starting = self.consensus.committed().view != view;
+            let is_starting = self.model.committed().view != view;
             return is_starting.then(|| (NotReadyCode::ViewStarting, text())).or_else(rebuilding);
         }
         if self.leader(now).is_none() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lockstep_consensus::Message;
-use lockstep_types::{FaultModel, Genesis, NotReadyCode, ServiceId, View};
+use lockstep_types::{FaultModel, Genesis, NotReadyCode, ServiceId, Slot, View};
 use lockstep_wal::FileDisk;
 
 use super::*;

@@ -27,7 +27,7 @@ use lockstep_consensus::{Moment, ReadId, ReadOutcome};
 use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot};
 
 use crate::client::{Answer, Operation, Refusal, Token};
-use crate::consensus::ConsensusView;
+use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::execution::ReadyRead;
 use crate::message::{ForwardResult, PeerMessage};
 use crate::output::{NEVER, Outbox};
@@ -96,7 +96,7 @@ impl Requests {
         token: Token,
         operation: Operation,
         deadline: Moment,
-        consensus: &impl ConsensusView,
+        consensus: &CrashConsensus,
         out: &mut Outbox,
     ) {
         if !self.pending.has_capacity_for(&operation) {
@@ -115,7 +115,7 @@ impl Requests {
     /// Reacts to leader changes and timeouts, and dispatches waiting requests. Returns a batch of reads for consensus
     /// to confirm.
     #[must_use]
-    pub fn poll(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) -> Option<ReadId> {
+    pub fn poll(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) -> Option<ReadId> {
         self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
         let (leader, is_leader) = (consensus.leader(now), consensus.is_leader());
         if leader != self.leader {
@@ -249,14 +249,7 @@ impl Requests {
     }
 
     /// Handles a command that a peer has forwarded.
-    pub fn on_forward(
-        &mut self,
-        from: Slot,
-        id: u64,
-        command: Bytes,
-        consensus: &impl ConsensusView,
-        out: &mut Outbox,
-    ) {
+    pub fn on_forward(&mut self, from: Slot, id: u64, command: Bytes, consensus: &CrashConsensus, out: &mut Outbox) {
         if consensus.is_leader() {
             self.commands.on_forward(from, id, command, out);
         } else {
@@ -295,7 +288,7 @@ impl Requests {
         from: Slot,
         id: u64,
         height: Option<Height>,
-        consensus: &impl ConsensusView,
+        consensus: &CrashConsensus,
         out: &mut Outbox,
     ) {
         if self.reads.on_index_reply(from, id, height)

@@ -6,7 +6,7 @@ use lockstep_consensus::Moment;
 use lockstep_types::{ReplicaId, Slot};
 
 use super::{BootReport, PeerRecord, PeerRecords, Rollback, Watermark};
-use crate::consensus::ConsensusView;
+use crate::consensus::{ConsensusView, CrashConsensus};
 
 /// Microseconds between two gossip rounds, if the records have changed.
 const GOSSIP_INTERVAL: u64 = 1_000_000;
@@ -57,10 +57,6 @@ impl RollbackDetector {
         }
     }
 
-    pub fn own_report(&self) -> BootReport {
-        self.own_report
-    }
-
     #[inline]
     pub fn own_rollback(&self) -> Option<Rollback> {
         self.own_rollback
@@ -85,7 +81,7 @@ impl RollbackDetector {
         now: Moment,
         replica: ReplicaId,
         report: BootReport,
-        consensus: &impl ConsensusView,
+        consensus: &CrashConsensus,
     ) -> (Result<(), Rollback>, Vec<Slot>) {
         self.observe(now, consensus);
         let admitted = self.records.admit(replica, report);
@@ -106,7 +102,7 @@ impl RollbackDetector {
         now: Moment,
         records: Vec<(ReplicaId, PeerRecord)>,
         own_watermark: Watermark,
-        consensus: &impl ConsensusView,
+        consensus: &CrashConsensus,
     ) -> Vec<Slot> {
         // Local observations go first. They may refute a boot that the sender trusts. They also give a new member a
         // record of its admitted boot before the sender can report an earlier one.
@@ -124,7 +120,7 @@ impl RollbackDetector {
 
     /// Observes the peers and returns gossip if it is due. The gossip includes this replica's `durable` watermark,
     /// because no peer sees a leader's acknowledgements of its own blocks.
-    pub fn poll(&mut self, now: Moment, durable: Watermark, consensus: &impl ConsensusView) -> Option<Gossip> {
+    pub fn poll(&mut self, now: Moment, durable: Watermark, consensus: &CrashConsensus) -> Option<Gossip> {
         if now >= self.observe_at {
             self.observe_at = now.plus(OBSERVE_INTERVAL);
             self.observe(now, consensus);
@@ -151,7 +147,7 @@ impl RollbackDetector {
     }
 
     /// Records the acknowledgements and votes that consensus has received from admitted peers.
-    fn observe(&mut self, now: Moment, consensus: &impl ConsensusView) {
+    fn observe(&mut self, now: Moment, consensus: &CrashConsensus) {
         for (slot, replica) in other_members(consensus).filter(|(slot, _)| !self.distrusted.contains(slot)) {
             // The observation belongs to the admitted boot. The record may still name an earlier one if gossip is late.
             let Some(&report) = self.admitted.get(&replica) else { continue };
@@ -164,7 +160,7 @@ impl RollbackDetector {
     }
 
     /// Recomputes the distrusted members and returns those that are new.
-    fn update_distrusted(&mut self, now: Moment, consensus: &impl ConsensusView) -> Vec<Slot> {
+    fn update_distrusted(&mut self, now: Moment, consensus: &CrashConsensus) -> Vec<Slot> {
         let is_distrusted =
             |replica| self.admitted.get(&replica).is_some_and(|report| !self.records.trusts(replica, report.id()));
         let distrusted: BTreeSet<Slot> =
@@ -179,11 +175,11 @@ impl RollbackDetector {
 }
 
 /// The members of the newest and of the last committed configuration, each once.
-fn members(consensus: &impl ConsensusView) -> impl Iterator<Item = (Slot, ReplicaId)> {
+fn members(consensus: &CrashConsensus) -> impl Iterator<Item = (Slot, ReplicaId)> {
     let (newest, committed) = (consensus.config(), consensus.membership().configuration);
     newest.members().chain(committed.members().filter(|(slot, _)| newest.member(*slot).is_none()))
 }
 
-fn other_members(consensus: &impl ConsensusView) -> impl Iterator<Item = (Slot, ReplicaId)> {
+fn other_members(consensus: &CrashConsensus) -> impl Iterator<Item = (Slot, ReplicaId)> {
     members(consensus).filter(|(slot, _)| *slot != consensus.me())
 }

@@ -25,6 +25,9 @@ pub struct PeerRecords {
 }
 
 impl PeerRecords {
+    /// The records of a replica that keeps none.
+    pub(crate) const NONE: &PeerRecords = &PeerRecords { records: BTreeMap::new() };
+
     /// Checks the boot report that a replica presents on a new connection, and records it.
     pub(super) fn admit(&mut self, replica: ReplicaId, report: BootReport) -> Result<(), Rollback> {
         let record = self.records.entry(replica).or_insert(PeerRecord::new(report, Watermark::default()));

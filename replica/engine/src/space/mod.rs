@@ -44,7 +44,7 @@ use recent::RecentBlocks;
 pub(crate) use screen::{FrameScreen, Screened, screen};
 use unlogged::UnloggedQuota;
 
-use crate::consensus::ConsensusView;
+use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::execution::Summary;
 
 /// Microseconds for which a report on a disk counts. A replica that is down does not hold up the others.
@@ -215,11 +215,16 @@ impl Space {
         self.recent.expire(now, REPORT_LIFETIME);
         self.reports.retain(|slot, _| consensus.is_voter(*slot));
         self.left_behind.retain(|slot| consensus.is_voter(*slot));
-        self.on_report(now, consensus.me(), report, consensus);
+        self.record(now, consensus.me(), report, consensus);
         (report, is_tight, LogSpace { wants_snapshot: report.wants_snapshot.is_some(), ..for_frames })
     }
 
-    pub fn on_report(&mut self, now: Moment, from: Slot, report: SpaceReport, consensus: &impl ConsensusView) {
+    /// Takes a peer's word for its space.
+    pub fn on_report(&mut self, now: Moment, from: Slot, report: SpaceReport, consensus: &CrashConsensus) {
+        self.record(now, from, report, consensus);
+    }
+
+    fn record(&mut self, now: Moment, from: Slot, report: SpaceReport, consensus: &impl ConsensusView) {
         if !consensus.is_voter(from) {
             return;
         }

@@ -64,7 +64,7 @@ fn change(group: &mut Group, change: Change) {
     let expected = group.status(at).epoch;
     let now = group.now;
     let up = group.hosts.get_mut(&slot(at)).unwrap().up.as_mut().expect("the replica is running");
-    up.engine.change(now, change, expected).expect("the change is valid");
+    up.engine.change(now, change, expected).unwrap().expect("the change is valid");
     group.until("the change is settled everywhere", |group| {
         let settled = |number| group.status(number).membership;
         (1..=3).all(|number| settled(number).settled && settled(number).committed.epoch() > expected)

@@ -300,7 +300,7 @@ impl World {
         let now = self.local(leader);
         let State::Up { engine, .. } = &mut self.hosts[leader].state else { return Ok(()) };
         let view = engine.progress().view;
-        match engine.change(now, change, expected) {
+        match engine.change(now, change, expected).expect("this world has the crash model") {
             Ok(height) => {
                 self.checkers.on_change_proposed(height, view, change);
                 if change == (Change::Remove { slot: slot(leader) }) {

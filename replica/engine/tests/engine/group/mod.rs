@@ -233,7 +233,7 @@ impl Group {
     pub fn change(&mut self, number: u32, change: Change) -> Result<Height, Reject> {
         let (now, epoch) = (self.now, self.status(number).membership.newest.epoch());
         let up = self.hosts.get_mut(&slot(number)).unwrap().up.as_mut().expect("the replica is running");
-        up.engine.change(now, change, epoch)
+        up.engine.change(now, change, epoch).expect("the crash model")
     }
 
     pub fn leader(&self) -> Option<u32> {

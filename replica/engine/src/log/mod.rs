@@ -25,7 +25,8 @@
 //! covers a prefix of the log, [`Log::compact_through`] advances the base. The segments below the first remaining block
 //! are then handed to the writer, which recycles or deletes them. After a snapshot is installed, the old segments stay
 //! until the base record is durable, because a restart before that point still needs them. Likewise, a replaced block
-//! stays until its replacement is durable.
+//! stays until its replacement is durable. A compaction thus never includes a segment that a restart needs, and the
+//! host can free full segments while a batch waits for disk space.
 //!
 //! # Opening and recovery
 //!
@@ -37,16 +38,15 @@
 
 mod base;
 mod certified;
-mod compaction;
 mod error;
 mod metadata;
 mod records;
 pub mod recovery;
 pub mod reservation;
-mod segments;
 mod tail;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use lockstep_consensus::{HardState, Moment, Record, RecordSeq, Recovered};
@@ -61,7 +61,6 @@ use crate::rollback::{PeerRecords, Watermark};
 pub use base::BaseKind;
 use base::Candidate;
 use certified::Certified;
-use compaction::Replaced;
 pub use error::{LogError, ReadError};
 use metadata::BatchMetadata;
 use records::{Queued, commands, record_round};
@@ -119,6 +118,17 @@ pub struct Log<D: Disk> {
     queued: RecordSeq,
     /// The round reservation, which limits the rounds that batches may contain.
     pub(crate) reserver: RoundReserver,
+}
+
+/// Blocks that a restart would still find, because the blocks that replace them are not durable.
+#[derive(Clone, Copy, Debug)]
+struct Replaced {
+    /// The lowest segment that holds one of them.
+    segment: u64,
+    /// The last record that replaced one of them.
+    by: RecordSeq,
+    /// True if a compaction had to stop at `segment`.
+    delays_compaction: bool,
 }
 
 impl<D: Disk> Log<D> {
@@ -493,5 +503,64 @@ impl<D: Disk> Log<D> {
             }
             entry.remove();
         }
+    }
+
+    /// Selects the segments below the first remaining block for compaction. Hard state records in them are not needed,
+    /// because every batch repeats the hard state.
+    fn schedule_compaction(&mut self) {
+        let mut first = match self.locations.front() {
+            Some(Some(location)) => location.segment(),
+            // No remaining block has been written yet.
+            Some(None) | None => u64::MAX,
+        };
+        if let Some(replaced) = self.replaced.as_mut().filter(|replaced| replaced.segment < first) {
+            (first, replaced.delays_compaction) = (replaced.segment, true);
+        }
+        self.compaction = self.wal.compact_below(first).or(self.compaction.take());
+    }
+
+    /// Protects the blocks from `index` on until the record that replaces them is durable.
+    fn keep_replaced(&mut self, index: usize, by: RecordSeq) {
+        let Some(location) = self.locations.get(index) else { return };
+        // A block that is replaced while it is queued is still written.
+        let segment = location.map_or(self.wal.active_segment(), |location| location.segment());
+        let replaced = self.replaced.get_or_insert(Replaced { segment, by, delays_compaction: false });
+        (replaced.segment, replaced.by) = (replaced.segment.min(segment), by);
+    }
+
+    /// Ends that protection if the replacements are durable.
+    fn release_replaced(&mut self) {
+        let released = self.replaced.take_if(|replaced| replaced.by <= self.durable);
+        if released.is_some_and(|replaced| replaced.delays_compaction) {
+            self.schedule_compaction();
+        }
+    }
+
+    /// Returns the segments that are full and durable. While a batch is being synced, the newest full segment is
+    /// excluded, because that batch may be the one that seals it.
+    pub fn full_segments(&self) -> Range<u64> {
+        let in_flight = u64::from(self.syncing.is_some());
+        self.wal.first_segment()..self.wal.active_segment() - in_flight
+    }
+
+    /// Returns the segment of the block at `height`, which must be above the base. Returns `None` if the block is not
+    /// in a batch yet.
+    pub fn segment_of(&self, height: Height) -> Option<u64> {
+        self.locations.get(self.index(height))?.as_ref().map(|location| location.segment())
+    }
+
+    /// Returns the total size of the segments from the first remaining block to the last.
+    pub fn bytes(&self) -> u64 {
+        let first = self.locations.front().copied().flatten();
+        let last = self.locations.iter().rev().find_map(|location| *location);
+        match (first, last) {
+            (Some(first), Some(last)) => (last.segment() - first.segment() + 1) * self.segment_bytes,
+            (Some(_) | None, _) => 0,
+        }
+    }
+
+    /// Returns the lowest segment, the active segment, and the space that is left in the active segment.
+    pub fn extent(&self) -> (u64, u64, u64) {
+        (self.wal.first_segment(), self.wal.active_segment(), self.wal.active_segment_space())
     }
 }

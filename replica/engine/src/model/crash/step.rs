@@ -7,10 +7,11 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::{Effects, Envelope, Input, Message, Moment, RecordSeq, Reject};
 use lockstep_types::{BlockRef, planted};
-use lockstep_wal::{BatchSeq, Disk};
+use lockstep_wal::Disk;
 
-use super::Engine;
-use crate::consensus::{Consensus, ConsensusView};
+use super::Crash;
+use crate::consensus::ConsensusView;
+use crate::model::{Context, Notice};
 
 /// The effects of a step that concern only its caller.
 pub(super) struct Stepped {
@@ -20,51 +21,70 @@ pub(super) struct Stepped {
     pub rejected: Option<Reject>,
 }
 
-impl<D: Disk> Engine<D> {
-    /// Gives one input to consensus and applies the effects. Nothing else calls [`Consensus::step`].
-    pub(super) fn step(&mut self, now: Moment, input: Input) -> Stepped {
+impl Crash {
+    #[inline]
+    pub fn notify(&mut self, now: Moment, notice: Notice, cx: &mut Context<'_, impl Disk>) {
+        let input = match notice {
+            Notice::Tick => Input::Tick,
+            Notice::Durable(durable) => {
+                // The held messages go out first. Otherwise an older acknowledgement could follow a vote that this
+                // step repeats.
+                self.release(durable, cx);
+                Input::Durable(durable)
+            }
+            Notice::Applied { height, digest } => Input::Applied { height, digest },
+            Notice::Offer(offer) => Input::Offer(offer),
+            Notice::Installed { snapshot, log_time, configuration } => {
+                Input::Installed { snapshot, log_time, configuration }
+            }
+            Notice::InstallFailed => Input::InstallFailed,
+            Notice::Compact(height) => Input::Compact(height),
+            Notice::Fence(is_fenced) => Input::Fence(is_fenced),
+            Notice::Disconnected(peer) => Input::Disconnected(peer),
+            Notice::HandOver(target) => Input::HandOver { target },
+        };
+        self.step(now, input, cx);
+    }
+
+    /// Gives one input to consensus and applies the effects. Nothing else calls `CrashConsensus::step`.
+    pub(super) fn step(&mut self, now: Moment, input: Input, cx: &mut Context<'_, impl Disk>) -> Stepped {
         // `committed` reports only that the commit pointer moved. Blocks are applied later, in bounded batches, and
         // again from a lower height after a rebuild, so `poll_execution` reads the current pointer instead.
         let Effects { send, persist, send_after, serve, install, proposed, committed: _, reads, rejected } =
             self.consensus.step(now, input);
-        self.apply_byzantine_effects();
-        self.outbox.set_epoch(self.consensus.config().epoch());
+        cx.outbox.set_epoch(self.consensus.config().epoch());
 
         for envelope in send {
-            self.outbox.send_envelope(envelope);
+            cx.outbox.send_envelope(envelope);
         }
         for (seq, record) in persist {
-            self.log.push(seq, record);
+            cx.log.push(seq, record);
         }
         for (seq, envelope) in send_after {
-            if seq <= self.log.durable() || planted!("ack-before-sync") {
-                self.outbox.send_envelope(envelope);
+            if seq <= cx.log.durable() || planted!("ack-before-sync") {
+                cx.outbox.send_envelope(envelope);
             } else {
                 self.held.push(seq, envelope);
             }
         }
-        self.to_serve.extend(serve);
+        cx.to_serve.extend(serve);
         if let Some((from, snapshot)) = install {
-            self.snapshots.fetch(from, snapshot);
+            cx.snapshots.fetch(from, snapshot);
         }
         for (id, outcome) in reads {
-            self.requests.on_read_decided(id, outcome, &mut self.outbox);
+            self.requests.on_read_decided(id, outcome, cx.outbox);
         }
         Stepped { proposed, rejected }
     }
 
-    /// Handles a log batch that has become durable.
-    pub(super) fn on_written(&mut self, now: Moment, batch: BatchSeq) {
-        let durable = self.log.written(batch);
-        // The held messages go out first. Otherwise an older acknowledgement could follow a vote that this step
-        // repeats.
+    /// Sends the messages that have waited for the records up to `durable`.
+    fn release(&mut self, durable: RecordSeq, cx: &mut Context<'_, impl Disk>) {
         let mut released = self.held.release(durable).into_iter();
         while let Some(envelope) = released.next() {
             if !released.as_slice().iter().any(|later| supersedes(later, &envelope)) {
-                self.outbox.send_envelope(envelope);
+                cx.outbox.send_envelope(envelope);
             }
         }
-        self.step(now, Input::Durable(durable));
     }
 }
 

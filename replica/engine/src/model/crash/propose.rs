@@ -5,93 +5,97 @@ use lockstep_consensus::{Input, Moment};
 use lockstep_types::{Command, FeatureLevel, ImportState, planted};
 use lockstep_wal::Disk;
 
-use super::Engine;
+use super::Crash;
 use crate::clock::Reading;
-use crate::consensus::{Consensus, ConsensusView};
+use crate::consensus::ConsensusView;
+use crate::model::Context;
 use crate::space::{Admission, Plan, screen};
 
 /// The number of committed blocks that may wait for a background task before the leader stops proposing. Commands then
 /// collect into fewer and larger blocks, and the log cannot run away from a slow machine.
 const BACKLOG_MAX: u64 = 2;
 
-impl<D: Disk> Engine<D> {
+impl Crash {
     /// Proposes the queued commands as far as the replication window and the disks allow. It also proposes a block if
     /// a timer or the space component needs one.
-    pub(super) fn propose(&mut self, now: Moment) {
+    pub(super) fn propose(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         let (committed, head) = (self.consensus.committed().height, self.consensus.chain().head().height);
         let leads = self.consensus.is_leader().then(|| self.consensus.view());
-        self.ticker.observe(now, leads, committed, head, self.space.held_since().is_some());
+        self.ticker.observe(now, leads, committed, head, cx.space.held_since().is_some());
         if !self.consensus.is_leader() {
-            return self.space.on_not_leader();
+            return cx.space.on_not_leader();
         }
-        if self.snapshots.take_due(self.execution.summary().stats.snapshot_bytes) {
+        if cx.snapshots.take_due(cx.execution.summary().stats.snapshot_bytes) {
             self.requests.queue_snapshot_command();
         }
-        while (self.requests.has_queued_commands() || self.is_tick_due(now) || self.space.has_news())
-            && self.may_propose()
+        while (self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_news())
+            && self.may_propose(cx)
         {
-            let plan = self.plan(now);
+            let plan = self.plan(now, cx);
             if let Admission::Refuse(refusals) = plan.admission {
-                let machine = &*self.snapshots.spec().machine;
-                self.requests.screen_queued(|command| screen(command, machine, refusals), &mut self.outbox);
+                let machine = &*cx.snapshots.spec().machine;
+                self.requests.screen_queued(|command| screen(command, machine, refusals), cx.outbox);
             }
             let takes_queued = plan.admission != Admission::Hold && self.requests.has_queued_commands();
-            if !(takes_queued || plan.snapshot || plan.capacity.is_some() || self.is_tick_due(now)) {
+            if !(takes_queued || plan.snapshot || plan.capacity.is_some() || self.is_tick_due(now, cx)) {
                 return;
             }
-            let own = self.leader_commands(now, &plan);
+            let own = self.leader_commands(now, &plan, cx);
             let (body, proposal) = self.requests.next_proposal(own, takes_queued);
             let body_bytes = body.len();
-            let Reading { time: wall, is_confirmed, .. } = self.clock.read(now);
-            let block =
-                self.step(now, Input::Propose { body, wall, is_confirmed }).proposed.expect("consensus can propose");
-            self.space.on_proposed(now, block.height, body_bytes, &plan);
-            self.requests.on_proposed(proposal, block, &mut self.outbox);
+            let Reading { time: wall, is_confirmed, .. } = cx.clock.read(now);
+            let block = self
+                .step(now, Input::Propose { body, wall, is_confirmed }, cx)
+                .proposed
+                .expect("consensus can propose");
+            cx.space.on_proposed(now, block.height, body_bytes, &plan);
+            self.requests.on_proposed(proposal, block, cx.outbox);
         }
     }
 
     /// Sends the commit pointer to the followers if no further block will carry it. A read round does that, and bounds
     /// the number of such messages in flight.
-    pub(super) fn announce_commit(&mut self, now: Moment) {
+    pub(super) fn announce_commit(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         let Some(announced) = &mut self.announced else { return };
         let committed = self.consensus.committed().height;
         if committed > *announced && committed == self.consensus.chain().head().height && self.consensus.is_leader() {
             *announced = committed;
             let read = self.requests.start_empty_read();
-            self.step(now, Input::Read(read));
+            self.step(now, Input::Read(read), cx);
         }
     }
 
-    fn plan(&mut self, now: Moment) -> Plan {
-        let state = self.execution.summary();
-        let supports_quotas = || self.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus);
-        let plan = self.space.plan(now, state, self.requests.next_block_bytes(), supports_quotas, &self.consensus);
+    fn plan(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) -> Plan {
+        let state = cx.execution.summary();
+        let supports_quotas = || cx.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus);
+        let plan = cx.space.plan(now, state, self.requests.next_block_bytes(), supports_quotas, &self.consensus);
         // This replica would skip the snapshot point.
-        Plan { snapshot: plan.snapshot && !self.snapshots.is_writing(), ..plan }
+        Plan { snapshot: plan.snapshot && !cx.snapshots.is_writing(), ..plan }
     }
 
-    fn is_tick_due(&self, now: Moment) -> bool {
-        self.idle_tick_at().is_some_and(|at| now >= at)
+    fn is_tick_due(&self, now: Moment, cx: &Context<'_, impl Disk>) -> bool {
+        self.idle_tick_at(cx).is_some_and(|at| now >= at)
     }
 
-    fn may_propose(&self) -> bool {
+    fn may_propose(&self, cx: &Context<'_, impl Disk>) -> bool {
         // A halted replica cannot answer commands. If it proposed them, every retry would add another copy to the log.
         self.consensus.can_propose()
-            && !self.divergence.is_halted()
-            && (self.execution.runs_inline() || self.backlog() < BACKLOG_MAX)
+            && !cx.divergence.is_halted()
+            && (cx.execution.runs_inline()
+                || self.consensus.committed().height.above(cx.execution.applied()) < BACKLOG_MAX)
     }
 
     /// Returns the encoded commands that start the next block: a tick, a new feature level if a command needs it, and
     /// the commands of the plan.
-    fn leader_commands(&mut self, now: Moment, plan: &Plan) -> Vec<Bytes> {
+    fn leader_commands(&mut self, now: Moment, plan: &Plan, cx: &Context<'_, impl Disk>) -> Vec<Bytes> {
         // The interval restarts even if no tick is sent. This replica may not have applied a new level yet, and a later
         // tick must not count time from before a block that already uses the clock.
         let elapsed = self.ticker.take_elapsed(now);
-        let state = self.execution.summary();
+        let state = cx.execution.summary();
         // An import that must fail does not justify its level.
         let highest = if state.import == ImportState::RuledOut { FeatureLevel::QUOTAS } else { FeatureLevel::LATEST };
         let current = state.level;
-        let common = || self.features.common_level(current, &self.consensus).min(highest);
+        let common = || cx.features.common_level(current, &self.consensus).min(highest);
         let needed = self.requests.level_to_raise(current, common);
         // A restored service is new, so it has no earlier release to go back to.
         let begins_import = state.import == ImportState::Possible && self.requests.has_queued(FeatureLevel::IMPORTS);
@@ -116,10 +120,10 @@ impl<D: Disk> Engine<D> {
 
     /// Returns the time at which the leader proposes a block for the sake of a timer. It waits for the blocks in
     /// flight, because they advance the clock too and may change the timers.
-    pub(super) fn idle_tick_at(&self) -> Option<Moment> {
-        let summary = self.execution.summary();
+    pub(super) fn idle_tick_at(&self, cx: &Context<'_, impl Disk>) -> Option<Moment> {
+        let summary = cx.execution.summary();
         let next_timer = summary.next_timer?;
-        let is_idle = summary.applied == self.consensus.chain().head().height && self.may_propose();
+        let is_idle = summary.applied == self.consensus.chain().head().height && self.may_propose(cx);
         self.ticker.idle_tick_at(next_timer).filter(|_| is_idle && !planted!("no-idle-ticks"))
     }
 }

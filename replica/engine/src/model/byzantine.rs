@@ -1,0 +1,216 @@
+//! The Byzantine model, in which a replica believes no single member.
+//!
+//! A request passes through it like this:
+//!
+//! 1. The host verifies a client's frame and passes it in. Consensus spreads it, and `receipts` remembers its client.
+//! 2. The voters decide a block with the frame. Their messages arrive verified, too.
+//! 3. A task executes the block. `receipts` signs a statement about it, and sends that to the other members.
+//! 4. Once a quorum of statements match, the replica that has the client returns the receipts.
+
+use std::sync::Arc;
+
+use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica};
+use lockstep_consensus::{Moment, Serve};
+use lockstep_machine::Executor;
+use lockstep_proof::{EpochChange, Frame, ProofError, Replies, Verified};
+use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Slot};
+use lockstep_wal::Disk;
+
+use super::{Context, Notice};
+use crate::client::{FrameRefusal, Token};
+use crate::consensus::ByzantineConsensus;
+use crate::output::Outbox;
+use crate::receipts::Receipts;
+use crate::rollback::BootReport;
+use crate::space::{FrameScreen, SpaceReport};
+use crate::ticker;
+
+/// The number of blocks by which the execution of a healthy replica follows the decisions of a busy service.
+const NORMAL_LAG: u64 = 2;
+
+/// The state that only the Byzantine model has.
+pub(crate) struct Byzantine {
+    pub(super) consensus: ByzantineConsensus,
+    receipts: Receipts,
+    boot_report: BootReport,
+    /// The admin sequence number of the state whose client keys consensus has.
+    admin_sequence: u64,
+    /// This replica's last executed capacity report. It is a copy, because a task may have the state.
+    capacity: Option<Capacity>,
+}
+
+impl Byzantine {
+    pub fn new(consensus: ByzantineConsensus, receipts: Receipts, boot_report: BootReport) -> Self {
+        Byzantine { consensus, receipts, boot_report, admin_sequence: 0, capacity: None }
+    }
+
+    pub fn replica(&self) -> &Replica {
+        &self.consensus.replica
+    }
+
+    /// The number of frames whose clients wait for receipts.
+    pub fn waiting(&self) -> usize {
+        self.receipts.waiting()
+    }
+
+    /// The time of the earliest timer.
+    pub fn deadline(&self) -> Moment {
+        self.replica().deadline().min(self.receipts.deadline())
+    }
+
+    pub fn notify(&mut self, now: Moment, notice: Notice, cx: &mut Context<'_, impl Disk>) {
+        let moves_base = matches!(notice, Notice::Installed { .. } | Notice::Compact(_));
+        let bft = &mut self.consensus.replica;
+        match notice {
+            Notice::Durable(seq) => bft.on_durable(now, seq),
+            Notice::Applied { height, .. } => {
+                cx.execution.executor().into_iter().for_each(|state| self.read_state(state));
+                self.consensus.replica.on_applied(height);
+            }
+            Notice::Offer(offer) => self.consensus.offer = offer,
+            Notice::Installed { snapshot, log_time, configuration } => {
+                bft.on_installed(now, snapshot.block, log_time, configuration);
+            }
+            Notice::Fence(is_fenced) => bft.set_fenced(is_fenced),
+            Notice::Disconnected(peer) => bft.on_disconnected(peer),
+            Notice::Compact(height) => bft.compact(now, height),
+            // The order of the proposers is fixed, so the target cannot be chosen.
+            Notice::HandOver(_) => bft.hand_over(),
+            // Each poll runs the timers, and checks whether a snapshot is still needed.
+            Notice::Tick | Notice::InstallFailed => {}
+        }
+        self.apply_effects(cx);
+        if moves_base {
+            // The old segments stay until the notes that consensus has just repeated are durable.
+            cx.log.hold_compaction();
+        }
+    }
+
+    /// Tells consensus the feature level, and which keys are authorized if that may have changed.
+    fn read_state(&mut self, state: &Executor) {
+        let bft = &mut self.consensus.replica;
+        self.capacity = bft.config().member(bft.me()).and_then(|me| state.capacity_report(me));
+        bft.on_level(state.feature_level());
+        let sequence = state.admin_sequence();
+        if std::mem::replace(&mut self.admin_sequence, sequence) != sequence {
+            bft.set_client_keys(state.client_keys().collect());
+        }
+    }
+
+    pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
+        self.consensus.replica.on_connected(now, peer, supported);
+    }
+
+    pub fn on_executed(&mut self, block: &Block, digest: Digest, replies: Replies, out: &mut Outbox) {
+        self.receipts.on_executed(replies.statement(block, digest), replies, &self.consensus.replica, out);
+    }
+
+    /// Limits the frames to this replica's own disk, and has a changed capacity signed and ordered.
+    pub fn on_measured(&mut self, now: Moment, report: &SpaceReport, space: LogSpace, cx: &Context<'_, impl Disk>) {
+        let bft = &mut self.consensus.replica;
+        bft.set_log_space(space, Arc::new(FrameScreen(Arc::clone(&cx.snapshots.spec().machine))));
+        let capacity = report.to_signed(self.capacity);
+        if Some(capacity) != self.capacity {
+            bft.report_capacity(now, capacity);
+        }
+    }
+
+    pub fn learn_epoch(
+        &mut self,
+        now: Moment,
+        change: &Verified<EpochChange>,
+        cx: &mut Context<'_, impl Disk>,
+    ) -> Result<(), ProofError> {
+        let learned = self.consensus.replica.learn_epoch(now, change);
+        self.apply_effects(cx);
+        learned
+    }
+
+    /// Puts a marker into this leader's next block.
+    pub fn request_snapshot(&mut self) {
+        self.consensus.replica.request_snapshot();
+    }
+
+    /// Logs the membership changes again, so that they survive the next compaction.
+    pub fn repeat_history(&mut self, cx: &mut Context<'_, impl Disk>) {
+        let before = cx.log.queued();
+        self.consensus.replica.repeat_history();
+        self.apply_effects(cx);
+        cx.log.on_history_repeated(before);
+    }
+
+    pub fn on_frame(
+        &mut self,
+        now: Moment,
+        token: Token,
+        frame: Verified<Frame>,
+        deadline: Moment,
+        cx: &mut Context<'_, impl Disk>,
+    ) {
+        if cx.divergence.is_fenced() {
+            return cx.outbox.answer_frame(token, Err(FrameRefusal::Unavailable));
+        }
+        let bft = &mut self.consensus.replica;
+        let (id, lag) = (frame.id(), bft.network_head().above(cx.execution.applied()));
+        match bft.submit(now, frame) {
+            Ok(()) => self.receipts.wait(now, id, token, deadline),
+            Err(refusal) => {
+                let refusal = match refusal {
+                    // A replica that lags may not have seen the key yet.
+                    NotAdmitted::Unauthorized if lag > NORMAL_LAG => FrameRefusal::Unavailable,
+                    NotAdmitted::Unauthorized => FrameRefusal::Unauthorized,
+                    NotAdmitted::Overloaded | NotAdmitted::DiskFull => FrameRefusal::Overloaded,
+                };
+                cx.outbox.answer_frame(token, Err(refusal));
+            }
+        }
+    }
+
+    pub fn on_verified(
+        &mut self,
+        now: Moment,
+        from: Slot,
+        message: Verified<Message>,
+        cx: &mut Context<'_, impl Disk>,
+    ) {
+        let bft = &mut self.consensus.replica;
+        match &*message {
+            Message::Statement(statement) => self.receipts.on_statement(from, **statement, bft, cx.outbox),
+            _ => bft.receive(now, from, message),
+        }
+        self.apply_effects(cx);
+    }
+
+    /// Runs the due work of consensus and of the receipts.
+    pub fn poll(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
+        let bft = &mut self.consensus.replica;
+        let state = cx.execution.summary();
+        bft.set_tick(state.next_timer.filter(|_| state.applied == bft.chain().head().height).map(ticker::idle_pause));
+        let clock = cx.clock.read(now);
+        bft.set_clock_disputed(clock.is_disputed);
+        if cx.execution.lacks_floor() {
+            let BootReport { boot, nonce, .. } = self.boot_report;
+            // At its first start, a voter of the genesis has no past, not even that of a member which it replaces.
+            let floor = if boot == 1 && cx.snapshots.spec().genesis.configuration().voter(bft.me()).is_some() {
+                bft.leader().map(|_| bft.network_head())
+            } else {
+                bft.barrier(now, (u128::from(boot) << 64 | u128::from(nonce)).to_be_bytes())
+            };
+            floor.into_iter().for_each(|height| cx.execution.set_floor(height));
+        }
+        bft.poll(now, clock.time);
+        self.receipts.poll(now, cx.outbox);
+        self.apply_effects(cx);
+    }
+
+    fn apply_effects(&mut self, cx: &mut Context<'_, impl Disk>) {
+        let bft = &mut self.consensus.replica;
+        let Effects { send, persist, serve, faults } = bft.take_effects();
+        cx.outbox.set_epoch(bft.config().epoch());
+        send.iter().for_each(|(recipients, message)| cx.outbox.send_byzantine(recipients, message));
+        persist.into_iter().for_each(|(seq, record)| cx.log.push_byzantine(seq, record));
+        let committed = bft.chain().head();
+        cx.to_serve.extend(serve.into_iter().map(|(to, after)| Serve { to, after, upto: committed.height, committed }));
+        faults.into_iter().for_each(|(from, fault)| cx.outbox.report_fault(from, fault));
+    }
+}

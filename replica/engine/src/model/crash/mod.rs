@@ -1,0 +1,156 @@
+//! The crash model, in which a replica believes any one member.
+//!
+//! A write passes through it like this:
+//!
+//! 1. The engine gives the request to `requests`. On the leader, that queues the command.
+//! 2. [`propose`] packs the queued commands into a block and [steps](step) consensus, which emits the block as a log
+//!    record and as messages to the followers. The same poll returns the messages and a log batch.
+//! 3. The end of that batch and the followers' acknowledgements step consensus until the block is committed.
+//! 4. The next poll starts a task that applies the block. Its outcomes go to `requests`, which replies to the client.
+
+mod propose;
+mod step;
+
+use lockstep_consensus::{Input, Moment, Reject};
+use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot};
+use lockstep_wal::Disk;
+
+use super::Context;
+use crate::consensus::{ConsensusView, CrashConsensus};
+use crate::message::PeerMessage;
+use crate::output::NEVER;
+use crate::requests::Requests;
+use crate::rollback::{BootReport, Rollback, RollbackDetector};
+use crate::ticker::Ticker;
+use step::HeldMessages;
+
+/// The state that only the crash model has.
+pub(crate) struct Crash {
+    pub consensus: CrashConsensus,
+    pub requests: Requests,
+    pub(super) rollback: RollbackDetector,
+    ticker: Ticker,
+    held: HeldMessages,
+    /// The last committed height that this replica has announced as the leader, if it announces commits.
+    announced: Option<Height>,
+}
+
+impl Crash {
+    pub fn new(
+        consensus: CrashConsensus,
+        requests: Requests,
+        rollback: RollbackDetector,
+        announces_commits: bool,
+    ) -> Self {
+        let announced = announces_commits.then_some(consensus.chain().head().height);
+        Crash { consensus, requests, rollback, ticker: Ticker::default(), held: HeldMessages::default(), announced }
+    }
+
+    /// Dispatches requests and then proposes, so that they make it into this poll's block.
+    pub fn poll(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
+        if let Some(read) = self.requests.poll(now, &self.consensus, cx.outbox) {
+            self.step(now, Input::Read(read), cx);
+        }
+        self.propose(now, cx);
+        self.announce_commit(now, cx);
+    }
+
+    /// The time of the earliest timer.
+    pub fn deadline(&self, cx: &Context<'_, impl Disk>) -> Moment {
+        let idle_tick = self.idle_tick_at(cx).unwrap_or(NEVER);
+        self.consensus.deadline().min(self.requests.deadline()).min(self.rollback.deadline()).min(idle_tick)
+    }
+
+    /// Notes that a peer has sent a message. Returns false if its data was rolled back.
+    #[inline]
+    pub(super) fn hears(&mut self, now: Moment, from: Slot) -> bool {
+        self.requests.on_heard(now, from);
+        !self.rollback.distrusts(from)
+    }
+
+    /// Handles a message that is believed on its sender's word.
+    pub fn on_message(
+        &mut self,
+        now: Moment,
+        from: Slot,
+        epoch: Epoch,
+        message: PeerMessage,
+        cx: &mut Context<'_, impl Disk>,
+    ) {
+        match message {
+            _ if !self.hears(now, from) => {}
+            PeerMessage::Consensus(message) => {
+                if let Some(reject) = self.step(now, Input::Receive { from, epoch, message }, cx).rejected {
+                    cx.outbox.report_rejected(from, reject);
+                }
+            }
+            // Consensus checks the senders of its own messages. All other messages must come from a member too.
+            _ if !self.consensus.accepts(from, epoch) => {}
+
+            PeerMessage::Forward { id, command } => {
+                self.requests.on_forward(from, id, command, &self.consensus, cx.outbox)
+            }
+            PeerMessage::ForwardReply { id, result } => self.requests.on_forward_reply(from, id, result, cx.outbox),
+            PeerMessage::ReadIndex { id } => {
+                if let Some(read) = self.requests.on_read_index(from, id) {
+                    self.step(now, Input::Read(read), cx);
+                }
+            }
+            PeerMessage::ReadIndexReply { id, height } => {
+                self.requests.on_read_index_reply(now, from, id, height, &self.consensus, cx.outbox);
+            }
+
+            PeerMessage::PeerRecords(records) => {
+                let distrusted = self.rollback.on_gossip(now, records, cx.log.watermark(), &self.consensus);
+                self.discard_votes(now, distrusted, cx);
+            }
+
+            PeerMessage::Space(report) => cx.space.on_report(now, from, report, &self.consensus),
+            // The engine routes the others to the shared components.
+            _ => {}
+        }
+    }
+
+    /// Proposes a membership change and returns the height of its block.
+    pub fn change(
+        &mut self,
+        now: Moment,
+        change: Change,
+        expected: Epoch,
+        cx: &mut Context<'_, impl Disk>,
+    ) -> Result<Height, Reject> {
+        let suspects = cx.divergence.suspects(self.consensus.me());
+        let stepped = self.step(now, Input::Change { change, expected, suspects }, cx);
+        match stepped.rejected {
+            Some(reject) => Err(reject),
+            None => Ok(stepped.proposed.expect("consensus either proposes or rejects a change").height),
+        }
+    }
+
+    /// Checks a peer's boot report.
+    pub fn admit_peer(
+        &mut self,
+        now: Moment,
+        replica: ReplicaId,
+        report: BootReport,
+        cx: &mut Context<'_, impl Disk>,
+    ) -> Result<(), Rollback> {
+        let (admitted, distrusted) = self.rollback.admit(now, replica, report, &self.consensus);
+        self.discard_votes(now, distrusted, cx);
+        admitted
+    }
+
+    pub fn poll_rollback(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
+        let Some(gossip) = self.rollback.poll(now, cx.log.durable_watermark(), &self.consensus) else { return };
+        for to in gossip.recipients {
+            cx.outbox.send(to, PeerMessage::PeerRecords(gossip.records.clone()));
+        }
+    }
+
+    /// Makes consensus discard the votes of members whose data was rolled back.
+    fn discard_votes(&mut self, now: Moment, members: Vec<Slot>, cx: &mut Context<'_, impl Disk>) {
+        for member in members {
+            self.step(now, Input::RolledBack(member), cx);
+        }
+    }
+}
