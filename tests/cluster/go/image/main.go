@@ -7,8 +7,8 @@ import (
 	"archive/tar"
 	"bytes"
 	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -17,6 +17,13 @@ import (
 	"runtime"
 	"strings"
 	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/static"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
 const usage = `usage: image -t NAME:TAG -o OUT.tar [-f DOCKERFILE] CONTEXT
@@ -62,22 +69,8 @@ func build(dockerfile, context, name, out string) (err error) {
 		return fmt.Errorf("%s: %w", dockerfile, err)
 	}
 
-	// The layer goes to a file first: its digest is needed before it.
-	layer, err := os.CreateTemp(filepath.Dir(out), ".layer-*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(layer.Name())
-	defer layer.Close()
-	hash := sha256.New()
-	if err := files.write(io.MultiWriter(layer, hash)); err != nil {
-		return err
-	}
-	size, err := layer.Seek(0, io.SeekCurrent)
-	if err != nil {
-		return err
-	}
-	if _, err := layer.Seek(0, io.SeekStart); err != nil {
+	var layer bytes.Buffer
+	if err := files.write(&layer); err != nil {
 		return err
 	}
 
@@ -92,7 +85,7 @@ func build(dockerfile, context, name, out string) (err error) {
 			os.Remove(partial.Name())
 		}
 	}()
-	if err := writeArchive(partial, r, name, layer, size, hex.EncodeToString(hash.Sum(nil))); err != nil {
+	if err := writeArchive(partial, r, name, layer.Bytes()); err != nil {
 		return err
 	}
 	if err := partial.Chmod(0o644); err != nil {
@@ -101,134 +94,72 @@ func build(dockerfile, context, name, out string) (err error) {
 	return os.Rename(partial.Name(), out)
 }
 
-type descriptor struct {
-	MediaType   string            `json:"mediaType"`
-	Digest      string            `json:"digest"`
-	Size        int64             `json:"size"`
-	Annotations map[string]string `json:"annotations,omitempty"`
-}
+const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-type manifest struct {
-	SchemaVersion int          `json:"schemaVersion"`
-	MediaType     string       `json:"mediaType"`
-	Config        descriptor   `json:"config"`
-	Layers        []descriptor `json:"layers"`
-}
-
-type index struct {
-	SchemaVersion int          `json:"schemaVersion"`
-	Manifests     []descriptor `json:"manifests"`
-}
-
-type imageConfig struct {
-	Created      string          `json:"created"`
-	Architecture string          `json:"architecture"`
-	OS           string          `json:"os"`
-	Config       containerConfig `json:"config"`
-	RootFS       rootFS          `json:"rootfs"`
-	History      []history       `json:"history"`
-}
-
-type containerConfig struct {
-	User       string            `json:"User,omitempty"`
-	Env        []string          `json:"Env,omitempty"`
-	Entrypoint []string          `json:"Entrypoint,omitempty"`
-	Cmd        []string          `json:"Cmd,omitempty"`
-	WorkingDir string            `json:"WorkingDir,omitempty"`
-	Labels     map[string]string `json:"Labels,omitempty"`
-}
-
-type rootFS struct {
-	Type    string   `json:"type"`
-	DiffIDs []string `json:"diff_ids"`
-}
-
-type history struct {
-	Created   string `json:"created"`
-	CreatedBy string `json:"created_by"`
-}
-
-const (
-	configType   = "application/vnd.oci.image.config.v1+json"
-	manifestType = "application/vnd.oci.image.manifest.v1+json"
-	layerType    = "application/vnd.oci.image.layer.v1.tar"
-	epoch        = "1970-01-01T00:00:00Z"
-	defaultPath  = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-)
-
-func writeArchive(w io.Writer, r *recipe, name string, layer io.Reader, layerSize int64, layerHash string) error {
-	env := r.env
+func newImage(r *recipe, layer []byte) (v1.Image, error) {
+	env, epoch := r.env, v1.Time{Time: time.Unix(0, 0).UTC()}
 	if !hasPath(env) {
 		env = append([]string{defaultPath}, env...) // as Docker does
 	}
-	config, err := json.Marshal(imageConfig{
-		Created: epoch, Architecture: runtime.GOARCH, OS: "linux",
-		Config: containerConfig{User: r.user, Env: env, Entrypoint: r.entrypoint, Cmd: r.cmd,
+	scratch := mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON)
+	base, err := mutate.ConfigFile(scratch, &v1.ConfigFile{
+		Created: epoch, Architecture: runtime.GOARCH, OS: "linux", RootFS: v1.RootFS{Type: "layers"},
+		Config: v1.Config{User: r.user, Env: env, Entrypoint: r.entrypoint, Cmd: r.cmd,
 			WorkingDir: r.workdir, Labels: r.labels},
-		RootFS:  rootFS{Type: "layers", DiffIDs: []string{"sha256:" + layerHash}},
-		History: []history{{Created: epoch, CreatedBy: "tests/cluster/image"}},
 	})
+	if err != nil {
+		return nil, err
+	}
+	return mutate.Append(base, mutate.Addendum{
+		Layer:   static.NewLayer(layer, types.OCIUncompressedLayer),
+		History: v1.History{Created: epoch, CreatedBy: "tests/cluster/image"},
+	})
+}
+
+// writeArchive packs the files itself, because go-containerregistry writes an OCI layout only as a directory.
+func writeArchive(w io.Writer, r *recipe, name string, layer []byte) error {
+	image, err := newImage(r, layer)
 	if err != nil {
 		return err
 	}
-	m, err := json.Marshal(manifest{
-		SchemaVersion: 2, MediaType: manifestType, Config: describe(configType, config),
-		Layers: []descriptor{{MediaType: layerType, Digest: "sha256:" + layerHash, Size: layerSize}},
-	})
-	if err != nil {
-		return err
-	}
-	entry := describe(manifestType, m)
-	entry.Annotations = map[string]string{
+	annotations := map[string]string{
 		"io.containerd.image.name":          name,
 		"org.opencontainers.image.ref.name": name[strings.LastIndexByte(name, ':')+1:],
 	}
-	i, err := json.Marshal(index{SchemaVersion: 2, Manifests: []descriptor{entry}})
-	if err != nil {
-		return err
-	}
+	entry := mutate.IndexAddendum{Add: image, Descriptor: v1.Descriptor{Annotations: annotations}}
+	index, indexErr := mutate.AppendManifests(empty.Index, entry).RawManifest()
+	manifest, manifestErr := image.RawManifest()
+	config, configErr := image.RawConfigFile()
+	layerPath := blob(layer)
 	// For `docker load` of engines that do not read the OCI layout.
-	legacy, err := json.Marshal([]map[string]any{{
-		"Config": blob(digest(config)), "RepoTags": []string{name}, "Layers": []string{blob(layerHash)},
-	}})
-	if err != nil {
+	legacy, err := json.Marshal(
+		tarball.Manifest{{Config: blob(config), RepoTags: []string{name}, Layers: []string{layerPath}}})
+	if err := errors.Join(indexErr, manifestErr, configErr, err); err != nil {
 		return err
 	}
 
 	out := tar.NewWriter(w)
 	for _, f := range []struct {
 		name string
-		size int64
-		data io.Reader
+		data []byte
 	}{
-		of("oci-layout", []byte(`{"imageLayoutVersion":"1.0.0"}`)),
-		of("index.json", i),
-		of("manifest.json", legacy),
-		of(blob(digest(config)), config),
-		of(blob(digest(m)), m),
-		{blob(layerHash), layerSize, layer},
+		{"oci-layout", []byte(`{"imageLayoutVersion":"1.0.0"}`)},
+		{"index.json", index},
+		{"manifest.json", legacy},
+		{blob(config), config},
+		{blob(manifest), manifest},
+		{layerPath, layer},
 	} {
-		h := &tar.Header{Name: f.name, Mode: 0o644, Size: f.size, ModTime: time.Unix(0, 0), Format: tar.FormatUSTAR}
+		size := int64(len(f.data))
+		h := &tar.Header{Name: f.name, Mode: 0o644, Size: size, ModTime: time.Unix(0, 0), Format: tar.FormatUSTAR}
 		if err := out.WriteHeader(h); err != nil {
 			return err
 		}
-		if _, err := io.Copy(out, f.data); err != nil {
+		if _, err := out.Write(f.data); err != nil {
 			return err
 		}
 	}
 	return out.Close()
-}
-
-func of(name string, data []byte) struct {
-	name string
-	size int64
-	data io.Reader
-} {
-	return struct {
-		name string
-		size int64
-		data io.Reader
-	}{name, int64(len(data)), bytes.NewReader(data)}
 }
 
 func hasPath(env []string) bool {
@@ -240,13 +171,4 @@ func hasPath(env []string) bool {
 	return false
 }
 
-func digest(data []byte) string {
-	sum := sha256.Sum256(data)
-	return hex.EncodeToString(sum[:])
-}
-
-func blob(hash string) string { return "blobs/sha256/" + hash }
-
-func describe(mediaType string, data []byte) descriptor {
-	return descriptor{MediaType: mediaType, Digest: "sha256:" + digest(data), Size: int64(len(data))}
-}
+func blob(data []byte) string { return fmt.Sprintf("blobs/sha256/%x", sha256.Sum256(data)) }
