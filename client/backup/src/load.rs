@@ -9,7 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use lockstep_engine::snapshot_files::manifest::{Chunk, Manifest};
-use lockstep_machine::{ChunkSizes, Code, Executor, Instance, RestoreError, Restoring, StateMachine, Unavailable};
+use lockstep_machine::{
+    ChunkSizes, Code, Executor, Instance, KeyValue, KeyValueWithFaults, MachineKind, RestoreError, Restoring,
+    StateMachine, Unavailable,
+};
 use lockstep_types::block::decode_body;
 use lockstep_types::{Block, Digest, Genesis, LogTime};
 use lockstep_wasm::{Compiler, Options, STACK_BYTES, WasmMachine};
@@ -189,15 +192,16 @@ fn execute(state: &mut Executor, block: &Block) -> Result<(), BackupError> {
 /// # Errors
 /// This release does not have the machine.
 pub fn machine_of(genesis: &Genesis) -> Result<Arc<dyn StateMachine>, BackupError> {
-    if genesis.machine == Genesis::ETCD {
-        return Ok(Arc::new(lockstep_etcd::Etcd));
-    }
-    if genesis.machine != Genesis::WASM {
-        return lockstep_machine::by_name(&genesis.machine).map_err(|error| BackupError::Execution(error.to_string()));
-    }
-    // The replicas have logged the guest's lines before.
-    let options = Options::default().with_compiler(Compiler::ChildProcess).with_log(|_| {});
-    Ok(Arc::new(WaitingMachine(WasmMachine::new(options))))
+    Ok(match genesis.machine.parse::<MachineKind>().map_err(|error| BackupError::Execution(error.to_string()))? {
+        MachineKind::KeyValue => Arc::new(KeyValue),
+        MachineKind::KeyValueWithFaults => Arc::new(KeyValueWithFaults::default()),
+        MachineKind::Etcd => Arc::new(lockstep_etcd::Etcd),
+        MachineKind::Wasm => {
+            // The replicas have logged the guest's lines before.
+            let options = Options::default().with_compiler(Compiler::ChildProcess).with_log(|_| {});
+            Arc::new(WaitingMachine(WasmMachine::new(options)))
+        }
+    })
 }
 
 /// Waits for the compiler. A replica has other work to do meanwhile, but a replay does not.

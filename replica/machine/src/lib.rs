@@ -21,6 +21,7 @@
 //! |---|---|
 //! | [`executor`] | [`Executor`], which applies blocks |
 //! | [`machine`] | The [`StateMachine`] contract and the lookup of built-in machines |
+//! | `kind` | [`MachineKind`], the parsed name of a machine |
 //! | [`transaction`] | [`Transaction`], through which a call writes, emits events and sets timers |
 //! | `system` | The replicated state beside the store: code, events, timers and idempotency keys |
 //! | [`sandbox`] | [`Sandbox`], which runs a machine without consensus for tests and tools |
@@ -49,6 +50,7 @@ pub mod executor;
 mod export;
 pub mod faults;
 pub mod key_value;
+mod kind;
 pub mod machine;
 #[cfg(test)]
 mod model;
@@ -68,6 +70,7 @@ pub use executor::{
 pub use export::Export;
 pub use faults::KeyValueWithFaults;
 pub use key_value::KeyValue;
+pub use kind::MachineKind;
 pub use machine::{Code, Context, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
 pub use sandbox::Sandbox;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};

@@ -10,6 +10,7 @@ use thiserror::Error;
 
 use crate::faults::KeyValueWithFaults;
 use crate::key_value::KeyValue;
+use crate::kind::MachineKind;
 use crate::store::Store;
 use crate::system::Retention;
 use crate::transaction::Transaction;
@@ -210,9 +211,9 @@ pub enum MachineError {
 /// # Errors
 /// There is no such machine.
 pub fn by_name(name: &str) -> Result<Arc<dyn StateMachine>, MachineError> {
-    match name {
-        KeyValue::NAME => Ok(Arc::new(KeyValue)),
-        KeyValueWithFaults::NAME => Ok(Arc::new(KeyValueWithFaults::default())),
-        name => Err(MachineError::Unknown { name: name.into() }),
+    match name.parse()? {
+        MachineKind::KeyValue => Ok(Arc::new(KeyValue)),
+        MachineKind::KeyValueWithFaults => Ok(Arc::new(KeyValueWithFaults::default())),
+        MachineKind::Wasm | MachineKind::Etcd => Err(MachineError::Unknown { name: name.into() }),
     }
 }

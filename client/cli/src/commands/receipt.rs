@@ -6,6 +6,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use lockstep_client::proof::Request;
 use lockstep_client::{Proven, SavedReceipt};
+use lockstep_machine::MachineKind;
 use lockstep_types::{Command, Genesis, Outcome};
 use serde_json::{Map, Value, json};
 
@@ -106,7 +107,7 @@ fn body(request: &Request) -> Option<(&'static str, &Bytes)> {
 
 /// Describes the request and its outcome, each in one line and without omissions.
 fn describe(Proven { request, outcome, .. }: &Proven, genesis: &Genesis) -> (String, String) {
-    let is_key_value = genesis.machine != Genesis::WASM && body(request).is_some();
+    let is_key_value = genesis.machine.parse().is_ok_and(MachineKind::is_key_value) && body(request).is_some();
     let request = body(request).map_or_else(
         || format!("{request:?}"),
         |(kind, body)| {

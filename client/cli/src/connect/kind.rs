@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use lockstep_client::ClientError;
-use lockstep_types::Genesis;
+use lockstep_machine::MachineKind;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -45,13 +45,13 @@ pub enum Access {
 /// # Errors
 /// Fails if the service runs a user's code or has etcd's API, or no replica responds.
 pub async fn require_key_value(service: &ServiceOptions, command: &str, access: Access) -> Result<(), CliError> {
-    match name(service, access).await?.as_str() {
-        Genesis::WASM => Err(CliError::Usage(format!(
+    match name(service, access).await?.parse().map_err(CliError::failed)? {
+        MachineKind::Wasm => Err(CliError::Usage(format!(
             "`{command}` needs a key-value service, but this service runs a WebAssembly state machine; nothing was \
              sent; use `call` and `query`"
         ))),
-        Genesis::ETCD => Err(use_etcdctl(command, "the built-in machine KeyValue")),
-        _ => Ok(()),
+        MachineKind::Etcd => Err(use_etcdctl(command, "the built-in machine KeyValue")),
+        MachineKind::KeyValue | MachineKind::KeyValueWithFaults => Ok(()),
     }
 }
 
@@ -60,12 +60,12 @@ pub async fn require_key_value(service: &ServiceOptions, command: &str, access: 
 /// # Errors
 /// Fails if the service runs a built-in state machine, or no replica responds.
 pub async fn require_wasm(service: &ServiceOptions, command: &str, access: Access) -> Result<(), CliError> {
-    match name(service, access).await?.as_str() {
-        Genesis::WASM => Ok(()),
-        Genesis::ETCD => Err(use_etcdctl(command, "a WebAssembly state machine")),
-        other => Err(CliError::Usage(format!(
-            "`{command}` needs a WebAssembly state machine, but this service runs the built-in machine {other}; use \
-             `kv`"
+    match name(service, access).await?.parse().map_err(CliError::failed)? {
+        MachineKind::Wasm => Ok(()),
+        MachineKind::Etcd => Err(use_etcdctl(command, "a WebAssembly state machine")),
+        other @ (MachineKind::KeyValue | MachineKind::KeyValueWithFaults) => Err(CliError::Usage(format!(
+            "`{command}` needs a WebAssembly state machine, but this service runs the built-in machine {other:?}; \
+             use `kv`"
         ))),
     }
 }

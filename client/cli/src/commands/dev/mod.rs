@@ -44,6 +44,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use lockstep_api::resource::ReplicatedService;
 use lockstep_client::{ReplicaStatus, UPLOAD_CODE_TIMEOUT};
+use lockstep_machine::MachineKind;
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 
 use crate::CliError;
@@ -225,9 +226,11 @@ async fn serve(
     let leader = fleet.leader(genesis, STARTUP_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
     restore::wait(args, genesis, fleet).await?;
-    let examples = match genesis.machine.as_str() {
-        Genesis::ETCD => etcd::examples(fleet),
-        _ => own_commands(&["kv put colour blue", "kv get colour", "status"]),
+    let examples = match genesis.machine.parse().map_err(CliError::failed)? {
+        MachineKind::Etcd => etcd::examples(fleet),
+        MachineKind::KeyValue | MachineKind::KeyValueWithFaults | MachineKind::Wasm => {
+            own_commands(&["kv put colour blue", "kv get colour", "status"])
+        }
     };
     print_ready(args, fleet, leader, started.elapsed(), &examples);
     if args.demo && genesis.fault_model == FaultModel::Byzantine {
