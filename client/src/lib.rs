@@ -43,6 +43,7 @@ mod pool;
 mod rotation;
 mod routes;
 mod signed;
+mod witnesses;
 
 pub use admin::{
     ACTIVATE_CODE_TIMEOUT, ADMIN_TIMEOUT, Activation, AdminClient, HAND_OVER_TIMEOUT, Health, Located,
@@ -76,3 +77,4 @@ pub use signed::{
     SigningOptions, genesis_from_json, genesis_to_json,
 };
 pub use tonic::Code;
+pub use witnesses::Witnesses;

@@ -1,5 +1,6 @@
 //! `lockstep quota`: shows the size of the state against its quota, and changes the quota.
 
+use std::cmp::Reverse;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -143,7 +144,9 @@ async fn set(service: &ServiceOptions, rows: &[Row], token: &str, bytes: Option<
 pub(crate) fn newest_usage(rows: &[Row]) -> Option<Usage> {
     if agreement::is_byzantine(rows) {
         let quota = |usage: &Usage| (usage.quota_bytes, usage.quota_automatic);
-        return agreement::representative(rows, |row| row.usage.as_ref(), quota, |usage| usage.state_bytes).copied();
+        return agreement::witnesses(rows)
+            .representative(|row| row.usage.as_ref(), quota, |usage| usage.state_bytes)
+            .copied();
     }
     let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.usage?)));
     known.max_by_key(|(applied, _)| *applied).map(|(_, usage)| usage)
@@ -151,9 +154,7 @@ pub(crate) fn newest_usage(rows: &[Row]) -> Option<Usage> {
 
 /// Returns the smallest capacity, apart from those that faulty replicas may have understated.
 fn smallest_capacity(rows: &[Row]) -> Option<u64> {
-    let mut capacities: Vec<u64> = rows.iter().filter_map(|row| row.usage?.capacity_bytes).collect();
-    capacities.sort_unstable();
-    capacities.get(agreement::liars_max(rows)).copied()
+    agreement::witnesses(rows).reach(|row| row.usage?.capacity_bytes.map(Reverse)).map(|Reverse(bytes)| bytes)
 }
 
 /// Describes the size of the state against its quota in one line.

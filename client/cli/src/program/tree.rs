@@ -23,7 +23,7 @@ Exit codes:
   1    failure
   2    usage error
   3    key not found, condition not met, or request rejected by the state machine
-  4    permission denied
+  4    the certificate does not permit the command
   130  interrupted (128 plus the signal number)
   141  broken pipe
 

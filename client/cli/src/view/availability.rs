@@ -31,7 +31,7 @@ pub fn outage(rows: &[Row], name: impl Fn(&Row) -> String) -> Option<String> {
     if voters - obstacles.len() < quorum || is_leader_stalled {
         Some(format!("no quorum makes progress ({quorum} of {voters} voters are needed); {}", obstacles.join("; ")))
     } else {
-        (ready <= agreement::liars_max(rows)).then(|| format!("{ready} of {voters} voters are ready to serve requests"))
+        (!agreement::is_ready(rows)).then(|| format!("{ready} of {voters} voters are ready to serve requests"))
     }
 }
 

@@ -172,7 +172,11 @@ pub fn membership(rows: &[Row]) -> Option<&Membership> {
 /// Returns the state machine's status according to the replica that has applied the most blocks, or to f+1 replicas.
 pub fn machine(rows: &[Row]) -> Option<&MachineStatus> {
     if agreement::is_byzantine(rows) {
-        return agreement::representative(rows, |row| row.machine.as_ref(), |it| &it.deployment, |it| it.last_event);
+        return agreement::witnesses(rows).representative(
+            |row| row.machine.as_ref(),
+            |it| &it.deployment,
+            |it| it.last_event,
+        );
     }
     let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.machine.as_ref()?)));
     known.max_by_key(|(applied, _)| *applied).map(|(_, machine)| machine)

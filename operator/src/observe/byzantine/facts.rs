@@ -8,10 +8,10 @@
 //! A replica is believed if it says that it is not ready, because that affects only itself. Every other statement needs
 //! f+1 voters, one of which must be correct.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use lockstep_client::{ReplicaStatus, StatusReport, Usage};
-use lockstep_types::{Configuration, Deployment, Epoch, Genesis, NotReadyCode, ReplicaId};
+use lockstep_client::{ReplicaStatus, StatusReport, Usage, Witnesses};
+use lockstep_types::{Configuration, Epoch, Genesis, NotReadyCode, ReplicaId};
 
 use super::evidence;
 use crate::cluster::replicas;
@@ -37,9 +37,10 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
         pod.stable |= facts.aged.contains(ordinal);
     }
     if let Some((genesis, configuration)) = service {
-        let voters = Voters::new(configuration, &details.reports);
-        voters.establish(&mut facts);
-        let (leader, deployment) = (voters.leader(), voters.deployment());
+        let voters = Witnesses::voters(configuration, |id| details.reports.values().find(|it| it.status.replica == id));
+        witness(&voters, configuration, &mut facts);
+        let leader = voters.agree(|report| report.status.leader);
+        let deployment = voters.agree(|report| Some(&report.machine.as_ref()?.deployment)).cloned().map(Box::new);
         for replica in pods.values_mut().filter_map(|pod| pod.replica.as_mut()) {
             replica.is_leader = Some(replica.id) == leader;
             replica.deployment = deployment.clone();
@@ -122,57 +123,16 @@ fn sees_caught_up(status: &ReplicaStatus, id: ReplicaId) -> bool {
     member.is_some_and(|member| status.head.above(member.acknowledged) <= WITNESSED_LAG)
 }
 
-/// One report for each voter that has responded.
-struct Voters<'a> {
-    configuration: &'a Configuration,
-    reports: Vec<&'a StatusReport>,
-}
-
-impl<'a> Voters<'a> {
-    fn new(configuration: &'a Configuration, reports: &'a BTreeMap<usize, StatusReport>) -> Self {
-        let report_of = |id: &ReplicaId| reports.values().find(|report| report.status.replica == *id);
-        Voters { configuration, reports: configuration.voters().values().filter_map(report_of).collect() }
-    }
-
-    fn count(&self, says: impl Fn(&StatusReport) -> bool) -> usize {
-        self.reports.iter().filter(|report| says(report)).count()
-    }
-
-    /// Returns true if f+1 voters say so.
-    fn confirm(&self, says: impl Fn(&StatusReport) -> bool) -> bool {
-        self.count(says) > self.configuration.liars_max()
-    }
-
-    /// Returns the report with the most common `value`, if f+1 voters have that value.
-    fn agree<T: PartialEq>(&self, value: impl Fn(&StatusReport) -> Option<T>) -> Option<&'a StatusReport> {
-        let support = |report: &&'a StatusReport| {
-            let own = value(report)?;
-            Some((self.count(|other| value(other).as_ref() == Some(&own)), *report))
-        };
-        let (support, report) = self.reports.iter().filter_map(support).max_by_key(|(support, _)| *support)?;
-        (support > self.configuration.liars_max()).then_some(report)
-    }
-
-    fn establish(&self, facts: &mut Facts) {
-        let configuration = self.configuration;
-        let is_current = |report: &StatusReport| {
-            report.status.membership.as_ref().is_some_and(|known| known.configuration.epoch() == configuration.epoch())
-        };
-        let settled = self.count(is_current) >= configuration.quorum();
-        facts.members = Some(Members { configuration: configuration.clone(), settled });
-        facts.is_confirmed = self.confirm(is_current);
-        let members = configuration.members().map(|(_, id)| id);
-        facts.connected = members.filter(|id| self.confirm(|report| sees_connected(&report.status, *id))).collect();
-        let summary = |usage: Usage| (usage.quota_bytes, usage.quota_automatic, usage.is_nearly_full());
-        facts.usage = self.agree(|report| report.usage.map(summary)).and_then(|report| report.usage);
-    }
-
-    fn leader(&self) -> Option<ReplicaId> {
-        self.agree(|report| report.status.leader)?.status.leader
-    }
-
-    fn deployment(&self) -> Option<Box<Deployment>> {
-        let deployment = |report: &StatusReport| Some(report.machine.as_ref()?.deployment.clone());
-        self.agree(deployment).and_then(deployment).map(Box::new)
-    }
+/// Records what f+1 voters say about the service as a whole.
+fn witness(voters: &Witnesses<'_, StatusReport>, configuration: &Configuration, facts: &mut Facts) {
+    let is_current = |report: &StatusReport| {
+        report.status.membership.as_ref().is_some_and(|known| known.configuration.epoch() == configuration.epoch())
+    };
+    let settled = voters.count(is_current) >= configuration.quorum();
+    facts.members = Some(Members { configuration: configuration.clone(), settled });
+    facts.is_confirmed = voters.confirm(is_current);
+    let members = configuration.members().map(|(_, id)| id);
+    facts.connected = members.filter(|id| voters.confirm(|report| sees_connected(&report.status, *id))).collect();
+    let summary = |usage: Usage| (usage.quota_bytes, usage.quota_automatic, usage.is_nearly_full());
+    facts.usage = voters.representative(|report| report.usage, summary, |usage| usage.state_bytes);
 }

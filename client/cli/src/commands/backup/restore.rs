@@ -83,8 +83,7 @@ fn refuse(error: BackupError) -> CliError {
 async fn find_target(options: &ServiceOptions) -> Result<(Vec<Row>, Genesis), CliError> {
     let began = Instant::now();
     let if_ready = |(rows, genesis): (Vec<Row>, Genesis)| {
-        let ready = rows.iter().filter_map(Row::status).filter(|status| status.is_ready()).count();
-        if ready <= agreement::liars_max(&rows) {
+        if !agreement::is_ready(&rows) {
             return Err(CliError::failed("the new service is not ready; run `lockstep why` for details"));
         }
         Ok((rows, genesis))

@@ -95,7 +95,7 @@ pub(crate) fn check_available(rows: &[Row]) -> Result<(), CliError> {
         agreement::require_membership(rows)?;
     }
     let ready = rows.iter().filter_map(Row::status).filter(|status| status.is_ready()).count();
-    if ready <= agreement::liars_max(rows) {
+    if !agreement::is_ready(rows) {
         view::require_leader(rows)?;
         let subject = if ready == 0 { "no replica is" } else { "too few replicas are" };
         return Err(CliError::Failed(format!("{subject} ready; see the READY column")));

@@ -6,11 +6,10 @@
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_client::proof::History;
-use lockstep_client::{MemberStatus, Membership, ReplicaStatus, Role};
+use lockstep_client::{MemberStatus, Membership, ReplicaStatus, Role, Witnesses};
 use lockstep_types::{Configuration, Epoch, Genesis, Height, ReplicaId, ServiceId};
 
 use crate::CliError;
@@ -87,11 +86,8 @@ pub fn reconcile(rows: &mut [Row]) {
     let membership = membership(rows);
     let configuration = membership.as_ref().map(|membership| &membership.configuration);
     let members = configuration.map(|configuration| members(rows, configuration)).unwrap_or_default();
-    let leader = configuration.and_then(|configuration| {
-        let (leader, count) = most_common(voters(rows, configuration).filter_map(|status| status.leader))?;
-        (count > configuration.liars_max()).then_some(leader)
-    });
-    let timers_fail = rows.iter().filter(|row| row.timer_failure.is_some()).count() > liars_max(rows);
+    let leader = configuration.and_then(|it| voters(rows, it).agree(|row| row.status()?.leader));
+    let timers_fail = witnesses_of(rows, configuration).confirm(|row| row.timer_failure.is_some());
     for row in rows {
         row.timer_failure.take_if(|_| !timers_fail);
         let Ok(status) = &mut row.response else { continue };
@@ -110,8 +106,7 @@ pub fn reconcile(rows: &mut [Row]) {
 
 /// Returns the genesis that f+1 replicas report.
 pub fn genesis(rows: &[Row]) -> Option<&Genesis> {
-    let (genesis, count) = most_common(rows.iter().filter_map(|row| row.status()?.genesis.as_ref()))?;
-    (count > liars_max(rows)).then_some(genesis)
+    witnesses_of(rows, None).agree(|row| row.status()?.genesis.as_ref())
 }
 
 /// Returns `true` if f+1 voters follow one leader, which may itself be unreachable from here.
@@ -141,23 +136,21 @@ pub fn describe_shortage(rows: &[Row]) -> String {
 
 /// Returns the highest head that f+1 replicas have reached.
 pub fn head(rows: &[Row]) -> Option<Height> {
-    let mut heads: Vec<Height> = rows.iter().filter_map(|row| Some(row.status()?.head)).collect();
-    heads.sort_unstable_by_key(|head| Reverse(*head));
-    heads.get(liars_max(rows)).copied()
+    witnesses(rows).reach(|row| Some(row.status()?.head))
 }
 
-/// Chooses among reports that have a part that must match (`key`) and a part that changes all the time (`rank`). Of the
-/// largest matching group, it returns the report of the highest rank that f+1 have reached.
-pub fn representative<'a, T, K: PartialEq>(
-    rows: &'a [Row],
-    report: impl Fn(&'a Row) -> Option<&'a T>,
-    key: impl Fn(&'a T) -> K,
-    rank: impl Fn(&T) -> u64,
-) -> Option<&'a T> {
-    let (common, _) = most_common(rows.iter().filter_map(&report).map(&key))?;
-    let mut group: Vec<&T> = rows.iter().filter_map(&report).filter(|report| key(report) == common).collect();
-    group.sort_by_key(|report| Reverse(rank(report)));
-    group.get(liars_max(rows)).copied()
+/// Returns whether f+1 witnesses are ready to serve requests.
+pub fn is_ready(rows: &[Row]) -> bool {
+    witnesses(rows).confirm(|row| row.status().is_some_and(ReplicaStatus::is_ready))
+}
+
+/// Returns the witnesses among reconciled rows. In the crash model, any one replica is believed.
+pub fn witnesses(rows: &[Row]) -> Witnesses<'_, Row> {
+    witnesses_of(rows, view::membership(rows).filter(|_| is_byzantine(rows)).map(|it| &it.configuration))
+}
+
+fn witnesses_of<'a>(rows: &'a [Row], configuration: Option<&Configuration>) -> Witnesses<'a, Row> {
+    configuration.map_or_else(|| Witnesses::assuming(liars_max(rows), rows), |known| voters(rows, known))
 }
 
 /// Returns the item that occurs most often, and its count.
@@ -188,8 +181,8 @@ pub fn votes(status: &ReplicaStatus, configuration: &Configuration) -> bool {
     configuration.voters().values().any(|voter| *voter == status.replica)
 }
 
-fn voters<'a>(rows: &'a [Row], configuration: &'a Configuration) -> impl Iterator<Item = &'a ReplicaStatus> {
-    rows.iter().filter_map(Row::status).filter(|status| votes(status, configuration))
+fn voters<'a>(rows: &'a [Row], configuration: &Configuration) -> Witnesses<'a, Row> {
+    Witnesses::voters(configuration, |id| rows.iter().find(|row| row.status().is_some_and(|it| it.replica == id)))
 }
 
 /// Returns the newest membership that f+1 of its voters report. An invented one cannot lower f, because the most widely
@@ -206,10 +199,11 @@ fn membership(rows: &[Row]) -> Option<Membership> {
 /// Returns each member with the progress that f+1 voters have seen.
 fn members(rows: &[Row], configuration: &Configuration) -> Vec<MemberStatus> {
     let member = |(slot, replica)| {
-        let entries = voters(rows, configuration).filter_map(|status| status.members.iter().find(|it| it.slot == slot));
-        let mut heights: Vec<Height> = entries.filter(|it| it.connected).map(|it| it.acknowledged).collect();
-        heights.sort_unstable_by_key(|height| Reverse(*height));
-        let agreed = heights.get(configuration.liars_max()).copied();
+        let seen = |row: &Row| {
+            let entry = row.status()?.members.iter().find(|it| it.slot == slot)?;
+            entry.connected.then_some(entry.acknowledged)
+        };
+        let agreed = voters(rows, configuration).reach(seen);
         let votes = configuration.voter(slot).is_some();
         MemberStatus { replica, slot, acknowledged: agreed.unwrap_or_default(), connected: agreed.is_some(), votes }
     };

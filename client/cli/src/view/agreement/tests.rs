@@ -56,6 +56,15 @@ fn one_replica_changes_neither_members_nor_leader_nor_head() {
 }
 
 #[test]
+fn removed_replica_does_not_second_a_faulty_voter() {
+    let mut rows = healthy();
+    rows.push(Row { byzantine: true, ..with(5, |status| status.genesis = Some(genesis_of_four())) });
+    rows[3..].iter_mut().for_each(|row| row.response.as_mut().expect("a reachable replica").head = Height::new(999));
+    reconcile(&mut rows);
+    assert_eq!(head(&rows), Some(Height::new(30)));
+}
+
+#[test]
 fn two_replicas_confirm_a_newer_membership() {
     let mut rows = healthy();
     rows[2..].iter_mut().for_each(|row| invent_member(row.response.as_mut().expect("a reachable replica")));
