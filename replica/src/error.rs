@@ -91,3 +91,8 @@ fn describe(error: &io::Error) -> String {
         _ => error.to_string(),
     }
 }
+
+/// Returns a function that wraps an I/O error as a failure of `action`.
+pub(crate) fn system(action: &'static str) -> impl Fn(std::io::Error) -> RunError {
+    move |source| RunError::System { action, source }
+}

@@ -26,31 +26,18 @@
 //! Other threads reach the engine only through channels. If the core thread or a worker thread panics, the process
 //! exits.
 //!
-//! # Modules
+//! # Layers
+//!
+//! A module imports only from the rows below its own.
 //!
 //! | Module | Subject |
 //! |---|---|
-//! | [`args`] | Command-line options and their environment variables |
-//! | `process`, `shutdown` | Startup, shared state and shutdown |
-//! | `servers`, `client_port` | The client, peer and metrics servers |
-//! | `signals` | Termination signals and parent process monitoring |
-//! | `data_dir`, `disk_probe` | Detection of a removed or replaced data directory, and of an idle disk that hangs |
-//! | `key` | The signing key of a Byzantine replica |
-//! | `core` | The event loop that drives the engine |
-//! | `log_writer` | The thread that makes log batches durable |
-//! | `job_runner` | The thread that runs snapshot and other disk jobs |
-//! | `resources` | The thread that measures the memory limit and the volume, and releases freed memory |
-//! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
-//! | `peers` | Streams to and from the other replicas |
-//! | `clients` | Client streams, unary calls, event streams, signed frames, the HTTP API and the [`Gateway`] |
-//! | `etcd` | etcd's v3 API |
-//! | `access` | What each client certificate may do |
-//! | `admin` | Status, bootstrap, leadership transfer, membership changes, snapshots and code |
-//! | `health`, `metrics`, `warnings` | Kubernetes probes, Prometheus metrics, and the limits that are near |
-//! | `trace` | Debug logging of individual requests |
-//! | `listen`, `transport` | TCP listeners with connection limits, TLS and the reloading of certificates |
-//! | `messages` | The framing and decompression of gRPC requests |
-//! | `client_limits`, `budget` | The clients' share of memory and file descriptors, and its accounting |
+//! | `startup` | Wiring, signals and shutdown |
+//! | `api` | The front ends: gRPC, HTTP, etcd's API, admin calls, probes and the [`Gateway`] |
+//! | `ingress` | The one way to the engine, which checks readiness, authorizes and charges each request |
+//! | `runtime` | The engine's event loop, the peers and the worker threads |
+//! | `net` | Listeners, TLS, framing and the memory of connections |
+//! | [`args`], `metrics` | Command-line options, and Prometheus metrics |
 //!
 //! # Limits
 //!
@@ -58,43 +45,22 @@
 //! connection, the requests per stream and the memory that clients hold. A request that one of these limits rejects
 //! has not reached any log.
 
+mod api;
 pub mod args;
+mod ingress;
+mod net;
+mod runtime;
+mod startup;
+mod threads;
 
-mod access;
-mod admin;
-mod budget;
-mod client_limits;
-mod client_port;
-mod clients;
 mod clock;
-mod core;
-mod data_dir;
-mod disk_probe;
 mod error;
-mod etcd;
-mod health;
-mod job_runner;
-mod key;
-mod listen;
-mod log_writer;
-mod machine;
-mod messages;
 mod metrics;
-mod peers;
-mod process;
-mod resources;
-mod servers;
-mod shutdown;
-mod signals;
-mod task_runner;
-mod trace;
-mod transport;
-mod warnings;
 
 use std::process::ExitCode;
 
+pub use api::gateway::Gateway;
 pub use args::{Args, LogFormat, TlsMode};
-pub use clients::gateway::Gateway;
 pub use error::RunError;
 pub use lockstep_engine::Identity;
 
@@ -140,5 +106,5 @@ pub fn main(args: Args) -> ExitCode {
 /// # Errors
 /// The replica cannot start or cannot continue. The message is one line and includes a remedy if there is one.
 pub async fn run(args: Args) -> Result<(), RunError> {
-    process::run(args).await
+    startup::run(args).await
 }

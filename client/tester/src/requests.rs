@@ -180,7 +180,8 @@ fn parse_hex(text: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Parses a duration such as `30s` or `1m30s` into milliseconds.
+/// Parses a duration such as `30s` or `1m30s` into milliseconds. Request files may repeat units and give them in any
+/// order, which jiff refuses.
 fn parse_duration(text: &str) -> Result<u64, String> {
     const USAGE: &str = "@wait needs a whole number and one of the units ms, s, m, h and d, as in 30s or 1m30s";
     let (mut rest, mut milliseconds) = (text, Some(0_u64));

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use jiff::SignedDuration;
+
 /// The shortest interval between the progress notifications of a watch.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The shortest time for which automatic compaction keeps history.
 const RETENTION_MIN: Duration = Duration::from_secs(1);
+/// The longest time. It keeps a deadline from overflowing.
+const TIME_MAX: Duration = Duration::from_hours(u32::MAX as u64);
 
 /// The history that automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,9 +22,9 @@ pub enum Retention {
 }
 
 pub(super) fn progress_interval(text: &str) -> Result<Duration, String> {
-    duration(text).filter(|interval| *interval >= PROGRESS_INTERVAL_MIN).ok_or_else(|| {
-        "expected a time of at least 100ms, as a whole number with the unit ms, s, m or h, such as 5s".to_owned()
-    })
+    duration(text)
+        .filter(|interval| *interval >= PROGRESS_INTERVAL_MIN)
+        .ok_or_else(|| "expected a time of at least 100ms, with the unit ms, s, m or h, such as 5s".to_owned())
 }
 
 pub(super) fn retention(text: &str) -> Result<Retention, String> {
@@ -33,15 +37,7 @@ pub(super) fn retention(text: &str) -> Result<Retention, String> {
 }
 
 fn duration(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);
-    let unit_ms: u64 = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return None,
-    };
-    Some(Duration::from_millis(u64::from(number.parse::<u32>().ok()?) * unit_ms))
+    Duration::try_from(text.parse::<SignedDuration>().ok()?).ok().filter(|time| *time <= TIME_MAX)
 }
 
 #[cfg(test)]
@@ -51,10 +47,10 @@ mod tests {
     #[test]
     fn retention_is_a_number_of_revisions_or_a_time() {
         assert_eq!(retention("10000"), Ok(Retention::Revisions(10_000)));
-        for (text, seconds) in [("1000ms", 1), ("90s", 90), ("30m", 1_800), ("1h", 3_600)] {
+        for (text, seconds) in [("1000ms", 1), ("90s", 90), ("30m", 1_800), ("1h", 3_600), ("1h30m", 5_400)] {
             assert_eq!(retention(text), Ok(Retention::Time(Duration::from_secs(seconds))));
         }
-        for text in ["", "0", "-1", "0s", "999ms", "h", "1d", "1.5h", "1h30m", "1 h", "99999999999h"] {
+        for text in ["", "0", "-1", "0s", "999ms", "h", "1d", "-1h", "1h ago", "99999999999h"] {
             assert!(retention(text).is_err(), "{text:?}");
         }
     }

@@ -11,16 +11,21 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 
+use super::declare::metrics;
 use super::{Metrics, signed};
 
-#[derive(Debug, Default)]
-pub(crate) struct ByzantineMetrics {
-    round: Gauge,
-    faulty_members: Gauge,
-    buffered_bytes: Gauge,
-    faults: Family<FaultLabels, Counter>,
+metrics! {
+    ByzantineMetrics {
+        /// Round of the height that is being decided; above 0 while the voters replace a leader
+        round: Gauge = "byzantine_round",
+        /// Current members against which this replica holds two conflicting signed votes or proposals
+        faulty_members: Gauge = "byzantine_faulty_members",
+        /// Memory of the frames that wait for a block and of the messages for later heights
+        buffered_bytes: Gauge = "byzantine_buffered_bytes",
+        /// Messages that Byzantine consensus rejected, by sender and reason
+        faults: Family<FaultLabels, Counter> = "byzantine_peer_faults",
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -30,33 +35,6 @@ struct FaultLabels {
 }
 
 impl ByzantineMetrics {
-    pub(super) fn register(&self, registry: &mut Registry) {
-        for (name, help, gauge) in [
-            (
-                "byzantine_round",
-                "Round of the height that is being decided; above 0 while the voters replace a leader",
-                &self.round,
-            ),
-            (
-                "byzantine_faulty_members",
-                "Current members against which this replica holds two conflicting signed votes or proposals",
-                &self.faulty_members,
-            ),
-            (
-                "byzantine_buffered_bytes",
-                "Memory of the frames that wait for a block and of the messages for later heights",
-                &self.buffered_bytes,
-            ),
-        ] {
-            registry.register(name, help, gauge.clone());
-        }
-        registry.register(
-            "byzantine_peer_faults",
-            "Messages that Byzantine consensus rejected, by sender and reason",
-            self.faults.clone(),
-        );
-    }
-
     pub(super) fn observe_status(&self, status: &Status) {
         let Some(byzantine) = &status.byzantine else { return };
         let members = byzantine.evidence.iter().filter_map(|it| status.membership.newest.slot_of(it.offender()));

@@ -8,21 +8,34 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
+use super::declare::{metrics, seconds};
 use super::signed;
 
-#[derive(Debug)]
-pub(crate) struct MachineMetrics {
-    feature_level: Gauge,
-    version: Gauge,
-    timers: Gauge,
-    last_event: Gauge,
-    retained_events: Gauge,
-    idempotency_keys: Gauge,
-    failures: Family<CodeLabel, Counter>,
-    pub failed_timers: Counter,
-    pub stalled: Gauge,
-    pub watchers: Gauge,
-    pub task_seconds: Histogram,
+metrics! {
+    MachineMetrics {
+        /// Feature level of the service
+        feature_level: Gauge = "feature_level",
+        /// Activations of code so far; 0 for a built-in state machine
+        version: Gauge = "machine_version",
+        /// Timers that the state machine has set
+        timers: Gauge = "timers",
+        /// Sequence number of the newest event
+        last_event: Gauge = "last_event",
+        /// Events in the history from which a watch can resume
+        retained_events: Gauge = "retained_events",
+        /// Idempotency keys that the service remembers
+        idempotency_keys: Gauge = "idempotency_keys",
+        /// 1 if this replica cannot execute blocks, usually while it compiles
+        pub stalled: Gauge = "execution_stalled",
+        /// Open event streams
+        pub watchers: Gauge = "watchers",
+        /// Requests from this replica's clients that failed and changed nothing, by failure code
+        failures: Family<CodeLabel, Counter> = "request_failures",
+        /// Timer handlers that failed on this replica
+        pub failed_timers: Counter = "timer_failures",
+        /// Time that the execution thread took for one batch of blocks or queries
+        pub task_seconds: Histogram = "execution_task_seconds" => seconds(),
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -31,51 +44,12 @@ struct CodeLabel {
 }
 
 impl MachineMetrics {
-    pub fn new(task_seconds: Histogram) -> Self {
-        let failures: Family<CodeLabel, Counter> = Family::default();
-        // Export these series at zero from the start, so that Prometheus sees the first failure as an increase.
+    pub(super) fn new(registry: &mut Registry) -> Self {
+        let metrics = Self::register(registry);
         for code in FailureCode::ALL {
-            drop(failures.get_or_create(&CodeLabel { code: code.name() }));
+            drop(metrics.failures.get_or_create(&CodeLabel { code: code.name() }));
         }
-        MachineMetrics {
-            feature_level: Gauge::default(),
-            version: Gauge::default(),
-            timers: Gauge::default(),
-            last_event: Gauge::default(),
-            retained_events: Gauge::default(),
-            idempotency_keys: Gauge::default(),
-            failures,
-            failed_timers: Counter::default(),
-            stalled: Gauge::default(),
-            watchers: Gauge::default(),
-            task_seconds,
-        }
-    }
-
-    pub fn register(&self, registry: &mut Registry) {
-        for (name, help, gauge) in [
-            ("feature_level", "Feature level of the service", &self.feature_level),
-            ("machine_version", "Activations of code so far; 0 for a built-in state machine", &self.version),
-            ("timers", "Timers that the state machine has set", &self.timers),
-            ("last_event", "Sequence number of the newest event", &self.last_event),
-            ("retained_events", "Events in the history from which a watch can resume", &self.retained_events),
-            ("idempotency_keys", "Idempotency keys that the service remembers", &self.idempotency_keys),
-            ("execution_stalled", "1 if this replica cannot execute blocks, usually while it compiles", &self.stalled),
-            ("watchers", "Open event streams", &self.watchers),
-        ] {
-            registry.register(name, help, gauge.clone());
-        }
-        registry.register(
-            "request_failures",
-            "Requests from this replica's clients that failed and changed nothing, by failure code",
-            self.failures.clone(),
-        );
-        registry.register("timer_failures", "Timer handlers that failed on this replica", self.failed_timers.clone());
-        registry.register(
-            "execution_task_seconds",
-            "Time that the execution thread took for one batch of blocks or queries",
-            self.task_seconds.clone(),
-        );
+        metrics
     }
 
     pub fn observe_status(&self, status: &MachineStatus) {

@@ -9,17 +9,26 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use super::declare::metrics;
 use super::signed;
 
-/// Clones share their values.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct TlsMetrics {
-    certificate_start: Gauge,
-    certificate_expiry: Gauge,
-    ca_expiry: Gauge,
-    pub reload_failures: Counter,
-    handshake_failures: Family<PortLabel, Counter>,
-    pub plaintext_clients: Gauge,
+metrics! {
+    /// Clones share their values.
+    #[derive(Clone)]
+    TlsMetrics {
+        /// Unix time from which this replica's certificate is valid, or 0 if it has none
+        certificate_start: Gauge = "tls_certificate_start_timestamp_seconds",
+        /// Unix time at which this replica's certificate expires, or 0 if it has none
+        certificate_expiry: Gauge = "tls_certificate_expiry_timestamp_seconds",
+        /// Unix time at which the last of the trusted CAs expires, or 0 if there is none
+        ca_expiry: Gauge = "tls_ca_expiry_timestamp_seconds",
+        /// Open client connections that do not use TLS
+        pub plaintext_clients: Gauge = "client_connections_plaintext",
+        /// Times that the certificate files became unusable, so that the previous ones stayed in use
+        pub reload_failures: Counter = "tls_reload_failures",
+        /// Incoming connections that failed the handshake with certificates, or sent plaintext where TLS is required
+        handshake_failures: Family<PortLabel, Counter> = "tls_handshake_failures",
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -34,40 +43,12 @@ impl From<Port> for PortLabel {
 }
 
 impl TlsMetrics {
-    pub(super) fn register(&self, registry: &mut Registry) {
-        for (name, help, gauge) in [
-            (
-                "tls_certificate_start_timestamp_seconds",
-                "Unix time from which this replica's certificate is valid, or 0 if it has none",
-                &self.certificate_start,
-            ),
-            (
-                "tls_certificate_expiry_timestamp_seconds",
-                "Unix time at which this replica's certificate expires, or 0 if it has none",
-                &self.certificate_expiry,
-            ),
-            (
-                "tls_ca_expiry_timestamp_seconds",
-                "Unix time at which the last of the trusted CAs expires, or 0 if there is none",
-                &self.ca_expiry,
-            ),
-            ("client_connections_plaintext", "Open client connections that do not use TLS", &self.plaintext_clients),
-        ] {
-            registry.register(name, help, gauge.clone());
-        }
-        registry.register(
-            "tls_reload_failures",
-            "Times that the certificate files became unusable, so that the previous ones stayed in use",
-            self.reload_failures.clone(),
-        );
-        registry.register(
-            "tls_handshake_failures",
-            "Incoming connections that failed the handshake with certificates, or sent plaintext where TLS is required",
-            self.handshake_failures.clone(),
-        );
+    pub(super) fn new(registry: &mut Registry) -> Self {
+        let metrics = Self::register(registry);
         for port in [Port::Clients, Port::Peers] {
-            drop(self.handshake_failures.get_or_create(&port.into()));
+            drop(metrics.handshake_failures.get_or_create(&port.into()));
         }
+        metrics
     }
 
     pub fn observe_certificates(&self, material: &Material) {

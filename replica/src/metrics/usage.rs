@@ -4,42 +4,26 @@ use lockstep_engine::Status;
 use lockstep_wire::{Warning, WarningKind};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 
+use super::declare::metrics;
 use super::signed;
 
-#[derive(Debug, Default)]
-pub(super) struct UsageMetrics {
-    state_bytes: Gauge,
-    quota_bytes: Gauge,
-    capacity_bytes: Gauge,
-    disk_low: Gauge,
-    warnings: Family<[(&'static str, &'static str); 1], Gauge>,
+metrics! {
+    UsageMetrics {
+        /// Size of the state, as the quota counts it
+        state_bytes: Gauge = "state_bytes",
+        /// Size above which the state cannot grow, or 0 if there is no quota
+        quota_bytes: Gauge = "state_quota_bytes",
+        /// Largest state that this replica's memory and volume hold safely
+        capacity_bytes: Gauge = "state_capacity_bytes",
+        /// 1 if this replica's volume has only its reserve for deletes left
+        disk_low: Gauge = "disk_low",
+        /// 1 if a limit of this kind is near, and 2 if it has been reached
+        warnings: Family<[(&'static str, &'static str); 1], Gauge> = "warning",
+    }
 }
 
 impl UsageMetrics {
-    pub fn register(&self, registry: &mut Registry) {
-        for (name, help, gauge) in [
-            ("state_bytes", "Size of the state, as the quota counts it", &self.state_bytes),
-            (
-                "state_quota_bytes",
-                "Size above which the state cannot grow, or 0 if there is no quota",
-                &self.quota_bytes,
-            ),
-            (
-                "state_capacity_bytes",
-                "Largest state that this replica's memory and volume hold safely",
-                &self.capacity_bytes,
-            ),
-            ("disk_low", "1 if this replica's volume has only its reserve for deletes left", &self.disk_low),
-        ] {
-            registry.register(name, help, gauge.clone());
-        }
-        let help = "1 if a limit of this kind is near, and 2 if it has been reached";
-        registry.register("warning", help, self.warnings.clone());
-        self.observe_warnings(&[]);
-    }
-
     pub fn observe_warnings(&self, warnings: &[Warning]) {
         for kind in WarningKind::ALL {
             let level = warnings.iter().find(|it| it.kind == *kind).map_or(0, |it| 1 + i64::from(it.is_reached));

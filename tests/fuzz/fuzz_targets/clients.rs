@@ -15,14 +15,19 @@ use lockstep_wire::{ReplicaStatus, convert, limits, v1};
 use prost::Message;
 
 #[expect(dead_code, reason = "only the framing is fuzzed")]
-#[path = "../../../replica/src/budget.rs"]
+#[path = "../../../replica/src/net/budget.rs"]
 mod budget;
 #[allow(dead_code, reason = "only message decoding is fuzzed")]
 #[path = "../../../replica/wire/src/codec.rs"]
 mod codec;
 #[expect(dead_code, reason = "only the framing is fuzzed")]
-#[path = "../../../replica/src/messages.rs"]
+#[path = "../../../replica/src/net/messages/mod.rs"]
 mod messages;
+
+/// The path under which the framing imports the budget.
+mod net {
+    pub(crate) use super::budget;
+}
 
 use budget::{Account, Budget};
 use messages::{Encoding, Messages};

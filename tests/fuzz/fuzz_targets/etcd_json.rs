@@ -13,24 +13,31 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use tokio::runtime::{Builder, Runtime};
 
 #[allow(dead_code, reason = "only the parser is fuzzed")]
-#[path = "../../../replica/src/budget.rs"]
+#[path = "../../../replica/src/net/budget.rs"]
 mod budget;
 #[allow(dead_code, reason = "only the parser is fuzzed")]
-#[path = "../../../replica/src/messages.rs"]
+#[path = "../../../replica/src/net/messages/mod.rs"]
 mod messages;
 #[allow(dead_code, reason = "a stream of requests covers a single one")]
-#[path = "../../../replica/src/etcd/json/requests.rs"]
+#[path = "../../../replica/src/api/etcd/json/requests.rs"]
 mod requests;
 
 /// Replaces what the parser imports from the front end.
-mod etcd {
-    /// It is below the size of an input, so that the fuzzer reaches it.
-    pub const MESSAGE_BYTES_MAX: usize = 4 << 10;
-    pub type Messages = futures::stream::BoxStream<'static, Result<bytes::Bytes, tonic::Status>>;
+mod api {
+    pub mod etcd {
+        /// It is below the size of an input, so that the fuzzer reaches it.
+        pub const MESSAGE_BYTES_MAX: usize = 4 << 10;
+        pub type Messages = futures::stream::BoxStream<'static, Result<bytes::Bytes, tonic::Status>>;
+    }
+}
+
+/// The path under which the included files import each other.
+mod net {
+    pub(crate) use super::{budget, messages};
 }
 
 /// Replaces the replica's thread pool.
-mod process {
+mod threads {
     pub async fn blocking<T>(work: impl FnOnce() -> T) -> T {
         work()
     }

@@ -15,7 +15,7 @@ use prost::Message;
 use tonic::Streaming;
 use tonic::codec::Codec;
 
-#[path = "../../../replica/src/peers/convert.rs"]
+#[path = "../../../replica/src/runtime/peers/convert/mod.rs"]
 mod convert;
 #[path = "../../../replica/wire/src/sealed.rs"]
 mod sealed;

@@ -7,7 +7,19 @@ use lockstep_tidy::{files, product_code, root};
 use regex::Regex;
 
 /// The top-level modules of each program. A module may use only those on later lines.
-const PROGRAMS: [(&str, &[&[&str]]); 2] = [
+const PROGRAMS: [(&str, &[&[&str]]); 3] = [
+    (
+        "replica/src",
+        &[
+            &["startup"],
+            &["api"],
+            &["ingress"],
+            &["runtime"],
+            &["net"],
+            &["args", "metrics"],
+            &["clock", "error", "threads"],
+        ],
+    ),
     (
         "operator/src",
         &[

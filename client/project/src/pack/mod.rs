@@ -1,0 +1,125 @@
+//! Packs a core WebAssembly module into a component of the machine world.
+
+use std::collections::BTreeMap;
+
+use wasmparser::{FuncType, Parser, Payload, TypeRef};
+use wit_component::{ComponentEncoder, StringEncoding};
+use wit_parser::Resolve;
+
+use crate::Error;
+use crate::preinitialize::preinitialize;
+
+pub const WASI: &str = "wasi_snapshot_preview1";
+
+/// The world of the WASI stub.
+const STUB_WIT: &str = "package lockstep:stub; world stub { import lockstep:machine/host@0.1.0; }";
+
+/// Packs a module that imports only the host interface.
+pub fn pack(module: Vec<u8>) -> Result<Vec<u8>, Error> {
+    encoder(module)?.encode().map_err(Error::invalid_machine)
+}
+
+/// Packs a WASI reactor. Its initialization runs now, so that new instances start quickly.
+pub fn pack_wasi(module: &[u8]) -> Result<Vec<u8>, Error> {
+    let stub = stub(module)?;
+    let encoder = encoder(preinitialize(module, &stub)?)?;
+    let stub = with_world(stub, Some(STUB_WIT))?;
+    encoder.adapter(WASI, &stub).and_then(|mut encoder| encoder.encode()).map_err(Error::invalid_machine)
+}
+
+fn encoder(module: Vec<u8>) -> Result<ComponentEncoder, Error> {
+    // The caller validates the component.
+    ComponentEncoder::default().validate(false).module(&with_world(module, None)?).map_err(Error::invalid_machine)
+}
+
+/// Declares that the module implements the machine world, or the world in `wit`.
+fn with_world(mut module: Vec<u8>, wit: Option<&str>) -> Result<Vec<u8>, Error> {
+    let mut resolve = Resolve::default();
+    let mut package = resolve.push_str("machine.wit", lockstep_wasm::WIT).map_err(Error::invalid_machine)?;
+    if let Some(wit) = wit {
+        package = resolve.push_str("stub.wit", wit).map_err(Error::invalid_machine)?;
+    }
+    let world = resolve.select_world(&[package], None).map_err(Error::invalid_machine)?;
+    wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)
+        .map_err(Error::invalid_machine)?;
+    Ok(module)
+}
+
+/// Returns a module with all WASI functions that `module` imports. Those for files and sockets return `EBADF`.
+fn stub(module: &[u8]) -> Result<Vec<u8>, Error> {
+    let mut text = include_str!("wasi.wat").to_owned();
+    for (name, signature) in wasi_imports(module).map_err(Error::invalid_machine)? {
+        let export = format!("(export {name:?})");
+        if !text.contains(&export) {
+            let parameters: String = signature.params().iter().map(|parameter| format!(" {parameter}")).collect();
+            text += &format!("(func {export} (param{parameters}) (result i32) (i32.const 8))\n");
+        }
+    }
+    wat::parse_str(format!("(module {text})")).map_err(Error::invalid_machine)
+}
+
+fn wasi_imports(module: &[u8]) -> wasmparser::Result<BTreeMap<&str, FuncType>> {
+    let (mut types, mut imports) = (Vec::new(), BTreeMap::new());
+    for payload in Parser::new(0).parse_all(module) {
+        match payload? {
+            Payload::TypeSection(section) => types = section.into_iter_err_on_gc_types().collect::<Result<_, _>>()?,
+            Payload::ImportSection(section) => {
+                for import in section.into_imports() {
+                    let import = import?;
+                    if let (WASI, TypeRef::Func(index)) = (import.module, import.ty) {
+                        imports.extend(types.get(index as usize).map(|found: &FuncType| (import.name, found.clone())));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(imports)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Packs a reactor with this initialization. Its memory contains a message and, at 32, a buffer list for it.
+    fn pack_reactor(initialization: &str) -> Result<Vec<u8>, Error> {
+        let call = "(param i64 i64 i64 i64 i32 i32) (result i32) unreachable";
+        let text = format!(
+            r#"(module
+            (import "{WASI}" "path_unlink_file" (func $unlink (param i32 i32 i32) (result i32)))
+            (import "{WASI}" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+            (import "{WASI}" "proc_exit" (func $exit (param i32)))
+            (import "lockstep:machine/host@0.1.0" "delete" (func $delete (param i32 i32)))
+            (memory (export "memory") 1)
+            (data (i32.const 0) "no config\n") (data (i32.const 32) "\00\00\00\00\0a")
+            (func (export "_initialize") {initialization})
+            (func (export "cabi_realloc") (param i32 i32 i32 i32) (result i32) unreachable)
+            (func (export "apply") {call}) (func (export "query") {call}) (func (export "on-timer") {call})
+            (func (export "migrate") (param i64 i64 i64 i64) (result i32) unreachable))"#
+        );
+        pack_wasi(&wat::parse_str(text).unwrap())
+    }
+
+    #[test]
+    fn component_contains_the_initialized_memory_and_imports_no_wasi() {
+        let error_number = "(call $unlink (i32.const 3) (i32.const 0) (i32.const 1))";
+        let component = pack_reactor(&format!("(i32.store8 (i32.const 2) {error_number})")).unwrap();
+        assert!(component.windows(9).any(|window| window == b"no\x08config"));
+        lockstep_wasm::Module::from_file(&component).unwrap();
+    }
+
+    #[test]
+    fn failed_initialization_names_the_cause() {
+        let print = "(drop (call $write (i32.const 2) (i32.const 32) (i32.const 1) (i32.const 48)))";
+        let cases = [
+            (&*format!("{print} (call $exit (i32.const 2))"), "the program exited\nno config"),
+            ("(loop (br 0))", "does not end"),
+            ("(drop (memory.grow (i32.const 20000)))", "memory"),
+            ("(call $delete (i32.const 0) (i32.const 0))", "delete"),
+        ];
+        for (initialization, cause) in cases {
+            let message = pack_reactor(initialization).unwrap_err().to_string();
+            assert!(message.contains(cause), "{message}");
+        }
+    }
+}

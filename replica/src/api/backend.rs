@@ -1,0 +1,84 @@
+//! What the unary gRPC services and the HTTP API pass their requests to: this replica, or a gateway's client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use lockstep_machine::{MachineKind, Transaction};
+use lockstep_types::ServiceId;
+use lockstep_wire::Refusal;
+
+use super::gateway::Gateway;
+use crate::ingress::Ingress;
+use crate::ingress::access::Access;
+use crate::ingress::call::{Call, CallError};
+use crate::ingress::watch::{Batch, Watch, WatchError};
+
+/// The executor of requests that have no session.
+#[derive(Clone)]
+pub(crate) enum Backend {
+    Replica(Arc<Ingress>),
+    Gateway(Arc<Gateway>),
+}
+
+impl Backend {
+    /// Checks that requests are accepted and, if `requested` is given, that they go to that service.
+    pub(crate) fn accepting(&self, requested: Option<ServiceId>) -> Result<MachineKind, Refusal> {
+        match self {
+            Backend::Replica(ingress) => ingress.check_accepting(requested).map(|running| running.machine),
+            Backend::Gateway(gateway) => gateway.accepting(requested),
+        }
+    }
+
+    /// Returns true if unsigned requests are refused.
+    pub(crate) fn needs_signatures(&self) -> bool {
+        matches!(self, Backend::Replica(ingress) if ingress.process.args.is_byzantine())
+    }
+
+    /// Starts a stream of events. Its first batch is empty, and its last item is an error.
+    pub(crate) async fn watch(
+        &self,
+        access: &Access,
+        after: Option<u64>,
+        prefix: String,
+    ) -> Result<BoxStream<'static, Result<Batch, WatchError>>, WatchError> {
+        if prefix.len() > Transaction::TOPIC_BYTES_MAX || !prefix.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(WatchError::InvalidPrefix);
+        }
+        match self {
+            Backend::Replica(ingress) => Ok(Watch::start(ingress, access, after, prefix).await?.into_stream().boxed()),
+            Backend::Gateway(gateway) => Box::pin(gateway.watch(after, prefix)).await,
+        }
+    }
+}
+
+/// The context of one call.
+pub(crate) struct Context<'a> {
+    pub backend: &'a Backend,
+    pub access: &'a Access,
+    pub timeout: Duration,
+    pub request_id: Option<&'a str>,
+}
+
+// The boxes keep the gateway's state out of the future of every call to a replica.
+impl Context<'_> {
+    /// Answers a linearizable query.
+    pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
+        let Context { backend, access, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(ingress) => Call { ingress, access, timeout, request_id }.read(body).await,
+            Backend::Gateway(gateway) => Box::pin(gateway.read(body, timeout)).await,
+        }
+    }
+
+    /// Executes a request, at most once for the idempotency key if there is one.
+    pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
+        let Context { backend, access, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(ingress) => Call { ingress, access, timeout, request_id }.write(key, body).await,
+            Backend::Gateway(gateway) => Box::pin(gateway.write(key, body, timeout)).await,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Serves etcd's methods over gRPC.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::request::Parts;
+use tonic::codegen::http::{Response, Uri};
+
+use super::{Call, EtcdApi, is_stream};
+use crate::api::port::Resumable;
+use crate::net::budget::Account;
+use crate::net::framing::encoded_response;
+use crate::net::messages::Messages;
+
+/// The size limit of a message. It exceeds that of a request, so that most large requests get etcd's own error.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+impl EtcdApi {
+    /// Serves a call that the caller's certificate admits. The future keeps as little as it can, because a thousand of
+    /// them must fit in the CPU cache.
+    pub fn serve_grpc(
+        self: &Arc<Self>,
+        request: Parts,
+        mut requests: Messages,
+        account: &Account,
+    ) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+        let (call, uri) = (Call::new(self, &request.headers, &request.extensions, account), request.uri);
+        if is_stream(uri.path()) {
+            return Box::pin(serve_stream(call, uri, requests));
+        }
+        Box::pin(async move {
+            // The message holds its charge until the call has its response.
+            let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;
+            let response = call.unary(uri.path(), message.bytes()).await?;
+            Ok(encoded_response(stream::iter([Ok(response)]).boxed()))
+        })
+    }
+}
+
+async fn serve_stream(call: Call, uri: Uri, requests: Messages) -> Result<Response<Body>, Status> {
+    let requests = stream::try_unfold(requests, |mut requests| async move {
+        Ok(requests.next().await?.map(|message| (message.bytes(), requests)))
+    });
+    let mut response = encoded_response(call.stream(uri.path(), requests.boxed()).await?);
+    if uri.path() == "/etcdserverpb.Watch/Watch" {
+        response.extensions_mut().insert(Resumable);
+    }
+    Ok(response)
+}

@@ -1,0 +1,126 @@
+//! etcd's endpoints for its version and its health.
+
+use axum::http::header::ALLOW;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, Response, StatusCode};
+use lockstep_consensus::Standing;
+use serde_json::json;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::{JSON, complete};
+use crate::api::etcd::{Call, VERSION};
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+const SERIALIZABLE_READ: &str = "serializable_read";
+const LINEARIZABLE_READ: &str = "linearizable_read";
+const NON_LEARNER: &str = "non_learner";
+const LIVEZ: &[&str] = &[SERIALIZABLE_READ];
+const READYZ: &[&str] = &["data_corruption", SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER];
+
+/// An endpoint.
+#[derive(Clone, Copy)]
+pub(super) enum Probe {
+    Version,
+    Health,
+    /// `/livez`, `/readyz` or one of their checks, with the names of the checks.
+    Checks(&'static [&'static str]),
+}
+
+impl Probe {
+    pub fn of(path: &str) -> Option<Self> {
+        let one_of = |checks: &'static [&'static str], name: &str| {
+            checks.iter().find(|check| **check == name).map(|check| Probe::Checks(std::slice::from_ref(check)))
+        };
+        match path {
+            "/version" => Some(Probe::Version),
+            "/health" => Some(Probe::Health),
+            "/livez" => Some(Probe::Checks(LIVEZ)),
+            "/readyz" => Some(Probe::Checks(READYZ)),
+            _ => match path.rsplit_once('/')? {
+                ("/livez", name) => one_of(LIVEZ, name),
+                ("/readyz", name) => one_of(READYZ, name),
+                _ => None,
+            },
+        }
+    }
+
+    pub async fn answer(self, call: &Call, request: &Parts) -> Response<Body> {
+        if request.method != Method::GET {
+            let mut response = complete(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".into());
+            response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
+            return response;
+        }
+        let parameters: Vec<_> = request.uri.query().unwrap_or_default().split('&').collect();
+        match self {
+            Probe::Version => {
+                let versions = json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION });
+                complete(StatusCode::OK, JSON, versions.to_string().into())
+            }
+            Probe::Health => health(call, parameters.contains(&"serializable=true")).await,
+            // A failed liveness probe would restart the replica, and with it the rebuild.
+            Probe::Checks(_) if request.uri.path().starts_with("/livez") && is_rebuilding(call) => {
+                run_checks(call, &[], &parameters).await
+            }
+            Probe::Checks(names) => run_checks(call, names, &parameters).await,
+        }
+    }
+}
+
+async fn health(call: &Call, is_serializable: bool) -> Response<Body> {
+    let problem = if is_serializable || call.api.has_leader() {
+        let read = check(call, if is_serializable { SERIALIZABLE_READ } else { LINEARIZABLE_READ }).await;
+        read.err().map(|status| format!("RANGE ERROR:{}", status.message()))
+    } else {
+        Some("RAFT NO LEADER".to_owned())
+    };
+    let is_healthy = problem.is_none();
+    let health = json!({ "health": is_healthy.to_string(), "reason": problem.unwrap_or_default() });
+    complete(status_of(is_healthy), JSON, health.to_string().into())
+}
+
+async fn run_checks(call: &Call, names: &[&str], parameters: &[&str]) -> Response<Body> {
+    let (mut report, mut is_healthy) = (String::new(), true);
+    for name in names {
+        if parameters.iter().any(|parameter| parameter.strip_prefix("exclude=") == Some(name)) {
+            continue;
+        }
+        let result = check(call, name).await;
+        is_healthy &= result.is_ok();
+        report.push_str(&match result {
+            Ok(()) => format!("[+]{name} ok\n"),
+            Err(status) => format!("[-]{name} failed: {}\n", status.message()),
+        });
+    }
+    if is_healthy {
+        if !parameters.iter().any(|parameter| parameter.split('=').next() == Some("verbose")) {
+            report.clear();
+        }
+        report.push_str("ok\n");
+    }
+    complete(status_of(is_healthy), TEXT, report.into())
+}
+
+async fn check(call: &Call, name: &str) -> Result<(), Status> {
+    // This fails if the replica's state may be wrong, so it is also the check for corruption.
+    call.api.inspect(|_| ()).await?;
+    match name {
+        LINEARIZABLE_READ if !call.api.has_leader() => Err(lockstep_etcd::Error::NoLeader.into()),
+        LINEARIZABLE_READ => call.barrier().await,
+        NON_LEARNER if is_learner(call)? => Err(Status::unavailable("this replica is not a voter")),
+        _ => Ok(()),
+    }
+}
+
+fn is_rebuilding(call: &Call) -> bool {
+    call.api.running().is_ok_and(|running| running.core.status.borrow().is_rebuilding)
+}
+
+fn is_learner(call: &Call) -> Result<bool, Status> {
+    Ok(call.api.running()?.core.status.borrow().standing != Standing::Voter)
+}
+
+fn status_of(is_healthy: bool) -> StatusCode {
+    if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}

@@ -1,0 +1,89 @@
+//! Decides when this replica has lost its leader. An ordinary election is too short to count.
+//!
+//! The loss ends all watch streams, and fails the calls that have the metadata `hasleader: true`. Clients set it so
+//! that they leave a replica that is cut off.
+
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use lockstep_etcd::Error;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::Messages;
+use crate::runtime::process::Process;
+
+/// The time without a leader after which it counts as lost.
+const ELECTION_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leader {
+    Known,
+    BeingElected,
+    Lost,
+}
+
+/// Whether this replica has a leader.
+pub(super) struct Leadership(watch::Receiver<Leader>);
+
+impl Leadership {
+    pub fn start(process: &Arc<Process>) -> Self {
+        let (publish, leader) = watch::channel(Leader::BeingElected);
+        super::spawn_while_serving(process, follow(Arc::clone(process), publish));
+        Leadership(leader)
+    }
+
+    pub fn is_lost(&self) -> bool {
+        *self.0.borrow() == Leader::Lost
+    }
+
+    /// Waits for the end of an election. It runs before a call, so the error means that nothing was executed.
+    pub async fn require(&self) -> Result<(), Error> {
+        match self.0.clone().wait_for(|leader| *leader != Leader::BeingElected).await.as_deref() {
+            Ok(Leader::Known) => Ok(()),
+            Ok(_) => Err(Error::NoLeader),
+            Err(_) => Err(Error::Stopped),
+        }
+    }
+
+    /// Ends a stream with an error when the leader is lost.
+    pub fn guard(&self, mut responses: Messages) -> Messages {
+        let mut leader = self.0.clone();
+        let mut ending = Some(Box::pin(async move {
+            if leader.wait_for(|leader| *leader == Leader::Lost).await.is_ok() {
+                Error::NoLeader
+            } else {
+                Error::Stopped
+            }
+        }));
+        let guarded = stream::poll_fn(move |context| match ending.as_mut().map(|it| it.as_mut().poll(context)) {
+            Some(Poll::Pending) => responses.poll_next_unpin(context),
+            Some(Poll::Ready(error)) => {
+                ending = None;
+                Poll::Ready(Some(Err(error.into())))
+            }
+            None => Poll::Ready(None),
+        });
+        guarded.boxed()
+    }
+}
+
+/// Publishes the changes until the core thread stops.
+async fn follow(process: Arc<Process>, publish: watch::Sender<Leader>) -> Option<()> {
+    let mut status = process.running()?.core.status.clone();
+    loop {
+        if timeout(ELECTION_MAX, until(&mut status, true)).await.is_err() {
+            publish.send_replace(Leader::Lost);
+        }
+        until(&mut status, true).await?;
+        publish.send_replace(Leader::Known);
+        until(&mut status, false).await?;
+        publish.send_replace(Leader::BeingElected);
+    }
+}
+
+async fn until(status: &mut watch::Receiver<lockstep_engine::Status>, has_leader: bool) -> Option<()> {
+    status.wait_for(|status| status.leader.is_some() == has_leader).await.ok().map(drop)
+}

@@ -1,0 +1,127 @@
+//! The Lease service. Grants and renewals go through the log, so a change of leader does not reset any TTL.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use lockstep_etcd::{Budget, Error, Operation, Request, View, pb};
+use tonic::Status;
+
+use super::methods::{decode, encode};
+use super::{Call, Messages};
+use crate::ingress::access::Denial;
+use crate::runtime::process::Stage;
+
+/// The renewals of one stream that are in flight at a time. A client renews all of its leases on one stream.
+const RENEWALS_MAX: usize = 256;
+/// The memory of a renewal in flight.
+const RENEWAL_BYTES: usize = 2 << 10;
+
+impl Call {
+    pub(super) async fn grant(&self, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse, Status> {
+        let receipt = self.write(self.access.authorize(&Request::Grant { id: request.id, ttl: request.ttl })?).await?;
+        let [id, ttl] = receipt.results[..] else { return Err(Status::internal("lockstep: malformed receipt")) };
+        Ok(pb::LeaseGrantResponse { header: self.api.header(receipt.revision), id, ttl, error: String::new() })
+    }
+
+    pub(super) async fn revoke(&self, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse, Status> {
+        self.check_leases(&[request.id]).await?;
+        let receipt = self.write(self.access.authorize(&Request::Revoke { id: request.id })?).await?;
+        Ok(pb::LeaseRevokeResponse { header: self.api.header(receipt.revision) })
+    }
+
+    pub(super) fn keep_alive(self, requests: Messages) -> Messages {
+        let draining = self.api.ingress.process.reached(Stage::Draining);
+        let ending = self.clone();
+        let renewals = requests.take_until(draining).map_ok(move |request| self.clone().renew(request));
+        let end =
+            async move { (ending.api.ingress.process.stage() >= Stage::Draining).then(|| Err(Error::Stopped.into())) };
+        renewals.try_buffered(RENEWALS_MAX).chain(futures::stream::once(end).filter_map(std::future::ready)).boxed()
+    }
+
+    async fn renew(self, request: Bytes) -> Result<Bytes, Status> {
+        let id = decode::<pb::LeaseKeepAliveRequest>(request)?.id;
+        let _charge = self.account.charge(RENEWAL_BYTES)?;
+        if self.access.is_limited() {
+            Box::pin(self.check_leases(&[id])).await?;
+        }
+        let (started, body) = (Instant::now(), self.access.authorize(&Request::KeepAlive { id })?);
+        let mut receipt = self.commit(body.clone()).await?;
+        // The client counts the TTL from the response. After a pause, the renewal may be much older than that.
+        if started.elapsed() > Duration::from_millis(lockstep_etcd::GRACE_MS) {
+            receipt = self.commit(body).await?;
+        }
+        let ttl = receipt.results.first().copied().unwrap_or(0);
+        Ok(encode(&pb::LeaseKeepAliveResponse { header: self.api.header(receipt.revision), id, ttl }))
+    }
+
+    pub(super) async fn time_to_live(
+        &self,
+        pb::LeaseTimeToLiveRequest { id, keys: wants_keys }: pb::LeaseTimeToLiveRequest,
+    ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+        self.barrier().await?;
+        let look_up = move |view: View<'_>, clock| (view.head().revision, view.lease(id), clock);
+        let (revision, lease, clock) =
+            self.api.inspect(move |state| look_up(View::Live(state.store()), state.context().clock)).await?;
+        let keys = if wants_keys { self.attached(id).await? } else { Vec::new() };
+        keys.iter().try_for_each(|key| self.access.check_etcd_read(key, &[])).map_err(|_| Denial::Lease.for_etcd())?;
+        let (ttl, granted_ttl) = lease.map_or((-1, 0), |lease| (lease.remaining(clock), lease.ttl));
+        Ok(pb::LeaseTimeToLiveResponse { header: self.api.header(revision), id, ttl, granted_ttl, keys })
+    }
+
+    pub(super) async fn leases(&self) -> Result<pb::LeaseLeasesResponse, Status> {
+        self.barrier().await?;
+        let list = |view: View<'_>, _: &mut Budget| {
+            (view.head().revision, view.leases().map(|id| pb::LeaseStatus { id }).collect())
+        };
+        let (revision, leases) = self.api.read_large(list).await?;
+        Ok(pb::LeaseLeasesResponse { header: self.api.header(revision), leases })
+    }
+
+    async fn attached(&self, id: i64) -> Result<Vec<Bytes>, Status> {
+        let list = move |view: View<'_>, budget: &mut Budget| {
+            let copy = |key: &[u8]| {
+                budget.examine()?;
+                budget.hold(size_of::<Bytes>() + key.len()).map(|()| Bytes::copy_from_slice(key))
+            };
+            view.attached(id).map(copy).collect()
+        };
+        Ok(self.api.read(list).await??)
+    }
+
+    /// Checks the leases to which an operation could attach keys.
+    pub(super) async fn check_leases_of(&self, operation: &Operation) -> Result<(), Status> {
+        let mut ids = BTreeSet::new();
+        collect_leases(operation, &mut ids);
+        self.check_leases(&Vec::from_iter(ids)).await
+    }
+
+    /// Checks that a client with prefixes may write all keys of these leases. Whoever revokes or renews a lease decides
+    /// when its keys end, and a foreign key on a lease would deny both to the lease's owner.
+    async fn check_leases(&self, ids: &[i64]) -> Result<(), Status> {
+        if ids.is_empty() || !self.access.is_limited() {
+            return Ok(());
+        }
+        self.barrier().await?;
+        for id in ids {
+            let keys = self.attached(*id).await?;
+            // The denial of a key would reveal its name.
+            keys.iter()
+                .try_for_each(|key| self.access.check_etcd_write(key, &[]))
+                .map_err(|_| Denial::Lease.for_etcd())?;
+        }
+        Ok(())
+    }
+}
+
+fn collect_leases(operation: &Operation, ids: &mut BTreeSet<i64>) {
+    match operation {
+        Operation::RequestPut(put) => ids.extend((put.lease != 0).then_some(put.lease)),
+        Operation::RequestTxn(txn) => {
+            let operations = txn.success.iter().chain(&txn.failure).filter_map(|it| it.request.as_ref());
+            operations.for_each(|operation| collect_leases(operation, ids));
+        }
+        Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => {}
+    }
+}

@@ -1,0 +1,285 @@
+//! One stream of the Watch service. The cursors are in the hub ([`lockstep_etcd::watch`]).
+//!
+//! A stream works only while the transport polls it, so a client that does not read causes no work and no queue.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
+use lockstep_etcd::pb::watch_request::RequestUnion;
+use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, StreamId, oldest_revision};
+use lockstep_etcd::{Budget, Error, Head, KeyRange, View, pb};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tonic::{Code, Status};
+
+use super::methods::{decode, encode};
+use super::watch_memory::{Seat, WatchMemory};
+use super::{Call, Messages};
+use crate::ingress::stream_health::StreamHealth;
+use crate::net::budget::{Charge, Exhausted};
+
+/// The memory of a watch, without its keys.
+const WATCH_BYTES: usize = 1 << 10;
+/// The requests that share one read barrier, if they have arrived together.
+const REQUESTS_MAX: usize = 128;
+/// The budget of a read on the core thread.
+const INLINE: Budget = Budget { entries: 2048, bytes: 2 << 20 };
+/// etcd's `cancel_reason` for a watch that the client may not read. Clients compare the whole text.
+const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+const TOO_LARGE: &str = "lockstep: the events of one revision do not fit this replica's memory for responses";
+
+/// The memory of a watch in its connection's account, and in the share of all watches.
+type Charges = (Charge, OwnedSemaphorePermit);
+
+/// A request that has been authorized and charged.
+enum Command {
+    Create(Options, Charges),
+    /// A request for a watch that is refused for this reason.
+    Refuse(String),
+    Cancel(i64),
+    Progress,
+    /// Like etcd, the stream ignores a request of an unknown kind.
+    Ignore,
+}
+
+impl Call {
+    pub(super) fn watch(self, requests: Messages) -> Result<Messages, Status> {
+        let seat = self.api.watch_memory.admit_stream().ok_or_else(|| unavailable(WatchMemory::FULL))?;
+        self.api.start_watch_hub();
+        let outage = self.api.watches.outage().boxed();
+        let start = (Session::open(self, requests, seat), outage);
+        let responses = stream::try_unfold(start, move |(mut session, mut outage)| async move {
+            let response = tokio::select! {
+                biased;
+                reason = &mut outage => Err(unavailable(reason)),
+                response = session.next() => response.map_err(resumable),
+            };
+            Ok(Some((response?, (session, outage))))
+        });
+        Ok(responses.boxed())
+    }
+
+    fn watch_command(&self, request: Bytes) -> Result<Command, Status> {
+        Ok(match decode::<pb::WatchRequest>(request)?.request_union {
+            Some(RequestUnion::CreateRequest(request)) => self.admit_watch(Options::from(&request)),
+            Some(RequestUnion::CancelRequest(request)) => Command::Cancel(request.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => Command::Progress,
+            None => Command::Ignore,
+        })
+    }
+
+    fn admit_watch(&self, options: Options) -> Command {
+        let KeyRange { key, end } = options.selector.range();
+        if options.start < 0 {
+            return Command::Refuse(Error::Compacted.to_string());
+        }
+        if self.access.check_etcd_read(key, end).is_err() {
+            return Command::Refuse(DENIED.to_owned());
+        }
+        let bytes = WATCH_BYTES + key.len() + end.len();
+        let Some(permit) = self.api.watch_memory.admit(bytes) else {
+            return Command::Refuse(format!("lockstep: this replica {}", WatchMemory::FULL));
+        };
+        match self.account.charge(bytes) {
+            Ok(charge) => Command::Create(options, (charge, permit)),
+            Err(Exhausted) => Command::Refuse(format!("lockstep: {}", Exhausted::MESSAGE)),
+        }
+    }
+
+    /// Returns the head at which watches start. After a barrier, it includes every acknowledged write.
+    async fn watch_head(&self, needs_barrier: bool) -> Result<Head, Status> {
+        if needs_barrier && let Err(status) = self.barrier().await {
+            let is_leaderless = status.message() == Error::NoLeader.to_string();
+            return Err(if is_leaderless && !self.needs_leader {
+                unavailable(StreamHealth::NO_LEADER)
+            } else {
+                status
+            });
+        }
+        self.api.head().await
+    }
+
+    /// Collects a batch from the cheapest source that has it. The caller must charge the batch before it yields.
+    async fn collect(&self, mut read: Read) -> Result<Result<Batch, ReadError>, Status> {
+        let memory = &self.api.watch_memory;
+        read.batch_bytes = read.batch_bytes.min(memory.batch_bytes());
+        match memory.has_room().then(|| read.in_window()).flatten() {
+            Some(batch) => Ok(Ok(batch)),
+            None => Box::pin(self.collect_in_turn(read)).await,
+        }
+    }
+
+    async fn collect_in_turn(&self, read: Read) -> Result<Result<Batch, ReadError>, Status> {
+        let _turn = self.api.watch_memory.turn().await;
+        if let Some(batch) = read.in_window() {
+            return Ok(Ok(batch));
+        }
+        let inline = read.clone();
+        match self.api.inspect(move |state| inline.in_store(View::Live(state.store()), &mut { INLINE })).await? {
+            Err(ReadError::TooLarge) => {}
+            result => return Ok(result),
+        }
+        // The limit is fixed, so that other clients' responses can delay a watch but cannot cancel it.
+        let bytes = self.api.ingress.limits.response_bytes / 2;
+        loop {
+            let read = read.clone();
+            let large = move |view: View<'_>, free: &mut Budget| {
+                (free.bytes >= bytes).then(|| read.in_store(view, &mut Budget { bytes, ..*free }))
+            };
+            match self.api.read_large(large).await? {
+                Some(result) => return Ok(result),
+                None => self.api.watch_memory.until_room().await,
+            }
+        }
+    }
+}
+
+/// Returns the status that ends a stream. etcd's Go client resumes its watches after any `UNAVAILABLE` except
+/// [`Error::NoLeader`]. A client that has asked for that error gets it from [`leadership`](super::leadership).
+fn unavailable(reason: &str) -> Status {
+    Status::unavailable(format!("lockstep: this replica {reason}; resume on another replica"))
+}
+
+/// Converts an overload to an error after which etcd's Go client resumes its watches. It gives up after any other.
+fn resumable(status: Status) -> Status {
+    if status.code() == Code::ResourceExhausted { unavailable("is overloaded") } else { status }
+}
+
+struct Session {
+    call: Call,
+    id: StreamId,
+    /// It never ends, because watches continue after the client has closed its sending side.
+    commands: BoxStream<'static, Vec<Result<Command, Status>>>,
+    woken: Arc<Notify>,
+    charges: HashMap<i64, Charges>,
+    _seat: Seat,
+    /// The answers to one group of commands, and the fragments of one batch.
+    responses: VecDeque<Bytes>,
+}
+
+impl Session {
+    fn open(call: Call, requests: Messages, _seat: Seat) -> Self {
+        let (woken, admitting) = (Arc::new(Notify::new()), call.clone());
+        let id = call.api.watches.hub().open(Arc::clone(&woken));
+        let commands = requests.map(move |request| admitting.watch_command(request?));
+        let commands = commands.ready_chunks(REQUESTS_MAX).chain(stream::pending()).boxed();
+        Session { call, id, commands, woken, charges: HashMap::new(), _seat, responses: VecDeque::new() }
+    }
+
+    async fn next(&mut self) -> Result<Bytes, Status> {
+        loop {
+            if let Some(response) = self.responses.pop_front() {
+                return Ok(response);
+            }
+            // Commands and steps alternate, so that neither can starve the other.
+            let step = self.call.api.watches.hub().step(self.id);
+            let commands = match step {
+                Some(step) => {
+                    self.perform(step).await?;
+                    if self.responses.is_empty() {
+                        // A read of the window never waits, so many of them in a row would starve the other clients.
+                        tokio::task::yield_now().await;
+                    }
+                    self.commands.next().now_or_never().flatten()
+                }
+                None => tokio::select! {
+                    commands = self.commands.next() => commands,
+                    () = self.woken.notified() => None,
+                },
+            };
+            if let Some(commands) = commands {
+                Box::pin(self.execute(commands)).await?;
+            }
+        }
+    }
+
+    async fn perform(&mut self, step: Step) -> Result<(), Status> {
+        let read = match step {
+            Step::Read(read) => read,
+            Step::Progress { id, revision } => {
+                self.respond(id, revision, pb::WatchResponse::default());
+                return Ok(());
+            }
+        };
+        let (id, api) = (read.id, &self.call.api);
+        match self.call.collect(read).await? {
+            Ok(batch) => {
+                api.watches.hub().complete(self.id, &batch);
+                let header = api.header(batch.through);
+                let responses = batch.into_responses(header);
+                self.responses.extend(responses.map(|response| api.ingress.response_budget.charge(response)));
+            }
+            Err(ReadError::Compacted(oldest)) => self.cancel_compacted(id, oldest),
+            Err(ReadError::TooLarge) => {
+                self.cancel(id, 0, pb::WatchResponse { cancel_reason: TOO_LARGE.to_owned(), ..Default::default() });
+            }
+        }
+        Ok(())
+    }
+
+    async fn execute(&mut self, commands: Vec<Result<Command, Status>>) -> Result<(), Status> {
+        let commands: Vec<Command> = commands.into_iter().collect::<Result<_, _>>()?;
+        let creates = |command: &Command| matches!(command, Command::Create(..));
+        if self.call.needs_leader && commands.iter().any(creates) {
+            self.call.api.leadership.require().await?;
+        }
+        let starts_now = |command: &Command| matches!(command, Command::Create(options, _) if options.start == 0);
+        let head = self.call.watch_head(commands.iter().any(starts_now)).await?;
+        for command in commands {
+            match command {
+                Command::Create(options, charge) => self.create(options, charge, &head),
+                Command::Refuse(reason) => self.refuse(reason, &head),
+                Command::Cancel(id) => self.cancel(id, head.revision, pb::WatchResponse::default()),
+                Command::Progress => self.call.api.watches.hub().request_progress(self.id, head.revision),
+                Command::Ignore => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, options: Options, charge: Charges, head: &Head) {
+        let start = options.start;
+        let created =
+            self.call.api.watches.hub().create(self.id, options.after_compaction(head.compacted), head.revision);
+        let id = match created {
+            Ok(id) => id,
+            Err(reason) => return self.refuse(reason.to_owned(), head),
+        };
+        self.call.api.watches.created.notify_one();
+        self.charges.insert(id, charge);
+        self.respond(id, head.revision, pb::WatchResponse { created: true, ..Default::default() });
+        if (1..oldest_revision(head)).contains(&start) {
+            self.cancel_compacted(id, oldest_revision(head));
+        }
+    }
+
+    fn refuse(&mut self, cancel_reason: String, head: &Head) {
+        let response = pb::WatchResponse { created: true, canceled: true, cancel_reason, ..Default::default() };
+        self.respond(NO_WATCH, head.revision, response);
+    }
+
+    /// As in etcd, the header has no revision, so that no client takes it for progress.
+    fn cancel_compacted(&mut self, id: i64, compact_revision: i64) {
+        self.cancel(id, 0, pb::WatchResponse { compact_revision, ..Default::default() });
+    }
+
+    fn cancel(&mut self, id: i64, revision: i64, response: pb::WatchResponse) {
+        if self.charges.remove(&id).is_some() {
+            self.call.api.watches.hub().cancel(self.id, id);
+            self.respond(id, revision, pb::WatchResponse { canceled: true, ..response });
+        }
+    }
+
+    fn respond(&mut self, watch_id: i64, revision: i64, response: pb::WatchResponse) {
+        let header = self.call.api.header(revision);
+        self.responses.push_back(encode(&pb::WatchResponse { header, watch_id, ..response }));
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.call.api.watches.hub().close(self.id);
+    }
+}

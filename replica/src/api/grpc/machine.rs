@@ -1,0 +1,100 @@
+//! The `Machine` gRPC service: unary calls and event streams for any state machine.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use lockstep_wire::convert::service_id;
+use lockstep_wire::v1::refusal::Reason;
+use lockstep_wire::v1::{self, machine_response};
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use crate::api::backend::{Backend, Context};
+use crate::api::{idempotency, metadata};
+use crate::ingress::access::Access;
+use crate::ingress::call::CallError;
+use crate::ingress::errors;
+use crate::ingress::watch::{Batch, WatchError};
+use crate::net::framing;
+use crate::net::messages::Messages;
+
+/// The implementation of `lockstep.v1.Machine`.
+pub(crate) struct MachineService {
+    pub backend: Backend,
+}
+
+impl MachineService {
+    /// Serves `Watch` in place of the generated server. [`framing`] explains why.
+    pub async fn serve_watch(&self, extensions: http::Extensions, mut requests: Messages) -> http::Response<Body> {
+        let started = async {
+            let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;
+            drop(requests);
+            let request = Request::from_parts(MetadataMap::new(), extensions, lockstep_wire::decode(message.bytes())?);
+            v1::machine_server::Machine::watch(self, request).await
+        };
+        started.await.map_or_else(Status::into_http, |batches| framing::response(batches.into_inner()))
+    }
+
+    fn context<'a>(&'a self, metadata: &'a MetadataMap, access: &'a Access) -> Context<'a> {
+        let (backend, headers) = (&self.backend, metadata.as_ref());
+        Context { backend, access, timeout: metadata::timeout(headers), request_id: metadata::request_id(headers) }
+    }
+}
+
+fn respond(call: &Context<'_>, result: Result<Bytes, CallError>) -> Result<Response<v1::MachineResponse>, Status> {
+    let result = match result {
+        Ok(reply) => machine_response::Result::Reply(reply),
+        Err(CallError::Failed(failure)) => machine_response::Result::Failure(failure.into()),
+        Err(error) => return Err(metadata::with_request_id(call.request_id, error.into())),
+    };
+    Ok(Response::new(v1::MachineResponse { result: Some(result) }))
+}
+
+#[tonic::async_trait]
+impl v1::machine_server::Machine for MachineService {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchResponse, Status>> + Send>>;
+
+    async fn call(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let call = self.context(&metadata, Access::of(&extensions));
+        let key = idempotency::key(metadata.as_ref());
+        let key = key.map_err(|error| metadata::with_request_id(call.request_id, error.into()))?;
+        respond(&call, call.write(key, request.body).await)
+    }
+
+    async fn query(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let call = self.context(&metadata, Access::of(&extensions));
+        // Copy the body, because a slice would keep the whole message alive while the read waits.
+        let body = Bytes::copy_from_slice(&request.body);
+        drop(request);
+        respond(&call, call.read(body).await)
+    }
+
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let (_, extensions, v1::WatchRequest { after, topic_prefix, service_id: service }) = request.into_parts();
+        self.backend.accepting(service_id("service_id", &service)?).map_err(errors::status)?;
+        drop(service);
+        let batches = self.backend.watch(Access::of(&extensions), after, topic_prefix).await?;
+        Ok(Response::new(Box::pin(batches.map(|batch| {
+            let Batch { events, position } = batch?;
+            Ok(v1::WatchResponse { events: events.into_iter().map(Into::into).collect(), position })
+        }))))
+    }
+}
+
+impl From<WatchError> for Status {
+    fn from(error: WatchError) -> Self {
+        match error {
+            WatchError::Compacted { .. } | WatchError::BeyondNewest { .. } => Status::out_of_range(error.to_string()),
+            WatchError::Denied(_) => Status::permission_denied(error.to_string()),
+            WatchError::InvalidPrefix => Status::invalid_argument(error.to_string()),
+            WatchError::TooManyWatchers => Status::resource_exhausted(error.to_string()),
+            WatchError::Refused(refusal) if refusal.reason == Reason::Overloaded => errors::status(refusal),
+            WatchError::Refused(_) | WatchError::Unavailable(_) => Status::unavailable(error.to_string()),
+        }
+    }
+}

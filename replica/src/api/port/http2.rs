@@ -1,0 +1,286 @@
+//! One HTTP/2 connection of the client port.
+//!
+//! The connection uses h2 directly. hyper leaves unread request data in h2, which cannot be measured and disconnects a
+//! client that has sent many small frames. Here the connection reads in short steps, and after each step it accepts all
+//! new calls and moves all data into their [inboxes](super::inbox). h2 thus never holds more than one step's input,
+//! however many frames and cancellations have piled up in the socket.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use futures::FutureExt;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, RecvStream};
+use lockstep_tls::Identity;
+use tokio::task::yield_now;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::transport::server::Connected;
+
+use super::cork::{Cork, Corked};
+use super::inbox::{Filler, Inbox};
+use super::interrupt;
+use super::respond::{Call, Chunk, respond};
+use super::router::{Router, Target};
+use crate::api::http_api::HttpApi;
+use crate::ingress::Ingress;
+use crate::ingress::access::Access;
+use crate::ingress::errors::not_executed;
+use crate::net::budget::{Account, Charge, Exhausted};
+use crate::net::listen::{Caller, Connection, PREFACE_TIMEOUT, ReadLimit, Seat};
+use crate::net::transport::{Lease, LeaseState, Secured};
+use crate::runtime::process::Stage;
+
+/// The bytes that one step reads. With TLS, it may also process the rest of a record and one read buffer.
+const STEP_BYTES: usize = 16 << 10;
+/// The steps after which a connection yields to the others.
+const STEPS: usize = 4;
+/// The cancelled calls that may wait to be accepted. This is more than one step can read.
+const CANCELLED_CALLS_MAX: usize = 4096;
+/// The calls that the server has ended early and whose late frames it ignores.
+const ENDED_CALLS_MAX: usize = 256;
+/// h2's limit on the overhead of small frames. This is more than one step can read.
+const SMALL_FRAMES_BYTES_MAX: usize = 4 << 20;
+/// The size limit of a call's headers.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// The time of silence after which a client is pinged, and the time within which it must answer.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The approximate size of h2's table entries for a call. The tables never shrink, so their peak size is charged.
+const TABLE_BYTES_PER_CALL: usize = 1536;
+/// The same for a received frame.
+const TABLE_BYTES_PER_FRAME: usize = 256;
+/// The size of the tables that is part of a connection's fixed cost.
+const TABLE_BYTES_FREE: usize = 16 << 10;
+
+/// Serves a connection until it closes.
+pub(super) async fn serve(
+    router: Arc<Router>,
+    mut connection: Secured<Connection>,
+    account: Account,
+) -> Result<(), h2::Error> {
+    let ingress = Arc::clone(&router.ingress);
+    let (Caller { seat, identity, .. }, lease) = (connection.connect_info(), connection.lease().cloned());
+    // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
+    let read_limit = connection.limit_reads(2 * STEP_BYTES);
+    let (connection, cork) = Corked::new(connection);
+    let handshake = timeout(PREFACE_TIMEOUT, settings(&ingress).handshake(connection));
+    let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
+    let mut draining = pin!(first(ingress.process.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
+    let mut stopped = pin!(first(ingress.process.stopped(), lease.as_ref(), LeaseState::Closed));
+    let pings = h2.ping_pong();
+    let tables = account.empty_charge();
+    let (fillers, open_calls) = Default::default();
+    let mut server = Server {
+        h2,
+        cork,
+        router,
+        seat,
+        identity,
+        lease,
+        read_limit,
+        account,
+        tables,
+        fillers,
+        open_calls,
+        pings,
+        silence: 0,
+    };
+
+    let (mut is_draining, mut ticks) = (false, interval(PING_INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.reset();
+    loop {
+        tokio::select! {
+            biased;
+            result = poll_fn(|cx| server.poll(cx)) => return result,
+            () = &mut draining, if !is_draining => {
+                is_draining = true;
+                server.h2.graceful_shutdown();
+            }
+            () = &mut stopped, if is_draining => break,
+            _ = ticks.tick() => if !server.tick() {
+                tracing::debug!("closing a client connection that did not answer a ping");
+                return Ok(());
+            }
+        }
+    }
+    // An idle client may not have read the first GOAWAY. This one tells it that later calls are safe to retry.
+    server.h2.abrupt_shutdown(Reason::NO_ERROR);
+    poll_fn(|cx| server.h2.poll_closed(cx)).await
+}
+
+/// Returns a future that completes when shutdown reaches a stage, or when the lease reaches `state`.
+fn first<F: Future<Output = ()>>(
+    stage: F,
+    lease: Option<&Lease>,
+    state: LeaseState,
+) -> impl Future<Output = ()> + use<F> {
+    let lease = Lease::reached(lease, state);
+    async {
+        tokio::select! {
+            biased;
+            () = stage => {}
+            () = lease => {}
+        }
+    }
+}
+
+fn settings(ingress: &Ingress) -> Builder {
+    // A stream under backpressure fills its window, so the window must be a small part of the budget.
+    let window = u32::try_from(ingress.limits.request_bytes / 32).expect("the budget has an upper bound");
+    let mut builder = Builder::new();
+    builder
+        .max_concurrent_streams(ingress.process.args.max_streams)
+        .initial_window_size(window)
+        .initial_connection_window_size(4 * window)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
+        .max_concurrent_reset_streams(ENDED_CALLS_MAX)
+        .data_frame_budget(SMALL_FRAMES_BYTES_MAX);
+    builder
+}
+
+struct Server {
+    h2: h2::server::Connection<Corked<Secured<Connection>>, Chunk>,
+    cork: Arc<Cork>,
+    router: Arc<Router>,
+    seat: Arc<Seat>,
+    identity: Option<Arc<Identity>>,
+    lease: Option<Lease>,
+    read_limit: ReadLimit,
+    account: Account,
+    /// The charge for h2's tables.
+    tables: Charge,
+    /// The calls whose request has not ended.
+    fillers: Vec<Filler>,
+    /// Every open call holds a reference.
+    open_calls: Arc<()>,
+    pings: Option<PingPong>,
+    /// The ticks since the client last sent anything.
+    silence: u8,
+}
+
+impl Server {
+    /// Reads and writes until the socket blocks or the turn is over. Completes when the connection has closed.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        for _ in 0..STEPS {
+            self.read_limit.reset(STEP_BYTES);
+            let (mut calls, mut frames) = (Arc::strong_count(&self.open_calls), 0);
+            // With one call there is nothing to combine. The first reference is the connection's own.
+            if calls > 2 {
+                self.cork.close();
+            }
+            loop {
+                match self.h2.poll_accept(cx) {
+                    Poll::Ready(Some(accepted)) => {
+                        let (request, sender) = accepted?;
+                        calls += 1;
+                        frames += self.accept(request, sender);
+                    }
+                    Poll::Ready(None) => return Poll::Ready(Ok(())),
+                    // Every poll ends with a flush.
+                    Poll::Pending if self.cork.open() => {}
+                    Poll::Pending => break,
+                }
+            }
+            self.fillers.retain(|filler| filler.fill(&mut frames));
+            let tables = calls * TABLE_BYTES_PER_CALL + frames * TABLE_BYTES_PER_FRAME;
+            if self.tables.raise_to(tables.saturating_sub(TABLE_BYTES_FREE)).is_err() {
+                return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
+            }
+            let left = self.read_limit.left();
+            if left < STEP_BYTES {
+                self.silence = 0;
+            }
+            if left > 0 {
+                return Poll::Pending;
+            }
+        }
+        // The first poll schedules the task behind all sockets that are ready.
+        let _ = pin!(yield_now()).poll(cx);
+        Poll::Pending
+    }
+
+    /// Starts a call, unless it is cancelled or refused. Returns the number of its frames that have arrived.
+    fn accept(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) -> usize {
+        if sender.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready() {
+            return 0;
+        }
+        let target = Target::of(&request);
+        let limit = &self.router.ingress.connections;
+        if !target.is_for_operators() && !limit.promote(&self.seat) {
+            refuse(sender, target, Status::unavailable(limit.refusal()));
+            // The client's next connection may reach another replica.
+            self.h2.graceful_shutdown();
+            return 0;
+        }
+        let Ok(charge) = self.account.charge(target.overhead() + header_bytes(&request)) else {
+            refuse(sender, target, Exhausted.into());
+            return 0;
+        };
+        let (head, stream) = request.into_parts();
+        let (inbox, filler) = Inbox::new(stream, &self.account);
+        let mut frames = 0;
+        if filler.fill(&mut frames) {
+            self.fillers.push(filler);
+        }
+        let lease = self.lease.clone();
+        let mut request = interrupt::request(target, Request::from_parts(head, Body::new(inbox)), lease.as_ref());
+        Access::attach(&self.router.ingress, self.identity.as_ref(), &mut request);
+        let (router, account) = (Arc::clone(&self.router), self.account.clone());
+        let call = Call::new(charge, Arc::clone(&self.open_calls));
+        // The future is large, and the runtime would move it several times.
+        tokio::spawn(Box::pin(async move {
+            let interruptible = |response| interrupt::response(target, response, lease.as_ref());
+            let response = pin!(router.call(target, request, &account).map(interruptible));
+            if let Err(error) = respond(response, sender, call, &router.ingress).await {
+                tracing::debug!(%error, "failed to send a response");
+            }
+        }));
+        frames
+    }
+
+    /// Does the periodic work. Returns false if the client is gone.
+    fn tick(&mut self) -> bool {
+        let is_idle = Arc::strong_count(&self.open_calls) == 1;
+        if is_idle && self.tables.bytes() > 0 && self.router.ingress.is_short_of_client_memory() {
+            // Only closing the connection frees its tables. The client reconnects for its next call.
+            self.h2.graceful_shutdown();
+        }
+        self.silence += 1;
+        if self.silence == 2
+            && let Some(pings) = &mut self.pings
+        {
+            // Any input counts as an answer. h2 only needs the previous answer to be taken.
+            let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
+            let _ = pings.send_ping(Ping::opaque());
+        }
+        self.silence <= 2
+    }
+}
+
+/// Returns the approximate memory of a request's decoded headers.
+fn header_bytes<B>(request: &Request<B>) -> usize {
+    const ENTRY_BYTES: usize = 128;
+    let headers = request.headers().iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
+    let uri = request.uri();
+    let target = uri.path_and_query().map_or(0, |path| path.as_str().len());
+    target + uri.authority().map_or(0, |host| host.as_str().len()) + headers.sum::<usize>()
+}
+
+/// Answers a call with headers alone, which need no task and no flow control.
+fn refuse(mut sender: SendResponse<Chunk>, target: Target, status: Status) {
+    let response = match target {
+        Target::Http { .. } => HttpApi::overloaded_without_body(),
+        _ => not_executed(status).into_http::<()>(),
+    };
+    let response: Response<()> = response;
+    // The client may have cancelled the call.
+    let _ = sender.send_response(response, true);
+}

@@ -1,0 +1,179 @@
+//! Authorization on the client port (`docs/reference/roles.md`). Every decision for gRPC and HTTP is made here.
+//!
+//! | Module | Decides |
+//! |---|---|
+//! | [`calls`] | Which certificates may make a call |
+//! | [`keys`] | Whether a request stays within a certificate's prefixes |
+//! | [`etcd`] | The same for etcd's API |
+//! | [`sessions`] | Which sessions a certificate may use |
+//! | [`status`] | Which parts of the status a certificate may see |
+//!
+//! The client port [attaches](Access::attach) the caller's [`Access`] to each request. A caller without a certificate
+//! has no role. It may make every call, and the admin token guards the admin calls.
+
+mod calls;
+mod denial;
+mod etcd;
+mod keys;
+mod sessions;
+mod status;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_tls::{Grant, Identity, Principal, Role};
+use lockstep_types::Digest;
+use tonic::codegen::http::{Extensions, HeaderName, HeaderValue, Request};
+use tonic::metadata::MetadataMap;
+
+pub(crate) use denial::{Denial, EXPLANATION};
+pub(crate) use etcd::Authorized;
+pub(super) use sessions::{Cancellations, Screen, Verdict};
+
+use crate::ingress::Ingress;
+use crate::metrics::DENIED;
+use calls::Need;
+
+/// The metadata entry that tells the check of the admin token that the caller's certificate has the role admin.
+/// [`Access::attach`] removes any that the caller has sent.
+static IS_ADMIN: HeaderName = HeaderName::from_static("lockstep-certificate-is-admin");
+
+/// What the caller of a request may do.
+#[derive(Clone)]
+pub(crate) struct Access(Option<Holder>);
+
+/// A caller that has presented a certificate.
+#[derive(Clone)]
+struct Holder {
+    identity: Arc<Identity>,
+    ingress: Arc<Ingress>,
+}
+
+impl Access {
+    /// The access of a caller without a certificate, and of this replica itself.
+    pub const UNRESTRICTED: &Access = &Access(None);
+
+    /// Records the caller's certificate, or the lack of one, in a request.
+    pub fn attach<B>(ingress: &Arc<Ingress>, identity: Option<&Arc<Identity>>, request: &mut Request<B>) {
+        request.headers_mut().remove(&IS_ADMIN);
+        let Some(identity) = identity else { return };
+        let holder = Holder { identity: Arc::clone(identity), ingress: Arc::clone(ingress) };
+        if holder.grant().is_some_and(|grant| grant.role() == Role::Admin) {
+            request.headers_mut().insert(&IS_ADMIN, HeaderValue::from_static("true"));
+        }
+        request.extensions_mut().insert(Access(Some(holder)));
+    }
+
+    /// Returns the access that is attached to a request.
+    pub fn of(extensions: &Extensions) -> &Access {
+        extensions.get().unwrap_or(Access::UNRESTRICTED)
+    }
+
+    /// Returns whether a call came with an admin certificate.
+    pub fn is_admin(metadata: &MetadataMap) -> bool {
+        metadata.as_ref().contains_key(&IS_ADMIN)
+    }
+
+    /// Checks that the caller may call a gRPC method or an HTTP route, whatever the request's content.
+    pub fn admit(&self, ingress: &Ingress, path: &str) -> Result<(), Denial> {
+        match &self.0 {
+            Some(holder) => holder.counted(holder.check(calls::need(path))),
+            // Every replica can read the token, so a faulty one could otherwise give a new replica a false genesis.
+            None if ingress.process.args.is_byzantine() && ingress.process.tls.is_some() && calls::bootstraps(path) => {
+                ingress.process.metrics.observe_refusal(DENIED);
+                Err(Denial::Bootstrap)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a request that the machine answers as a query. A query cannot write, whatever its body says.
+    pub(super) fn check_read(&self, body: &[u8]) -> Result<(), Denial> {
+        self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check_request(Role::Read, body)))
+    }
+
+    /// Checks a request that goes into the log.
+    pub(super) fn check_write(&self, body: &[u8]) -> Result<(), Denial> {
+        self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check_request(Role::Write, body)))
+    }
+
+    /// Checks a stream of events, which can contain any data.
+    pub(super) fn check_events(&self) -> Result<(), Denial> {
+        self.require(Need::AllKeys(Role::Read))
+    }
+
+    fn require(&self, need: Need) -> Result<(), Denial> {
+        self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check(need)))
+    }
+
+    /// Returns the name under which the service remembers the caller's idempotency key.
+    ///
+    /// Each set of prefixes has names of its own, so a limited client can neither detect nor occupy the keys of others.
+    /// These names start with a byte that no caller can send.
+    pub fn idempotency_key(&self, key: Bytes) -> Bytes {
+        let Some(grant) = self.0.as_ref().and_then(Holder::grant).filter(|grant| is_limited(grant)) else { return key };
+        let name = Digest::of_parts(&[keys::digest(grant).as_bytes(), &key]);
+        [&[0][..], name.as_bytes()].concat().into()
+    }
+
+    /// Returns the holder of a certificate that does not meet `need`.
+    fn lacking(&self, need: Need) -> Option<&Holder> {
+        self.0.as_ref().filter(|holder| holder.check(need).is_err())
+    }
+}
+
+impl Holder {
+    fn grant(&self) -> Option<&Grant> {
+        match &self.identity.principal {
+            Principal::Client(grant) => Some(grant),
+            _ => None,
+        }
+    }
+
+    fn check(&self, need: Need) -> Result<(), Denial> {
+        match need {
+            Need::Certificate => Ok(()),
+            Need::Role(role) => self.require(role).map(drop),
+            Need::AllKeys(role) if is_limited(self.require(role)?) => Err(Denial::Limited),
+            Need::AllKeys(_) => Ok(()),
+        }
+    }
+
+    /// Returns the grant, if it includes this role.
+    fn require(&self, needs: Role) -> Result<&Grant, Denial> {
+        match self.grant() {
+            None => Err(Denial::Replica),
+            Some(grant) if grant.role() < needs => Err(Denial::Role { has: grant.role(), needs }),
+            Some(grant) => Ok(grant),
+        }
+    }
+
+    /// Returns the grant, if it allows any request with this role to the service's machine.
+    fn require_for_machine(&self, role: Role) -> Result<&Grant, Denial> {
+        let grant = self.require(role)?;
+        if is_limited(grant) && !self.ingress.process.running().is_some_and(|running| running.machine.is_key_value()) {
+            return Err(Denial::NoKeys);
+        }
+        Ok(grant)
+    }
+
+    fn check_request(&self, role: Role, body: &[u8]) -> Result<(), Denial> {
+        let grant = self.require_for_machine(role)?;
+        if is_limited(grant) { keys::check(grant, body) } else { Ok(()) }
+    }
+
+    /// Counts and logs a denial.
+    fn count(&self, denial: Denial) -> Denial {
+        self.ingress.process.metrics.observe_refusal(DENIED);
+        tracing::debug!(certificate = %self.identity, cause = denial.without_key(), "permission denied");
+        denial
+    }
+
+    fn counted(&self, result: Result<(), Denial>) -> Result<(), Denial> {
+        result.map_err(|denial| self.count(denial))
+    }
+}
+
+fn is_limited(grant: &Grant) -> bool {
+    !grant.prefixes().is_empty()
+}

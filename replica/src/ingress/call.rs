@@ -1,0 +1,153 @@
+//! One request and its answer. All unary gRPC calls to a state machine and the HTTP API share this path.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockstep_engine::Operation;
+use lockstep_types::limits::REQUEST_BYTES_MAX;
+use lockstep_types::{Command, Failure, FailureCode, Invalid, Outcome};
+use lockstep_wire::Refusal;
+use thiserror::Error;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use crate::ingress::access::{Access, Denial, Screen, Verdict};
+use crate::ingress::errors::{failure_status, status};
+use crate::ingress::{Ingress, canonical};
+use crate::runtime::process::Stage;
+
+/// The number of times that a call retries after [`FailureCode::Busy`].
+const BUSY_RETRIES: u32 = 6;
+/// The pause before the first retry. It doubles each time, because every attempt is written to the log.
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The context of one call.
+pub(crate) struct Call<'a> {
+    pub ingress: &'a Ingress,
+    pub access: &'a Access,
+    pub timeout: Duration,
+    pub request_id: Option<&'a str>,
+}
+
+/// The reason why a call has no reply.
+#[derive(Debug, Error)]
+pub(crate) enum CallError {
+    #[error(transparent)]
+    Failed(Failure),
+    #[error(transparent)]
+    Denied(#[from] Denial),
+    #[error("{}", .0.message)]
+    Refused(Refusal),
+    #[error("the request is larger than the limit of {REQUEST_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error(
+        "this service cannot use idempotency keys yet, because a member runs an older release or has not connected \
+         since the leader started; upgrade and start every member, then retry"
+    )]
+    KeysUnavailable,
+    #[error("unexpected outcome: {0}")]
+    Unexpected(Outcome),
+}
+
+impl Call<'_> {
+    /// Answers a linearizable query.
+    pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
+        self.check(&body)?;
+        self.access.check_read(&body)?;
+        self.submit(Operation::Read(body), self.timeout).await
+    }
+
+    /// Executes a request, at most once for the idempotency key if there is one.
+    pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
+        self.check(&body)?;
+        self.access.check_write(&body)?;
+        let (has_key, started) = (key.is_some(), Instant::now());
+        let command = match key {
+            Some(key) => Command::Idempotent { key: self.access.idempotency_key(key), body }.encode(),
+            None => Command::Plain { body }.encode(),
+        };
+        match self.submit(Operation::Command(command.clone()), self.timeout).await {
+            // The box keeps the state of this rare case out of every call's future.
+            Err(error) if error.is_busy() => Box::pin(self.retry_busy(command, started)).await,
+            Err(CallError::Unexpected(Outcome::Invalid { reason: Invalid::Malformed })) if has_key => {
+                Err(CallError::KeysUnavailable)
+            }
+            result => result,
+        }
+    }
+
+    /// Submits a read or a session's command, as far as the caller may.
+    pub async fn operation(&self, operation: lockstep_wire::Operation) -> Result<Outcome, Status> {
+        self.ingress.check_accepting(None).map_err(status)?;
+        let verdict = match Screen::of(self.access) {
+            Some(mut screen) => Box::pin(screen.screen(operation)).await,
+            None => Verdict::Submit(operation),
+        };
+        let (operation, denial) = match verdict {
+            Verdict::Submit(operation) => (operation, None),
+            Verdict::Cancel(resolve, denial) => (resolve, Some(denial)),
+            Verdict::Denied(denial) | Verdict::Foreign(denial) => return Err(denial.into()),
+            Verdict::Decided(outcome) => return Ok(outcome),
+            Verdict::Refused(refusal) => return Err(status(refusal)),
+        };
+        let submitted = self.ingress.submit(canonical(operation), self.timeout, self.request_id);
+        match (submitted.await.map_err(status)?, denial) {
+            (Outcome::Cancelled, Some(denial)) => Err(denial.into()),
+            (outcome, _) => Ok(outcome),
+        }
+    }
+
+    /// Resends a command for which its block had no capacity. This is safe: the engine never duplicates a command
+    /// without a key, so it has not been executed, and a key makes any repetition safe.
+    async fn retry_busy(&self, command: Bytes, started: Instant) -> Result<Bytes, CallError> {
+        for retry in 0..BUSY_RETRIES {
+            // The attempt needs time too. If it timed out, a definite failure would become an unknown outcome.
+            let pause = BUSY_PAUSE * (1 << retry);
+            if started.elapsed() + pause >= self.timeout / 2 || self.ingress.process.stage() >= Stage::Draining {
+                break;
+            }
+            sleep(pause).await;
+            let timeout = self.timeout.saturating_sub(started.elapsed());
+            match self.submit(Operation::Command(command.clone()), timeout).await {
+                Err(error) if error.is_busy() => {}
+                // This refusal would claim that no attempt reached the log.
+                Err(CallError::Refused(refusal)) if refusal.never_proposed => break,
+                result => return result,
+            }
+        }
+        Err(CallError::Failed(FailureCode::Busy.into()))
+    }
+
+    fn check(&self, body: &[u8]) -> Result<(), CallError> {
+        self.ingress.check_accepting(None).map_err(CallError::Refused)?;
+        if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(()) }
+    }
+
+    async fn submit(&self, operation: Operation, timeout: Duration) -> Result<Bytes, CallError> {
+        match self.ingress.submit(operation, timeout, self.request_id).await.map_err(CallError::Refused)? {
+            Outcome::Replied { reply } => Ok(reply),
+            Outcome::Failed { failure } => Err(CallError::Failed(failure)),
+            outcome => Err(CallError::Unexpected(outcome)),
+        }
+    }
+}
+
+impl CallError {
+    fn is_busy(&self) -> bool {
+        matches!(self, CallError::Failed(failure) if failure.code == FailureCode::Busy)
+    }
+}
+
+impl From<CallError> for Status {
+    fn from(error: CallError) -> Self {
+        match error {
+            // Only `KeyValue` reports a failure as a status. The other services have a field for it.
+            CallError::Failed(failure) => failure_status(&failure),
+            CallError::Denied(denial) => denial.into(),
+            CallError::Refused(refusal) => status(refusal),
+            CallError::TooLarge => Status::invalid_argument(error.to_string()),
+            CallError::KeysUnavailable => Status::failed_precondition(error.to_string()),
+            CallError::Unexpected(_) => Status::internal(error.to_string()),
+        }
+    }
+}

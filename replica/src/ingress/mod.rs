@@ -1,0 +1,310 @@
+//! The one way from an API to the engine.
+//!
+//! [`Ingress`] owns the queue into the core thread and keeps it private. Each entry below checks that the replica
+//! accepts requests, authorizes the caller and charges the memory, so a front end only translates.
+//!
+//! | Entry | Carries | Authorized by |
+//! |---|---|---|
+//! | [`call`] | One read, write or session command | The certificate's role and prefixes ([`access`]) |
+//! | [`stream`] | A stream of those | The same, for each request |
+//! | [`frames`] | A stream of signed frames | Their signatures, and then consensus |
+//! | [`etcd`] | The reads and writes of etcd's API | The certificate's role and prefixes |
+//! | [`admin`] | The commands of admin calls | An admin certificate or the [`token`] |
+//! | [`watch`] | A stream of events | The certificate's role |
+//!
+//! A front end that reads this replica's state or log directly, as etcd's watches and backups do, checks the caller
+//! itself.
+
+pub mod access;
+pub mod admin;
+pub mod call;
+pub mod errors;
+pub mod etcd;
+pub mod failures;
+pub mod frames;
+pub mod restoring;
+mod slots;
+pub mod stream;
+pub mod stream_health;
+pub mod token;
+pub mod unsigned;
+pub mod watch;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockstep_engine::{Answer, Operation, SessionState};
+use lockstep_machine::MachineView;
+use lockstep_types::{Height, Outcome, ServiceId, SessionId};
+use lockstep_wire::v1::refusal::Reason;
+use lockstep_wire::{Refusal, WireError, convert, limits, v1};
+use tokio::sync::{Semaphore, oneshot};
+use tonic::Status;
+
+use crate::ingress::token::AdminToken;
+use crate::metrics::QueuedBytes;
+use crate::net::budget::Budget;
+use crate::net::client_limits::ClientLimits;
+use crate::net::connection_limit::ConnectionLimit;
+use crate::runtime::core::{ClientQueue, ClientRequest, ReplyTo, ResponseBudget};
+use crate::runtime::process::{Process, Running, Stage};
+
+/// The bytes that a request is charged in addition to its body.
+const REQUEST_OVERHEAD: usize = 128;
+
+/// The id of a session that cannot exist, because no block has the height 0.
+const PLACEHOLDER_SESSION: SessionId = SessionId { height: Height::ZERO, index: 0 };
+
+/// The handle of all front ends.
+pub(crate) struct Ingress {
+    /// The replica, for its status and its settings. It offers no way to submit a request.
+    pub process: Arc<Process>,
+    queue: ClientQueue,
+    pub token: AdminToken,
+    /// The clients' share of memory and file descriptors.
+    pub limits: ClientLimits,
+    pub connections: ConnectionLimit,
+    /// The budget for open calls and for the requests that they are receiving.
+    pub request_budget: Arc<Budget>,
+    /// The global budget for unread responses.
+    pub response_budget: ResponseBudget,
+    /// The permit to receive an upload of code. There is only one, because an upload is held in memory.
+    pub uploads: Arc<Semaphore>,
+    /// The permit to read blocks for a client.
+    pub block_reads: Semaphore,
+    /// The permits for event streams.
+    pub watchers: Arc<Semaphore>,
+    /// The unused bytes for etcd's watches and their streams.
+    pub watch_bytes: Arc<Semaphore>,
+    /// Set once no import can hold clients back any more. It saves each request a look at the machine's view.
+    is_past_restore: AtomicBool,
+}
+
+impl Ingress {
+    pub fn new(
+        process: Arc<Process>,
+        queue: ClientQueue,
+        token: AdminToken,
+        limits: ClientLimits,
+        response_budget: ResponseBudget,
+    ) -> Self {
+        Ingress {
+            connections: ConnectionLimit::new(&limits, process.metrics.client_connections_refused.clone()),
+            request_budget: Arc::new(Budget::new(limits.request_bytes)),
+            uploads: Arc::new(Semaphore::new(1)),
+            block_reads: Semaphore::new(1),
+            watch_bytes: Arc::new(Semaphore::new(limits.watch_bytes())),
+            watchers: Arc::new(Semaphore::new(process.args.max_watchers.into())),
+            is_past_restore: AtomicBool::new(false),
+            process,
+            queue,
+            token,
+            limits,
+            response_budget,
+        }
+    }
+
+    /// Returns whether clients hold so much memory that those who waste it should lose it.
+    pub fn is_short_of_client_memory(&self) -> bool {
+        self.request_budget.is_half_used() || self.response_budget.is_half_used()
+    }
+
+    /// Returns the bytes that wait for the core thread.
+    pub fn queued(&self) -> QueuedBytes {
+        let peers = self.process.running().map_or(0, |running| running.core.queued_bytes());
+        QueuedBytes { clients: self.queue.queued_bytes(), peers }
+    }
+
+    /// Returns the running replica on behalf of an admin call.
+    pub fn running(&self) -> Result<&Running, Status> {
+        self.check_running(None).map_err(errors::status)
+    }
+
+    /// Waits until this replica has applied everything that was committed before this call.
+    pub async fn barrier(&self, timeout: Duration) -> Result<&Running, Refusal> {
+        let running = self.check_running(None)?;
+        self.submit(Operation::Barrier, timeout, None).await.map(|_| running)
+    }
+
+    /// Validates a request to `lockstep.v1.Client`, and returns its operation and its timeout.
+    pub fn prepare(&self, request: v1::Request) -> Result<(lockstep_wire::Operation, Duration), Unprepared> {
+        let requested = convert::service_id("service_id", &request.service_id).map_err(Unprepared::Invalid)?;
+        self.check_accepting(requested).map_err(Unprepared::Refused)?;
+        Ok((convert::operation(request.operation).map_err(Unprepared::Invalid)?, timeout_of(request.timeout_ms)))
+    }
+
+    /// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
+    pub fn check_accepting(&self, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
+        let running = self.check_running(requested)?;
+        restoring::check_restored(self, running).map(|()| running)
+    }
+
+    /// Like [`Self::check_accepting`], for the calls that a restore does not hold back.
+    pub fn check_running(&self, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
+        let Some(running) = self.process.running() else {
+            let message = format!("{}; retry, or try another replica", self.process.not_running_reason());
+            return Err(self.refuse(Reason::NotStarted, message));
+        };
+        let ours = running.peers.service();
+        if let Some(requested) = requested.filter(|requested| *requested != ours) {
+            let message = format!("this replica serves service {ours}, not {requested}; check the address");
+            return Err(self.refuse(Reason::WrongService, message));
+        }
+        if self.process.stage() >= Stage::Stopped {
+            return Err(self.stopping());
+        }
+        Ok(running)
+    }
+
+    /// Returns a view of the machine that includes everything that was committed before this call.
+    async fn current_view(&self, timeout: Duration) -> Result<MachineView, Refusal> {
+        let running = self.barrier(timeout).await?;
+        // The engine publishes a view before it answers a barrier, unless its state is suspect.
+        running.core.view().ok_or_else(|| self.explain(lockstep_engine::Refusal::Fenced))
+    }
+
+    /// Looks up a session. If this replica lags, it first waits until it has applied everything that is committed, so
+    /// [`SessionState::Unknown`] means that the session has not been opened.
+    async fn session_state(&self, session: SessionId, timeout: Duration) -> Result<SessionState, Refusal> {
+        let core = &self.check_accepting(None)?.core;
+        let look_up = || async { core.session(session).await.map_err(|_| self.stopping()) };
+        let state = look_up().await?;
+        if state != SessionState::Unknown {
+            return Ok(state);
+        }
+        self.submit(Operation::Barrier, timeout, None).await.map_err(|refusal| Refusal {
+            message: format!("this replica has not caught up with session {session}; retry, or try another replica"),
+            never_proposed: true,
+            ..refusal
+        })?;
+        look_up().await
+    }
+
+    /// Submits an operation to the engine and waits for the answer. `id` is the caller's request id. The outcome of a
+    /// successful read is [`Outcome::Replied`].
+    async fn submit(&self, operation: Operation, timeout: Duration, id: Option<&str>) -> Result<Outcome, Refusal> {
+        let stopping = || self.stopping();
+        self.process.running().ok_or_else(stopping)?;
+        let (reply, answer) = oneshot::channel();
+        let bytes = bytes_of(&operation);
+        let deadline = self.process.clock.after(timeout);
+        let id = id.map(|id| Box::new(id.into()));
+        let request = ClientRequest { operation, deadline, reply: ReplyTo::Call { reply, id } };
+        self.queue.requests(vec![request], bytes).await.map_err(|_| stopping())?;
+        match answer.await {
+            Ok(Answer::Outcome(outcome)) => Ok(outcome),
+            Ok(Answer::Read(reply)) => Ok(Outcome::Replied { reply }),
+            Ok(Answer::Refused(refusal)) => Err(self.explain(refusal)),
+            Err(_) => Err(Refusal {
+                reason: Reason::LeaderLost,
+                message: "this replica stopped before the request completed; the request may have been executed"
+                    .to_owned(),
+                never_proposed: false,
+                leader: None,
+            }),
+        }
+    }
+
+    fn stopping(&self) -> Refusal {
+        self.refuse(Reason::Stopping, "this replica is shutting down; try another replica".to_owned())
+    }
+
+    /// Converts the engine's answer to its wire form.
+    fn answer(&self, answer: Answer) -> lockstep_wire::Answer {
+        match answer {
+            Answer::Outcome(outcome) => lockstep_wire::Answer::Outcome(outcome),
+            Answer::Read(reply) => lockstep_wire::Answer::Outcome(Outcome::Replied { reply }),
+            Answer::Refused(refusal) => lockstep_wire::Answer::Refused(self.explain(refusal)),
+        }
+    }
+
+    /// Converts the engine's refusal to its wire form, with a message and a leader hint.
+    fn explain(&self, refusal: lockstep_engine::Refusal) -> Refusal {
+        let executed = |never_proposed| {
+            if never_proposed { "the request was not executed" } else { "the request may still be executed" }
+        };
+        let (reason, never_proposed, message) = match refusal {
+            lockstep_engine::Refusal::Overloaded => (
+                Reason::Overloaded,
+                true,
+                "the replica is overloaded; retry with backoff; the request was not executed".to_owned(),
+            ),
+            lockstep_engine::Refusal::NoLeader { never_proposed } => (
+                Reason::NoLeader,
+                never_proposed,
+                format!(
+                    "no leader is known: a majority of the replicas must be up and reach each other; {}",
+                    executed(never_proposed)
+                ),
+            ),
+            lockstep_engine::Refusal::LeaderLost => (
+                Reason::LeaderLost,
+                false,
+                "the leader failed or lost the result; the request may have been executed".to_owned(),
+            ),
+            lockstep_engine::Refusal::Fenced => (
+                Reason::Fenced,
+                true,
+                "this replica is fenced and serves no reads until its state is rebuilt; try another replica".to_owned(),
+            ),
+            lockstep_engine::Refusal::Rebuilding => (
+                Reason::NotStarted,
+                true,
+                "this replica is rebuilding its state or compiling code; retry, or try another replica".to_owned(),
+            ),
+            lockstep_engine::Refusal::Deadline { never_proposed } => {
+                (Reason::Deadline, never_proposed, format!("timed out; {}", executed(never_proposed)))
+            }
+        };
+        Refusal { reason, message, never_proposed, leader: self.process.leader() }
+    }
+
+    /// Builds and counts a refusal for a request that never reached the engine, and therefore no log.
+    fn refuse(&self, reason: Reason, message: String) -> Refusal {
+        self.process.metrics.observe_refusal(errors::reason_label(reason));
+        Refusal { reason, message, never_proposed: true, leader: self.process.leader() }
+    }
+}
+
+/// The reason why a request is not valid here.
+pub(crate) enum Unprepared {
+    /// The request is for another service, or this replica is not accepting requests.
+    Refused(Refusal),
+    /// The request is malformed.
+    Invalid(WireError),
+}
+
+fn canonical(operation: lockstep_wire::Operation) -> Operation {
+    match operation {
+        lockstep_wire::Operation::Command(command) => Operation::Command(command.encode()),
+        // Copy the body, because a slice would keep the whole frame alive while the read waits.
+        lockstep_wire::Operation::Read { body } => Operation::Read(Bytes::copy_from_slice(&body)),
+    }
+}
+
+/// Applies the default and the maximum to a request's timeout. Zero selects the default.
+pub(crate) fn timeout_of(millis: u32) -> Duration {
+    let millis = if millis == 0 { limits::TIMEOUT_MS_DEFAULT } else { millis.min(limits::TIMEOUT_MS_MAX) };
+    Duration::from_millis(u64::from(millis))
+}
+
+fn bytes_of(operation: &Operation) -> usize {
+    match operation {
+        Operation::Command(bytes) | Operation::Read(bytes) => REQUEST_OVERHEAD + bytes.len(),
+        Operation::Barrier => REQUEST_OVERHEAD,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_has_a_default_and_a_maximum() {
+        assert_eq!(timeout_of(0), Duration::from_secs(10));
+        assert_eq!(timeout_of(250), Duration::from_millis(250));
+        assert_eq!(timeout_of(u32::MAX), Duration::from_secs(60));
+    }
+}

@@ -1,0 +1,59 @@
+//! Decides when event streams must end, so that their clients resume on another replica.
+
+use std::time::Duration;
+
+use lockstep_consensus::Standing;
+use lockstep_engine::StateDoubt;
+use tokio::time::Instant;
+
+use crate::ingress::Ingress;
+use crate::runtime::core::CoreHandle;
+use crate::runtime::process::Stage;
+
+/// A stream ends once this replica has been unable to deliver new events for this long.
+const OUTAGE_MAX: Duration = Duration::from_secs(3);
+
+/// The result of the previous checks.
+#[derive(Default)]
+pub(crate) struct StreamHealth {
+    /// The start of the current outage, during which this replica cannot deliver new events.
+    outage_since: Option<Instant>,
+    ignores_leader: bool,
+}
+
+impl StreamHealth {
+    pub const NO_LEADER: &str = "has no leader";
+
+    /// Returns the health for a caller that detects the loss of the leader itself.
+    pub fn ignoring_the_leader() -> Self {
+        StreamHealth { outage_since: None, ignores_leader: true }
+    }
+
+    /// Returns whether this replica can deliver new events, or an error if clients should go elsewhere. The error
+    /// completes a sentence that starts with "this replica".
+    pub fn check(&mut self, ingress: &Ingress, core: &CoreHandle) -> Result<bool, &'static str> {
+        if ingress.process.stage() >= Stage::Draining {
+            return Err("is shutting down");
+        }
+        let status = core.status.borrow();
+        if status.standing == Standing::Removed {
+            return Err("was removed from the service");
+        }
+        if status.divergence.as_ref().is_some_and(|divergence| divergence.state != StateDoubt::Over) {
+            return Err("has halted because its state may be wrong");
+        }
+        let core_idle = Duration::from_micros(ingress.process.clock.now().since(core.last_iteration()));
+        let outages = [
+            (status.leader.is_none() && !self.ignores_leader, Self::NO_LEADER),
+            (status.stall.is_some(), "cannot execute the state machine's code"),
+            (core_idle >= OUTAGE_MAX, "has an unresponsive core thread"),
+            (ingress.response_budget.is_half_used(), "holds too many responses that clients have not read"),
+        ];
+        let Some((_, reason)) = outages.into_iter().find(|(applies, _)| *applies) else {
+            self.outage_since = None;
+            return Ok(true);
+        };
+        let is_over_limit = self.outage_since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MAX;
+        if is_over_limit { Err(reason) } else { Ok(false) }
+    }
+}

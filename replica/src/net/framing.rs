@@ -1,0 +1,108 @@
+//! gRPC message framing for the responses of long-lived streams, with one buffer per message.
+//!
+//! tonic keeps one buffer per stream and direction, which grows to the largest message and never shrinks. A thousand
+//! idle clients that had each written and read one large value would pin gigabytes. Unary calls still use tonic's
+//! framing, because their buffers are freed with the call.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{BufMut, Bytes};
+use futures::stream::{BoxStream, StreamExt};
+use http_body::Frame;
+use prost::Message;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, Response, header};
+use tonic::metadata::GRPC_CONTENT_TYPE;
+
+use crate::net::messages::PREFIX_BYTES;
+
+/// The compression flag of an uncompressed message.
+const UNCOMPRESSED: u8 = 0;
+
+/// The response messages of one stream. An error ends the stream.
+pub(crate) type Responses<M> = BoxStream<'static, Result<M, Status>>;
+
+/// Returns an HTTP response that carries these frames, followed by the gRPC status.
+pub(crate) fn response<M: Message + 'static>(frames: Responses<M>) -> Response<Body> {
+    with_frames(Outgoing { frames: Some(frames), encode: |message| encode(&message) })
+}
+
+/// Like [`response`], for messages that are already encoded.
+pub(crate) fn encoded_response(frames: Responses<Bytes>) -> Response<Body> {
+    let encode = |message: Bytes| {
+        let mut bytes = with_prefix(message.len());
+        bytes.put_slice(&message);
+        bytes.into()
+    };
+    with_frames(Outgoing { frames: Some(frames), encode })
+}
+
+fn with_frames<M: 'static>(body: Outgoing<M>) -> Response<Body> {
+    let mut response = Response::new(Body::new(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
+}
+
+/// The response body.
+struct Outgoing<M> {
+    /// `None` once the status has been sent.
+    frames: Option<Responses<M>>,
+    encode: fn(M) -> Bytes,
+}
+
+impl<M> http_body::Body for Outgoing<M> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(frames) = &mut self.frames else { return Poll::Ready(None) };
+        let status = match ready!(frames.poll_next_unpin(cx)) {
+            Some(Ok(frame)) => return Poll::Ready(Some(Ok(Frame::data((self.encode)(frame))))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        self.frames = None;
+        let mut trailers = HeaderMap::new();
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+    }
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    let mut bytes = with_prefix(message.encoded_len());
+    message.encode(&mut bytes).expect("a vector grows as needed");
+    bytes.into()
+}
+
+/// Returns a buffer that holds the prefix of a message and has room for the message.
+fn with_prefix(length: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.put_u8(UNCOMPRESSED);
+    bytes.put_u32(u32::try_from(length).expect("a frame's length fits in u32"));
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use futures::{FutureExt, stream};
+    use http_body::Body as _;
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn response_ends_with_its_status() {
+        for (frames, code) in [(vec![], Code::Ok), (vec![Err(Status::unavailable("shutting down"))], Code::Unavailable)]
+        {
+            let mut body = response::<()>(stream::iter(frames).boxed()).into_body();
+            let mut next =
+                || poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).now_or_never().expect("the input is ready");
+            let trailers = next().unwrap().unwrap().into_trailers().unwrap();
+            assert_eq!(Status::from_header_map(&trailers).unwrap().code(), code);
+            assert!(next().is_none());
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Incoming peer streams. The server checks the caller's Hello, then passes its messages to the core thread.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::Stream;
+use lockstep_wire::{WireError, v1};
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::net::listen::Caller;
+use crate::runtime::core::{CoreHandle, PeerProcess};
+use crate::runtime::peers::{HelloError, Peers, Remote, convert, dial_back, epochs, hints, prepare};
+use crate::runtime::process::{Process, Running};
+
+/// The timeout for the caller's Hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The implementation of `lockstep.v1.Peer`.
+pub(crate) struct PeerService {
+    pub process: Arc<Process>,
+}
+
+#[tonic::async_trait]
+impl v1::peer_server::Peer for PeerService {
+    type ExchangeStream = Pin<Box<dyn Stream<Item = Result<v1::PeerHello, Status>> + Send>>;
+
+    async fn exchange(
+        &self,
+        request: Request<Streaming<v1::PeerFrame>>,
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let caller = caller_of(&request)?;
+        let mut frames = request.into_inner();
+        let Some(running) = self.process.running() else {
+            return Err(Status::unavailable(self.process.not_running_reason()));
+        };
+        let first = timeout(HELLO_TIMEOUT, frames.message()).await;
+        let Ok(Ok(Some(v1::PeerFrame { hello: Some(hello), messages }))) = first else {
+            return Err(Status::invalid_argument("the first frame must be a Hello and arrive within five seconds"));
+        };
+        let peer = match admit(running, &caller, &hello).await {
+            Ok(peer) => peer,
+            Err(error) => {
+                tracing::warn!(address = %caller.address, %error, "refused an incoming peer stream");
+                self.process.metrics.peer_refused.inc();
+                return Err(error.into());
+            }
+        };
+        let (answers, stream) = mpsc::channel(1);
+        answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
+        if let Some(peer @ PeerProcess { slot: from, .. }) = peer {
+            tracing::debug!(peer = %from, address = %caller.address, "accepted an incoming peer stream");
+            caller.seat.pin();
+            hints::follow(&self.process, &running.peers, &peer, &hello.direct_address);
+            dial_back(&self.process, &running.peers, &hello.peer_address);
+            let receiver = Receiver { peer, core: running.core.clone(), peers: Arc::clone(&running.peers) };
+            let process = Arc::clone(&self.process);
+            running.peers.stream_opened(from);
+            tokio::spawn(async move {
+                let ended = tokio::select! {
+                    ended = receiver.read(messages, &mut frames, &answers) => ended,
+                    () = process.stopped() => Status::unavailable("the replica is shutting down"),
+                };
+                let disconnected = async {
+                    if receiver.peers.stream_closed(from) {
+                        // The core loop may have stopped already.
+                        let _ = receiver.core.peer_disconnected(from).await;
+                    }
+                };
+                // Run both concurrently, because the peer may be gone and the core thread may be busy.
+                let _ = tokio::join!(answers.send(Err(ended)), disconnected);
+            });
+        }
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+    }
+
+    async fn prepare_code(
+        &self,
+        request: Request<v1::PrepareCodeRequest>,
+    ) -> Result<Response<v1::PrepareCodeResponse>, Status> {
+        prepare::serve(&self.process, request.into_inner()).map(Response::new)
+    }
+
+    async fn sync_epochs(&self, request: Request<v1::EpochPage>) -> Result<Response<v1::EpochPage>, Status> {
+        let key = caller_of(&request)?.key;
+        epochs::serve(&self.process, key, request.into_inner()).await.map(Response::new)
+    }
+}
+
+fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
+    request.extensions().get::<Caller>().cloned().ok_or_else(|| Status::internal("the caller is unknown"))
+}
+
+/// Returns the member that sent a Hello, or `None` if this replica dialled itself. The dialling side learns that from
+/// the reply.
+async fn admit(running: &Running, caller: &Caller, hello: &v1::PeerHello) -> Result<Option<PeerProcess>, HelloError> {
+    let Remote::Member(peer) = running.peers.admit(hello, caller.key, &running.core).await? else { return Ok(None) };
+    running.peers.admission.admit_stream(peer.slot, &caller.seat, hello)?;
+    Ok(Some(peer))
+}
+
+/// The receiving side of one accepted stream.
+struct Receiver {
+    peer: PeerProcess,
+    core: CoreHandle,
+    peers: Arc<Peers>,
+}
+
+impl Receiver {
+    /// Passes frames to the core thread until the stream ends. Returns the status to send to the caller.
+    async fn read(
+        &self,
+        first: Vec<v1::PeerMessage>,
+        frames: &mut Streaming<v1::PeerFrame>,
+        answers: &mpsc::Sender<Result<v1::PeerHello, Status>>,
+    ) -> Status {
+        let mut messages = first;
+        loop {
+            if let Err(status) = self.take(messages).await {
+                return status;
+            }
+            let frame = tokio::select! {
+                frame = frames.message() => frame,
+                () = answers.closed() => return Status::cancelled("the stream was closed"),
+            };
+            messages = match frame {
+                Ok(Some(frame)) => frame.messages,
+                Ok(None) => return Status::ok("the stream ended"),
+                Err(status) => {
+                    tracing::debug!(peer = %self.peer.slot, %status, "incoming peer stream ended");
+                    return status;
+                }
+            };
+        }
+    }
+
+    async fn take(&self, messages: Vec<v1::PeerMessage>) -> Result<(), Status> {
+        if messages.is_empty() {
+            return Ok(());
+        }
+        if self.peers.is_superseded(self.peer.slot, self.peer.report.boot) {
+            return Err(Status::aborted("a newer process of the same replica has connected"));
+        }
+        self.peers.check_peer(&self.peer)?;
+        let (limit, actual) = (self.peers.admission.frame_messages_max(), messages.len());
+        if actual > limit {
+            return Err(WireError::TooMany { field: "messages", limit, actual }.into());
+        }
+        let bytes = messages.iter().map(v1::PeerMessage::encoded_len).sum();
+        let decoded = messages.into_iter().map(convert::decode).collect::<Result<Vec<_>, _>>().map_err(|error| {
+            let replica = self.peer.replica;
+            tracing::warn!(peer = %self.peer.slot, %replica, %error, "closing a peer stream after a malformed message");
+            Status::invalid_argument(format!("malformed message: {error}; closing the stream"))
+        })?;
+        let stopped = |_| Status::unavailable("the replica is shutting down");
+        // The stream is not read in the meantime, which keeps its messages and its disconnect in order.
+        self.peers.admission.deliver(&self.core, self.peer.slot, decoded, bytes).await.map_err(stopped)
+    }
+}
