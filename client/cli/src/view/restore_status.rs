@@ -3,18 +3,18 @@
 use lockstep_client::RestoreStatus;
 use serde_json::{Value, json};
 
-use crate::view::{self, Row};
+use crate::view::{self, Row, agreement};
 
 /// Returns the progress of the service's restore, unless it has none or that has finished. In the Byzantine model, it
-/// is the progress that f+1 replicas have reached.
+/// is the progress that f+1 voters have reached.
 pub fn unfinished(rows: &[Row]) -> Option<&RestoreStatus> {
-    let mut reported: Vec<&RestoreStatus> = rows.iter().filter_map(|row| row.restore.as_ref()).collect();
-    reported.sort_by_key(|status| (status.finished, status.parts_done, !status.source.is_empty()));
-    let liars = view::membership(rows)?.configuration.liars_max();
+    view::membership(rows)?;
+    let witnesses = agreement::witnesses(rows);
+    let progress = |status: &RestoreStatus| (status.finished, status.parts_done, !status.source.is_empty());
     // A replica that has just started waits until it has applied the first write of a service that has data.
-    let has_data = |row: &&Row| row.restore.is_none() && row.usage.is_some_and(|usage| usage.state_bytes > 0);
-    let is_contradicted = rows.iter().filter(has_data).count() > liars;
-    reported.into_iter().nth_back(liars).filter(|status| !status.finished && !is_contradicted)
+    let has_data = |row: &Row| row.restore.is_none() && row.usage.is_some_and(|usage| usage.state_bytes > 0);
+    let reached = witnesses.representative(|row| row.restore.as_ref(), |_| (), progress);
+    reached.filter(|status| !status.finished && !witnesses.confirm(has_data))
 }
 
 /// Describes an unfinished restore.

@@ -11,6 +11,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
+use lockstep_client::Witnesses;
 use lockstep_types::Genesis;
 use serde_json::json;
 
@@ -114,12 +115,13 @@ pub fn follow_claim(job: &mut Job, claim: &str, pods: &[Pod]) {
     }
 }
 
-/// Returns true if a replica reports that the import has finished. A Byzantine service needs f+1 of them.
+/// Returns true if a voter reports that the import has finished. A Byzantine service needs f+1 of them.
 fn is_finished(service: &Service, observed: &Observed) -> bool {
     let Some(genesis) = &service.recorded else { return false };
-    let reports = observed.details.reports.values().filter(|report| report.status.service == Some(genesis.service));
-    let finished = reports.filter(|report| report.restore.as_ref().is_some_and(|restore| restore.finished));
-    finished.count() > observed.members(genesis).configuration.liars_max()
+    let reports = || observed.details.reports.values().filter(|report| report.status.service == Some(genesis.service));
+    let report_of = |id| reports().find(|report| report.status.replica == id);
+    let voters = Witnesses::voters(&observed.members(genesis).configuration, report_of);
+    voters.confirm(|report| report.restore.as_ref().is_some_and(|restore| restore.finished))
 }
 
 /// Returns the state of the restore, and the change to its Job.

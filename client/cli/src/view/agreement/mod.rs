@@ -1,4 +1,4 @@
-//! Reduces the statuses of a Byzantine service to what f+1 replicas agree on. At least one of those is correct.
+//! Reduces the statuses of a Byzantine service to what f+1 voters agree on. At least one of those is correct.
 //!
 //! [`reconcile`] replaces what each replica says about the service as a whole, so that the commands can read any row.
 //! What a replica says about itself stays. Statuses are not signed, so a replica is known only by its address.
@@ -27,8 +27,9 @@ pub fn is_byzantine(rows: &[Row]) -> bool {
 /// Returns the number of replicas that may lie, according to the most widely reported membership and the credentials.
 pub fn liars_max(rows: &[Row]) -> usize {
     let least = rows.iter().map(|row| row.known_liars_max).fold(1, usize::max);
+    let commonest = tally(configurations(rows)).into_iter().max_by_key(|(_, count)| *count);
     match is_byzantine(rows) {
-        true => most_common(configurations(rows)).map_or(least, |(members, _)| members.liars_max().max(least)),
+        true => commonest.map_or(least, |(members, _)| members.liars_max().max(least)),
         false => 0,
     }
 }
@@ -134,7 +135,7 @@ pub fn describe_shortage(rows: &[Row]) -> String {
     format!("the membership is unconfirmed: too few replicas report the same one (reachable: {reachable})")
 }
 
-/// Returns the highest head that f+1 replicas have reached.
+/// Returns the highest head that f+1 voters have reached.
 pub fn head(rows: &[Row]) -> Option<Height> {
     witnesses(rows).reach(|row| Some(row.status()?.head))
 }
@@ -145,17 +146,14 @@ pub fn is_ready(rows: &[Row]) -> bool {
 }
 
 /// Returns the witnesses among reconciled rows. In the crash model, any one replica is believed.
+///
+/// The membership of such rows is the true one, and so is its f, because [`membership`] has applied [`liars_max`].
 pub fn witnesses(rows: &[Row]) -> Witnesses<'_, Row> {
     witnesses_of(rows, view::membership(rows).filter(|_| is_byzantine(rows)).map(|it| &it.configuration))
 }
 
 fn witnesses_of<'a>(rows: &'a [Row], configuration: Option<&Configuration>) -> Witnesses<'a, Row> {
     configuration.map_or_else(|| Witnesses::assuming(liars_max(rows), rows), |known| voters(rows, known))
-}
-
-/// Returns the item that occurs most often, and its count.
-fn most_common<T: PartialEq>(items: impl Iterator<Item = T>) -> Option<(T, usize)> {
-    tally(items).into_iter().max_by_key(|(_, count)| *count)
 }
 
 fn tally<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<(T, usize)> {
