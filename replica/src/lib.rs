@@ -45,17 +45,17 @@
 //! connection, the requests per stream and the memory that clients hold. A request that one of these limits rejects
 //! has not reached any log.
 
-mod api;
 pub mod args;
+
+mod api;
+mod clock;
+mod error;
 mod ingress;
+mod metrics;
 mod net;
 mod runtime;
 mod startup;
 mod threads;
-
-mod clock;
-mod error;
-mod metrics;
 
 use std::process::ExitCode;
 

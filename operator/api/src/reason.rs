@@ -68,7 +68,8 @@ reasons! {
         TokenMalformed: "The admin token Secret holds no valid token."
             => "Delete the Secret and the pods.",
         PodsStuck: "Pods cannot start, for example because the image cannot be pulled, or do not terminate."
-            => "Follow the message. Force-delete the pod if its node is lost.",
+            => "Follow the message. For a [lost node](../operations/manage.md#recover-from-a-lost-node), delete \
+                the Node object.",
         PodsRejected: "The API server rejects a pod or a claim, for example because of a ResourceQuota or a policy."
             => "Change the resource or the policy. The operator retries within a minute.",
         ForeignPods: "Pods that are not replicas have the replicas' labels."

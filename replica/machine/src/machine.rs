@@ -198,7 +198,7 @@ pub struct Unavailable(pub String);
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MachineError {
     /// This release has no built-in machine of that name.
-    #[error("unknown built-in state machine {name:?}; this release has KeyValue")]
+    #[error("unknown built-in state machine {name:?}; it may need a later release")]
     Unknown {
         /// The name given.
         name: String,

@@ -14,7 +14,7 @@ use lockstep_proof::{Encoding, endorse};
 use lockstep_types::{Digest, Height};
 use lockstep_wire::limits::HOLD_BLOCKS;
 use lockstep_wire::v1;
-use tokio::sync::mpsc;
+use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::ingress::Ingress;
 use crate::net::budget::Exhausted;
 use crate::net::framing;
-use crate::runtime::core::Control;
+use crate::runtime::core::CoreStopped;
 use crate::runtime::process::{Running, Stage};
 use crate::threads::blocking;
 
@@ -48,10 +48,9 @@ impl v1::backup_server::Backup for BackupService {
     ) -> Result<Response<Self::ReadSnapshotStream>, Status> {
         let (metadata, _, mut requests) = request.into_parts();
         self.ingress.token.authorize(&metadata).await?;
-        let running = self.ingress.running()?;
+        let running = self.ingress.for_admin()?;
         let first = next(&mut requests).await?.ok_or_else(|| Status::invalid_argument("the call has no request"))?;
-        let pin = running.core.ask(|reply| Control::Pin(Height::new(first.min_height), reply)).await;
-        let pin = pin.map_err(|_| stopping())?.map_err(refused)?;
+        let pin = running.core.pin(Height::new(first.min_height)).await?.map_err(refused)?;
         let (genesis, manifest) = (running.genesis.encode().into(), pin.manifest().encode());
         let signature =
             self.ingress.process.key.get().map(|key| endorse(running.genesis.service, &**key, Digest::of(&manifest)));
@@ -64,34 +63,40 @@ impl v1::backup_server::Backup for BackupService {
         let chunks = futures::stream::poll_fn(move |cx| queue.poll_recv(cx))
             .map(|chunk| Ok(v1::ReadSnapshotResponse { chunk, ..Default::default() }));
         let error = futures::stream::once(task)
-            .filter_map(|ended| std::future::ready(ended.unwrap_or_else(|_| Err(stopping())).err().map(Err)));
+            .filter_map(|ended| std::future::ready(ended.unwrap_or_else(|_| Err(CoreStopped.into())).err().map(Err)));
         Ok(Response::new(futures::stream::iter([Ok(description)]).chain(chunks).chain(error).boxed()))
     }
 
     async fn read_log(&self, request: Request<v1::ReadLogRequest>) -> Result<Response<v1::ReadLogResponse>, Status> {
         self.ingress.token.authorize(request.metadata()).await?;
-        let running = self.ingress.running()?;
-        hold_blocks(running, request.metadata())?;
-        // One page at a time bounds both the memory and the time that the core thread spends on reading.
-        let _turn = self.ingress.block_reads.acquire().await;
-        if self.ingress.response_budget.is_half_used() {
-            return Err(Exhausted.into());
-        }
-        let page = running.core.ask(|reply| Control::Committed(Height::new(request.get_ref().after), reply)).await;
-        let page = page.map_err(|_| stopping())?.map_err(refused)?;
+        let running = self.ingress.for_admin()?;
+        let _turn = turn_to_read(&self.ingress, running, request.metadata()).await?;
+        let page = running.core.committed(Height::new(request.get_ref().after)).await?.map_err(refused)?;
         let blocks = page.blocks.iter().map(|block| block.encode_parts().concat().into()).collect();
         Ok(Response::new(v1::ReadLogResponse { blocks, base: page.base.get(), committed: page.committed.get() }))
     }
 }
 
+/// Waits until an authorized call may read a page of blocks. One page at a time bounds both the memory and the time
+/// that the core thread spends on reading.
+pub(super) async fn turn_to_read<'a>(
+    ingress: &'a Ingress,
+    running: &Running,
+    metadata: &MetadataMap,
+) -> Result<SemaphorePermit<'a>, Status> {
+    hold_blocks(running, metadata)?;
+    let turn = ingress.block_reads.acquire().await.expect("the semaphore is never closed");
+    if ingress.response_budget.is_half_used() { Err(Exhausted.into()) } else { Ok(turn) }
+}
+
 /// Passes on the [`HOLD_BLOCKS`] of an authorized call.
-pub(crate) fn hold_blocks(running: &Running, metadata: &MetadataMap) -> Result<(), Status> {
+fn hold_blocks(running: &Running, metadata: &MetadataMap) -> Result<(), Status> {
     let Some(value) = metadata.get(HOLD_BLOCKS) else { return Ok(()) };
     let numbers: Option<Vec<u64>> = value.to_str().unwrap_or_default().split(' ').map(|it| it.parse().ok()).collect();
     let Some(&[reader, height, seconds]) = numbers.as_deref() else {
         return Err(Status::invalid_argument(format!("{HOLD_BLOCKS} must be three numbers")));
     };
-    running.core.control.send(Control::Hold { reader, height: Height::new(height), seconds }).map_err(|_| stopping())
+    Ok(running.core.hold(reader, Height::new(height), seconds)?)
 }
 
 /// The task of one `ReadSnapshot` call.
@@ -106,7 +111,7 @@ impl Reader {
         tokio::select! {
             result = self.serve(requests) => result,
             () = self.chunks.closed() => Ok(()),
-            () = self.ingress.process.reached(Stage::Draining) => Err(stopping()),
+            () = self.ingress.process.reached(Stage::Draining) => Err(CoreStopped.into()),
         }
     }
 
@@ -137,8 +142,7 @@ impl Reader {
         read.map_err(|error| {
             let status = Status::data_loss(error.to_string());
             if let Some(running) = self.ingress.process.running() {
-                // The core loop is gone only if the process is exiting.
-                let _ = running.core.control.send(Control::PinnedReadFailed(digest, Box::new(error)));
+                running.core.repair(digest, error);
             }
             status
         })
@@ -151,10 +155,6 @@ async fn next(requests: &mut Streaming<v1::ReadSnapshotRequest>) -> Result<Optio
 
 fn idle() -> Status {
     Status::deadline_exceeded(format!("the call was idle for {IDLE_TIMEOUT:?}"))
-}
-
-fn stopping() -> Status {
-    Status::unavailable("this replica is shutting down; try another replica")
 }
 
 fn refused(refusal: BackupRefusal) -> Status {

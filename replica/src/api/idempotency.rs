@@ -10,7 +10,7 @@ static HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The reason why a key is invalid. The request is then refused, because its sender relies on the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub(crate) enum KeyError {
+pub(super) enum KeyError {
     #[error("the request has more than one idempotency key")]
     Repeated,
     #[error("an idempotency key must be 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters, without spaces")]
@@ -26,7 +26,7 @@ impl From<KeyError> for Status {
 }
 
 /// Returns the request's idempotency key, if it has one. `"abc"`, the form in the IETF draft, is the same key as `abc`.
-pub(crate) fn key(headers: &HeaderMap) -> Result<Option<Bytes>, KeyError> {
+pub(super) fn key(headers: &HeaderMap) -> Result<Option<Bytes>, KeyError> {
     let mut values = headers.get_all(&HEADER).into_iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {

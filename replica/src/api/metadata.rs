@@ -10,12 +10,12 @@ use tonic::metadata::MetadataValue;
 use crate::ingress;
 
 /// The metadata key for the caller's request id. Errors echo it.
-pub(crate) const REQUEST_ID: &str = "x-request-id";
+pub(super) const REQUEST_ID: &str = "x-request-id";
 /// The length limit of a request id. Longer ids are ignored.
 const REQUEST_ID_MAX: usize = 128;
 
 /// Returns the caller's request id: the trace id of a W3C `traceparent`, or else a printable `x-request-id`.
-pub(crate) fn request_id(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn request_id(headers: &HeaderMap) -> Option<&str> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let printable =
         |id: &&str| (1..=REQUEST_ID_MAX).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
@@ -32,7 +32,7 @@ fn trace_id(traceparent: &str) -> Option<&str> {
 }
 
 /// Adds the caller's request id to an error.
-pub(crate) fn with_request_id(id: Option<&str>, mut status: Status) -> Status {
+pub(super) fn with_request_id(id: Option<&str>, mut status: Status) -> Status {
     if let Some(id) = id.and_then(|id| MetadataValue::try_from(id).ok()) {
         status.metadata_mut().insert(REQUEST_ID, id);
     }
@@ -40,13 +40,13 @@ pub(crate) fn with_request_id(id: Option<&str>, mut status: Status) -> Status {
 }
 
 /// Returns the timeout of a call whose request has no field for one.
-pub(crate) fn timeout(headers: &HeaderMap) -> Duration {
+pub(super) fn timeout(headers: &HeaderMap) -> Duration {
     let longest = Duration::from_millis(u64::from(limits::TIMEOUT_MS_MAX));
     grpc_timeout(headers).map_or_else(|| ingress::timeout_of(0), |timeout| timeout.min(longest))
 }
 
 /// Parses the `grpc-timeout` header. Returns `None` if it is missing or malformed.
-pub(crate) fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+pub(super) fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     // The gRPC specification allows at most eight digits.

@@ -12,8 +12,9 @@ use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::backup;
+use crate::ingress::access::Access;
 use crate::ingress::{Ingress, frames};
-use crate::net::budget::{Account, Exhausted};
+use crate::net::budget::Account;
 use crate::net::framing;
 use crate::net::messages::Messages;
 use crate::runtime::peers::{self, ByzantinePeers};
@@ -31,16 +32,18 @@ impl ByzantineService {
     /// Serves `Submit` in place of the generated server. [`framing`] explains why.
     pub fn serve_submit(
         &self,
-        headers: &http::HeaderMap,
+        call: &http::Request<Body>,
         requests: Messages,
         account: &Account,
     ) -> http::Response<Body> {
-        let accepts_quorum = headers.get(ACCEPT_QUORUM).is_some_and(|value| value == "true");
-        framing::response(frames::serve(Arc::clone(&self.ingress), requests, account, accepts_quorum))
+        let accepts_quorum = call.headers().get(ACCEPT_QUORUM).is_some_and(|value| value == "true");
+        let access = Access::of(call.extensions());
+        frames::serve(Arc::clone(&self.ingress), access, requests, account, accepts_quorum)
+            .map_or_else(Status::into_http, framing::response)
     }
 
     fn running(&self) -> Result<(&Running, &ByzantinePeers), Status> {
-        let running = self.ingress.running()?;
+        let running = self.ingress.for_admin()?;
         let crash_model = || Status::failed_precondition("this service has the crash fault model and signs nothing");
         Ok((running, running.peers.byzantine().ok_or_else(crash_model)?))
     }
@@ -74,14 +77,8 @@ impl v1::byzantine_server::Byzantine for ByzantineService {
     ) -> Result<Response<v1::GetBlocksResponse>, Status> {
         self.ingress.token.authorize(request.metadata()).await?;
         let (running, _) = self.running()?;
-        backup::hold_blocks(running, request.metadata())?;
-        // One page at a time bounds both the memory and the time that the core thread spends on reading.
-        let _turn = self.ingress.block_reads.acquire().await;
-        if self.ingress.response_budget.is_half_used() {
-            return Err(Exhausted.into());
-        }
-        let page = running.core.blocks(Height::new(request.get_ref().after)).await;
-        let page = page.map_err(|_| Status::unavailable("this replica is shutting down; try another replica"))?;
+        let _turn = backup::turn_to_read(&self.ingress, running, request.metadata()).await?;
+        let page = running.core.blocks(Height::new(request.get_ref().after)).await?;
         let blocks = page.blocks.iter().map(Encoding::encode).collect();
         Ok(Response::new(v1::GetBlocksResponse { blocks, base: page.base.get(), head: page.head.get() }))
     }

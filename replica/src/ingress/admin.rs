@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use lockstep_consensus::Reject;
 use lockstep_engine::Operation;
 use lockstep_machine::MachineView;
-use lockstep_types::{Command, Outcome};
+use lockstep_types::{Change, Command, Epoch, Height, Outcome};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -35,9 +36,14 @@ impl<'a> Admin<'a> {
         self.0.current_view(timeout).await.map_err(status)
     }
 
+    /// Proposes a membership change, and returns the height of its block.
+    pub async fn change(self, change: Change, expected: Epoch) -> Result<Result<Height, Reject>, Status> {
+        Ok(self.0.queue.change(&self.0.for_admin()?.core, change, expected).await?)
+    }
+
     /// Commits a command. It is resent if the leader changes, so it must be safe to repeat.
     pub async fn commit(self, command: &Command, timeout: Duration) -> Result<Outcome, Status> {
-        self.0.running()?;
+        self.0.for_admin()?;
         self.0.submit(Operation::Command(command.encode()), timeout, None).await.map_err(status)
     }
 }

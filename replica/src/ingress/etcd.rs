@@ -42,7 +42,7 @@ const ATTEMPT_TIMEOUT: Micros = 2_000_000;
 /// The longest pause before a session repeats an attempt that was refused.
 const BACKOFF_MAX: Micros = 50_000;
 
-/// The handle of the task.
+/// The entry for etcd's requests. It holds the handle of the task that executes the writes.
 pub(crate) struct EtcdRequests {
     ingress: Arc<Ingress>,
     writes: mpsc::UnboundedSender<Write>,

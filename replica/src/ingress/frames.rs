@@ -11,18 +11,20 @@ use bytes::Bytes;
 use futures::StreamExt;
 use lockstep_consensus::Moment;
 use lockstep_proof::{Frame, Verified};
+use lockstep_tls::Role;
 use lockstep_wire::v1::submit_response::{Hint, Result as Answer};
 use lockstep_wire::v1::{SubmitRequest, SubmitResponse};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tonic::Status;
 
+use crate::ingress::access::Access;
 use crate::ingress::slots::Slots;
 use crate::ingress::stream::OpenStream;
 use crate::ingress::{Ingress, restoring, timeout_of};
 use crate::net::budget::Account;
 use crate::net::framing::Responses;
 use crate::net::messages::{Message, Messages};
-use crate::runtime::core::{ClientFrame, FrameAnswer, FrameReplyTo, FrameSink};
+use crate::runtime::core::{ClientFrame, CoreStopped, FrameAnswer, FrameReplyTo, FrameSink};
 use crate::runtime::process::Stage;
 
 /// The most frames of one stream that are verified together.
@@ -35,10 +37,12 @@ const _: () = assert!(lockstep_proof::FRAME_BYTES_MAX <= PENDING_BYTES_MAX);
 /// Starts a task that reads frames, and returns the stream of responses.
 pub(crate) fn serve(
     ingress: Arc<Ingress>,
+    access: &Access,
     requests: Messages,
     account: &Account,
     accepts_quorum: bool,
-) -> Responses<SubmitResponse> {
+) -> Result<Responses<SubmitResponse>, Status> {
+    access.check_all_keys(Role::Write)?;
     let (sender, answers) = mpsc::unbounded_channel();
     let (end, ended) = oneshot::channel();
     let slots = Arc::new(Slots::new(ingress.process.args.max_stream_requests, account));
@@ -62,11 +66,7 @@ pub(crate) fn serve(
         }
     });
     let writer = Writer { answers, ended: Some(ended), slots, sending: 0, ready: VecDeque::new(), _open: open };
-    Box::pin(futures::stream::unfold(writer, |mut writer| async move { Some((writer.next().await?, writer)) }))
-}
-
-fn stopping() -> Status {
-    Status::unavailable("this replica is shutting down; try another replica")
+    Ok(Box::pin(futures::stream::unfold(writer, |mut writer| async move { Some((writer.next().await?, writer)) })))
 }
 
 /// The request half of a stream.
@@ -93,7 +93,7 @@ impl Reader {
             let batch = tokio::select! {
                 batch = batches.next() => batch,
                 () = self.sink.answers.closed() => None,
-                () = &mut draining => return Err(stopping()),
+                () = &mut draining => return Err(CoreStopped.into()),
             };
             let Some(batch) = batch else { return Ok(()) };
             self.take(batch.into_iter().collect::<Result<_, _>>()?).await?;
@@ -168,7 +168,7 @@ impl Reader {
         if self.batch.is_empty() {
             return Ok(());
         }
-        self.ingress.queue.frames(std::mem::take(&mut self.batch)).await.map_err(|_| stopping())
+        self.ingress.queue.frames(std::mem::take(&mut self.batch)).await.map_err(Status::from)
     }
 }
 

@@ -1,7 +1,8 @@
 //! The one way from an API to the engine.
 //!
 //! [`Ingress`] owns the queue into the core thread and keeps it private. Each entry below checks that the replica
-//! accepts requests, authorizes the caller and charges the memory, so a front end only translates.
+//! accepts requests, authorizes the caller and charges the request to the queue. The bytes of a connection are charged
+//! as they arrive and leave.
 //!
 //! | Entry | Carries | Authorized by |
 //! |---|---|---|
@@ -12,8 +13,8 @@
 //! | [`admin`] | The commands of admin calls | An admin certificate or the [`token`] |
 //! | [`watch`] | A stream of events | The certificate's role |
 //!
-//! A front end that reads this replica's state or log directly, as etcd's watches and backups do, checks the caller
-//! itself.
+//! A call that submits nothing checks its caller in its front end: bootstrap, leadership transfer, backups, and etcd's
+//! watches and lookups of leases.
 
 pub mod access;
 pub mod admin;
@@ -118,7 +119,7 @@ impl Ingress {
     }
 
     /// Returns the running replica on behalf of an admin call.
-    pub fn running(&self) -> Result<&Running, Status> {
+    pub fn for_admin(&self) -> Result<&Running, Status> {
         self.check_running(None).map_err(errors::status)
     }
 

@@ -21,7 +21,7 @@ use crate::ingress::{self, Ingress, Unprepared, unsigned};
 use crate::net::budget::Account;
 use crate::net::framing::Responses;
 use crate::net::messages::{Message, Messages};
-use crate::runtime::core::{ClientRequest, ReplyTo, Sink};
+use crate::runtime::core::{ClientRequest, CoreStopped, ReplyTo, Sink};
 use crate::runtime::process::Stage;
 
 /// The responses for which an idle stream keeps room.
@@ -102,7 +102,7 @@ impl Reader {
                 frame = requests.next() => frame,
                 () = self.sink.answers.closed() => return,
                 () = &mut draining => {
-                    let _ = end.send(Status::unavailable("this replica is shutting down; try another replica"));
+                    let _ = end.send(CoreStopped.into());
                     return;
                 }
             };
@@ -203,9 +203,8 @@ impl Reader {
         if requests.is_empty() {
             return Ok(());
         }
-        let stopping = || Status::unavailable("this replica is shutting down; try another replica");
         let (requests, bytes) = (std::mem::take(requests), std::mem::take(bytes));
-        self.ingress.queue.requests(requests, bytes).await.map_err(|_| stopping())
+        self.ingress.queue.requests(requests, bytes).await.map_err(Status::from)
     }
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
 use lockstep_machine::{MachineView, Transaction};
-use lockstep_types::MachineEvent;
+use lockstep_tls::Role;
+use lockstep_types::{FailureCode, MachineEvent};
 use lockstep_wire::Refusal;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -82,7 +83,10 @@ impl Watch {
         after: Option<u64>,
         prefix: String,
     ) -> Result<Watch, WatchError> {
-        access.check_events().map_err(|denial| WatchError::Denied(denial.into()))?;
+        access.check_all_keys(Role::Read).map_err(|denial| WatchError::Denied(denial.into()))?;
+        if ingress.process.args.is_byzantine() {
+            return Err(WatchError::Denied(FailureCode::NotAuthorized.into()));
+        }
         let core = ingress.check_accepting(None).map_err(WatchError::Refused)?.core.clone();
         let _permit = Arc::clone(&ingress.watchers).try_acquire_owned().map_err(|_| WatchError::TooManyWatchers)?;
         ingress.process.metrics.machine.watchers.inc();

@@ -261,7 +261,7 @@ impl Process {
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
-        // Only a start that has failed can have taken the queue, and the process is then exiting.
+        // Without the queue, the engine has started already, or it has failed to and the process is exiting.
         let Some(clients) = self.clients.lock().unwrap_or_else(PoisonError::into_inner).take() else { return Ok(()) };
         let conduct = Conduct::of(&self.args, self.key.get(), identity)?;
         let (peers, core, threads) = blocking(move || {

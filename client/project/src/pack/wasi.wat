@@ -1,5 +1,5 @@
 ;; The part of WASI preview 1 that Go's runtime needs, without access to anything outside the instance.
-;; pack.rs adds the other functions that a program imports, and wraps all of them in a module.
+;; mod.rs adds the other functions that a program imports, and wraps all of them in a module.
 
 (import "env" "memory" (memory 0))
 (import "lockstep:machine/host@0.1.0" "log" (func $log (param i32 i32)))

@@ -55,7 +55,7 @@ use lockstep_types::{Genesis, Height, Slot, SnapshotRef, planted};
 
 pub(crate) use startup::read_all_manifests;
 
-use crate::consensus::ConsensusView;
+use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::damage::Damage;
 use crate::snapshot_files::manifest::Manifest;
 use crate::snapshot_files::{MachineSpec, SnapshotError};
@@ -299,8 +299,13 @@ impl Snapshots {
         }
     }
 
+    /// Starts to fetch a snapshot on one peer's word, which only the crash model may do.
+    pub fn fetch_offered(&mut self, from: Slot, snapshot: SnapshotRef, _: &CrashConsensus) {
+        self.fetch(from, snapshot);
+    }
+
     /// Starts to fetch a snapshot from `from` and from every other peer that has announced it.
-    pub fn fetch(&mut self, from: Slot, snapshot: SnapshotRef) {
+    fn fetch(&mut self, from: Slot, snapshot: SnapshotRef) {
         let others = self.announcements.holders(snapshot).filter(|slot| *slot != from);
         self.fetcher.start(snapshot, self.spec.genesis.service, [from].into_iter().chain(others));
     }

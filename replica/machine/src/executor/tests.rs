@@ -17,7 +17,7 @@ fn bytes(text: &'static str) -> Bytes {
 fn unknown_machine_is_an_error() {
     let genesis = Genesis { machine: "Abacus".into(), ..genesis(1, 1) };
     let error = Executor::new(&genesis).expect_err("there is no such machine");
-    assert_eq!(error.to_string(), "unknown built-in state machine \"Abacus\"; this release has KeyValue");
+    assert_eq!(error.to_string(), "unknown built-in state machine \"Abacus\"; it may need a later release");
 }
 
 #[test]

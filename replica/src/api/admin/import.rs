@@ -23,7 +23,7 @@ pub(super) async fn import(
     admin: Admin<'_>,
     requests: Streaming<v1::ImportRequest>,
 ) -> Result<v1::ImportResponse, Status> {
-    let running = admin.ingress().running()?;
+    let running = admin.ingress().for_admin()?;
     // The steps are held in memory, like an upload of code.
     let Ok(_permit) = admin.ingress().uploads.try_acquire() else {
         return Err(Status::resource_exhausted("this replica is receiving another upload; retry when it has ended"));

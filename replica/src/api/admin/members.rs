@@ -9,11 +9,11 @@ use lockstep_consensus::{ChangeRefusal, Reject};
 use lockstep_engine::MembershipStatus;
 use lockstep_types::{Change, ChangeError, Epoch, Slot};
 use lockstep_wire::{Membership, convert, v1};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use crate::runtime::core::Control;
+use crate::ingress::admin::Admin;
+use crate::runtime::core::CoreStopped;
 use crate::runtime::process::Running;
 
 /// The time that a call waits for its change to settle.
@@ -24,19 +24,17 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// This replica is not the leader, the change is not allowed, or it does not settle in time.
 pub(super) async fn change(
+    admin: Admin<'_>,
     running: &Running,
     request: v1::ChangeMembersRequest,
 ) -> Result<v1::ChangeMembersResponse, Status> {
     let (change, expected) = decode(request)?;
     let until = Instant::now() + CHANGE_TIMEOUT;
     let mut status = running.core.status.clone();
-    let stopping = || Status::unavailable("the replica is shutting down");
     if let Some(response) = settled_response(&running.core.fresh_status().await.membership, &change) {
         return Ok(response);
     }
-    let (reply, answer) = oneshot::channel();
-    running.core.control.send(Control::Change(change, expected, reply)).map_err(|_| stopping())?;
-    match answer.await.map_err(|_| stopping())? {
+    match admin.change(change, expected).await? {
         Ok(height) => tracing::info!(%height, %change, "proposed a membership change"),
         // An earlier call already proposed the same change. Wait for it to settle.
         Err(_) if running.core.fresh_status().await.membership.newest.holds(&change) => {}
@@ -47,7 +45,7 @@ pub(super) async fn change(
             if let Some(response) = settled_response(&status.borrow_and_update().membership, &change) {
                 return Ok(response);
             }
-            status.changed().await.map_err(|_| stopping())?;
+            status.changed().await.map_err(|_| CoreStopped)?;
         }
     };
     timeout_at(until, settled).await.unwrap_or_else(|_| {

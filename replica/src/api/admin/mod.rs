@@ -63,9 +63,17 @@ impl AdminService {
         )))
     }
 
+    /// Returns the running replica for a call that only the leader can serve.
+    fn running(&self) -> Result<&Running, Status> {
+        let process = &self.ingress.process;
+        process
+            .running()
+            .ok_or_else(|| Status::unavailable(format!("{}; ask the leader", process.not_running_reason())))
+    }
+
     /// Returns the running replica, if its service runs uploaded code.
     fn running_code(&self) -> Result<&Running, Status> {
-        let running = self.ingress.running()?;
+        let running = self.ingress.for_admin()?;
         restoring::check_restored(&self.ingress, running).map_err(errors::status)?;
         if running.wasm.is_none() {
             return Err(Status::failed_precondition(format!(
@@ -260,10 +268,7 @@ impl v1::admin_server::Admin for AdminService {
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> Result<Response<v1::HandOverResponse>, Status> {
         self.authorize(request.metadata()).await?;
-        let Some(running) = self.ingress.process.running() else {
-            return Err(Status::unavailable(format!("{}; ask the leader", self.ingress.process.not_running_reason())));
-        };
-        self.transfer_leadership(running, &request.into_inner().target).await.map(Response::new)
+        self.transfer_leadership(self.running()?, &request.into_inner().target).await.map(Response::new)
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
@@ -280,11 +285,8 @@ impl v1::admin_server::Admin for AdminService {
         &self,
         request: Request<v1::ChangeMembersRequest>,
     ) -> Result<Response<v1::ChangeMembersResponse>, Status> {
-        Admin::authorize(&self.ingress, request.metadata()).await?;
-        let Some(running) = self.ingress.process.running() else {
-            return Err(Status::unavailable(format!("{}; ask the leader", self.ingress.process.not_running_reason())));
-        };
-        members::change(running, request.into_inner()).await.map(Response::new)
+        let admin = Admin::authorize(&self.ingress, request.metadata()).await?;
+        members::change(admin, self.running()?, request.into_inner()).await.map(Response::new)
     }
 
     async fn suggest_peers(

@@ -12,7 +12,7 @@ const ALL_KEYS: KeyRange<'static> = KeyRange { key: &[0], end: &[0] };
 
 impl Call {
     pub(super) async fn status(&self) -> Result<pb::StatusResponse, Status> {
-        let head = self.api.inspect(|state| View::Live(state.store()).head()).await?;
+        let head = self.api.head().await?;
         let status = self.api.running()?.core.fresh_status().await;
         let member = |slot| status.members.iter().find(|member| member.slot == slot);
         let leader = status.leader.and_then(member).map(|member| member_id(member.replica));
@@ -42,7 +42,7 @@ impl Call {
                 "lockstep: there are no alarms to raise; a full store accepts writes again after a compaction",
             ));
         }
-        let head = self.api.inspect(|state| View::Live(state.store()).head()).await?;
+        let head = self.api.head().await?;
         Ok(pb::AlarmResponse { header: self.api.header(head.revision), alarms: Vec::new() })
     }
 

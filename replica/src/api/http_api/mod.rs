@@ -216,7 +216,7 @@ fn wrong_route(status: StatusCode, code: &'static str, problem: &str) -> ApiErro
     ApiError::new(status, code, format!("{problem}; the routes are {routes}"))
 }
 
-fn response(status: StatusCode, content_type: &'static str, bytes: Bytes) -> Response<Body> {
+pub(super) fn response(status: StatusCode, content_type: &'static str, bytes: Bytes) -> Response<Body> {
     let length = HeaderValue::from(bytes.len());
     let mut response = Response::new(Body::new(axum::body::Body::from(bytes)));
     *response.status_mut() = status;

@@ -235,7 +235,7 @@ impl Router {
                 let served = self.etcd.serve_grpc(request.into_parts().0, messages, account);
                 return Ok(served.await.unwrap_or_else(Status::into_http));
             }
-            Target::Submit => return Ok(self.frames.serve_submit(request.headers(), messages, account)),
+            Target::Submit => return Ok(self.frames.serve_submit(&request, messages, account)),
             Target::Exchange => return Ok(self.streams.stream(&request, messages, account)),
             Target::Watch => {
                 return Ok(Box::pin(self.watches.serve_watch(request.into_parts().0.extensions, messages)).await);

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{Access, Denial, Need, is_limited, keys};
 
-/// An encoded request that its caller may make. The ingress takes no other.
+/// An encoded request whose content its caller's certificate permits. The ingress takes no other.
 #[derive(Clone)]
 pub(crate) struct Authorized {
     pub(in crate::ingress) body: Bytes,

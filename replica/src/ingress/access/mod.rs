@@ -1,4 +1,4 @@
-//! Authorization on the client port (`docs/reference/roles.md`). Every decision for gRPC and HTTP is made here.
+//! Authorization on the client port (`docs/reference/roles.md`).
 //!
 //! | Module | Decides |
 //! |---|---|
@@ -97,9 +97,9 @@ impl Access {
         self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check_request(Role::Write, body)))
     }
 
-    /// Checks a stream of events, which can contain any data.
-    pub(super) fn check_events(&self) -> Result<(), Denial> {
-        self.require(Need::AllKeys(Role::Read))
+    /// Checks a stream of events or of signed frames, which can concern any key.
+    pub(super) fn check_all_keys(&self, role: Role) -> Result<(), Denial> {
+        self.require(Need::AllKeys(role))
     }
 
     fn require(&self, need: Need) -> Result<(), Denial> {

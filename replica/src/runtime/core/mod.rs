@@ -262,6 +262,7 @@ impl<D: Disk> Core<D> {
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
                 Control::Change(change, expected, reply) => {
+                    // The ingress admits no such call in the Byzantine model.
                     self.engine.change(now, change, expected).map(|proposed| reply.send(proposed));
                 }
                 Control::CheckPeer(peer, reply) => {

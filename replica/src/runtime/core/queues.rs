@@ -176,7 +176,7 @@ pub(crate) struct Sink {
 /// A handle for sending events to the core thread. It is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct CoreHandle {
-    pub control: mpsc::UnboundedSender<Control>,
+    pub(in crate::runtime) control: mpsc::UnboundedSender<Control>,
     peers: mpsc::Sender<FromPeer>,
     peer_bytes: Arc<Semaphore>,
     peer_limit: usize,
@@ -196,6 +196,12 @@ pub(crate) struct CoreHandle {
 /// The core loop has stopped, so the process is about to exit.
 #[derive(Debug)]
 pub(crate) struct CoreStopped;
+
+impl From<CoreStopped> for tonic::Status {
+    fn from(_: CoreStopped) -> Self {
+        tonic::Status::unavailable("this replica is shutting down; try another replica")
+    }
+}
 
 impl CoreHandle {
     /// Queues a peer's messages. Waits while the queue is full.
@@ -271,8 +277,28 @@ impl CoreHandle {
         self.ask(|reply| Control::Blocks(after, reply)).await
     }
 
+    /// Reads about a megabyte of the committed blocks above a height.
+    pub async fn committed(&self, after: Height) -> Result<Result<CommittedBlocks, BackupRefusal>, CoreStopped> {
+        self.ask(|reply| Control::Committed(after, reply)).await
+    }
+
+    /// Pins the newest agreed snapshot, unless it is below `least`.
+    pub async fn pin(&self, least: Height) -> Result<Result<SnapshotPin, BackupRefusal>, CoreStopped> {
+        self.ask(|reply| Control::Pin(least, reply)).await
+    }
+
+    /// Keeps the blocks above a height for an archiver.
+    pub fn hold(&self, reader: u64, height: Height, seconds: u64) -> Result<(), CoreStopped> {
+        self.control.send(Control::Hold { reader, height, seconds }).map_err(|_| CoreStopped)
+    }
+
+    /// Has an unreadable chunk of a pinned snapshot repaired, unless the process is exiting.
+    pub fn repair(&self, chunk: Digest, error: SnapshotError) {
+        let _ = self.control.send(Control::PinnedReadFailed(chunk, Box::new(error)));
+    }
+
     /// Sends a control event that has a reply, and waits for the reply.
-    pub async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Control) -> Result<T, CoreStopped> {
+    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Control) -> Result<T, CoreStopped> {
         let (reply, answer) = oneshot::channel();
         self.control.send(question(reply)).map_err(|_| CoreStopped)?;
         answer.await.map_err(|_| CoreStopped)
@@ -332,6 +358,16 @@ impl ClientQueue {
         let bytes: usize = frames.iter().map(|submitted| submitted.frame.as_bytes().len()).sum();
         let share = share(&self.bytes, bytes.min(self.limit)).await?;
         self.batches.send(ClientBatch { requests: Vec::new(), frames, share }).await.map_err(|_| CoreStopped)
+    }
+
+    /// Proposes a membership change, ahead of the queued requests.
+    pub async fn change(
+        &self,
+        core: &CoreHandle,
+        change: Change,
+        expected: Epoch,
+    ) -> Result<Result<Height, Reject>, CoreStopped> {
+        core.ask(|reply| Control::Change(change, expected, reply)).await
     }
 
     pub fn queued_bytes(&self) -> usize {

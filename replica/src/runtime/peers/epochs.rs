@@ -81,8 +81,7 @@ async fn learn(running: &Running, byzantine: &ByzantinePeers, changes: Vec<Bytes
     let before = history.newest().epoch();
     let verified = blocking(move || verify_page(service, &verifier, History::clone(&history), changes)).await;
     let verified = verified.map_err(|error| Status::invalid_argument(format!("invalid membership change: {error}")))?;
-    let stopping = |_| Status::unavailable("the replica is shutting down");
-    running.core.learn_epochs(verified).await.map_err(stopping)?;
+    running.core.learn_epochs(verified).await?;
     Ok(byzantine.history().newest().epoch() > before)
 }
 

@@ -12,8 +12,8 @@
 //! refuses the stream, even if it predates feature levels.
 //!
 //! In the Byzantine model the streams run over TLS, and a Hello counts only with the member's key ([`byzantine`]). The
-//! two sides first exchange the membership changes that either lacks ([`epochs`]). [`admission`] has each rule in
-//! which the two models differ.
+//! two sides first exchange the membership changes that either lacks ([`epochs`]). [`admission`] has the policy
+//! of each model.
 
 mod admission;
 mod byzantine;

@@ -156,8 +156,7 @@ impl Receiver {
             tracing::warn!(peer = %self.peer.slot, %replica, %error, "closing a peer stream after a malformed message");
             Status::invalid_argument(format!("malformed message: {error}; closing the stream"))
         })?;
-        let stopped = |_| Status::unavailable("the replica is shutting down");
         // The stream is not read in the meantime, which keeps its messages and its disconnect in order.
-        self.peers.admission.deliver(&self.core, self.peer.slot, decoded, bytes).await.map_err(stopped)
+        self.peers.admission.deliver(&self.core, self.peer.slot, decoded, bytes).await.map_err(Status::from)
     }
 }

@@ -69,7 +69,7 @@ impl Crash {
         }
         cx.to_serve.extend(serve);
         if let Some((from, snapshot)) = install {
-            cx.snapshots.fetch(from, snapshot);
+            cx.snapshots.fetch_offered(from, snapshot, &self.consensus);
         }
         for (id, outcome) in reads {
             self.requests.on_read_decided(id, outcome, cx.outbox);

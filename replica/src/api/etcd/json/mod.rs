@@ -16,7 +16,7 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{Call, EtcdApi, is_stream};
-use crate::api::http_api::HttpApi;
+use crate::api::http_api::{self, HttpApi};
 use crate::ingress::access::{Denial, EXPLANATION};
 use crate::net::budget::Account;
 use probes::Probe;
@@ -95,7 +95,7 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
 fn unary_response(mut text: Text) -> Result<Response<Body>, Status> {
     let first = text.next_piece()?;
     if text.is_done() {
-        return Ok(complete(StatusCode::OK, JSON, first));
+        return Ok(http_api::response(StatusCode::OK, JSON, first));
     }
     let rest = stream::try_unfold(text, |mut text| async move {
         yield_now().await;
@@ -122,7 +122,7 @@ async fn serve_stream(
     let first = match lines.next().await {
         Some(Ok(first)) => first,
         Some(Err(status)) => return Ok(failure(&status, JsonLines::error(&status))),
-        None => return Ok(complete(StatusCode::OK, JSON, Bytes::new())),
+        None => return Ok(http_api::response(StatusCode::OK, JSON, Bytes::new())),
     };
     let rest = stream::unfold(Some(lines), |lines| async move {
         let mut lines = lines?;
@@ -149,16 +149,8 @@ async fn line(mut text: Text) -> Result<Bytes, Status> {
     Ok(line.into())
 }
 
-fn complete(status: StatusCode, content_type: &'static str, bytes: Bytes) -> Response<Body> {
-    let length = HeaderValue::from(bytes.len());
-    let mut response = Response::new(Body::new(axum::body::Body::from(bytes)));
-    *response.status_mut() = status;
-    response.headers_mut().extend([(CONTENT_TYPE, HeaderValue::from_static(content_type)), (CONTENT_LENGTH, length)]);
-    response
-}
-
 fn failure(status: &Status, body: Bytes) -> Response<Body> {
-    let mut response = complete(http_status(status.code()), JSON, body);
+    let mut response = http_api::response(http_status(status.code()), JSON, body);
     if let Some(explanation) = status.metadata().as_ref().get(EXPLANATION) {
         response.headers_mut().insert(EXPLANATION, explanation.clone());
     }

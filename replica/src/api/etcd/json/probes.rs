@@ -8,8 +8,9 @@ use serde_json::json;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{JSON, complete};
+use super::JSON;
 use crate::api::etcd::{Call, VERSION};
+use crate::api::http_api;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -48,7 +49,7 @@ impl Probe {
 
     pub async fn answer(self, call: &Call, request: &Parts) -> Response<Body> {
         if request.method != Method::GET {
-            let mut response = complete(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".into());
+            let mut response = http_api::response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".into());
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
             return response;
         }
@@ -56,7 +57,7 @@ impl Probe {
         match self {
             Probe::Version => {
                 let versions = json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION });
-                complete(StatusCode::OK, JSON, versions.to_string().into())
+                http_api::response(StatusCode::OK, JSON, versions.to_string().into())
             }
             Probe::Health => health(call, parameters.contains(&"serializable=true")).await,
             // A failed liveness probe would restart the replica, and with it the rebuild.
@@ -77,7 +78,7 @@ async fn health(call: &Call, is_serializable: bool) -> Response<Body> {
     };
     let is_healthy = problem.is_none();
     let health = json!({ "health": is_healthy.to_string(), "reason": problem.unwrap_or_default() });
-    complete(status_of(is_healthy), JSON, health.to_string().into())
+    http_api::response(status_of(is_healthy), JSON, health.to_string().into())
 }
 
 async fn run_checks(call: &Call, names: &[&str], parameters: &[&str]) -> Response<Body> {
@@ -99,7 +100,7 @@ async fn run_checks(call: &Call, names: &[&str], parameters: &[&str]) -> Respons
         }
         report.push_str("ok\n");
     }
-    complete(status_of(is_healthy), TEXT, report.into())
+    http_api::response(status_of(is_healthy), TEXT, report.into())
 }
 
 async fn check(call: &Call, name: &str) -> Result<(), Status> {
