@@ -173,7 +173,8 @@ pub const TESTS: &[Test] = &[
         name: "unary",
         description: "plain unary puts succeed through the Service and through port-forwards",
         suite: Suite::Main,
-        concurrent: true,
+        // Its client makes 200 connections, and gets little processor time beside replicas that compile code.
+        concurrent: false,
         run: |scope, _| Box::pin(unary::run(scope)),
     },
     Test {
