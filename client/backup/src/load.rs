@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use lockstep_engine::snapshot_files::manifest::{Chunk, Manifest};
 use lockstep_machine::{
-    ChunkSizes, Code, Executor, Instance, KeyValue, KeyValueWithFaults, MachineKind, RestoreError, Restoring,
-    StateMachine, Unavailable,
+    ChunkSizes, Code, Executor, Instance, MachineError, MachineKind, RestoreError, Restoring, StateMachine,
+    Unavailable, by_name,
 };
 use lockstep_types::block::decode_body;
 use lockstep_types::{Block, Digest, Genesis, LogTime};
@@ -192,9 +192,9 @@ fn execute(state: &mut Executor, block: &Block) -> Result<(), BackupError> {
 /// # Errors
 /// This release does not have the machine.
 pub fn machine_of(genesis: &Genesis) -> Result<Arc<dyn StateMachine>, BackupError> {
-    Ok(match genesis.machine.parse::<MachineKind>().map_err(|error| BackupError::Execution(error.to_string()))? {
-        MachineKind::KeyValue => Arc::new(KeyValue),
-        MachineKind::KeyValueWithFaults => Arc::new(KeyValueWithFaults::default()),
+    let unknown = |error: MachineError| BackupError::Execution(error.to_string());
+    Ok(match genesis.machine.parse().map_err(unknown)? {
+        MachineKind::KeyValue | MachineKind::KeyValueWithFaults => by_name(&genesis.machine).map_err(unknown)?,
         MachineKind::Etcd => Arc::new(lockstep_etcd::Etcd),
         MachineKind::Wasm => {
             // The replicas have logged the guest's lines before.
