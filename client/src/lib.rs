@@ -40,10 +40,10 @@ mod import;
 mod kv;
 mod machine;
 mod pool;
+mod report_set;
 mod rotation;
 mod routes;
 mod signed;
-mod witnesses;
 
 pub use admin::{
     ACTIVATE_CODE_TIMEOUT, ADMIN_TIMEOUT, Activation, AdminClient, HAND_OVER_TIMEOUT, Health, Located,
@@ -71,10 +71,10 @@ pub use lockstep_wire::{
     Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage, Warning, WarningKind,
 };
 pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
+pub use report_set::ReportSet;
 pub use routes::{Routes, Way};
 pub use signed::{
     Blocks, Credentials, CredentialsError, Epochs, Proven, ReceiptError, SavedReceipt, SignedAdmin, SignedAdminError,
     SigningOptions, genesis_from_json, genesis_to_json,
 };
 pub use tonic::Code;
-pub use witnesses::Witnesses;

@@ -144,7 +144,7 @@ async fn set(service: &ServiceOptions, rows: &[Row], token: &str, bytes: Option<
 pub(crate) fn newest_usage(rows: &[Row]) -> Option<Usage> {
     if agreement::is_byzantine(rows) {
         let quota = |usage: &Usage| (usage.quota_bytes, usage.quota_automatic);
-        return agreement::witnesses(rows)
+        return agreement::reports(rows)
             .representative(|row| row.usage.as_ref(), quota, |usage| usage.state_bytes)
             .copied();
     }
@@ -154,7 +154,7 @@ pub(crate) fn newest_usage(rows: &[Row]) -> Option<Usage> {
 
 /// Returns the smallest capacity, apart from those that faulty replicas may have understated.
 fn smallest_capacity(rows: &[Row]) -> Option<u64> {
-    agreement::witnesses(rows).reach(|row| row.usage?.capacity_bytes.map(Reverse)).map(|Reverse(bytes)| bytes)
+    agreement::reports(rows).reach(|row| row.usage?.capacity_bytes.map(Reverse)).map(|Reverse(bytes)| bytes)
 }
 
 /// Describes the size of the state against its quota in one line.

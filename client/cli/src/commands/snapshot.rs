@@ -52,7 +52,7 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
     loop {
         let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
         bar.set_position(rows.iter().filter(|row| has_snapshot(row, height)).count() as u64);
-        if agreement::witnesses(&rows).confirm(|row| is_agreed(row, height)) {
+        if agreement::reports(&rows).confirm(|row| is_agreed(row, height)) {
             drop(bar);
             // Poll again, because some replicas may have finished since they responded.
             let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;

@@ -25,7 +25,7 @@ pub fn outage(rows: &[Row], name: impl Fn(&Row) -> String) -> Option<String> {
     };
     let obstacles: Vec<String> = configuration.voters().iter().filter_map(obstacle).collect();
     let (voters, quorum) = (configuration.voters().len(), configuration.quorum());
-    let ready = agreement::witnesses(rows).count(|row| row.status().is_some_and(|status| status.is_ready()));
+    let ready = agreement::reports(rows).count(|row| row.status().is_some_and(|status| status.is_ready()));
     // In the crash model, only the leader commits, and its followers may not know that anything waits.
     let is_leader_stalled = agreed.is_none() && leader.is_some_and(|(row, _)| stall(row).is_some());
     if voters - obstacles.len() < quorum || is_leader_stalled {

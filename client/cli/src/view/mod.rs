@@ -172,7 +172,7 @@ pub fn membership(rows: &[Row]) -> Option<&Membership> {
 /// Returns the state machine's status according to the replica that has applied the most blocks, or to f+1 replicas.
 pub fn machine(rows: &[Row]) -> Option<&MachineStatus> {
     if agreement::is_byzantine(rows) {
-        return agreement::witnesses(rows).representative(
+        return agreement::reports(rows).representative(
             |row| row.machine.as_ref(),
             |it| &it.deployment,
             |it| it.last_event,

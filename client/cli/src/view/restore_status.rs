@@ -9,12 +9,12 @@ use crate::view::{self, Row, agreement};
 /// is the progress that f+1 voters have reached.
 pub fn unfinished(rows: &[Row]) -> Option<&RestoreStatus> {
     view::membership(rows)?;
-    let witnesses = agreement::witnesses(rows);
+    let reports = agreement::reports(rows);
     let progress = |status: &RestoreStatus| (status.finished, status.parts_done, !status.source.is_empty());
     // A replica that has just started waits until it has applied the first write of a service that has data.
     let has_data = |row: &Row| row.restore.is_none() && row.usage.is_some_and(|usage| usage.state_bytes > 0);
-    let reached = witnesses.representative(|row| row.restore.as_ref(), |_| (), progress);
-    reached.filter(|status| !status.finished && !witnesses.confirm(has_data))
+    let reached = reports.representative(|row| row.restore.as_ref(), |_| (), progress);
+    reached.filter(|status| !status.finished && !reports.confirm(has_data))
 }
 
 /// Describes an unfinished restore.

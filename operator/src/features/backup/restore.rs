@@ -11,7 +11,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
-use lockstep_client::Witnesses;
+use lockstep_client::ReportSet;
 use lockstep_types::Genesis;
 use serde_json::json;
 
@@ -120,7 +120,7 @@ fn is_finished(service: &Service, observed: &Observed) -> bool {
     let Some(genesis) = &service.recorded else { return false };
     let reports = || observed.details.reports.values().filter(|report| report.status.service == Some(genesis.service));
     let report_of = |id| reports().find(|report| report.status.replica == id);
-    let voters = Witnesses::voters(&observed.members(genesis).configuration, report_of);
+    let voters = ReportSet::voters(&observed.members(genesis).configuration, report_of);
     voters.confirm(|report| report.restore.as_ref().is_some_and(|restore| restore.finished))
 }
 

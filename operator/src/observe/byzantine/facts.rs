@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use lockstep_client::{ReplicaStatus, StatusReport, Usage, Witnesses};
+use lockstep_client::{ReplicaStatus, ReportSet, StatusReport, Usage};
 use lockstep_types::{Configuration, Epoch, Genesis, NotReadyCode, ReplicaId};
 
 use super::evidence;
@@ -37,8 +37,8 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
         pod.stable |= facts.aged.contains(ordinal);
     }
     if let Some((genesis, configuration)) = service {
-        let voters = Witnesses::voters(configuration, |id| details.reports.values().find(|it| it.status.replica == id));
-        witness(&voters, configuration, &mut facts);
+        let voters = ReportSet::voters(configuration, |id| details.reports.values().find(|it| it.status.replica == id));
+        record_agreed(&voters, configuration, &mut facts);
         let leader = voters.agree(|report| report.status.leader);
         let deployment = voters.agree(|report| Some(&report.machine.as_ref()?.deployment)).cloned().map(Box::new);
         for replica in pods.values_mut().filter_map(|pod| pod.replica.as_mut()) {
@@ -124,7 +124,7 @@ fn sees_caught_up(status: &ReplicaStatus, id: ReplicaId) -> bool {
 }
 
 /// Records what f+1 voters say about the service as a whole.
-fn witness(voters: &Witnesses<'_, StatusReport>, configuration: &Configuration, facts: &mut Facts) {
+fn record_agreed(voters: &ReportSet<'_, StatusReport>, configuration: &Configuration, facts: &mut Facts) {
     let is_current = |report: &StatusReport| {
         report.status.membership.as_ref().is_some_and(|known| known.configuration.epoch() == configuration.epoch())
     };

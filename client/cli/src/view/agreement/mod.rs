@@ -9,7 +9,7 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_client::proof::History;
-use lockstep_client::{MemberStatus, Membership, ReplicaStatus, Role, Witnesses};
+use lockstep_client::{MemberStatus, Membership, ReplicaStatus, ReportSet, Role};
 use lockstep_types::{Configuration, Epoch, Genesis, Height, ReplicaId, ServiceId};
 
 use crate::CliError;
@@ -88,7 +88,7 @@ pub fn reconcile(rows: &mut [Row]) {
     let configuration = membership.as_ref().map(|membership| &membership.configuration);
     let members = configuration.map(|configuration| members(rows, configuration)).unwrap_or_default();
     let leader = configuration.and_then(|it| voters(rows, it).agree(|row| row.status()?.leader));
-    let timers_fail = witnesses_of(rows, configuration).confirm(|row| row.timer_failure.is_some());
+    let timers_fail = reports_of(rows, configuration).confirm(|row| row.timer_failure.is_some());
     for row in rows {
         row.timer_failure.take_if(|_| !timers_fail);
         let Ok(status) = &mut row.response else { continue };
@@ -107,7 +107,7 @@ pub fn reconcile(rows: &mut [Row]) {
 
 /// Returns the genesis that f+1 replicas report.
 pub fn genesis(rows: &[Row]) -> Option<&Genesis> {
-    witnesses_of(rows, None).agree(|row| row.status()?.genesis.as_ref())
+    reports_of(rows, None).agree(|row| row.status()?.genesis.as_ref())
 }
 
 /// Returns `true` if f+1 voters follow one leader, which may itself be unreachable from here.
@@ -137,23 +137,23 @@ pub fn describe_shortage(rows: &[Row]) -> String {
 
 /// Returns the highest head that f+1 voters have reached.
 pub fn head(rows: &[Row]) -> Option<Height> {
-    witnesses(rows).reach(|row| Some(row.status()?.head))
+    reports(rows).reach(|row| Some(row.status()?.head))
 }
 
-/// Returns whether f+1 witnesses are ready to serve requests.
+/// Returns whether f+1 voters are ready to serve requests.
 pub fn is_ready(rows: &[Row]) -> bool {
-    witnesses(rows).confirm(|row| row.status().is_some_and(ReplicaStatus::is_ready))
+    reports(rows).confirm(|row| row.status().is_some_and(ReplicaStatus::is_ready))
 }
 
-/// Returns the witnesses among reconciled rows. In the crash model, any one replica is believed.
+/// Returns the reports that count among reconciled rows. In the crash model, any one replica is believed.
 ///
 /// The membership of such rows is the true one, and so is its f, because [`membership`] has applied [`liars_max`].
-pub fn witnesses(rows: &[Row]) -> Witnesses<'_, Row> {
-    witnesses_of(rows, view::membership(rows).filter(|_| is_byzantine(rows)).map(|it| &it.configuration))
+pub fn reports(rows: &[Row]) -> ReportSet<'_, Row> {
+    reports_of(rows, view::membership(rows).filter(|_| is_byzantine(rows)).map(|it| &it.configuration))
 }
 
-fn witnesses_of<'a>(rows: &'a [Row], configuration: Option<&Configuration>) -> Witnesses<'a, Row> {
-    configuration.map_or_else(|| Witnesses::assuming(liars_max(rows), rows), |known| voters(rows, known))
+fn reports_of<'a>(rows: &'a [Row], configuration: Option<&Configuration>) -> ReportSet<'a, Row> {
+    configuration.map_or_else(|| ReportSet::assuming(liars_max(rows), rows), |known| voters(rows, known))
 }
 
 fn tally<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<(T, usize)> {
@@ -179,8 +179,8 @@ pub fn votes(status: &ReplicaStatus, configuration: &Configuration) -> bool {
     configuration.voters().values().any(|voter| *voter == status.replica)
 }
 
-fn voters<'a>(rows: &'a [Row], configuration: &Configuration) -> Witnesses<'a, Row> {
-    Witnesses::voters(configuration, |id| rows.iter().find(|row| row.status().is_some_and(|it| it.replica == id)))
+fn voters<'a>(rows: &'a [Row], configuration: &Configuration) -> ReportSet<'a, Row> {
+    ReportSet::voters(configuration, |id| rows.iter().find(|row| row.status().is_some_and(|it| it.replica == id)))
 }
 
 /// Returns the newest membership that f+1 of its voters report. An invented one cannot lower f, because the most widely

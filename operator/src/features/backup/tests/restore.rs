@@ -89,10 +89,10 @@ fn one_byzantine_replica_cannot_end_the_restore() {
     };
     assert_eq!([is_unfinished(1), is_unfinished(2)], [true, false]);
 
-    let mut with_stranger = observed(&service, 2);
-    with_stranger.pods.clear();
-    with_stranger.details.reports.get_mut(&1).expect("a report").status.replica = genesis(5).voters[4];
-    assert!(plan(&service, &with_stranger, None).0.is_unfinished(), "a replica without a vote is no witness");
+    let mut with_non_voter = observed(&service, 2);
+    with_non_voter.pods.clear();
+    with_non_voter.details.reports.get_mut(&1).expect("a report").status.replica = genesis(5).voters[4];
+    assert!(plan(&service, &with_non_voter, None).0.is_unfinished(), "only reports from voters count");
 }
 
 #[test]

@@ -8,12 +8,12 @@ use lockstep_types::{Configuration, ReplicaId};
 ///
 /// Statuses are not signed, so the caller must know by other means which replica has sent a report.
 #[derive(Debug)]
-pub struct Witnesses<'a, R> {
+pub struct ReportSet<'a, R> {
     reports: Vec<&'a R>,
     liars_max: usize,
 }
 
-impl<'a, R> Witnesses<'a, R> {
+impl<'a, R> ReportSet<'a, R> {
     /// Takes one report from each voter. Standbys and removed replicas do not count, because f does not bound their
     /// faults.
     pub fn voters(configuration: &Configuration, report_of: impl FnMut(ReplicaId) -> Option<&'a R>) -> Self {
@@ -22,27 +22,27 @@ impl<'a, R> Witnesses<'a, R> {
 
     /// Takes all reports, for a caller that does not know the voters.
     pub fn assuming(liars_max: usize, reports: impl IntoIterator<Item = &'a R>) -> Self {
-        Witnesses { reports: reports.into_iter().collect(), liars_max }
+        ReportSet { reports: reports.into_iter().collect(), liars_max }
     }
 
-    /// Returns the number of witnesses that say so.
+    /// Returns the number of reports that say so.
     pub fn count(&self, says: impl Fn(&'a R) -> bool) -> usize {
         self.reports.iter().filter(|report| says(report)).count()
     }
 
-    /// Returns true if f+1 witnesses say so.
+    /// Returns true if f+1 reports say so.
     pub fn confirm(&self, says: impl Fn(&'a R) -> bool) -> bool {
         self.count(says) > self.liars_max
     }
 
-    /// Returns the most common value, if f+1 witnesses report it.
+    /// Returns the most common value, if f+1 reports have it.
     pub fn agree<T: PartialEq>(&self, value: impl Fn(&'a R) -> Option<T>) -> Option<T> {
         let with_support = |own: T| (self.count(|other| value(other).as_ref() == Some(&own)), own);
         let values = self.reports.iter().filter_map(|report| value(report)).map(with_support);
         values.max_by_key(|(support, _)| *support).filter(|(support, _)| *support > self.liars_max).map(|(_, it)| it)
     }
 
-    /// Returns the highest value that f+1 witnesses have reached.
+    /// Returns the highest value that f+1 reports have reached.
     pub fn reach<T: Ord + Copy>(&self, value: impl Fn(&'a R) -> Option<T>) -> Option<T> {
         self.representative(value, |_| (), |value| value)
     }
@@ -70,10 +70,10 @@ mod tests {
     #[test]
     fn liars_establish_nothing() {
         let reports = [("a", 5), ("a", 7), ("b", 99), ("a", 6), ("b", 98)];
-        let witnesses = Witnesses::assuming(2, &reports);
-        assert!(witnesses.confirm(|it| it.0 == "a") && !witnesses.confirm(|it| it.0 == "b"));
-        assert_eq!((witnesses.agree(|it| Some(it.0)), witnesses.agree(|it| Some(it.1))), (Some("a"), None));
-        assert_eq!(witnesses.reach(|it| Some(it.1)), Some(7));
-        assert_eq!(witnesses.representative(Some, |it| it.0, |it| it.1), Some(&("a", 5)));
+        let reports = ReportSet::assuming(2, &reports);
+        assert!(reports.confirm(|it| it.0 == "a") && !reports.confirm(|it| it.0 == "b"));
+        assert_eq!((reports.agree(|it| Some(it.0)), reports.agree(|it| Some(it.1))), (Some("a"), None));
+        assert_eq!(reports.reach(|it| Some(it.1)), Some(7));
+        assert_eq!(reports.representative(Some, |it| it.0, |it| it.1), Some(&("a", 5)));
     }
 }
