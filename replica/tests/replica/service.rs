@@ -37,13 +37,18 @@ pub const TOKEN: &str = "a token for tests";
 pub const HOSTED_OPTIONS: &str = "HOSTED_REPLICA_OPTIONS";
 
 /// Polls `probe` until it returns a value. Panics after [`TIMEOUT`].
-pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut probe: impl FnMut() -> F) -> T {
+pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, probe: impl FnMut() -> F) -> T {
+    within(TIMEOUT, what, probe).await
+}
+
+/// Like [`eventually`], with another timeout.
+pub async fn within<T, F: Future<Output = Option<T>>>(limit: Duration, what: &str, mut probe: impl FnMut() -> F) -> T {
     let started = Instant::now();
     loop {
         if let Some(found) = probe().await {
             return found;
         }
-        assert!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting until {what}");
+        assert!(started.elapsed() < limit, "timed out after {limit:?} waiting until {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }

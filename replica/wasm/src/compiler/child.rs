@@ -46,6 +46,8 @@ fn run(budget: &str, job: &str) -> Result<(), String> {
         let module = Module::from_file(&file).map_err(|error| error.to_string())?;
         return respond(&module.packed(), &module.id().0);
     }
+    // A check keeps the replica's priority, because it is short and its caller waits with a deadline.
+    _ = rustix::process::nice(10);
     let metered = instrument(job.parse().map_err(|_| "invalid job")?, &file)?;
     drop(file);
     let native = engine()?.precompile_component(&metered.component).map_err(describe)?;
@@ -60,13 +62,12 @@ fn respond(content: &[u8], trailer: &[u8]) -> Result<(), String> {
         .map_err(|error| format!("cannot write the result: {error}"))
 }
 
-/// Makes this process yield to the replica. A sandbox may refuse any of this, and the parent's watch still applies.
+/// Protects the replica from this process. A sandbox may refuse any of this, and the parent's watch still applies.
 fn restrict(budget: u64) {
     #[cfg(target_os = "linux")]
     {
         _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
     }
-    _ = rustix::process::nice(10);
     _ = fs::write("/proc/self/oom_score_adj", "1000");
     let limit =
         |resource, bytes| rustix::process::setrlimit(resource, Rlimit { current: Some(bytes), maximum: Some(bytes) });
