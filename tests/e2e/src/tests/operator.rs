@@ -154,8 +154,8 @@ async fn deletion(service: &Service, node: &Node) -> Result {
 
     service.change(&format!("  serviceId: \"{id}\"")).await?;
     service.until_ready(READY_WITHIN).await?;
-    let client = ClientPod::start(service, "reader-again", node).await?;
-    // The cluster's DNS may still cache that the Service did not exist.
+    // The first request must outlast the 30 s for which the DNS may cache the old Services, or their absence.
+    let client = ClientPod::start_with(service, "reader-again", node, &["--rate", "400", "--timeout", "60s"]).await?;
     let found = wait::until("a read from the adopted service", WITHIN, async || client.lockstep(&scan).await).await?;
     ensure!(found == kept, "the adopted volumes hold other values than were kept: {found} instead of {kept}");
     client.stop().await.map(drop)
