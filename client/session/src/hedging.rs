@@ -4,12 +4,21 @@
 //! request, to another replica. If the service is only slow, the hedge waits behind the original and changes nothing.
 //! If the leader is silent, the other replica holds the hedge and answers it as soon as there is a new leader. The
 //! session moves its other requests only after a hedge has been answered first.
+//!
+//! A large write may need seconds on a slow link, and each copy would delay it further. While one is in flight, hedges
+//! and timeouts wait for a multiple of the time that recent large writes took.
 
 use crate::session::{Attempt, Closing};
 use crate::{Action, AttemptId, Micros, Session, Target};
 
 /// The attempt timeout divided by this is the shortest silence before a hedge, and the shortest time between two.
 const TIMEOUT_DIVISOR: u64 = 4;
+/// The size from which a write is large.
+pub(crate) const LARGE_BYTES: usize = 32 << 10;
+/// The time for each byte of a session's first large writes, which is that of 2 Mbit/s.
+const MICROS_PER_BYTE: Micros = 4;
+/// The time for later ones, in recent latencies. They vary widely, because other clients share the link.
+const LATENCIES: u64 = 4;
 
 /// What the session knows about the responsiveness of the service.
 #[derive(Clone, Debug, Default)]
@@ -21,6 +30,10 @@ pub(crate) struct Hedging {
     sent_at: Micros,
     /// A peak of the recent latencies. It rises at once and falls by an eighth with each outcome.
     latency: Micros,
+    /// The same for large writes, once one has an outcome.
+    large_latency: Option<Micros>,
+    /// The last attempt at a large write, and the time by which it extends the timers.
+    large: Option<(AttemptId, Micros)>,
     /// The hedges that were sent during this silence.
     sent: Vec<AttemptId>,
 }
@@ -34,6 +47,12 @@ impl Hedging {
         self.silent_since.get_or_insert(now);
     }
 
+    /// Notes an attempt at a large write. Half of its `timeout` remains for another replica.
+    pub(crate) fn on_large(&mut self, id: AttemptId, bytes: usize, timeout: Micros) {
+        let time = self.large_latency.map_or(bytes as u64 * MICROS_PER_BYTE, |latency| LATENCIES * latency);
+        self.large = Some((id, time.min(timeout / 2)));
+    }
+
     /// Ends the silence, because the target has answered or has been replaced.
     pub(crate) fn reset(&mut self) {
         self.silent_since = None;
@@ -42,11 +61,16 @@ impl Hedging {
 }
 
 impl Session {
+    /// Returns the time by which a large write in flight extends the timers.
+    pub(crate) fn transfer_time(&self) -> Micros {
+        self.hedging.large.filter(|(id, _)| self.current.contains(id)).map_or(0, |(_, time)| time)
+    }
+
     /// Returns the time of the next hedge. A signed session has its own probes.
     pub(crate) fn hedge_at(&self) -> Option<Micros> {
         let may_hedge = !self.current.is_empty() && self.repeat_after == 0 && self.closing != Closing::Ended;
         let since = self.hedging.silent_since.filter(|_| may_hedge)?;
-        let shortest = self.router.attempt_timeout(&self.options) / TIMEOUT_DIVISOR;
+        let shortest = self.router.attempt_timeout(&self.options) / TIMEOUT_DIVISOR + self.transfer_time();
         Some((since + shortest.max(2 * self.hedging.latency)).max(self.router.not_before()))
     }
 
@@ -66,7 +90,11 @@ impl Session {
     /// Notes that an attempt has an outcome, and moves to its replica if it was a hedge. The attempt's subject must
     /// have been dealt with already, so that it is not sent again.
     pub(crate) fn on_progress(&mut self, now: Micros, id: AttemptId, attempt: &Attempt) {
-        self.hedging.latency = (now - attempt.sent_at).max(self.hedging.latency - self.hedging.latency / 8);
+        let peak = |earlier: Micros| (now - attempt.sent_at).max(earlier - earlier / 8);
+        self.hedging.latency = peak(self.hedging.latency);
+        if attempt.is_large {
+            self.hedging.large_latency = Some(peak(self.hedging.large_latency.unwrap_or(0)));
+        }
         if self.hedging.sent.contains(&id) && self.closing != Closing::Ended {
             self.router.overtaken(now, attempt.target, &self.options);
             self.resend_all();

@@ -2,6 +2,7 @@
 
 use lockstep_types::Command;
 
+use crate::hedging::LARGE_BYTES;
 use crate::session::{Attempt, Lifecycle, Subject, TicketState};
 use crate::window::Phase;
 use crate::{Action, AttemptId, Micros, Operation, RefusalKind, Session, Target};
@@ -83,8 +84,9 @@ impl Session {
         subject: Subject,
         out: &mut Vec<Action>,
     ) -> AttemptId {
-        let background_timeout = (4 * self.options.attempt_timeout).max(self.repeat_after);
-        let mut executes = false;
+        // This backs off too. Otherwise a slow service could never open a session, whatever the callers' deadlines.
+        let background_timeout = (4 * self.router.attempt_timeout(&self.options)).max(self.repeat_after);
+        let (mut executes, mut bytes) = (false, 0);
         let (operation, timeout) = match subject {
             Subject::Open => {
                 let Lifecycle::Opening { nonce, .. } = self.lifecycle else {
@@ -100,6 +102,7 @@ impl Session {
                 executes = write.phase == Phase::Executing;
                 if executes {
                     let body = write.request.body.clone();
+                    bytes = body.len();
                     let command = Command::Execute { session, sequence, acknowledged, body };
                     (Operation::Command(command), write.request.deadline.saturating_sub(now))
                 } else {
@@ -119,7 +122,13 @@ impl Session {
         let id = AttemptId(self.next_attempt);
         self.next_attempt += 1;
         let (incarnation, acknowledged) = (self.incarnation, self.window.acknowledged());
-        self.attempts.insert(id, Attempt { subject, target, incarnation, acknowledged, executes, sent_at: now });
+        // A signed session tests its replica with small probes instead of copies.
+        let is_large = bytes >= LARGE_BYTES && self.repeat_after == 0;
+        if is_large && self.router.current() == Some(target) {
+            self.hedging.on_large(id, bytes, timeout);
+        }
+        let attempt = Attempt { subject, target, incarnation, acknowledged, executes, is_large, sent_at: now };
+        self.attempts.insert(id, attempt);
         out.push(Action::Send { target, id, timeout, operation });
         id
     }

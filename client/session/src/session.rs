@@ -131,6 +131,8 @@ pub(crate) struct Attempt {
     pub(crate) acknowledged: u64,
     /// True for an execute, false for a resolve.
     pub(crate) executes: bool,
+    /// Whether the attempt carries a write that is costly to repeat.
+    pub(crate) is_large: bool,
     pub(crate) sent_at: Micros,
 }
 
@@ -346,7 +348,7 @@ impl Session {
     /// Returns the time at which an attempt times out. One that was overdue times out again after half of its age.
     fn timeout_of(&self, attempt: &Attempt) -> Micros {
         let age = self.overdue_at.saturating_sub(attempt.sent_at);
-        attempt.sent_at + age + self.router.attempt_timeout(&self.options).max(age / 2)
+        attempt.sent_at + age + self.router.attempt_timeout(&self.options).max(age / 2) + self.transfer_time()
     }
 
     fn expire_ticket(&mut self, ticket: Ticket, out: &mut Vec<Action>) {

@@ -24,6 +24,7 @@ struct World {
     service: Service,
     is_overloaded: bool,
     reads: bool,
+    body: Bytes,
     timeout: Micros,
     answers: BTreeMap<(Micros, AttemptId), Answer>,
     tickets: u64,
@@ -43,6 +44,7 @@ impl World {
             service: Box::new(|_, now| Some(now + MILLISECOND)),
             is_overloaded: false,
             reads,
+            body: Bytes::new(),
             timeout,
             answers: BTreeMap::new(),
             tickets: 0,
@@ -61,7 +63,7 @@ impl World {
 
     fn submit(&mut self) {
         self.tickets += 1;
-        let (ticket, body, deadline) = (Ticket(self.tickets), Bytes::new(), self.now + self.timeout);
+        let (ticket, body, deadline) = (Ticket(self.tickets), self.body.clone(), self.now + self.timeout);
         self.step(match self.reads {
             true => Input::SubmitRead { ticket, body, deadline },
             false => Input::Submit { ticket, body, deadline },
@@ -198,4 +200,22 @@ fn read_after_a_long_pause_is_not_hedged_for_an_old_silence() {
         assert_eq!(actions.iter().filter(|action| matches!(action, Action::Send { .. })).count(), 1);
         session.step(deadline, Input::Tick);
     }
+}
+
+#[test]
+fn large_write_is_sent_once_on_a_slow_link() {
+    let mut world = World::new(3, 1, false, 10 * SECOND);
+    (world.body, world.service) = (vec![0; 1_000_000].into(), Box::new(|_, now| Some(now + 3 * SECOND)));
+    world.run_until(30 * SECOND);
+    assert_eq!((world.sent, world.committed.len()), (vec![LEADER; 10], 10));
+}
+
+#[test]
+fn large_write_leaves_a_silent_leader_soon_on_a_fast_link() {
+    let mut world = World::new(3, 1, false, 10 * SECOND);
+    world.body = vec![0; 1_000_000].into();
+    world.run_until(2 * SECOND);
+    world.service = Box::new(|target, now| (target != LEADER).then_some(now + MILLISECOND));
+    world.run_until(2 * SECOND + 300 * MILLISECOND);
+    assert!(world.committed.last() > Some(&(2 * SECOND + 250 * MILLISECOND)));
 }
