@@ -108,14 +108,14 @@ impl Replica {
 
     pub(crate) fn on_blocks(&mut self, from: Slot, blocks: Vec<CertifiedBlock>) -> Result<(), Fault> {
         let (before, request) = (self.voting.height, self.catch_up.request.take_if(|request| request.peer == from));
-        let last = blocks.last().map(|last| last.block.height());
+        let (last, timeout) = (blocks.last().map(|last| last.block.height()), self.block_timeout());
         let result = blocks.into_iter().try_for_each(|decided| self.on_block(decided));
         if let Some((request, peer)) = request.zip(self.peers.get_mut(from)) {
             // The voting may have decided some of the blocks in the meantime.
             let delivered = last.unwrap_or_default().min(self.chain.head().height).above(request.after);
             match self.now.since(request.sent_at).checked_div(delivered).filter(|_| result.is_ok()) {
                 Some(cost) => peer.fetch_cost = cost + 1,
-                None => peer.avoid(self.now, self.options.timeout),
+                None => peer.avoid(self.now, timeout),
             }
             self.catch_up.due_at = (self.voting.height.above(before) > 1).then_some(self.now);
         }
@@ -151,7 +151,7 @@ impl Replica {
 
     /// Requests blocks if a peer is ahead, and passes on the requests of peers that are behind.
     pub(crate) fn poll_catch_up(&mut self) {
-        let (now, timeout) = (self.now, self.options.timeout);
+        let (now, timeout) = (self.now, self.block_timeout());
         if let Some(request) = self.catch_up.request.take_if(|request| now.since(request.sent_at) >= timeout)
             && let Some(peer) = self.peers.get_mut(request.peer)
         {
@@ -162,8 +162,10 @@ impl Replica {
         } else if self.needs_snapshot() {
             self.catch_up.stranded_since.get_or_insert(now);
         }
+        // The proposal that the others have decided may still be in transit to this replica.
+        let wait = self.options.heartbeat / 4 + self.delay / 2;
         match self.best_source().filter(|_| self.catch_up.request.is_none() && self.takes_decided_blocks()) {
-            Some(source) if now >= *self.catch_up.due_at.get_or_insert(now.plus(self.options.heartbeat / 4)) => {
+            Some(source) if now >= *self.catch_up.due_at.get_or_insert(now.plus(wait)) => {
                 let after = self.chain.head().height;
                 self.catch_up.request = Some(Request { peer: source, sent_at: now, after });
                 self.catch_up.due_at = None;
@@ -184,7 +186,7 @@ impl Replica {
 
     pub(crate) fn catch_up_deadline(&self) -> Option<Moment> {
         let serving = self.peers.iter().filter(|(_, peer)| peer.requested.is_some()).map(|(_, peer)| peer.blocks_at);
-        let reply = self.catch_up.request.map(|request| request.sent_at.plus(self.options.timeout));
+        let reply = self.catch_up.request.map(|request| request.sent_at.plus(self.block_timeout()));
         serving.chain(reply).chain(self.catch_up.due_at).min()
     }
 
@@ -195,7 +197,7 @@ impl Replica {
 
     /// Returns true if f+1 voters of the newest known epoch may vouch for a snapshot.
     pub fn trusts_epoch(&self) -> bool {
-        let (configuration, wait) = (self.config(), self.options.timeout.saturating_mul(EPOCH_WAIT));
+        let (configuration, wait) = (self.config(), self.block_timeout().saturating_mul(EPOCH_WAIT));
         let confirming = self.peers.live_voters(configuration, self.now).filter(|it| it.epoch == configuration.epoch());
         confirming.count() >= configuration.quorum()
             || self.catch_up.stranded_since.is_some_and(|since| self.now.since(since) >= wait)

@@ -57,6 +57,6 @@ mod voting;
 pub use effects::{Effects, Fault, Record};
 pub use journal::Recovered;
 pub use mempool::NotAdmitted;
-pub use message::{BLOCKS_MAX, EPOCHS_MAX, Message, Proposal, Status, verify_messages};
-pub use replica::{Options, Replica};
+pub use message::{BLOCKS_MAX, EPOCHS_MAX, Message, Proposal, Status, Traffic, verify_messages};
+pub use replica::{Options, Replica, Timing};
 pub use space::{Classifier, FrameClass, LogSpace};

@@ -36,6 +36,12 @@ const EXCUSED_MAX: u64 = 4;
 const EXCUSE_RECOVERY: u64 = 16;
 /// A frame is dropped after this time. Its client has long since sent a new one.
 const EXPIRY: u64 = 30;
+/// A relay waits longer by one such time for this many bytes of the frame, because copies of large frames would congest
+/// a link that is merely slow. The time grows in steps.
+const BYTES_PER_TIMEOUT: usize = 512 << 10;
+const STEPS: usize = 16;
+/// On a slow network, the earlier frames count too, with their size divided by this.
+const AHEAD_DIVISOR: usize = 4;
 
 /// The reason why a replica does not take a frame. It is only a hint for the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,16 +62,20 @@ struct Pending {
     /// The last proposer to which this replica sent the frame, and when.
     sent: Option<(Slot, Moment)>,
     relayed_at: Option<Moment>,
+    /// The bytes of the frames behind which this one waits.
+    ahead: usize,
 }
 
 /// The pending frames in the order of their arrival, which keeps the requests of a session in order.
 #[derive(Debug)]
 pub(crate) struct Mempool {
     /// The propose timeout.
-    timeout: u64,
+    pub timeout: u64,
     queue: BTreeMap<u64, Pending>,
     positions: BTreeMap<Digest, u64>,
     next_position: u64,
+    /// The positions of the relayed frames, in the order of their relay.
+    relayed: BTreeSet<(Moment, u64)>,
     /// The memory that the frames from each source use.
     shares: BTreeMap<Slot, usize>,
     /// The height that last included each recent frame, and the same entries in order.
@@ -94,6 +104,7 @@ impl Mempool {
             queue: BTreeMap::new(),
             positions: BTreeMap::new(),
             next_position: 0,
+            relayed: BTreeSet::new(),
             shares: BTreeMap::new(),
             included: BTreeMap::new(),
             included_order: VecDeque::new(),
@@ -114,16 +125,27 @@ impl Mempool {
         self.shares.values().sum()
     }
 
-    /// Frames are relayed in order, so only the first one matters.
     pub fn has_relayed(&self) -> bool {
-        self.queue.values().next().is_some_and(|pending| pending.relayed_at.is_some())
+        !self.relayed.is_empty()
+    }
+
+    fn relayed_frames(&self) -> impl Iterator<Item = &Pending> {
+        self.relayed.iter().map(|(_, position)| &self.queue[position])
     }
 
     pub fn deadline(&self) -> Option<Moment> {
         (!self.is_empty()).then_some(self.scan_at)
     }
 
-    fn insert(&mut self, now: Moment, source: Slot, frame: Frame, share_max: usize) -> Result<(), NotAdmitted> {
+    /// Adds a frame that waits behind `ahead` bytes.
+    fn insert(
+        &mut self,
+        now: Moment,
+        source: Slot,
+        frame: Frame,
+        share_max: usize,
+        ahead: usize,
+    ) -> Result<(), NotAdmitted> {
         if self.positions.contains_key(&frame.id()) {
             return Ok(());
         }
@@ -133,13 +155,15 @@ impl Mempool {
         }
         *share += memory(&frame);
         self.positions.insert(frame.id(), self.next_position);
-        self.queue.insert(self.next_position, Pending { frame, source, arrived_at: now, sent: None, relayed_at: None });
+        let pending = Pending { frame, source, arrived_at: now, sent: None, relayed_at: None, ahead };
+        self.queue.insert(self.next_position, pending);
         self.next_position += 1;
         Ok(())
     }
 
     fn remove(&mut self, id: Digest) {
-        if let Some(pending) = self.positions.remove(&id).and_then(|position| self.queue.remove(&position)) {
+        if let Some((position, pending)) = self.positions.remove(&id).and_then(|it| self.queue.remove_entry(&it)) {
+            pending.relayed_at.map(|at| self.relayed.remove(&(at, position)));
             *self.shares.entry(pending.source).or_default() -= memory(&pending.frame);
         }
     }
@@ -164,7 +188,7 @@ impl Mempool {
     /// Returns how much of its excuse the leader has used.
     fn excused(&self, now: Moment) -> u64 {
         let elapsed = now.since(self.excused_at);
-        let late = self.queue.values().next().map_or(0, |oldest| self.overdue_for(now, oldest)).min(elapsed);
+        let late = self.relayed_frames().next().map_or(0, |oldest| self.overdue_for(now, oldest)).min(elapsed);
         self.excused.saturating_sub((elapsed - late) / EXCUSE_RECOVERY).saturating_add(late)
     }
 
@@ -212,7 +236,7 @@ impl Mempool {
         }
         let is_overdue = |pending: &&Pending| self.overdue_for(now, pending) > 0;
         let mut overdue: BTreeSet<Digest> =
-            self.queue.values().take_while(is_overdue).map(|it| it.frame.id()).collect();
+            self.relayed_frames().take_while(is_overdue).map(|it| it.frame.id()).collect();
         body.frames.iter().for_each(|frame| _ = overdue.remove(&frame.id()));
         !overdue.is_empty()
     }
@@ -232,7 +256,7 @@ impl Mempool {
     }
 
     /// Drops expired frames. Returns the frames to relay to all voters, and those to send to the proposer again.
-    fn scan(&mut self, now: Moment, progress_at: Moment) -> (Vec<Frame>, Vec<Frame>) {
+    fn scan(&mut self, now: Moment, progress_at: Moment, is_slow: bool) -> (Vec<Frame>, Vec<Frame>) {
         let timeout = self.timeout;
         self.scan_at = now.plus(timeout / 8);
         let is_expired = |pending: &&Pending| now.since(pending.arrived_at) > timeout.saturating_mul(EXPIRY);
@@ -240,14 +264,19 @@ impl Mempool {
         expired.into_iter().for_each(|id| self.remove(id));
 
         let (mut relay, mut repeat) = (Vec::new(), Vec::new());
-        for pending in self.queue.values_mut() {
+        for (position, pending) in &mut self.queue {
+            let ahead = if is_slow { pending.ahead / AHEAD_DIVISOR } else { 0 };
+            let steps = (pending.frame.as_bytes().len() + ahead) / (BYTES_PER_TIMEOUT / STEPS);
+            let transfer = (timeout / STEPS as u64).saturating_mul(steps as u64);
+            let waited = |since: Moment| now.since(since.plus(transfer));
             // While blocks are being decided, a frame is probably in one of them or queued behind them.
-            let is_stuck = now.since(pending.arrived_at.max(progress_at)) >= timeout / 4;
-            if pending.relayed_at.is_none() && (is_stuck || now.since(pending.arrived_at) >= timeout) {
+            let is_stuck = waited(pending.arrived_at.max(progress_at)) >= timeout / 4;
+            if pending.relayed_at.is_none() && (is_stuck || waited(pending.arrived_at) >= timeout) {
                 pending.relayed_at = Some(now);
+                self.relayed.insert((now, *position));
                 relay.push(pending.frame.clone());
             } else if let Some((_, sent_at)) = &mut pending.sent
-                && pending.relayed_at.is_some_and(|at| now.since(at.max(*sent_at)) >= timeout)
+                && pending.relayed_at.is_some_and(|at| waited(at.max(*sent_at)) >= timeout)
             {
                 *sent_at = now;
                 repeat.push(pending.frame.clone());
@@ -281,7 +310,7 @@ impl Replica {
         if now < self.report_at || !self.is_current(self.applied) {
             return;
         }
-        self.report_at = now.plus(self.options.timeout.saturating_mul(2));
+        self.report_at = now.plus(self.block_timeout().saturating_mul(2));
         // A report is executed above this height, so the next one has a higher number, even after a restart.
         let (sequence, request) = (self.voting.height.get(), Request::ReportCapacity(capacity).encode());
         let frame = Frame::sign(self.service, &*self.signer, [0; 16], sequence, &[request]).expect("a report is small");
@@ -299,7 +328,13 @@ impl Replica {
             return Err(NotAdmitted::DiskFull);
         }
         let share_max = if source == self.me { SHARE_BYTES } else { 2 * SHARE_BYTES };
-        self.mempool.insert(self.now, source, frame, share_max)
+        // A faulty leader must not be able to postpone a relay by sending frames of its own.
+        let ahead = match self.mempool.shares.get(&source) {
+            _ if self.chain.head().view.leader == self.me => self.mempool.bytes(),
+            Some(own) if source == self.me => *own,
+            _ => 0,
+        };
+        self.mempool.insert(self.now, source, frame, share_max, ahead)
     }
 
     /// Handles frames that were pending on a peer whose head was `head`.
@@ -325,7 +360,7 @@ impl Replica {
         if self.mempool.deadline().is_some_and(|at| self.now >= at) {
             let is_voting = self.voting.proposals(self.voting.round()).next().is_some();
             let (relay, repeat) =
-                self.mempool.scan(self.now, if is_voting { self.now } else { self.demand.decided_at });
+                self.mempool.scan(self.now, if is_voting { self.now } else { self.demand.decided_at }, self.delay > 0);
             self.send_frames(self.chain.newest().voters().keys().copied().collect(), relay);
             // A leader that waits for space has not lost the frames.
             for_proposer.splice(..0, repeat.into_iter().filter(|_| !self.space.is_exhausted()));
@@ -363,10 +398,11 @@ mod tests {
         let frame = Frame::sign(service, &key, [0; 16], 0, &["request".into()]).unwrap();
         let (with, without) = (Body { frames: vec![frame.clone()], ..Body::default() }, Body::default());
         let mut mempool = Mempool::new(Moment::from_micros(0), 1000);
-        mempool.insert(at(0), Slot::new(1), frame, SHARE_BYTES).unwrap();
+        mempool.insert(at(0), Slot::new(1), frame, SHARE_BYTES, 0).unwrap();
         assert!(!mempool.is_censored(at(25), &without, false), "the leader may never have received the frame");
 
         mempool.queue.values_mut().for_each(|pending| pending.relayed_at = Some(Moment::from_micros(0)));
+        mempool.relayed.insert((Moment::from_micros(0), 0));
         assert!(!mempool.is_censored(at(OVERDUE - 1), &without, false));
         assert!(mempool.is_censored(at(OVERDUE), &without, false));
         assert!(!mempool.is_censored(at(OVERDUE), &with, false));

@@ -19,8 +19,18 @@ pub const BLOCKS_MAX: usize = 256;
 pub const EPOCHS_MAX: usize = 256;
 /// The maximum number of ballots in a message: the prevotes and precommits of one round.
 const BALLOTS_MAX: usize = 2 * BYZANTINE_VOTERS_MAX;
-/// The first byte of a [`Message::Frames`].
-const FRAMES_TAG: u8 = 4;
+
+// The first byte of each message.
+const PROPOSAL: u8 = 1;
+const BALLOTS: u8 = 2;
+const POLKA: u8 = 3;
+const FRAMES: u8 = 4;
+const STATUS: u8 = 5;
+const FETCH: u8 = 6;
+const BLOCKS: u8 = 7;
+const EPOCHS: u8 = 8;
+const EVIDENCE: u8 = 9;
+const STATEMENT: u8 = 10;
 
 /// A message between two replicas. The transport authenticates its sender, who need not be the signer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,12 +90,35 @@ pub struct Status {
     pub wants_block: bool,
 }
 
-impl Message {
-    /// Returns true if `encoded` is a [`Message::Frames`]. A transport may let other messages overtake those.
-    pub fn carries_frames(encoded: &[u8]) -> bool {
-        encoded.first() == Some(&FRAMES_TAG)
-    }
+/// A class of messages that a transport treats alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    /// Small and periodic. It shows that the sender is alive.
+    Heartbeat,
+    /// Small, and someone waits for it. It may overtake other messages.
+    Urgent,
+    /// Blocks and other payloads of any size.
+    Data,
+    /// Clients' requests. Any other message may overtake them.
+    Requests,
+    /// Everything else.
+    Other,
+}
 
+impl Traffic {
+    /// Classifies an encoded [`Message`].
+    pub fn of(encoded: &[u8]) -> Self {
+        match encoded.first().copied() {
+            Some(STATUS) => Traffic::Heartbeat,
+            Some(BALLOTS | POLKA | FETCH | STATEMENT) => Traffic::Urgent,
+            Some(PROPOSAL | BLOCKS) => Traffic::Data,
+            Some(FRAMES) => Traffic::Requests,
+            _ => Traffic::Other,
+        }
+    }
+}
+
+impl Message {
     /// Returns the height that a proposal or a vote is about.
     pub(crate) fn voting_height(&self) -> Option<Height> {
         match self {
@@ -139,44 +172,48 @@ impl Encoding for Message {
     fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         match self {
             Message::Proposal(proposal) => {
-                proposal.signed.write(out.u8(1)).option(proposal.polka.as_ref(), |polka, out| polka.write(out));
+                proposal.signed.write(out.u8(PROPOSAL)).option(proposal.polka.as_ref(), |polka, out| polka.write(out));
                 proposal.block.write(out)
             }
-            Message::Ballots(ballots) => out.u8(2).list(ballots, SignedBallot::write),
-            Message::Polka(polka) => polka.write(out.u8(3)),
-            Message::Frames { head, frames } => out.u8(FRAMES_TAG).height(*head).list(frames, Frame::write),
-            Message::Status(Status { head, base, epoch, declines, wants_block }) => {
-                out.u8(5).height(*head).height(*base).u64(epoch.get()).u8((*declines).into()).u8((*wants_block).into())
-            }
-            Message::Fetch(after) => out.u8(6).height(*after),
-            Message::Blocks(blocks) => out.u8(7).list(blocks, CertifiedBlock::write),
-            Message::Epochs(changes) => out.u8(8).list(changes, EpochChange::write),
-            Message::Evidence(evidence) => evidence.write(out.u8(9)),
-            Message::Statement(statement) => statement.write(out.u8(10)),
+            Message::Ballots(ballots) => out.u8(BALLOTS).list(ballots, SignedBallot::write),
+            Message::Polka(polka) => polka.write(out.u8(POLKA)),
+            Message::Frames { head, frames } => out.u8(FRAMES).height(*head).list(frames, Frame::write),
+            Message::Status(Status { head, base, epoch, declines, wants_block }) => out
+                .u8(STATUS)
+                .height(*head)
+                .height(*base)
+                .u64(epoch.get())
+                .u8((*declines).into())
+                .u8((*wants_block).into()),
+            Message::Fetch(after) => out.u8(FETCH).height(*after),
+            Message::Blocks(blocks) => out.u8(BLOCKS).list(blocks, CertifiedBlock::write),
+            Message::Epochs(changes) => out.u8(EPOCHS).list(changes, EpochChange::write),
+            Message::Evidence(evidence) => evidence.write(out.u8(EVIDENCE)),
+            Message::Statement(statement) => statement.write(out.u8(STATEMENT)),
         }
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match reader.u8("message")? {
-            1 => Message::Proposal(Box::new(read_proposal(reader)?)),
-            2 => Message::Ballots(read_ballots(reader)?),
-            3 => Message::Polka(read_polka(reader)?),
-            FRAMES_TAG => Message::Frames {
+            PROPOSAL => Message::Proposal(Box::new(read_proposal(reader)?)),
+            BALLOTS => Message::Ballots(read_ballots(reader)?),
+            POLKA => Message::Polka(read_polka(reader)?),
+            FRAMES => Message::Frames {
                 head: reader.height("head")?,
                 frames: reader.list(BLOCK_COMMANDS_MAX, "number of frames", Frame::read)?,
             },
-            5 => Message::Status(Status {
+            STATUS => Message::Status(Status {
                 head: reader.height("head")?,
                 base: reader.height("base")?,
                 epoch: reader.epoch("epoch")?,
                 declines: reader.flag("status flag")?,
                 wants_block: reader.flag("status flag")?,
             }),
-            6 => Message::Fetch(reader.height("height")?),
-            7 => Message::Blocks(reader.list(BLOCKS_MAX, "number of blocks", CertifiedBlock::read)?),
-            8 => Message::Epochs(reader.list(EPOCHS_MAX, "number of epochs", EpochChange::read)?),
-            9 => Message::Evidence(Box::new(Evidence::read(reader)?)),
-            10 => Message::Statement(Box::new(SignedStatement::read(reader)?)),
+            FETCH => Message::Fetch(reader.height("height")?),
+            BLOCKS => Message::Blocks(reader.list(BLOCKS_MAX, "number of blocks", CertifiedBlock::read)?),
+            EPOCHS => Message::Epochs(reader.list(EPOCHS_MAX, "number of epochs", EpochChange::read)?),
+            EVIDENCE => Message::Evidence(Box::new(Evidence::read(reader)?)),
+            STATEMENT => Message::Statement(Box::new(SignedStatement::read(reader)?)),
             tag => return Err(DecodeError::UnknownTag { what: "message", tag }),
         })
     }

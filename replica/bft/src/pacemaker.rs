@@ -39,7 +39,7 @@ impl Replica {
     /// Returns the timeout of each step in the current round. It grows by half with each round.
     fn timeout(&self) -> u64 {
         (0..self.voting.round().min(GROWTH_ROUNDS_MAX))
-            .fold(self.options.timeout, |time, _| time.saturating_add(time / 2))
+            .fold(self.block_timeout(), |time, _| time.saturating_add(time / 2))
     }
 
     pub(crate) fn start_timer(&mut self, step: Step) {
@@ -95,7 +95,7 @@ impl Replica {
     /// Returns the time of the next retransmission, if this replica has taken part in the height.
     fn resend_at(&self) -> Option<Moment> {
         let is_active = self.voting.round() > 0 || !self.voting.driver.awaits_proposal();
-        is_active.then(|| self.voting.timers.resent_at.plus(self.timeout().min(4 * self.options.timeout) / 2))
+        is_active.then(|| self.voting.timers.resent_at.plus(self.timeout().min(4 * self.block_timeout()) / 2))
     }
 
     pub(crate) fn resend_if_due(&mut self) {

@@ -49,7 +49,7 @@ impl Peer {
 pub(crate) struct Peers {
     peers: BTreeMap<Slot, Peer>,
     /// The silence after which a peer counts as gone.
-    timeout: u64,
+    pub timeout: u64,
 }
 
 fn body_bytes(message: &Message) -> usize {
@@ -117,7 +117,8 @@ impl Peers {
         if peer.deferred.len() == DEFERRED_MAX || bytes > DEFERRED_BYTES_MAX {
             return Err(Fault::Flood);
         }
-        peer.deferred.push_back((height, message));
+        // Votes can overtake the proposal of a lower height.
+        peer.deferred.insert(peer.deferred.partition_point(|(other, _)| *other <= height), (height, message));
         peer.deferred_bytes = bytes;
         Ok(())
     }

@@ -38,6 +38,15 @@ impl Default for Options {
     }
 }
 
+/// The microseconds that the host adapts to the network. A faulty peer must not be able to raise them at will.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// The silence after which a peer counts as gone.
+    pub silence: u64,
+    /// The time that is added to [`Options::timeout`] wherever a replica waits for a block or a frame.
+    pub delay: u64,
+}
+
 /// The consensus state of one member of a Byzantine service. Its chain holds only decided blocks.
 #[derive(Debug)]
 pub struct Replica {
@@ -47,6 +56,8 @@ pub struct Replica {
     pub(crate) key: PublicKey,
     pub(crate) signer: Arc<dyn Signer>,
     pub(crate) options: Options,
+    /// See [`Timing::delay`].
+    pub(crate) delay: u64,
 
     /// The time of the event that is being handled.
     pub(crate) now: Moment,
@@ -117,6 +128,7 @@ impl Replica {
             key: signer.public_key(),
             signer,
             options,
+            delay: 0,
             now,
             started_at: now,
             clock: None,
@@ -243,6 +255,17 @@ impl Replica {
         if let Some(peer) = self.peers.get_mut(slot) {
             (peer.heard_at, peer.status, peer.has_disconnected) = (None, None, true);
         }
+    }
+
+    /// Adapts the timeouts to the network.
+    pub fn set_timing(&mut self, Timing { silence, delay }: Timing) {
+        (self.peers.timeout, self.delay) = (silence, delay);
+        self.mempool.timeout = self.block_timeout();
+    }
+
+    /// Returns the time within which a block should arrive.
+    pub(crate) fn block_timeout(&self) -> u64 {
+        self.options.timeout.saturating_add(self.delay)
     }
 
     /// Notes the last height that the host has executed.

@@ -99,7 +99,10 @@ impl Replica {
             Some(tick) => {
                 self.level.proposers.insert(proposer);
                 let is_leader = round == 0 && self.chain.head().view.leader == proposer;
-                self.accepts_ticks() && (self.ticks.accepts(self.now, tick, is_leader) || planted!("any-tick"))
+                // The block was built at some time within the network's delay.
+                let age = self.now.since(self.ticks.counted.plus(tick)).min(self.delay);
+                let built = Moment::from_micros(self.now.as_micros() - age);
+                self.accepts_ticks() && (self.ticks.accepts(built, tick, is_leader) || planted!("any-tick"))
             }
             // A correct proposer may not know of the raise yet, so later rounds do not insist.
             None => header.change.is_some() || round > 0 || !self.demands_ticks(),
@@ -137,7 +140,7 @@ impl Replica {
         let expected = wall.max(self.chain.log_time()).as_millis();
         let tolerance = CLOCK_TOLERANCE_MS << round.min(CLOCK_DOUBLINGS_MAX);
         let latest = wall.as_millis().saturating_add(tolerance).max(expected);
-        (expected.saturating_sub(tolerance)..=latest).contains(&log_time.as_millis())
+        (expected.saturating_sub(tolerance + self.delay / 1_000)..=latest).contains(&log_time.as_millis())
     }
 }
 

@@ -23,7 +23,7 @@ use crate::follower::FollowerState;
 use crate::message::{FetchRefusal, Message};
 use crate::planted::inject;
 use crate::reject::Reject;
-use crate::replica::{Replica, Role};
+use crate::replica::{Replica, Role, Timing};
 
 /// Fetching pauses while more than this many windows of blocks wait for the disk, so that a hung disk cannot exhaust
 /// memory.
@@ -76,8 +76,13 @@ impl CatchUp {
         }
     }
 
-    pub fn deadline(&self) -> Moment {
-        self.yield_at.map_or(self.retry_at, |yield_at| self.retry_at.min(yield_at))
+    pub fn deadline(&self, timing: &Timing) -> Moment {
+        self.next_request_at(timing).min(self.yield_at.unwrap_or(Moment::NEVER))
+    }
+
+    /// The peer's delay is added only here, because it grows while a large reply is in transit.
+    fn next_request_at(&self, timing: &Timing) -> Moment {
+        self.retry_at.plus(self.requested.map_or(0, |_| timing.delay(self.peer)))
     }
 
     /// Discards the staged blocks, so that the next request starts from the head.
@@ -117,7 +122,7 @@ impl Replica {
             self.yield_nomination(now, peer, out);
             return;
         }
-        let yield_at = is_nominee.then(|| now.plus(self.options.election));
+        let yield_at = is_nominee.then(|| now.plus(self.timing.election));
         self.catch_up = Some(CatchUp { yield_at, ..CatchUp::new(tip, peer, now) });
         self.request_blocks(now, out);
     }
@@ -219,7 +224,7 @@ impl Replica {
             self.yield_nomination(now, source, out);
         } else if self.has_caught_up() {
             self.continue_catch_up(now, out);
-        } else if now >= catch_up.retry_at {
+        } else if now >= catch_up.next_request_at(&self.timing) {
             if catch_up.requested.is_some() {
                 // The request timed out. Keep the anchor, since the search for it is still valid.
                 self.rotate_peer(now);

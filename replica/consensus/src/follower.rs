@@ -12,6 +12,7 @@ use alloc::collections::BTreeMap;
 use lockstep_types::{Block, BlockRef, Height, Slot, View};
 
 use crate::effects::{Effects, Moment};
+use crate::leader::PUSH_BYTES_MAX;
 use crate::message::Message;
 use crate::planted::{inject, invariant};
 use crate::pre_vote::PreVote;
@@ -49,6 +50,13 @@ impl FollowerState {
             buffered: BTreeMap::new(),
             pre_vote: None,
         }
+    }
+
+    /// Returns whether another proposal fits above the gap, given the configured and the current window.
+    fn may_buffer(&self, configured: u64, window: u64) -> bool {
+        let count = self.buffered.len() as u64;
+        let bytes = || self.buffered.values().map(|block| block.body().len() as u64).sum::<u64>();
+        count < BUFFER_WINDOWS * configured || (count < BUFFER_WINDOWS * window && bytes() < PUSH_BYTES_MAX)
     }
 
     /// Returns the start of the election timeout: the leader's last message, or else the start of following.
@@ -135,7 +143,7 @@ impl Replica {
         } else {
             let tip = block.reference();
             if let Role::Follower(follower) = &mut self.role
-                && (follower.buffered.len() as u64) < BUFFER_WINDOWS * self.options.window
+                && follower.may_buffer(self.options.window, self.timing.window)
             {
                 follower.buffered.insert(height, block);
             }
@@ -167,7 +175,7 @@ impl Replica {
             self.send_vote_to_unknown_peer(from, view, out);
         }
         self.follow(now, from, view, out)?;
-        self.note_leader_head(head);
+        self.note_leader_head(head.max(committed));
         if !self.chain.holds(head) {
             self.catch_up_to(now, head, out);
         }

@@ -25,6 +25,8 @@ use crate::transfer::HandOver;
 
 /// The leader stops pushing new blocks to a follower that is more than this many windows behind.
 const PUSH_WINDOWS: u64 = 2;
+/// The bytes by which it may be behind if the window has grown, and which it may then buffer above a gap.
+pub(crate) const PUSH_BYTES_MAX: u64 = 40 << 20;
 
 /// The minimum age of a view, in election timeouts, before its leader replaces it to readmit a member.
 const READMISSION_ELECTIONS: u64 = 2;
@@ -49,6 +51,10 @@ pub(crate) struct LeaderState {
     pub reads_waiting: VecDeque<ReadId>,
     /// Reads that wait for a round to be confirmed, each with the round and the committed height at its start.
     pub reads_in_round: VecDeque<(u64, ReadId, Height)>,
+    /// The start of the last round that overlapped another.
+    pub overlapped_at: Moment,
+    /// The total size of this view's blocks after each of the recent ones, newest first.
+    pub totals: VecDeque<u64>,
     /// The leadership transfer in progress. It blocks new proposals.
     pub hand_over: Option<HandOver>,
     /// The last time at which the other voters were slow to commit a block that the leader had not synced.
@@ -98,6 +104,9 @@ impl Replica {
             commit_samples: (now, [start.height; 2]),
             reads_waiting: VecDeque::new(),
             reads_in_round: VecDeque::new(),
+            overlapped_at: now,
+            // The no-op is empty.
+            totals: VecDeque::from([0, 0]),
             hand_over: None,
             last_slow_commit: None,
         });
@@ -125,7 +134,7 @@ impl Replica {
         match &self.role {
             Role::Leader(leader) => {
                 let window_floor = self.committed.height.max(leader.start);
-                self.can_change() && self.chain.head().height.above(window_floor) < self.options.window
+                self.can_change() && self.chain.head().height.above(window_floor) < self.timing.window
             }
             Role::Follower(_) | Role::Candidate(_) => false,
         }
@@ -165,10 +174,18 @@ impl Replica {
         let block = self.next_block(body, time, change);
         self.append(now, block.clone(), out);
         let head = block.height();
-        let Role::Leader(leader) = &self.role else { unreachable!("only a leader extends its chain") };
+        let Role::Leader(leader) = &mut self.role else { unreachable!("only a leader extends its chain") };
+        let total = leader.totals[0] + block.body().len() as u64;
+        leader.totals.truncate((PUSH_WINDOWS * self.timing.window) as usize);
+        leader.totals.push_front(total);
+        let Role::Leader(leader) = &self.role else { unreachable!("the role has not changed") };
         for (to, progress) in &leader.progress {
             // Pushing to a peer that is far behind or down would only fill its queue. It fetches the blocks later.
-            if head.above(progress.acknowledged.max(leader.start)) <= PUSH_WINDOWS * self.options.window {
+            let behind = head.above(progress.acknowledged.max(leader.start));
+            let fits = || {
+                leader.totals.get(behind as usize).is_some_and(|acknowledged| total - acknowledged <= PUSH_BYTES_MAX)
+            };
+            if behind <= PUSH_WINDOWS * self.options.window || fits() {
                 let message = Message::Propose { view: self.view, block: block.clone(), committed: self.committed };
                 self.send(out, *to, message);
             }
@@ -310,11 +327,12 @@ impl Replica {
 
     pub(crate) fn tick_leader(&mut self, now: Moment, out: &mut Effects) {
         self.settle_membership(now, out);
+        self.tick_reads(now, out);
         let Role::Leader(leader) = &mut self.role else { return };
         if now >= leader.heartbeat_at {
             leader.heartbeat_at = now.plus(self.options.heartbeat);
             let (sampled_at, [_, newer]) = leader.commit_samples;
-            if now.since(sampled_at) >= self.options.election / 2 {
+            if now.since(sampled_at) >= self.timing.election / 2 {
                 leader.commit_samples = (now, [newer, self.committed.height]);
             }
             self.heartbeat(out);
@@ -322,7 +340,7 @@ impl Replica {
         }
         self.drive_hand_over(now, out);
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.hand_over.is_some_and(|hand_over| now >= hand_over.until) {
+        if leader.hand_over.is_some_and(|hand_over| now >= hand_over.deadline(&self.timing)) {
             leader.hand_over = None;
         }
         if now >= self.check_quorum_deadline() {
@@ -345,10 +363,11 @@ impl Replica {
     }
 
     pub(crate) fn leader_deadline(&self, leader: &LeaderState) -> Moment {
-        let hand_over = leader.hand_over.map_or(leader.heartbeat_at, |hand_over| hand_over.until);
+        let hand_over = leader.hand_over.map_or(leader.heartbeat_at, |hand_over| hand_over.deadline(&self.timing));
         leader
             .heartbeat_at
             .min(hand_over)
+            .min(self.overlap_deadline(leader))
             .min(self.check_quorum_deadline())
             .min(self.slow_disk_deadline())
             .min(self.readmission_deadline())
@@ -362,7 +381,7 @@ impl Replica {
             // The leader is always in contact with itself.
             if slot == self.me { Some(Moment::NEVER) } else { leader.progress.get(&slot)?.contact }
         });
-        contact.plus(self.options.election)
+        contact.plus(self.timing.election)
     }
 
     /// Returns the time at which the leader starts a new view of its own to readmit a member that voted for a higher
@@ -378,7 +397,7 @@ impl Replica {
         if !locked_out {
             return Moment::NEVER;
         }
-        let delay = READMISSION_ELECTIONS * self.options.election;
+        let delay = READMISSION_ELECTIONS * self.timing.election;
         // An uncommitted no-op may need that very member. It may also just be waiting for slow disks, so wait longer.
         let delay = if self.no_op_committed() { delay } else { delay.max(self.options.slow_disk) };
         leader.since.plus(delay)

@@ -101,4 +101,4 @@ pub use membership::{Membership, Standing};
 pub use message::{Envelope, FetchRefusal, Message};
 pub use recovered::Recovered;
 pub use reject::{ChangeRefusal, Reject};
-pub use replica::{Options, Replica, RoleName};
+pub use replica::{Options, Replica, RoleName, Timing};

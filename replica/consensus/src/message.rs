@@ -43,7 +43,7 @@ pub enum Message {
         view: View,
         /// The heartbeat round, which increases within the view. Replies confirm the reads that arrived before it.
         round: u64,
-        /// The leader's head.
+        /// The leader's head, or the genesis if the heartbeat may overtake blocks.
         head: BlockRef,
         /// The leader's commit pointer.
         committed: BlockRef,

@@ -45,7 +45,7 @@ impl Replica {
     pub(crate) fn would_leave(&self, now: Moment) -> bool {
         match &self.role {
             Role::Follower(follower) => {
-                follower.disconnected_at.is_some() || now.since(follower.last_contact()) >= self.options.election / 2
+                follower.disconnected_at.is_some() || now.since(follower.last_contact()) >= self.timing.election / 2
             }
             Role::Candidate(_) => true,
             Role::Leader(_) => false,

@@ -12,6 +12,7 @@
 //! - A voter replies only while it is in the leader's view, so a quorum of replies rules out a newer leader.
 
 use crate::effects::{Effects, Moment, ReadId, ReadOutcome};
+use crate::leader::LeaderState;
 use crate::planted::inject;
 use crate::replica::{Replica, Role};
 
@@ -28,11 +29,32 @@ impl Replica {
 
     /// Starts a heartbeat round for the waiting reads. If a round is in progress, they wait and share the next one.
     pub(crate) fn start_read_round(&mut self, out: &mut Effects) {
+        self.begin_round(false, out);
+    }
+
+    /// Returns the time at which the waiting reads start a round beside those in progress, if the quorum is distant.
+    pub(crate) fn overlap_deadline(&self, leader: &LeaderState) -> Moment {
+        let pause =
+            self.timing.read_pause.filter(|_| !leader.reads_waiting.is_empty() && !leader.reads_in_round.is_empty());
+        pause.map_or(Moment::NEVER, |pause| leader.overlapped_at.plus(pause))
+    }
+
+    pub(crate) fn tick_reads(&mut self, now: Moment, out: &mut Effects) {
+        if matches!(&self.role, Role::Leader(leader) if now >= self.overlap_deadline(leader))
+            && let Role::Leader(leader) = &mut self.role
+        {
+            leader.overlapped_at = now;
+            self.begin_round(true, out);
+        }
+    }
+
+    fn begin_round(&mut self, may_overlap: bool, out: &mut Effects) {
         let ready = self.no_op_committed();
         inject!(planted!("read-before-no-op"), ready = true);
         let height = self.committed.height;
         let Role::Leader(leader) = &mut self.role else { return };
-        if !ready || leader.reads_waiting.is_empty() || !leader.reads_in_round.is_empty() {
+        let must_wait = !leader.reads_in_round.is_empty() && !may_overlap;
+        if !ready || leader.reads_waiting.is_empty() || must_wait {
             return;
         }
         // Only replies to the heartbeats sent below may confirm these reads.

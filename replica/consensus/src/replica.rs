@@ -65,6 +65,26 @@ impl Default for Options {
     }
 }
 
+/// The values that the host adapts to the network. Durations are in microseconds. None of them affects safety, so they
+/// may differ between replicas and change at any time.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Timing {
+    /// Replaces [`Options::election`].
+    pub election: u64,
+    /// Replaces [`Options::window`] for proposals. The further blocks are also limited in bytes.
+    pub window: u64,
+    /// The time after which a round of reads may start although the previous one has not ended.
+    pub read_pause: Option<u64>,
+    /// The time that the network may add to an exchange of blocks with each peer.
+    pub delays: BTreeMap<Slot, u64>,
+}
+
+impl Timing {
+    pub(crate) fn delay(&self, peer: Slot) -> u64 {
+        self.delays.get(&peer).copied().unwrap_or(0)
+    }
+}
+
 /// A replica's role in its current view, for status and metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RoleName {
@@ -88,6 +108,7 @@ pub struct Replica {
     pub(crate) service: ServiceId,
     pub(crate) me: Slot,
     pub(crate) options: Options,
+    pub(crate) timing: Timing,
     pub(crate) chain: Chain,
     /// The commit pointer: the last block known to be committed. It is not persisted.
     pub(crate) committed: BlockRef,
@@ -158,10 +179,12 @@ impl Replica {
         };
         let base = recovered.chain.base();
         let epoch = recovered.chain.configuration_above(base.height).epoch();
+        let Options { election, window, .. } = options;
         let mut replica = Replica {
             service,
             me,
             options,
+            timing: Timing { election, window, read_pause: None, delays: BTreeMap::new() },
             chain: recovered.chain,
             committed: recovered.committed,
             view,
@@ -184,6 +207,11 @@ impl Replica {
         };
         replica.update_peers();
         replica
+    }
+
+    /// Adapts the replica to the network. This may move its [deadline](Self::deadline).
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.timing = timing;
     }
 
     /// Processes one input and any expired timers. Inputs must arrive in the order in which they occurred, and `now`
@@ -338,7 +366,7 @@ impl Replica {
             Role::Candidate(candidate) => self.candidate_deadline(candidate),
             Role::Leader(leader) => self.leader_deadline(leader),
         };
-        self.catch_up.as_ref().map_or(role, |catch_up| role.min(catch_up.deadline()))
+        self.catch_up.as_ref().map_or(role, |catch_up| role.min(catch_up.deadline(&self.timing)))
     }
 
     /// Queues a record for the write-ahead log and returns its position.

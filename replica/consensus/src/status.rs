@@ -75,7 +75,7 @@ impl Replica {
     pub fn acknowledged(&self, member: Slot, now: Moment) -> Option<(Height, bool)> {
         match &self.role {
             Role::Leader(_) if member == self.me => Some((self.durable_height(), true)),
-            Role::Leader(leader) => leader.acknowledged(member, now, self.options.election),
+            Role::Leader(leader) => leader.acknowledged(member, now, self.timing.election),
             Role::Follower(_) | Role::Candidate(_) => None,
         }
     }

@@ -13,7 +13,7 @@ use crate::effects::{Effects, Moment};
 use crate::leader::{LeaderState, Progress};
 use crate::message::Message;
 use crate::reject::Reject;
-use crate::replica::{Replica, Role};
+use crate::replica::{Replica, Role, Timing};
 
 /// The number of election timeouts for which a fenced leader keeps leading if its only successors were fenced too.
 const RETRY_FENCED_ELECTIONS: u64 = 8;
@@ -22,8 +22,14 @@ const RETRY_FENCED_ELECTIONS: u64 = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct HandOver {
     pub target: Slot,
-    /// The time at which the transfer is abandoned and proposals resume.
-    pub until: Moment,
+    until: Moment,
+}
+
+impl HandOver {
+    /// Returns the time at which the transfer is abandoned and proposals resume. A target that has died has no delay.
+    pub fn deadline(&self, timing: &Timing) -> Moment {
+        self.until.plus(timing.delay(self.target))
+    }
 }
 
 impl Replica {
@@ -37,7 +43,7 @@ impl Replica {
         if target == self.me || !self.no_op_committed() {
             return Err(Reject::NotReady);
         }
-        let until = now.plus(self.options.election);
+        let until = now.plus(self.timing.election);
         let Role::Leader(leader) = &mut self.role else { return Err(Reject::NotReady) };
         leader.hand_over = Some(HandOver { target, until });
         Ok(())
@@ -49,7 +55,7 @@ impl Replica {
     pub(crate) fn best_target(&self, now: Moment, least: Height) -> Slot {
         let Role::Leader(leader) = &self.role else { return self.me };
         let recent =
-            |progress: &Progress| progress.contact.is_some_and(|contact| now.since(contact) < self.options.election);
+            |progress: &Progress| progress.contact.is_some_and(|contact| now.since(contact) < self.timing.election);
         leader
             .progress
             .iter()
@@ -61,7 +67,7 @@ impl Replica {
     /// Returns true if this replica has led for long enough to try a successor that was fenced when the view started.
     pub(crate) fn may_retry_fenced(&self, now: Moment) -> bool {
         match &self.role {
-            Role::Leader(leader) => now >= leader.since.plus(RETRY_FENCED_ELECTIONS * self.options.election),
+            Role::Leader(leader) => now >= leader.since.plus(RETRY_FENCED_ELECTIONS * self.timing.election),
             Role::Follower(_) | Role::Candidate(_) => false,
         }
     }

@@ -330,7 +330,7 @@ impl Replica {
         let own_index = voters.keys().filter(|slot| **slot < self.me).count();
         let leader_index = voters.keys().filter(|slot| **slot < self.view.leader).count();
         let place = (own_index + 2 * voters.len() - leader_index - 1) % voters.len();
-        let timeout = follower.last_contact().plus(self.options.election);
+        let timeout = follower.last_contact().plus(self.timing.election);
         // Give the other followers a moment to notice the disconnect. Until they do, they deny the pre-vote.
         let early = follower.disconnected_at.map(|at| at.plus(self.options.heartbeat / DISCONNECT_DELAY_DIVISOR));
         early.map_or(timeout, |early| early.min(timeout)).plus(place as u64 * self.options.heartbeat)
@@ -353,7 +353,7 @@ impl Replica {
         if !self.vote_is_durable() || !self.sends_pre_votes() {
             return candidate.retry_at;
         }
-        let timeout = candidate.since.plus(self.options.election);
+        let timeout = candidate.since.plus(self.timing.election);
         candidate.retry_at.min(candidate.pre_vote.as_ref().map_or(timeout, |pre_vote| pre_vote.retry_at))
     }
 
@@ -391,7 +391,7 @@ impl Replica {
             }
         }
         let Role::Candidate(candidate) = &self.role else { return };
-        let timeout = candidate.since.plus(self.options.election);
+        let timeout = candidate.since.plus(self.timing.election);
         if self.vote_is_durable() && now >= candidate.pre_vote.as_ref().map_or(timeout, |pre_vote| pre_vote.retry_at) {
             self.start_pre_vote(now, out);
         }

@@ -31,6 +31,7 @@
 //! | `receipts` | In the Byzantine model: signs statements, and answers frames once f+1 statements match |
 //! | [`execution`] | Owns the replicated state and lends it to the tasks that apply blocks and answer reads |
 //! | `ticker`, `features` | Measure the service clock on the leader, and decide when it may raise the feature level |
+//! | [`links`] | Measures the network, adapts timeouts to it, and lets urgent messages overtake data |
 //! | [`snapshots`] | Takes, agrees on, serves and fetches snapshots, and decides how far to compact the log |
 //! | [`space`] | Derives the automatic quota, and keeps the log and the snapshots within the disks |
 //! | [`divergence`] | Compares execution digests, then fences and rebuilds a state that differs from a quorum's |
@@ -56,6 +57,7 @@ pub mod fence;
 pub mod identity;
 pub mod jobs;
 pub mod key;
+pub mod links;
 pub mod log;
 pub mod message;
 mod model;
@@ -83,6 +85,7 @@ pub use engine::{BatchLimits, CommittedBlocks, Engine, EngineOptions, Event, Sta
 pub use execution::{Task, TaskDone};
 pub use identity::{Identity, IdentityError};
 pub use jobs::{Job, JobDone};
+pub use links::{Lane, LinkStatus, Probe};
 pub use message::{ForwardResult, PeerMessage};
 pub use output::{AppliedBlock, Outgoing, Output, RejectedMessage};
 pub use rollback::{BootReport, Rollback};

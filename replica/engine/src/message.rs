@@ -3,10 +3,11 @@
 use std::fmt;
 
 use bytes::Bytes;
-use lockstep_consensus::Message;
+use lockstep_consensus::{Message, Moment};
 use lockstep_proof::Encoding;
 use lockstep_types::{Digest, Height, LogTime, Outcome, ReplicaId, SnapshotRef};
 
+use crate::links::Probe;
 use crate::rollback::PeerRecord;
 use crate::space::SpaceReport;
 
@@ -100,6 +101,50 @@ pub enum PeerMessage {
     /// An encoded [`lockstep_bft::Message`]. The receiving host verifies it and passes it in as
     /// [`Event::Verified`](crate::Event::Verified).
     Byzantine(Bytes),
+    /// Measures the link. It is sent only on the express lane.
+    Probe(Probe),
+    /// Follows all earlier messages on the ordered lane. It is sent only to peers that have an express lane.
+    Marker {
+        /// The sender's clock, as in the probe that it sent at the same time.
+        sent: Moment,
+        /// Bytes that only load the link.
+        padding: Bytes,
+    },
+}
+
+impl PeerMessage {
+    /// Estimates the encoded size.
+    #[inline]
+    pub fn size(&self) -> usize {
+        const FIELDS: usize = 256;
+        FIELDS
+            + match self {
+                PeerMessage::Consensus(Message::Propose { block, .. }) => block.body().len(),
+                PeerMessage::Consensus(Message::Fetched { blocks: Ok(blocks), .. }) => {
+                    blocks.iter().map(|block| FIELDS + block.body().len()).sum()
+                }
+                PeerMessage::Consensus(Message::Timeout { faults, .. }) => 8 * faults.len(),
+                PeerMessage::Consensus(_) => 0,
+                PeerMessage::Forward { command, .. } => command.len(),
+                PeerMessage::ForwardReply { result: ForwardResult::Outcome(Outcome::Replied { reply }), .. } => {
+                    reply.len()
+                }
+                PeerMessage::Chunk { bytes, .. } => bytes.as_ref().map_or(0, Bytes::len),
+                PeerMessage::Snapshots { kept, .. } => 128 * kept.len(),
+                PeerMessage::PeerRecords(all) => 160 * all.len(),
+                PeerMessage::Digests { digests, .. } => 32 * digests.len(),
+                PeerMessage::Writes { writes, .. } => writes.as_ref().map_or(0, Bytes::len),
+                PeerMessage::ForwardReply { .. }
+                | PeerMessage::ReadIndex { .. }
+                | PeerMessage::ReadIndexReply { .. }
+                | PeerMessage::FetchChunk { .. }
+                | PeerMessage::FetchWrites { .. }
+                | PeerMessage::Clock(_)
+                | PeerMessage::Probe(_)
+                | PeerMessage::Space(_) => 0,
+                PeerMessage::Byzantine(bytes) | PeerMessage::Marker { padding: bytes, .. } => bytes.len(),
+            }
+    }
 }
 
 /// The result of a forwarded command.
@@ -156,6 +201,8 @@ impl fmt::Display for PeerMessage {
             PeerMessage::FetchWrites { height } => write!(f, "FetchWrites {height}"),
             PeerMessage::Writes { height, writes: Some(writes) } => write!(f, "Writes {height} {}B", writes.len()),
             PeerMessage::Writes { height, writes: None } => write!(f, "Writes {height} unavailable"),
+            PeerMessage::Probe(Probe { sent, lag, .. }) => write!(f, "Probe {} lag={lag}us", sent.as_micros()),
+            PeerMessage::Marker { sent, padding } => write!(f, "Marker {} {}B", sent.as_micros(), padding.len()),
             PeerMessage::Clock(time) => write!(f, "Clock {time}"),
             PeerMessage::Space(SpaceReport { capacity, writable_bytes, level, .. }) => {
                 write!(f, "Space capacity={}B writable={writable_bytes}B {level:?}", capacity.state_bytes)

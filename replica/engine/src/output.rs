@@ -12,6 +12,7 @@ use crate::client::{Answer, FrameRefusal, Token};
 use crate::damage::Damage;
 use crate::execution::Task;
 use crate::jobs::Job;
+use crate::links::Lane;
 use crate::message::PeerMessage;
 use crate::rollback::Rollback;
 
@@ -70,6 +71,16 @@ pub struct Outgoing {
     pub epoch: Epoch,
     /// The message.
     pub message: PeerMessage,
+    /// The way to the receiver.
+    pub lane: Lane,
+}
+
+impl Outgoing {
+    /// Returns a message for the ordered lane.
+    #[inline]
+    pub fn new(to: Slot, epoch: Epoch, message: PeerMessage) -> Self {
+        Outgoing { to, epoch, message, lane: Lane::Ordered }
+    }
 }
 
 /// A peer's message that consensus rejected.
@@ -121,13 +132,13 @@ impl Outbox {
 
     #[inline]
     pub fn send(&mut self, to: Slot, message: PeerMessage) {
-        self.output.send.push(Outgoing { to, epoch: self.epoch, message });
+        self.output.send.push(Outgoing::new(to, self.epoch, message));
     }
 
     /// Sends a consensus message, which keeps the epoch in which it was created.
     #[inline]
     pub fn send_envelope(&mut self, Envelope { to, epoch, message }: Envelope) {
-        self.output.send.push(Outgoing { to, epoch, message: PeerMessage::Consensus(message) });
+        self.output.send.push(Outgoing::new(to, epoch, PeerMessage::Consensus(message)));
     }
 
     pub fn has_messages(&self) -> bool {

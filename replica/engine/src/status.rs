@@ -8,6 +8,7 @@ use lockstep_types::{
 
 use crate::clock::ClockStatus;
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
+use crate::links::LinkStatus;
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
 use crate::space::Usage;
@@ -38,6 +39,10 @@ pub struct Status {
     pub leader_head: Option<Height>,
     /// Microseconds since the leader's last message. Set only on a follower.
     pub leader_silent_us: Option<u64>,
+    /// The election timeout in microseconds, as adapted to the network.
+    pub election_timeout_us: u64,
+    /// The links that are up and are being measured.
+    pub links: Vec<LinkStatus>,
     /// The members of the newest configuration.
     pub members: Vec<MemberStatus>,
     /// The committed and the newest configuration.

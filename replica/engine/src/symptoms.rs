@@ -28,6 +28,7 @@ pub struct Symptoms {
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     stall_after: u64,
+    network_delay: u64,
     /// The committed height above which work is waiting, and since when.
     waiting: Option<(Height, Moment)>,
     held_since: Option<Moment>,
@@ -42,6 +43,10 @@ impl Observer {
             applied_at: now,
             ..Observer::default()
         }
+    }
+
+    pub fn set_network_delay(&mut self, delay: u64) {
+        self.network_delay = delay;
     }
 
     pub fn poll(&mut self, now: Moment, committed: Height, is_waiting: bool, held_since: Option<Moment>) {
@@ -61,7 +66,8 @@ impl Observer {
     pub fn symptoms(&self, now: Moment, tables: Tables) -> Symptoms {
         // The service clock stands still between blocks.
         let oldest_key_due = tables.oldest_key_due.map(|due| due.saturating_sub_unsigned(now.since(self.applied_at)));
-        let long_wait = |since: Moment| Some(now.since(since)).filter(|wait| *wait >= self.stall_after);
+        let stall_after = self.stall_after.saturating_add(self.network_delay);
+        let long_wait = |since: Moment| Some(now.since(since)).filter(|wait| *wait >= stall_after);
         Symptoms {
             stalled_for: self.waiting.and_then(|(_, since)| long_wait(since)),
             held_for: self.held_since.and_then(long_wait),

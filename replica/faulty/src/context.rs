@@ -202,13 +202,13 @@ impl Context {
     }
 
     pub fn send_other(&mut self, to: Slot, message: PeerMessage) {
-        self.outbox.push(Outgoing { to, epoch: self.configuration.epoch(), message });
+        self.outbox.push(Outgoing::new(to, self.configuration.epoch(), message));
     }
 
     /// Sends a message after `delay` microseconds, but not before those that were delayed earlier.
     pub fn send_later(&mut self, delay: u64, to: Slot, message: &Message) {
         let (epoch, message) = (self.configuration.epoch(), PeerMessage::Byzantine(message.encode()));
-        self.delayed.push_back((self.now.plus(delay), Outgoing { to, epoch, message }));
+        self.delayed.push_back((self.now.plus(delay), Outgoing::new(to, epoch, message)));
     }
 
     pub fn broadcast(&mut self, message: &Message) {

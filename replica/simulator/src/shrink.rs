@@ -16,7 +16,7 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 /// The features that can be removed from a plan, in the order in which shrinking tries them. The names are the values
 /// of `--without`.
-pub const SIMPLIFICATIONS: [Simplification; 50] = [
+pub const SIMPLIFICATIONS: [Simplification; 52] = [
     ("machines", |plan| plan.machine = None),
     ("slow-tasks", |plan| plan.machine.iter_mut().for_each(|machine| machine.slow_tasks = 0)),
     ("compiling", |plan| plan.machine.iter_mut().for_each(|machine| machine.compile = 0)),
@@ -61,6 +61,8 @@ pub const SIMPLIFICATIONS: [Simplification; 50] = [
     ("reordering", |plan| (plan.peer_links.reorder, plan.client_links.reorder) = (0, 0)),
     ("delays", |plan| (plan.peer_links.late, plan.client_links.late) = (0, 0)),
     ("slow-links", |plan| plan.micros_per_kib = 0),
+    ("distance", |plan| plan.round_trip = 0),
+    ("express-lanes", |plan| (plan.has_express_lanes, plan.round_trip) = (false, 0)),
     ("reads", |plan| plan.clients.reads = 0),
     ("bursts", |plan| (plan.clients.burst, plan.clients.in_flight) = (1, 1)),
     ("other-clients", |plan| plan.clients.count = 1),

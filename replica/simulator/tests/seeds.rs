@@ -98,12 +98,12 @@ fn short_seeds_pass() {
 /// as the source gives them the same events.
 #[test]
 fn regression_seeds_pass() {
-    // The seeds reach their situations only without the machine workload. The first group also needs fewer faults.
-    let disabled = ["machines", "misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
+    // The seeds reach their situations only without these features. The first group also needs fewer faults.
+    let disabled = ["express-lanes", "machines", "misreads", "broken-transfers", "damaged-quorums"].map(str::to_owned);
     run_all([72_098, 97_968, 114_076, 129_251, 246_549, 499_310, 955_117], Scenario::Short, &disabled);
-    run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &disabled[..1]);
+    run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &disabled[..2]);
     // A replica floods a peer with proposals that each hold a large old frame.
-    run_all([62_594], Scenario::Byzantine, &[]);
+    run_all([62_594], Scenario::Byzantine, &disabled[..1]);
 }
 
 #[test]

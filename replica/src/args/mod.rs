@@ -20,6 +20,8 @@ use crate::error::RunError;
 
 /// The most requests that one library client keeps in flight: its write window plus its reads.
 const STREAM_REQUESTS_MIN: usize = 576;
+/// The lower bound of [`Args::peer_timeout`], and so the longest round trip that works with the default options.
+const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The default of `--shutdown-delay-ms` in a pod. kube-proxy updates its rules at most once per second.
 const POD_SHUTDOWN_DELAY_MS: u64 = 3_000;
 
@@ -107,7 +109,8 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_HEARTBEAT_MS", value_name = "MS", default_value_t = 50)]
     pub heartbeat_ms: u64,
 
-    /// Election timeout in milliseconds, at least four heartbeat intervals. Use the same value on all replicas
+    /// Shortest election timeout in milliseconds, at least four heartbeat intervals. A slow network extends it. Use the
+    /// same value on all replicas
     #[arg(long, env = "LOCKSTEP_ELECTION_MS", value_name = "MS", default_value_t = 500)]
     pub election_ms: u64,
 
@@ -331,6 +334,12 @@ impl Args {
     /// Returns the election timeout.
     pub(crate) fn election(&self) -> Duration {
         Duration::from_millis(self.election_ms)
+    }
+
+    /// Returns the time within which a peer must accept a connection or answer a ping, and the silence before a ping.
+    /// Pings detect a machine that vanished without closing its connections.
+    pub(crate) fn peer_timeout(&self) -> Duration {
+        self.election().max(PEER_TIMEOUT_MIN)
     }
 
     /// Returns the time for which the replica keeps serving after a signal.

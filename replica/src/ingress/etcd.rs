@@ -28,7 +28,7 @@ use crate::ingress::access::Authorized;
 use crate::runtime::core::{ClientRequest, ReplyTo, Sink};
 
 /// The most sessions of one replica for each kind of write. Further writes queue in the sessions.
-const SESSIONS_MAX: usize = 64;
+const SESSIONS_MAX: usize = 128;
 /// The bits of a request's id that hold the attempt. The others hold the index of the session.
 const ATTEMPT_BITS: u32 = 56;
 /// The memory of a waiting write, apart from its body.
@@ -37,8 +37,9 @@ const WRITE_OVERHEAD: usize = 512;
 const SINK_NUMBER: u64 = u64::MAX;
 /// The only replica that the sessions know, which is this one. The engine finds the leader.
 const THIS_REPLICA: Target = Target(0);
-/// The time after which a session repeats an attempt. The engine repeats it sooner if the leader changes.
-const ATTEMPT_TIMEOUT: Micros = 2_000_000;
+/// The time after which a session repeats an attempt. The engine repeats what a peer has lost, so an earlier copy would
+/// only add to the load of a slow link.
+const ATTEMPT_TIMEOUT: Micros = 60_000_000;
 /// The longest pause before a session repeats an attempt that was refused.
 const BACKOFF_MAX: Micros = 50_000;
 

@@ -7,6 +7,7 @@ mod byzantine;
 mod corruption;
 mod declare;
 mod etcd;
+mod links;
 mod machine;
 mod tls;
 mod usage;
@@ -33,6 +34,7 @@ use byzantine::ByzantineMetrics;
 use corruption::LastFinding;
 use declare::{metrics, seconds, unexported};
 use etcd::EtcdMetrics;
+use links::LinkMetrics;
 use machine::MachineMetrics;
 use usage::UsageMetrics;
 
@@ -170,6 +172,7 @@ metrics! {
         pub etcd: EtcdMetrics = EtcdMetrics::register,
         pub tls: TlsMetrics = TlsMetrics::new,
         pub byzantine: ByzantineMetrics = ByzantineMetrics::register,
+        links: LinkMetrics = LinkMetrics::register,
         last: LastObserved = unexported,
         last_finding: LastFinding = unexported,
         registry: Registry = unexported,
@@ -301,6 +304,7 @@ impl Metrics {
         self.observe_membership(status);
         self.usage.observe_status(status);
         self.byzantine.observe_status(status);
+        self.links.observe_status(status);
         self.sessions.set(signed(status.machine.sessions as u64));
         self.reply_bytes.set(signed(status.machine.reply_bytes));
         self.keys.set(signed(status.machine.keys as u64));

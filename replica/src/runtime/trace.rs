@@ -170,7 +170,7 @@ mod tests {
         trace.received(from, &PeerMessage::Forward { id, command });
         assert_eq!(trace.forwarded.len(), 1);
         let message = PeerMessage::ForwardReply { id, result: ForwardResult::NotLeader };
-        trace.sent(&Outgoing { to: from, epoch: Default::default(), message });
+        trace.sent(&Outgoing::new(from, Default::default(), message));
         assert!(trace.forwarded.is_empty());
     }
 }

@@ -20,7 +20,7 @@ use crate::api::health::HealthService;
 use crate::api::{port, scrape};
 use crate::ingress::Ingress;
 use crate::net::listen::{self, Seats};
-use crate::runtime::peers::{HelloLimit, PeerService, dial_all};
+use crate::runtime::peers::{Arrivals, HelloLimit, PeerService, dial_all};
 use crate::runtime::process::{Process, Stage};
 use crate::threads::blocking;
 
@@ -28,10 +28,6 @@ use crate::threads::blocking;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that shutdown waits for the remaining connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The interval of keepalive pings to peers.
-const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of keepalive pings to peers.
-const PEER_PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The concurrent calls on a connection to the peer port or the metrics port. Their callers need only one.
 const CALLS_MAX: u32 = 8;
 
@@ -97,8 +93,8 @@ async fn serve_peers(process: Arc<Process>, listener: TcpListener, seats: usize)
         .max_concurrent_streams(CALLS_MAX)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(PEER_PING_INTERVAL))
-        .http2_keepalive_timeout(Some(PEER_PING_TIMEOUT))
+        .http2_keepalive_interval(Some(process.args.peer_timeout()))
+        .http2_keepalive_timeout(Some(process.args.peer_timeout()))
         .serve_with_incoming_shutdown(PeerPort(peer), connections, process.stopped())
         .await;
     if let Err(error) = served {
@@ -120,7 +116,7 @@ impl Service<http::Request<Body>> for PeerPort {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        self.0.call(request.map(HelloLimit::new))
+        self.0.call(Arrivals::attach(request).map(HelloLimit::new))
     }
 }
 

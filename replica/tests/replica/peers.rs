@@ -45,8 +45,7 @@ fn hello(genesis: &Genesis, voter: usize) -> v1::PeerHello {
         peer_address: String::new(),
         start: 0,
         holds: Some(v1::Mark { view: Some(v1::View::default()), height: 0, promised: Some(v1::View::default()) }),
-        supported_level: 0,
-        direct_address: String::new(),
+        ..Default::default()
     }
 }
 
@@ -55,7 +54,8 @@ pub async fn own_hello(service: &Service, voter: usize) -> v1::PeerHello {
     let caller = hello(service.genesis.as_ref().expect("the service is bootstrapped"), voter);
     let (_frames, mut answers) =
         call(&service.replicas[voter], caller).await.expect("a replica accepts its own identity");
-    answers.message().await.expect("no error").expect("a Hello")
+    // The tests expect no further responses.
+    v1::PeerHello { has_express_lane: false, ..answers.message().await.expect("no error").expect("a Hello") }
 }
 
 /// Asserts that every replica serves writes and reads.
@@ -75,6 +75,24 @@ async fn accepted_peer_receives_a_hello() {
     let answer = answers.message().await.expect("no error").expect("a Hello");
     assert_eq!(answer.replica_id, hello.replica_id);
     assert_eq!(answer.client_address, service.replicas[0].client_address());
+}
+
+#[tokio::test]
+async fn probes_cross_the_express_lanes_again_after_a_restart() {
+    let measures = async |replica: &Replica, expected: bool| {
+        eventually("the metric shows whether a link is measured", || async {
+            let page = metrics(replica).await;
+            let seconds = page.lines().find_map(|line| line.strip_prefix("lockstep_peer_round_trip_seconds "))?;
+            ((seconds.parse::<f64>().expect("a number") > 0.0) == expected).then_some(())
+        })
+        .await;
+    };
+    let mut service = Service::bootstrapped(3).await;
+    measures(&service.replicas[0], true).await;
+    service.replicas[1..].iter_mut().for_each(Replica::kill);
+    measures(&service.replicas[0], false).await;
+    service.replicas[1].start();
+    measures(&service.replicas[0], true).await;
 }
 
 #[tokio::test]

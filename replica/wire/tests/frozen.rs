@@ -238,8 +238,7 @@ fn v1_hello_decodes() {
         peer_address: "kv-0.kv-peers:7401".to_owned(),
         start: 99,
         holds: Some(v1::Mark { view: view(4), height: 17, promised: view(5) }),
-        supported_level: 0,
-        direct_address: String::new(),
+        ..Default::default()
     };
     check(&frozen, "first-frame", v1::PeerFrame { hello: Some(hello), messages: Vec::new() });
     frozen.finish();

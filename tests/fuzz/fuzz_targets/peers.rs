@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
     let batch = v1::PeerFrame::decode(data.clone()).map(|frame| frame.messages).unwrap_or_default();
     for message in batch.into_iter().chain(v1::PeerMessage::decode(data)) {
         assert_round_trips(message, convert::decode, |(epoch, message)| {
-            convert::encode(Outgoing { to: Slot::new(1), epoch: *epoch, message: message.clone() })
+            convert::encode(Outgoing::new(Slot::new(1), *epoch, message.clone()))
         });
     }
 });

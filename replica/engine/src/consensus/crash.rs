@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Options, Recovered, Replica, RoleName};
+use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Options, Recovered, Replica, RoleName, Timing};
 use lockstep_types::{BlockRef, Epoch, Height, ServiceId, Slot, SnapshotRef, View};
 
 use super::{ConsensusView, Diagnostics};
@@ -18,6 +18,11 @@ impl CrashConsensus {
     pub fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
         let election_timeout = options.election;
         CrashConsensus { replica: Replica::start(service, me, options, recovered, now), election_timeout }
+    }
+
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.election_timeout = timing.election;
+        self.replica.set_timing(timing);
     }
 
     /// Returns whether an [`Input::Propose`] would produce a block now.

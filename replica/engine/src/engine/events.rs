@@ -66,6 +66,8 @@ pub enum Event {
     Executed(TaskDone),
     /// This peer has connected, and supports feature levels up to this one.
     PeerConnected(Slot, FeatureLevel),
+    /// The host can carry messages to this peer on the [express lane](crate::Lane::Express).
+    ExpressOpened(Slot),
     /// The connection from this peer has closed, and all of its messages have been passed in.
     PeerDisconnected(Slot),
     /// The host could not send the [`PeerMessage::Forward`] with this id to this peer.
@@ -129,7 +131,9 @@ impl<D: Disk> Engine<D> {
                     byzantine.on_connected(now, peer, supported);
                 }
             }
+            Event::ExpressOpened(peer) => self.links.open(now, peer),
             Event::PeerDisconnected(peer) => {
+                self.links.on_disconnected(peer);
                 self.snapshots.on_peer_disconnected(peer);
                 self.notify(now, Notice::Disconnected(peer));
             }
@@ -176,6 +180,8 @@ impl<D: Disk> Engine<D> {
             PeerMessage::FetchWrites { height } => self.divergence.on_writes_request(from, height, out),
             PeerMessage::Writes { height, writes } => self.divergence.on_writes(height, writes),
 
+            PeerMessage::Probe(probe) => self.links.on_probe(now, from, probe),
+            PeerMessage::Marker { sent, .. } => self.links.on_marker(from, sent),
             PeerMessage::Clock(time) => {
                 self.clock.on_report(now, from, time, self.model.me(), self.model.config());
             }

@@ -83,7 +83,7 @@ impl<D: Disk> Engine<D> {
         if self.divergence.is_fenced() {
             return Some(Refusal::Fenced);
         }
-        let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > self.ready_lag_max);
+        let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > self.ready_lag_max());
         (is_replaying || self.execution.stall().is_some() || self.snapshots.is_fetching())
             .then_some(Refusal::Rebuilding)
     }

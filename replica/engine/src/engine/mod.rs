@@ -9,6 +9,7 @@
 //! | `options`, `start` | Configuration, and startup from the data directory |
 //! | `events` | The routing of peer messages and job results |
 //! | `markers` | The snapshots that a Byzantine leader asks for |
+//! | `network` | Timeouts and windows that follow the links |
 //! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
@@ -21,6 +22,7 @@ mod blocks;
 mod events;
 mod execute;
 mod markers;
+mod network;
 mod options;
 mod resources;
 mod start;
@@ -40,6 +42,7 @@ use crate::divergence::Divergence;
 use crate::execution::Execution;
 use crate::features::Features;
 use crate::jobs::Job;
+use crate::links::Links;
 use crate::log::{Log, ReadError};
 use crate::message::PeerMessage;
 use crate::model::{Context, Model, Notice};
@@ -69,6 +72,7 @@ pub struct Engine<D: Disk> {
     scrubber: Scrubber,
     recovery: LogRecovery,
     clock: Clock,
+    links: Links,
     features: Features,
     space: Space,
     observer: Observer,
@@ -87,8 +91,9 @@ pub struct Engine<D: Disk> {
 
     boot_report: BootReport,
     limits: BatchLimits,
-    /// The number of blocks by which a follower may lag and still be ready.
-    ready_lag_max: u64,
+    /// The election timeout and the window of blocks, as adapted to the network.
+    election_timeout: u64,
+    window: u64,
 }
 
 impl<D: Disk> Engine<D> {
@@ -104,6 +109,9 @@ impl<D: Disk> Engine<D> {
         }
 
         self.poll_clock(now, wall);
+        if self.links.is_due(now) {
+            self.poll_links(now);
+        }
 
         // 1. Consensus timers come first, because they can change the leader that the other phases act on.
         if now >= self.model.deadline() {
@@ -141,6 +149,7 @@ impl<D: Disk> Engine<D> {
         // 6. The log batch is sealed last, so that one sync covers the records of all phases.
         let mut output = self.outbox.take();
         self.flush_log(now, &mut output);
+        self.links.route(now, &mut output.send);
         output.wake_at = if more_to_execute { now } else { self.deadline() };
         Ok(output)
     }
@@ -210,6 +219,11 @@ impl<D: Disk> Engine<D> {
         }
     }
 
+    /// The number of blocks by which a follower may lag and still be ready.
+    fn ready_lag_max(&self) -> u64 {
+        2 * self.window
+    }
+
     /// The evidence that this replica's own data was rolled back.
     fn own_rollback(&self) -> Option<Rollback> {
         self.model.rollback()?.own_rollback()
@@ -254,6 +268,7 @@ impl<D: Disk> Engine<D> {
             .min(divergence)
             .min(self.execution.deadline())
             .min(self.scrubber.deadline())
+            .min(self.links.deadline())
     }
 }
 

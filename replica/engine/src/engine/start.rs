@@ -23,6 +23,7 @@ use crate::execution::Execution;
 use crate::features::Features;
 use crate::fence::{self, Fence, FenceError};
 use crate::identity::{Identity, IdentityError};
+use crate::links::Links;
 use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
 use crate::log::{Log, LogError, reservation, wal_id};
 use crate::model::{Byzantine, Crash, Model, Notice};
@@ -138,9 +139,10 @@ impl<D: Disk> Engine<D> {
                 Model::Byzantine(Byzantine::new(consensus, receipts, boot_report))
             }
             None => Model::Crash(Crash::new(
-                CrashConsensus::start(genesis.service, me, options.consensus, recovered, now),
+                CrashConsensus::start(genesis.service, me, options.consensus.clone(), recovered, now),
                 Requests::new(identity.boot, options.block_bytes, election_timeout),
                 RollbackDetector::new(identity.replica, boot_report, peer_records),
+                window,
                 options.announces_commits,
             )),
         };
@@ -170,6 +172,7 @@ impl<D: Disk> Engine<D> {
             space: Space::new(options.wal.segment_bytes, execution.summary()),
             execution,
             clock: Clock::default(),
+            links: Links::new(options.consensus),
             features: Features::default(),
             outbox,
             to_serve: VecDeque::new(),
@@ -178,7 +181,8 @@ impl<D: Disk> Engine<D> {
             is_fenced: false,
             refuses_reads: false,
             limits: options.batch_limits,
-            ready_lag_max: 2 * window,
+            election_timeout,
+            window,
         };
         engine.find_extra_snapshots();
         engine.step_applied(now);

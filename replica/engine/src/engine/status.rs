@@ -40,6 +40,8 @@ impl<D: Disk> Engine<D> {
             digest,
             leader_head: diagnostics.leader_contact.map(|(_, head)| head.height),
             leader_silent_us: diagnostics.leader_contact.map(|(contact, _)| now.since(contact)),
+            election_timeout_us: self.election_timeout,
+            links: self.links.status(now),
             members: self.members(now),
             membership: self.membership(),
             standing: diagnostics.standing,
@@ -247,7 +249,7 @@ impl<D: Disk> Engine<D> {
         }
         let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
         let lag = leader_head.above(self.execution.applied());
-        (lag > self.ready_lag_max)
+        (lag > self.ready_lag_max())
             .then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
             .or_else(rebuilding)
     }

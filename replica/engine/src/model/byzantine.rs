@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica};
+use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica, Timing};
 use lockstep_consensus::{Moment, Serve};
 use lockstep_machine::Executor;
 use lockstep_proof::{EpochChange, Frame, ProofError, Replies, Verified};
@@ -95,6 +95,10 @@ impl Byzantine {
         if std::mem::replace(&mut self.admin_sequence, sequence) != sequence {
             bft.set_client_keys(state.client_keys().collect());
         }
+    }
+
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.consensus.replica.set_timing(timing);
     }
 
     pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {

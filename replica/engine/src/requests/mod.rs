@@ -29,6 +29,7 @@ use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot};
 use crate::client::{Answer, Operation, Refusal, Token};
 use crate::consensus::{ConsensusView, CrashConsensus};
 use crate::execution::ReadyRead;
+use crate::links::RequestTiming;
 use crate::message::{ForwardResult, PeerMessage};
 use crate::output::{NEVER, Outbox};
 use crate::space::Screened;
@@ -56,8 +57,7 @@ pub(crate) struct Requests {
     scan_at: Moment,
     /// The time of each peer's last message.
     heard_at: BTreeMap<Slot, Moment>,
-    /// Microseconds without a message after which a former leader counts as silent.
-    silence: u64,
+    timing: RequestTiming,
 }
 
 impl Requests {
@@ -70,9 +70,12 @@ impl Requests {
             leader_since: Moment::default(),
             scan_at: Moment::default(),
             heard_at: BTreeMap::new(),
-            // After this long, a follower agrees to replace its leader.
-            silence: election_timeout / 2,
+            timing: RequestTiming { election: election_timeout, ..RequestTiming::default() },
         }
+    }
+
+    pub fn set_timing(&mut self, timing: RequestTiming) {
+        (self.timing, self.reads.pause) = (timing, timing.pause());
     }
 
     pub fn pending_count(&self) -> usize {
@@ -80,7 +83,7 @@ impl Requests {
     }
 
     pub fn deadline(&self) -> Moment {
-        if self.pending.is_empty() { NEVER } else { self.scan_at }
+        if self.pending.is_empty() { NEVER } else { self.scan_at.min(self.reads.deadline()) }
     }
 
     /// Notes that a peer has sent a message.
@@ -136,7 +139,7 @@ impl Requests {
         }
         self.reads.probe(now);
         if is_leader {
-            return self.reads.confirm_batch();
+            return self.reads.confirm_batch(now);
         }
         // Reads may have accumulated behind a request that has since been abandoned.
         self.reads.request_index(now, leader, out);
@@ -182,12 +185,15 @@ impl Requests {
             self.reads.drop_closed(&self.pending);
             self.commands.drop_closed(&self.pending);
         }
-        if self.leader.is_none() && now.since(self.leader_since) >= NO_LEADER_TIMEOUT {
-            self.pending.refuse_undispatched(now, NO_LEADER_TIMEOUT, out);
+        let RequestTiming { election, delay, .. } = self.timing;
+        let no_leader = NO_LEADER_TIMEOUT.max(election) + delay;
+        if self.leader.is_none() && now.since(self.leader_since) >= no_leader {
+            self.pending.refuse_undispatched(now, no_leader, out);
         }
-        let is_silent = |peer| self.heard_at.get(&peer).is_none_or(|at| now.since(*at) >= self.silence);
-        self.pending.abandon_overdue(now, self.leader, is_silent, out);
-        self.reads.retry_overdue(now, &mut self.pending);
+        // After this long, a follower agrees to replace its leader.
+        let is_silent = |peer| self.heard_at.get(&peer).is_none_or(|at| now.since(*at) >= election / 2);
+        self.pending.abandon_overdue(now, delay, self.leader, is_silent, out);
+        self.reads.retry_overdue(now, delay, &mut self.pending);
     }
 
     // Commands.

@@ -71,14 +71,15 @@ impl Request {
 
     /// Returns whether the current attempt has timed out, or went to a leader that was replaced and is silent. A
     /// replaced leader that still responds, as after a leadership transfer, reports the outcome.
-    fn is_overdue(&self, now: Moment, leader: Option<Slot>, is_silent: impl Fn(Slot) -> bool) -> bool {
+    fn is_overdue(&self, now: Moment, delay: u64, leader: Option<Slot>, is_silent: impl Fn(Slot) -> bool) -> bool {
         match self.location {
             Location::Local => false,
             Location::Forwarded { to, .. } if leader.is_some_and(|leader| leader != to) && is_silent(to) => true,
             Location::Forwarded { to, since } if leader == Some(to) && !self.is_idempotent() => {
-                now.since(since) >= ABANDON_TIMEOUT
+                now.since(since) >= ABANDON_TIMEOUT + delay
             }
-            Location::Forwarded { since, .. } | Location::Declined { since, .. } => now.since(since) >= RETRY_TIMEOUT,
+            Location::Forwarded { since, .. } => now.since(since) >= RETRY_TIMEOUT + delay,
+            Location::Declined { since, .. } => now.since(since) >= RETRY_TIMEOUT,
         }
     }
 }
@@ -200,15 +201,16 @@ impl Pending {
         stale.into_iter().for_each(|token| self.retry(token));
     }
 
-    /// Abandons the attempts that have timed out.
+    /// Abandons the attempts that have timed out. The network may add `delay` microseconds to each.
     pub fn abandon_overdue(
         &mut self,
         now: Moment,
+        delay: u64,
         leader: Option<Slot>,
         is_silent: impl Fn(Slot) -> bool,
         out: &mut Outbox,
     ) {
-        for token in self.select(|request| request.is_overdue(now, leader, &is_silent)) {
+        for token in self.select(|request| request.is_overdue(now, delay, leader, &is_silent)) {
             self.abandon_attempt(token, out);
         }
     }

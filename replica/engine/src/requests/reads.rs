@@ -7,9 +7,11 @@
 //! the leader in flight, and reads that arrive meanwhile form the next batch. They must not join the request in flight,
 //! because its index may predate them. See `docs/internals/protocol.md#reads`.
 //!
+//! On a distant link, that wait would add half a round trip. Batches then overlap, with a short pause between them.
+//!
 //! A replica that has just started obtains one read index even without a read. It is the floor of its state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use lockstep_consensus::{Moment, ReadId, ReadOutcome};
 use lockstep_types::{Height, Slot, planted};
@@ -18,12 +20,14 @@ use super::pending::{Pending, RETRY_TIMEOUT};
 use crate::client::{Operation, Token, wire_id};
 use crate::execution::ReadyRead;
 use crate::message::PeerMessage;
-use crate::output::Outbox;
+use crate::output::{NEVER, Outbox};
 
 /// The maximum number of reads in one task.
 const TASK_READS: usize = 2048;
 /// The maximum number of read batches that wait for consensus.
 const CONFIRMING_MAX: usize = 4096;
+/// The maximum number of overlapping requests to the leader.
+const IN_FLIGHT_MAX: usize = 256;
 /// The microseconds between two attempts to obtain the first read index.
 const PROBE_INTERVAL: u64 = 100_000;
 
@@ -37,8 +41,14 @@ pub(super) struct Reads {
     batch: Vec<Token>,
     /// On the leader, the batches that consensus is confirming.
     confirming: BTreeMap<ReadId, Reader>,
-    /// On a follower, the request to the leader that is in flight.
-    in_flight: Option<IndexRequest>,
+    /// On a follower, the requests to the leader that are in flight, oldest first.
+    in_flight: VecDeque<IndexRequest>,
+    /// The microseconds between two batches, or zero if they do not overlap.
+    pub pause: u64,
+    /// The time at which the last batch was closed.
+    closed_at: Moment,
+    /// The end of the pause for which the current batch is waiting.
+    wake_at: Option<Moment>,
     /// Reads for which the leader refused a read index. The next scan or leader change retries them.
     refused: Vec<Token>,
     /// Reads that wait for their read index to be applied.
@@ -87,19 +97,31 @@ impl Reads {
         if self.lowest_index.is_none() && now >= self.probe_at && !self.awaits_index() {
             (self.wants_index, self.probe_at) = (true, now.plus(PROBE_INTERVAL));
             // An earlier probe may have been lost.
-            self.in_flight.take_if(|request| request.tokens.is_empty());
+            self.in_flight.retain(|request| !request.tokens.is_empty());
         }
     }
 
     /// Returns whether a read index is on its way, or will be requested again, without another probe.
     fn awaits_index(&self) -> bool {
         !self.refused.is_empty()
-            || self.in_flight.as_ref().is_some_and(|request| !request.tokens.is_empty())
+            || self.in_flight.iter().any(|request| !request.tokens.is_empty())
             || self.confirming.values().any(|reader| matches!(reader, Reader::Clients(_)))
     }
 
-    fn has_batch(&self) -> bool {
-        !self.batch.is_empty() || self.wants_index
+    pub fn deadline(&self) -> Moment {
+        self.wake_at.unwrap_or(NEVER)
+    }
+
+    /// Takes the current batch if there is one, there is room for it, and the pause has ended.
+    #[inline]
+    fn close_batch(&mut self, now: Moment, has_room: bool) -> Option<Vec<Token>> {
+        let (is_ready, due) =
+            (has_room && (!self.batch.is_empty() || self.wants_index), self.closed_at.plus(self.pause));
+        self.wake_at = (is_ready && now < due).then_some(due);
+        (is_ready && now >= due).then(|| {
+            self.closed_at = now;
+            self.take_batch()
+        })
     }
 
     fn on_index(&mut self, height: Height, tokens: Vec<Token>) {
@@ -110,18 +132,15 @@ impl Reads {
     }
 
     pub fn take_batch(&mut self) -> Vec<Token> {
-        self.wants_index = false;
+        (self.wants_index, self.wake_at) = (false, None);
         std::mem::take(&mut self.batch)
     }
 
     /// On the leader, closes the current batch and returns its id for consensus.
-    pub fn confirm_batch(&mut self) -> Option<ReadId> {
+    pub fn confirm_batch(&mut self, now: Moment) -> Option<ReadId> {
         // Consensus confirms nothing before the view's first block commits, so batches pile up while disks are stalled.
         // Half of the capacity is reserved for peers.
-        if !self.has_batch() || self.confirming.len() >= CONFIRMING_MAX / 2 {
-            return None;
-        }
-        let tokens = self.take_batch();
+        let tokens = self.close_batch(now, self.confirming.len() < CONFIRMING_MAX / 2)?;
         Some(self.confirm(Reader::Clients(tokens)))
     }
 
@@ -157,20 +176,20 @@ impl Reads {
         }
     }
 
-    /// Requests a read index for the current batch, unless a request is already in flight.
+    /// Requests a read index for the current batch, unless it must wait for an earlier request.
     pub fn request_index(&mut self, now: Moment, leader: Slot, out: &mut Outbox) {
-        if self.in_flight.is_some() || !self.has_batch() {
-            return;
-        }
+        let limit = if self.pause == 0 { 1 } else { IN_FLIGHT_MAX };
+        let Some(tokens) = self.close_batch(now, self.in_flight.len() < limit) else { return };
         self.last_id += 1;
         let id = wire_id(self.boot, self.last_id);
-        self.in_flight = Some(IndexRequest { id, to: leader, sent: now, tokens: self.take_batch() });
+        self.in_flight.push_back(IndexRequest { id, to: leader, sent: now, tokens });
         out.send(leader, PeerMessage::ReadIndex { id });
     }
 
-    /// Handles a read index reply. Returns whether it answered the request in flight.
+    /// Handles a read index reply. Returns whether it answered a request in flight.
     pub fn on_index_reply(&mut self, from: Slot, id: u64, height: Option<Height>) -> bool {
-        let Some(request) = self.in_flight.take_if(|request| request.id == id && request.to == from) else {
+        let position = self.in_flight.iter().position(|request| request.id == id && request.to == from);
+        let Some(request) = position.and_then(|position| self.in_flight.remove(position)) else {
             // On a slow link, each probe is replaced before its reply arrives.
             let is_own = (wire_id(self.boot, 1)..=wire_id(self.boot, self.last_id)).contains(&id);
             height.filter(|_| is_own).into_iter().for_each(|height| self.on_index(height, Vec::new()));
@@ -219,14 +238,14 @@ impl Reads {
     /// After a leader change, retries the reads that depend on the previous leader.
     pub fn retry_all(&mut self, pending: &mut Pending) {
         self.probe_at = Moment::default();
-        let in_flight = self.in_flight.take().into_iter().flat_map(|request| request.tokens);
+        let in_flight = self.in_flight.drain(..).flat_map(|request| request.tokens);
         in_flight.chain(self.batch.drain(..)).chain(self.refused.drain(..)).for_each(|token| pending.retry(token));
     }
 
     /// Retries the refused reads, and those whose request to the leader has timed out.
-    pub fn retry_overdue(&mut self, now: Moment, pending: &mut Pending) {
-        let overdue = self.in_flight.take_if(|request| now.since(request.sent) >= RETRY_TIMEOUT);
-        let overdue = overdue.into_iter().flat_map(|request| request.tokens);
+    pub fn retry_overdue(&mut self, now: Moment, delay: u64, pending: &mut Pending) {
+        let overdue = self.in_flight.partition_point(|request| now.since(request.sent) >= RETRY_TIMEOUT + delay);
+        let overdue = self.in_flight.drain(..overdue).flat_map(|request| request.tokens);
         self.refused.drain(..).chain(overdue).for_each(|token| pending.retry(token));
     }
 

@@ -185,6 +185,13 @@ impl Snapshots {
 
 // Fetching snapshots.
 impl Snapshots {
+    /// Extends the timeouts of the transfer in progress by this many microseconds.
+    pub fn set_network_delay(&mut self, delay: u64) {
+        if let Some(transfer) = self.fetcher.transfer_mut() {
+            transfer.network_delay = delay;
+        }
+    }
+
     pub fn on_peer_disconnected(&mut self, peer: Slot) {
         if let Some(transfer) = self.fetcher.transfer_mut() {
             transfer.on_disconnected(peer);

@@ -29,6 +29,7 @@ mod rollback;
 mod salvage;
 mod scripted;
 mod single_voter;
+mod slow_links;
 mod snapshot_corruption;
 mod snapshot_disk_full;
 mod snapshot_restart;

@@ -1,6 +1,8 @@
 //! Sends every kind of message with extreme numbers in its fields, and messages with damaged encodings.
 
 use bytes::Bytes;
+use lockstep_consensus::Moment;
+use lockstep_engine::Probe;
 use lockstep_proof::{Ballot, Body, Certificate, CertifiedBlock, Encoding, EpochChange, Evidence, Statement, Step};
 use lockstep_types::{Block, BlockRef, Change, Digest, Epoch, Height, LogTime, Slot, SnapshotRef, View};
 
@@ -85,6 +87,11 @@ fn other_message(context: &mut Context) -> PeerMessage {
         4 => PeerMessage::FetchWrites { height: height(context) },
         5 => PeerMessage::Writes { height: height(context), writes: bytes },
         6 => PeerMessage::Clock(LogTime::from_millis(number(context, 1 << 41))),
+        7 if count < 3 => {
+            let [sent, echo, marker] = [(); 3].map(|()| Moment::from_micros(number(context, 1 << 22)));
+            let probe = PeerMessage::Probe(Probe { sent, echo: Some(echo), marker, lag: number(context, 1 << 20) });
+            if count == 0 { probe } else { PeerMessage::Marker { sent, padding: Bytes::new() } }
+        }
         _ => PeerMessage::Digests {
             generation: number(context, 1 << 20),
             first: height(context),

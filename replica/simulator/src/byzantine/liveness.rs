@@ -43,7 +43,7 @@ impl World {
     /// Ends the fault phase.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.trace.line(self.now, format_args!("the faults end"));
-        self.phase = Phase::Administering { until: self.now + PHASE_TIMEOUT };
+        self.phase = Phase::Administering { until: self.now + PHASE_TIMEOUT + self.plan.phase_delay() };
         (self.network.cut_until, self.plan.very_old) = (0, 0);
         for link in [&mut self.plan.peer_links, &mut self.plan.client_links] {
             (link.loss, link.duplicate, link.reorder, link.late) = (0, 0, 0, 0);
@@ -64,10 +64,10 @@ impl World {
         match self.phase {
             Phase::Administering { .. } if self.admin.is_done() => {
                 self.check_buffers()?;
-                self.phase = Phase::Probing { until: now + PHASE_TIMEOUT };
+                self.phase = Phase::Probing { until: now + PHASE_TIMEOUT + self.plan.phase_delay() };
             }
             Phase::Probing { .. } if self.clients.iter().all(SigningClient::is_served) => {
-                self.phase = Phase::Converging { until: now + PHASE_TIMEOUT, height: newest };
+                self.phase = Phase::Converging { until: now + PHASE_TIMEOUT + self.plan.phase_delay(), height: newest };
             }
             Phase::Probing { .. } => self.probe()?,
             Phase::Converging { height, .. } if self.timers.count(false) == 0 && self.have_all_reached(height) => {
@@ -108,7 +108,11 @@ impl World {
                 self.crash(host, false);
             }
         }
-        Phase::Idling { until: self.now + PHASE_TIMEOUT, height: self.checkers.height(), since: self.now }
+        Phase::Idling {
+            until: self.now + PHASE_TIMEOUT + self.plan.phase_delay(),
+            height: self.checkers.height(),
+            since: self.now,
+        }
     }
 
     /// Checks that what each correct replica buffers is explained by the clients' frames and a fixed share per peer.

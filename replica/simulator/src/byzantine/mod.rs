@@ -138,7 +138,7 @@ pub(crate) struct World {
 impl World {
     pub fn new(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(scenario, &mut random).without(without);
+        let plan = Plan::draw(scenario, &mut random).with_network(seed).without(without);
         let scheme =
             if plan.byzantine.real_signatures { Scheme::Ed25519(Default::default()) } else { Scheme::KeyedHash };
         let keys: Vec<_> = (0..plan.replicas).map(|_| scheme.new_key(&mut random)).collect();

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_bft::{Fault as Refusal, Message, verify_messages};
-use lockstep_engine::{Outgoing, PeerMessage};
+use lockstep_engine::{Lane, Outgoing, PeerMessage};
 use lockstep_proof::{Ballot, Certificate, SignedBallot, Verified, verify};
 use lockstep_types::{Epoch, FeatureLevel};
 
@@ -22,7 +22,7 @@ pub(super) struct Network {
     pub cut: BTreeSet<(usize, usize)>,
     pub cut_until: Micros,
     /// The arrival time of the last message on each link. Later messages arrive after it unless they are reordered.
-    arrivals: BTreeMap<(usize, usize), Micros>,
+    arrivals: BTreeMap<(usize, usize, Lane), Micros>,
     /// The time until which each round is partitioned, by height and round.
     rounds: BTreeMap<(Height, u32), Micros>,
     /// The processes that last connected on each link.
@@ -70,7 +70,13 @@ fn ballots_in(message: &Message) -> Vec<SignedBallot> {
 
 impl World {
     /// Sends a message to each host that has the key of its recipient.
-    pub(super) fn send(&mut self, from: usize, Outgoing { to, epoch, message }: Outgoing) -> Result<(), Violation> {
+    pub(super) fn send(
+        &mut self,
+        from: usize,
+        Outgoing { to, epoch, message, lane }: Outgoing,
+    ) -> Result<(), Violation> {
+        let bytes = if self.plan.has_express_lanes && lane == Lane::Ordered { message.size() as u64 } else { 0 };
+        let transmission = bytes * self.plan.micros_per_kib / 1024;
         let packet = match (message, &self.network.last) {
             (PeerMessage::Byzantine(bytes), Some((sender, last, packet))) if *sender == from && bytes == *last => {
                 Rc::clone(packet)
@@ -84,7 +90,7 @@ impl World {
         };
         for host in 0..self.hosts.len() {
             if self.hosts[host].name.slot == to && !self.is_separated(from, host, ballot_of(&packet)) {
-                self.transmit(from, host, &packet);
+                self.transmit(from, host, lane, transmission, &packet);
             }
         }
         Ok(())
@@ -157,7 +163,7 @@ impl World {
             }
     }
 
-    fn transmit(&mut self, from: usize, to: usize, packet: &Rc<Packet>) {
+    fn transmit(&mut self, from: usize, to: usize, lane: Lane, transmission: Micros, packet: &Rc<Packet>) {
         let (link, deliver) = (self.plan.peer_links.clone(), || Event::Deliver { from, to, packet: Rc::clone(packet) });
         if self.random.per_mille(self.plan.very_old) {
             self.counters.add(Kind::VeryOld);
@@ -167,16 +173,16 @@ impl World {
         if self.random.per_mille(link.duplicate) {
             self.counters.add(Kind::Duplicated);
             let (delay, _) = travel(&link, &mut self.random, &mut self.counters);
-            self.after(delay, deliver());
+            self.after(delay + self.plan.round_trip / 2, deliver());
         }
         if self.random.per_mille(link.loss) {
             return self.counters.add(Kind::Lost);
         }
         let (delay, is_overtaken) = travel(&link, &mut self.random, &mut self.counters);
-        let mut at = self.now + delay;
+        let mut at = self.now + delay + self.plan.round_trip / 2;
         if !is_overtaken {
-            let last = self.network.arrivals.entry((from, to)).or_default();
-            at = at.max(*last);
+            let last = self.network.arrivals.entry((from, to, lane)).or_default();
+            at = at.max(*last) + transmission;
             *last = at;
         }
         self.queue.push(at, deliver());
@@ -210,6 +216,10 @@ impl World {
         if self.network.connected.insert((from, to), processes) != Some(processes) {
             let connected = EngineEvent::PeerConnected(self.hosts[from].name.slot, FeatureLevel::LATEST);
             self.process(to).engine.handle(now, connected);
+            if self.plan.has_express_lanes {
+                let opened = EngineEvent::ExpressOpened(self.hosts[from].name.slot);
+                self.process(to).engine.handle(now, opened);
+            }
         }
     }
 

@@ -8,12 +8,13 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} replicas, {} clients, heartbeat {} ms, election {} ms, window {}, segments {} KiB, \
+            "{} replicas, {} clients, heartbeat {} ms, election {} ms, round trip {} ms, window {}, segments {} KiB, \
              snapshots every {} bytes, {} sessions, {} reply bytes, chaos {} s; mean fault intervals (µs):",
             self.replicas,
             self.clients.count,
             self.consensus.heartbeat / MILLISECOND,
             self.consensus.election / MILLISECOND,
+            self.round_trip / MILLISECOND,
             self.consensus.window,
             self.segment_bytes >> 10,
             self.snapshot_bytes,

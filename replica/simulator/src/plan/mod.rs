@@ -4,6 +4,7 @@
 //! faults reaches states that a run with all of them never does.
 
 mod display;
+mod network;
 
 use lockstep_consensus::Options;
 use lockstep_engine::{BatchLimits, SnapshotOptions};
@@ -81,6 +82,10 @@ pub struct Plan {
     pub monitor: Micros,
     /// The links between replicas.
     pub peer_links: Link,
+    /// Whether the replicas measure their links, and urgent messages can overtake data.
+    pub has_express_lanes: bool,
+    /// The round trip that distance adds to the links between replicas. This also applies after the fault phase.
+    pub round_trip: Micros,
     /// The links between clients and replicas.
     pub client_links: Link,
     /// The transmission time per KiB of blocks and snapshots between replicas. Later messages queue behind a slow one.
@@ -418,6 +423,8 @@ impl Plan {
             second: SECOND,
             monitor: heartbeat,
             peer_links,
+            has_express_lanes: false,
+            round_trip: 0,
             client_links,
             micros_per_kib,
             load_after_faults: random.percent(15),

@@ -38,7 +38,8 @@ impl World {
         let quiet = |latency| Link { latency, loss: 0, duplicate: 0, reorder: 0, late: 0 };
         self.plan.peer_links = quiet(self.plan.peer_links.latency);
         self.plan.client_links = quiet(self.plan.client_links.latency);
-        self.plan.clients.deadline = (DEADLINE, DEADLINE);
+        let deadline = DEADLINE + self.plan.phase_delay();
+        self.plan.clients.deadline = (deadline, deadline);
         for host in &mut self.hosts {
             host.hangs_until = 0;
             host.disk.heal();
@@ -53,7 +54,7 @@ impl World {
             // Allow time for a hung disk to return, for an election and for a snapshot transfer.
             let consensus = &self.plan.consensus;
             let hangs = self.plan.faults.hang.map_or(0, |_| 6 * self.plan.second);
-            let half = hangs + consensus.slow_disk + 8 * consensus.election + SNAPSHOT_FETCH;
+            let half = hangs + consensus.slow_disk + 8 * consensus.election + SNAPSHOT_FETCH + self.plan.phase_delay();
             self.load_until = self.now + 2 * half;
             self.after(half, Event::CheckProgress { half: true });
             self.after(2 * half, Event::CheckProgress { half: false });
@@ -76,7 +77,7 @@ impl World {
     pub(super) fn check_progress(&mut self, half: bool) -> Result<(), Violation> {
         let before = std::mem::replace(&mut self.checkpoint_height, self.checkers.height());
         // Consider only requests that have waited for more than a second.
-        let waits = |request: &Request| request.deadline < self.now + DEADLINE - SECOND;
+        let waits = |request: &Request| request.deadline < self.now + self.plan.clients.deadline.1 - SECOND;
         let waiting = self.clients.iter().any(|client| client.open.values().any(waits));
         // After timeouts, a client waits four times as long for each attempt. It can lose two attempts: one to the
         // faults and one to a replica of the faulty minority.
@@ -107,7 +108,7 @@ impl World {
     /// transfers.
     pub(super) fn served_by(&self) -> Micros {
         match self.plan.scenario {
-            Scenario::Short => self.now + 10 * SECOND + 20 * self.plan.consensus.election,
+            Scenario::Short => self.now + 10 * SECOND + 20 * self.plan.consensus.election + self.plan.phase_delay(),
             _ => self.recovery_deadline(),
         }
     }
@@ -118,7 +119,7 @@ impl World {
         let backs_off = self.plan.scenario == Scenario::Life && self.plan.faults.disk_errors.is_some();
         let backoff = if backs_off { SNAPSHOT_BACKOFF_MAX } else { 0 };
         // A replica keeps a snapshot unchanged for half a minute after a peer last fetched from it.
-        self.now + backoff + 60 * SECOND + 30 * self.plan.consensus.election
+        self.now + backoff + 60 * SECOND + 30 * self.plan.consensus.election + self.plan.phase_delay()
     }
 
     /// Returns whether a long run has done enough. Starts replacing an original voter if one remains.

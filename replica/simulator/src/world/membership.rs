@@ -153,8 +153,6 @@ impl World {
             Host::new(self.hosts.len(), disk, identity.replica, Stage::Waiting, self.plan.drift, &mut self.random);
         self.hosts.push(host);
         let count = self.hosts.len();
-        self.peer_arrivals.iter_mut().for_each(|row| row.resize(count, 0));
-        self.peer_arrivals.resize(count, vec![0; count]);
         self.streams.iter_mut().for_each(|row| row.resize(count, StreamBreak::default()));
         self.streams.resize(count, vec![StreamBreak::default(); count]);
         self.cut.iter_mut().for_each(|row| row.resize(count, false));

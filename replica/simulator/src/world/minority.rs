@@ -45,7 +45,7 @@ impl World {
         let count = self.random.between(1, spare);
         let faulty: Vec<usize> =
             (0..count).map(|_| healthy.swap_remove(self.random.below(healthy.len() as u64) as usize)).collect();
-        let duration = (FAULTY_ELECTIONS * self.plan.consensus.election).max(2 * self.plan.consensus.slow_disk);
+        let duration = (FAULTY_ELECTIONS * self.plan.election_timeout()).max(2 * self.plan.consensus.slow_disk);
         self.minority_until = (self.now + duration).max(self.load_until);
         for replica in faulty {
             let (minority, kind) = match self.random.below(7) {
@@ -82,12 +82,12 @@ impl World {
         let view = self.hosts.iter().filter(|host| host.role == RoleName::Leader).map(|host| host.view).max();
         if self.stable_view.is_none() && view.is_some() {
             // The observation period starts when all clients have first been served.
-            self.minority_until = self.minority_until.max(self.now + FAULTY_ELECTIONS * self.plan.consensus.election);
+            self.minority_until = self.minority_until.max(self.now + FAULTY_ELECTIONS * self.plan.election_timeout());
             for (replica, _) in self.minority.iter().filter(|(_, minority)| **minority == MinorityFault::Hung) {
                 self.hosts[*replica].hangs_until = self.minority_until;
             }
         }
-        if self.now + FAULTY_ELECTIONS / 2 * self.plan.consensus.election < self.minority_until {
+        if self.now + FAULTY_ELECTIONS / 2 * self.plan.election_timeout() < self.minority_until {
             self.stable_view = view;
         }
         if let (Some(stable_view), Some(view)) = (self.stable_view, view) {

@@ -55,8 +55,8 @@ use lockstep_consensus::{Message, Moment, RoleName};
 use lockstep_engine::rollback::Watermark;
 use lockstep_engine::{
     Answer, BootReport, Cause, DivergenceCounters, DivergenceStatus, Engine, EngineOptions, Event as EngineEvent,
-    Identity, Job, JobDone, MembershipStatus, Operation, Output, PeerMessage, Progress, Refusal, Rollback,
-    ScrubbingCounters, SnapshotCounters, StartError, StateDoubt, Token,
+    Identity, Job, JobDone, Lane, MembershipStatus, Operation, Outgoing, Output, PeerMessage, Progress, Refusal,
+    Rollback, ScrubbingCounters, SnapshotCounters, StartError, StateDoubt, Token,
 };
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_session::{
@@ -143,7 +143,7 @@ pub(crate) struct World {
     client_cut_until: Vec<Vec<Micros>>,
     /// For each peer link, the arrival time of its last message. Later messages arrive after it unless they are
     /// reordered.
-    peer_arrivals: Vec<Vec<Micros>>,
+    peer_arrivals: BTreeMap<(usize, usize, Lane), Micros>,
     /// For each peer link, the last break of its stream.
     streams: Vec<Vec<StreamBreak>>,
     /// For each client and replica, the arrival times of the last request and the last answer.
@@ -197,7 +197,7 @@ enum Phase {
 impl World {
     pub fn new(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(scenario, &mut random).with_machine(seed).without(without).calmed();
+        let plan = Plan::draw(scenario, &mut random).with_machine(seed).with_network(seed).without(without).calmed();
         let count = plan.replicas;
         let service = ServiceId::from_bytes(random.bytes());
         let ids: Vec<ReplicaId> = (0..count).map(|_| ReplicaId::from_bytes(random.bytes())).collect();
@@ -238,7 +238,7 @@ impl World {
             cut: vec![vec![false; count]; count],
             cut_until: 0,
             client_cut_until: vec![vec![0; count]; clients.len()],
-            peer_arrivals: vec![vec![0; count]; count],
+            peer_arrivals: BTreeMap::new(),
             streams: vec![vec![StreamBreak::default(); count]; count],
             client_arrivals: vec![vec![(0, 0); count]; clients.len()],
             phase: Phase::Chaos,

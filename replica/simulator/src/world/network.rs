@@ -10,8 +10,12 @@ const SLOW: Micros = 50_000;
 
 impl World {
     /// Sends a message from one replica to another.
-    pub(super) fn send(&mut self, from: usize, to: usize, epoch: Epoch, message: PeerMessage) -> Result<(), Violation> {
-        let process = self.hosts[from].process;
+    pub(super) fn send(
+        &mut self,
+        from: usize,
+        Outgoing { to, epoch, message, lane }: Outgoing,
+    ) -> Result<(), Violation> {
+        let (to, process) = (index(to), self.hosts[from].process);
         let obligation = self.checkers.on_send(from, process, &message, &mut self.counters)?;
         if let Some(Obligation::Lead(view)) = obligation {
             self.checkers.check_view_start(view, self.configs_for(view))?;
@@ -67,7 +71,7 @@ impl World {
         let link = self.plan.peer_links.clone();
         if !is_at_most_once && self.random.per_mille(link.duplicate) {
             self.counters.add(Kind::Duplicated);
-            let at = self.now + travel(&link, &mut self.random, &mut self.counters).0;
+            let at = self.now + self.plan.round_trip / 2 + travel(&link, &mut self.random, &mut self.counters).0;
             self.at(at, Event::Deliver { from, to, sent, epoch, message: Box::new(message.clone()) });
         }
         if self.random.per_mille(link.loss) {
@@ -75,9 +79,10 @@ impl World {
             return Ok(());
         }
         let (delay, overtaken) = travel(&link, &mut self.random, &mut self.counters);
+        let delay = delay + self.plan.round_trip / 2;
         let transmission = body_bytes(&message) * self.plan.micros_per_kib / 1024;
         self.count_if(transmission >= SLOW, Kind::Slow);
-        let busy = &mut self.peer_arrivals[from][to];
+        let busy = self.peer_arrivals.entry((from, to, lane)).or_default();
         let at = if overtaken { self.now + delay } else { (self.now + delay).max(*busy) + transmission };
         if !overtaken {
             *busy = at;
@@ -96,7 +101,7 @@ impl World {
     /// Notifies `to`, after the link's latency, that its connection from `from` has closed.
     pub(super) fn disconnect(&mut self, from: usize, to: usize) {
         let (low, high) = self.plan.peer_links.latency;
-        let delay = self.random.between(low, high);
+        let delay = self.random.between(low, high) + self.plan.round_trip / 2;
         self.after(delay, Event::PeerDisconnected { from, to });
     }
 }

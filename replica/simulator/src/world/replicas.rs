@@ -117,7 +117,7 @@ impl World {
             !send.is_empty() && self.phase == Phase::Chaos && self.random.per_mille(self.plan.crash_while_sending);
         let last = if crashes { self.random.below(send.len() as u64) as usize } else { send.len() };
         for outgoing in send.into_iter().take(last) {
-            self.send(replica, index(outgoing.to), outgoing.epoch, outgoing.message)?;
+            self.send(replica, outgoing)?;
         }
         if crashes {
             self.counters.add(Kind::CrashWhileSending);

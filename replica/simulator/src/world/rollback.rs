@@ -94,6 +94,9 @@ impl World {
         match engine.admit_peer(now, id, report) {
             Ok(()) => {
                 engine.handle(now, EngineEvent::PeerConnected(slot(from), level));
+                if self.plan.has_express_lanes {
+                    engine.handle(now, EngineEvent::ExpressOpened(slot(from)));
+                }
                 // Messages from the process before the rollback may still be in flight. They are valid as long as the
                 // restored replica is not up, because it cannot have sent them.
                 let runs = matches!(self.hosts[from].state, State::Up { .. });

@@ -84,7 +84,7 @@ async fn prepare(
     id: CodeId,
     limits: CodeLimits,
 ) -> Result<(), v1::ActivateCodeResponse> {
-    let transport = &admin.ingress().process.transport;
+    let process = &admin.ingress().process;
     let (peers, deadline) = (&running.peers, Instant::now() + COMPILE_WAIT);
     loop {
         let config = peers.config();
@@ -95,12 +95,12 @@ async fn prepare(
                 voters.push(async move {
                     match is_me {
                         true => (slot, prepare_here(running, id, limits)),
-                        false => (slot, ask_to_prepare(transport, peers, member, id, limits).await),
+                        false => (slot, ask_to_prepare(process, member, id, limits).await),
                     }
                 });
             } else if !is_me {
-                let (transport, peers) = (transport.clone(), Arc::clone(peers));
-                tokio::spawn(async move { ask_to_prepare(&transport, &peers, member, id, limits).await });
+                let process = Arc::clone(process);
+                tokio::spawn(async move { ask_to_prepare(&process, member, id, limits).await });
             }
         }
         let voters = join_all(voters).await;

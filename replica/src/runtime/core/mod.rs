@@ -269,6 +269,9 @@ impl<D: Disk> Core<D> {
                     let admitted = self.engine.admit_peer(now, peer.replica, peer.report);
                     if admitted.is_ok() {
                         self.engine.handle(now, Event::PeerConnected(peer.slot, peer.supported));
+                        if peer.has_express_lane {
+                            self.engine.handle(now, Event::ExpressOpened(peer.slot));
+                        }
                     }
                     let _ = reply.send(admitted);
                 }

@@ -83,6 +83,7 @@ pub(crate) struct PeerProcess {
     pub report: BootReport,
     /// The highest feature level that the process supports.
     pub supported: FeatureLevel,
+    pub has_express_lane: bool,
 }
 
 /// An event from a peer. Messages and disconnects share a queue so that they stay in order.

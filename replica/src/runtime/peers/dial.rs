@@ -16,12 +16,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use crate::net::transport::{Lease, LeaseState, Link, Transport};
+use crate::net::transport::{Lease, LeaseState, Link};
 use crate::runtime::core::PeerProcess;
 use crate::runtime::peers::dns::{self, Listed};
 use crate::runtime::peers::hello_limit::HELLO_BYTES_MAX;
 use crate::runtime::peers::outbox::Drain;
-use crate::runtime::peers::{HelloError, Peers, Remote, convert, epochs, hints};
+use crate::runtime::peers::serve::Receiver;
+use crate::runtime::peers::{HelloError, Peers, Remote, convert, epochs, express, hints};
 use crate::runtime::process::Process;
 
 /// The initial delay between connection attempts.
@@ -30,18 +31,12 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// A stream that lasted this long is redialled without delay, before the peer concludes that this replica failed.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// The timeout for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for the peer's Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pause for an address whose replica is already connected through another address.
 const DUPLICATE_PAUSE: Duration = Duration::from_secs(5);
 /// The time for which a hint is tried. It outlasts the usual DNS caches.
 const HINT_LIFETIME: Duration = Duration::from_secs(35);
-/// The interval of keepalive pings, which detect a machine that vanished without closing its connections.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of keepalive pings.
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a failed attempt to replace a stream whose certificates are outdated.
 const RENEW_PAUSE: Duration = Duration::from_millis(500);
 /// The time for which a new stream waits until the peer has read the one that it replaces.
@@ -222,21 +217,26 @@ async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
     let Some(drain) = outbox.connect(report.boot) else { return StreamEnd::Duplicate(slot) };
     tracing::info!(peer = %slot, %address, "peer stream established");
     peers.record_reached(slot, address);
+    opened.claim_express_lane();
+    let receiver = Receiver::new(peer, process.running().expect("a stream is open"));
     loop {
         let renewed = async {
             Lease::reached(opened.lease.as_ref(), LeaseState::Outdated).await;
             reopen(process, peers, address, peer).await
         };
         let next = tokio::select! {
-            status = pump(&drain, &opened.frames, &mut opened.hellos, || peers.check_peer(&peer)) => {
-                return StreamEnd::Lost(status);
-            }
+            status = pump(&drain, &opened.frames, || peers.check_peer(&peer)) => return StreamEnd::Lost(status),
+            status = express::receive(&receiver, &mut opened.hellos) => return StreamEnd::Lost(status),
             next = renewed => next,
         };
         let Opened { frames, mut hellos, .. } = std::mem::replace(&mut opened, next);
         // The peer ends the old stream after its last frame. Waiting for that keeps the messages in order.
         drop(frames);
-        let _ = timeout(SWITCH_TIMEOUT, hellos.message()).await;
+        opened.claim_express_lane();
+        tokio::select! {
+            _ = timeout(SWITCH_TIMEOUT, express::receive(&receiver, &mut hellos)) => {}
+            status = express::receive(&receiver, &mut opened.hellos) => return StreamEnd::Lost(status),
+        }
         tracing::info!(peer = %slot, %address, "peer stream moved to the current certificates");
     }
 }
@@ -265,22 +265,31 @@ struct Opened {
     lease: Option<Lease>,
 }
 
+impl Opened {
+    /// Makes the peer send its express messages on this stream. Any frame does that, but a large one would take long.
+    fn claim_express_lane(&self) {
+        // The peer has read the Hello, so this fails only if the stream has ended.
+        let _ = self.frames.try_send(v1::PeerFrame::default());
+    }
+}
+
 /// Opens a connection to a peer port. Returns the client and what the peer has proved.
 pub(super) async fn connect(
-    transport: &Transport,
+    process: &Process,
     address: &str,
 ) -> Result<(v1::peer_client::PeerClient<Channel>, Link), Status> {
+    let limit = process.args.peer_timeout();
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| Status::invalid_argument(format!("invalid address {address}: {error}")))?
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(limit)
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_TIMEOUT)
+        .http2_keep_alive_interval(limit)
+        .keep_alive_timeout(limit)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES);
     // Each attempt resolves the name again, because a rescheduled pod has a new address.
-    let (channel, link) = transport.connect(endpoint).await?;
+    let (channel, link) = process.transport.connect(endpoint).await?;
     let client = v1::peer_client::PeerClient::new(channel)
         .max_decoding_message_size(HELLO_BYTES_MAX as usize)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
@@ -289,7 +298,7 @@ pub(super) async fn connect(
 
 async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
     let running = process.running().ok_or_else(|| Status::unavailable("this replica is starting"))?;
-    let (mut client, Link { key, lease }) = connect(&process.transport, address).await?;
+    let (mut client, Link { key, lease }) = connect(process, address).await?;
     epochs::sync(running, &mut client).await?;
     let (frames, stream) = mpsc::channel(1);
     let direct_address = hints::direct_address(&process.args, address).map(|own| own.to_string()).unwrap_or_default();
@@ -320,20 +329,9 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
 
 /// Moves messages from the outbox to the stream until the stream ends or `check` fails. Returns the reason. This
 /// function is cancel safe.
-async fn pump(
-    drain: &Drain<'_>,
-    frames: &Frames,
-    hellos: &mut Hellos,
-    check: impl Fn() -> Result<(), HelloError>,
-) -> Status {
+async fn pump(drain: &Drain<'_>, frames: &Frames, check: impl Fn() -> Result<(), HelloError>) -> Status {
     loop {
-        let (room, messages) = tokio::select! {
-            next = async { (frames.reserve().await, drain.next().await) } => next,
-            ended = hellos.message() => return match ended {
-                Err(status) => status,
-                Ok(_) => Status::unavailable("the peer closed the stream"),
-            },
-        };
+        let (room, messages) = (frames.reserve().await, drain.next().await);
         let Some(messages) = messages else { return Status::aborted("replaced by a newer stream to the same replica") };
         if let Err(error) = check() {
             return error.into();

@@ -1,8 +1,9 @@
 //! Communication with the other replicas.
 //!
-//! Each pair of replicas has two gRPC streams, one opened by each side. A replica sends messages only on the stream
+//! Each pair of replicas has two gRPC streams, one opened by each side. A replica sends messages on the stream
 //! that it opened ([`dial`]) and receives them on the other ([`serve`]). Delivery is best effort: messages to a
-//! disconnected or slow peer are dropped ([`outbox`]), and the protocol retransmits.
+//! disconnected or slow peer are dropped ([`outbox`]), and the protocol retransmits. Only [`express`] messages travel
+//! against the direction of a stream.
 //!
 //! A stream starts with a Hello that identifies the caller and carries its boot report. The callee checks the protocol
 //! version, the service, membership and rollback, then replies with its own Hello or refuses. Only the Hello ties an
@@ -21,6 +22,7 @@ pub(crate) mod convert;
 mod dial;
 mod dns;
 mod epochs;
+mod express;
 mod hello_limit;
 mod hints;
 mod members;
@@ -42,6 +44,7 @@ use thiserror::Error;
 pub(crate) use admission::Admission;
 pub(crate) use byzantine::ByzantinePeers;
 pub(crate) use dial::{dial_all, dial_back};
+pub(crate) use express::Arrivals;
 pub(crate) use hello_limit::HelloLimit;
 pub(crate) use hints::suggest;
 pub(crate) use outbox::Outbox;
@@ -68,8 +71,8 @@ pub(crate) struct Peers {
     members: Mutex<Members>,
     outboxes: Mutex<BTreeMap<Slot, Arc<Outbox>>>,
     info: Mutex<BTreeMap<Slot, PeerInfo>>,
-    /// The number of open incoming streams per member.
-    incoming: Mutex<BTreeMap<Slot, usize>>,
+    /// The open incoming streams of each member.
+    incoming: Mutex<BTreeMap<Slot, Vec<Arrivals>>>,
     /// The addresses that have a dialling task.
     dialled: Mutex<BTreeSet<String>>,
     /// The address at which an outgoing stream last reached each member.
@@ -230,16 +233,21 @@ impl Peers {
     }
 
     /// Records that an incoming stream from this member opened.
-    pub fn stream_opened(&self, slot: Slot) {
-        *lock(&self.incoming).entry(slot).or_default() += 1;
+    pub fn stream_opened(&self, slot: Slot, stream: &Arrivals) {
+        lock(&self.incoming).entry(slot).or_default().push(stream.clone());
     }
 
     /// Records that an incoming stream from this member ended. Returns true if it was the last one.
-    pub fn stream_closed(&self, slot: Slot) -> bool {
+    pub fn stream_closed(&self, slot: Slot, stream: &Arrivals) -> bool {
         let mut incoming = lock(&self.incoming);
         let streams = incoming.get_mut(&slot).expect("the stream was registered");
-        *streams -= 1;
-        *streams == 0
+        streams.retain(|other| !other.is(stream));
+        streams.is_empty()
+    }
+
+    /// Returns a number that changes whenever bytes arrive from this member, or `None` if it has no incoming stream.
+    pub fn arrivals(&self, slot: Slot) -> Option<u64> {
+        lock(&self.incoming).get(&slot)?.iter().map(Arrivals::count).reduce(u64::wrapping_add)
     }
 
     /// Returns whether an outgoing stream to this member is open.
@@ -345,6 +353,8 @@ impl Peers {
             holds: Some(convert::encode_mark(self.report.at_boot)),
             supported_level: FeatureLevel::LATEST.get().into(),
             direct_address: String::new(),
+            has_express_lane: true,
+            express: Vec::new(),
         }
     }
 
@@ -367,7 +377,8 @@ impl Peers {
         let holds = convert::decode_mark("holds", hello.holds)?;
         let report = BootReport { boot: hello.boot, nonce: hello.start, at_boot: holds };
         let supported = FeatureLevel::new(u16::try_from(hello.supported_level).unwrap_or(u16::MAX));
-        let peer = PeerProcess { slot, replica, report, supported: supported.max(FeatureLevel::BASE) };
+        let (supported, has_express_lane) = (supported.max(FeatureLevel::BASE), hello.has_express_lane);
+        let peer = PeerProcess { slot, replica, report, supported, has_express_lane };
         self.check_peer(&peer)?;
         Ok(Remote::Member(peer))
     }

@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use lockstep_consensus::Message;
-use lockstep_engine::{ForwardResult, Outgoing, PeerMessage};
-use lockstep_types::Outcome;
+use lockstep_bft::Traffic;
+use lockstep_engine::{Lane, Outgoing, PeerMessage};
 use lockstep_wire::limits;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
+
+use super::express::Express;
 
 /// The byte limit of a queue. It fits a leader's full window of maximum-size blocks, so a short stall drops nothing.
 const BYTES_MAX: usize = 48 << 20;
@@ -20,8 +20,6 @@ const MESSAGES_MAX: usize = 1 << 16;
 const FRAME_BYTES: usize = 1 << 20;
 /// The target size of a frame of bulk messages. It is small because consensus messages wait behind it.
 const BULK_BYTES: usize = 64 << 10;
-/// The size from which a Byzantine message is compared with those in the queue.
-const LARGE_BYTES: usize = 64 << 10;
 
 /// The send queue for one peer.
 pub(crate) struct Outbox {
@@ -40,10 +38,11 @@ struct Queue {
     boot: u64,
     last_stream: u64,
     messages: VecDeque<Outgoing>,
-    /// Forwarded requests and frames, and snapshot chunks. They have a lower priority, because a heartbeat or an
-    /// acknowledgement stuck behind many of them could arrive late enough to cause a view change.
+    /// Forwarded requests and frames, and snapshot chunks, which have a lower priority than consensus. Markers are here
+    /// because they must overtake nothing.
     bulk: VecDeque<Outgoing>,
     bytes: usize,
+    express: Option<Express>,
 }
 
 /// A stream's exclusive right to drain the queue. Dropping it disconnects the outbox, unless a newer stream has taken
@@ -70,13 +69,21 @@ impl Outbox {
 
     /// Queues a message. Returns false if it was dropped.
     pub fn push(&self, outgoing: Outgoing) -> bool {
-        let size = size(&outgoing.message);
+        let size = outgoing.message.size();
         let mut queue = self.lock();
         if queue.stream.is_none() {
             return false;
         }
-        if queue.has_copy_of(&outgoing.message) {
-            return true;
+        let express = queue.express.as_ref().filter(|express| express.boot == queue.boot);
+        match outgoing.message {
+            _ if outgoing.lane == Lane::Express && express.is_some_and(|it| it.send(&outgoing)) => {
+                self.sent.inc();
+                return true;
+            }
+            // A probe on this lane would measure nothing, and an earlier release would close the stream.
+            PeerMessage::Probe(_) => return false,
+            PeerMessage::Marker { .. } if express.is_none() => return false,
+            _ => {}
         }
         if queue.len() >= MESSAGES_MAX || queue.bytes + size > BYTES_MAX {
             drop(queue);
@@ -85,8 +92,10 @@ impl Outbox {
         }
         queue.bytes += size;
         match &outgoing.message {
-            PeerMessage::Forward { .. } | PeerMessage::Chunk { .. } => queue.bulk.push_back(outgoing),
-            PeerMessage::Byzantine(bytes) if lockstep_bft::Message::carries_frames(bytes) => {
+            PeerMessage::Forward { .. } | PeerMessage::Chunk { .. } | PeerMessage::Marker { .. } => {
+                queue.bulk.push_back(outgoing)
+            }
+            PeerMessage::Byzantine(bytes) if Traffic::of(bytes) == Traffic::Requests => {
                 queue.bulk.push_back(outgoing);
             }
             _ => queue.messages.push_back(outgoing),
@@ -97,6 +106,14 @@ impl Outbox {
             self.filled.notify_one();
         }
         true
+    }
+
+    /// Replaces the express lane, unless that leads to a newer process.
+    pub(super) fn set_express(&self, express: Express) {
+        let current = &mut self.lock().express;
+        if current.as_ref().is_none_or(|current| current.boot <= express.boot) {
+            *current = Some(express);
+        }
     }
 
     /// Returns whether a stream is draining the queue.
@@ -160,13 +177,6 @@ impl Queue {
         self.messages.len() + self.bulk.len()
     }
 
-    /// Returns whether a large Byzantine message is queued already. Consensus repeats proposals and frames on a timer,
-    /// so on a slow connection the copies would delay every later vote.
-    fn has_copy_of(&self, message: &PeerMessage) -> bool {
-        matches!(message, PeerMessage::Byzantine(bytes) if bytes.len() >= LARGE_BYTES)
-            && self.messages.iter().chain(&self.bulk).any(|queued| queued.message == *message)
-    }
-
     fn clear(&mut self) {
         self.messages.clear();
         self.bulk.clear();
@@ -181,7 +191,7 @@ impl Queue {
         let mut bytes = 0;
         let mut count = 0;
         for message in messages.iter().take(limits::FRAME_PEER_MESSAGES_MAX) {
-            let size = size(&message.message);
+            let size = message.message.size();
             if count > 0 && bytes + size > limit {
                 break;
             }
@@ -204,38 +214,10 @@ impl Drop for Drain<'_> {
     }
 }
 
-/// Estimates the encoded size of a message.
-fn size(message: &PeerMessage) -> usize {
-    const FIELDS: usize = 256;
-    FIELDS
-        + match message {
-            PeerMessage::Consensus(Message::Propose { block, .. }) => block.body().len(),
-            PeerMessage::Consensus(Message::Fetched { blocks: Ok(blocks), .. }) => {
-                blocks.iter().map(|block| FIELDS + block.body().len()).sum()
-            }
-            PeerMessage::Consensus(Message::Timeout { faults, .. }) => 8 * faults.len(),
-            PeerMessage::Consensus(_) => 0,
-            PeerMessage::Forward { command, .. } => command.len(),
-            PeerMessage::ForwardReply { result: ForwardResult::Outcome(Outcome::Replied { reply }), .. } => reply.len(),
-            PeerMessage::Chunk { bytes, .. } => bytes.as_ref().map_or(0, Bytes::len),
-            PeerMessage::Snapshots { kept, .. } => 128 * kept.len(),
-            PeerMessage::PeerRecords(all) => 160 * all.len(),
-            PeerMessage::Digests { digests, .. } => 32 * digests.len(),
-            PeerMessage::Writes { writes, .. } => writes.as_ref().map_or(0, Bytes::len),
-            PeerMessage::ForwardReply { .. }
-            | PeerMessage::ReadIndex { .. }
-            | PeerMessage::ReadIndexReply { .. }
-            | PeerMessage::FetchChunk { .. }
-            | PeerMessage::FetchWrites { .. }
-            | PeerMessage::Clock(_)
-            | PeerMessage::Space(_) => 0,
-            PeerMessage::Byzantine(bytes) => bytes.len(),
-        }
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use lockstep_consensus::Message;
     use lockstep_types::{Epoch, Slot};
 
     use super::*;
@@ -243,7 +225,7 @@ mod tests {
 
     fn message(bytes: usize) -> Outgoing {
         let command = Bytes::from(vec![0; bytes]);
-        Outgoing { to: Slot::new(2), epoch: Epoch::FIRST, message: PeerMessage::Forward { id: 1, command } }
+        Outgoing::new(Slot::new(2), Epoch::FIRST, PeerMessage::Forward { id: 1, command })
     }
 
     #[tokio::test]
@@ -280,7 +262,7 @@ mod tests {
         }
         let view = lockstep_types::View::new(1, Slot::new(2));
         let reply = PeerMessage::Consensus(Message::HeartbeatReply { view, round: 1 });
-        outbox.push(Outgoing { to: Slot::new(2), epoch: Epoch::FIRST, message: reply.clone() });
+        outbox.push(Outgoing::new(Slot::new(2), Epoch::FIRST, reply.clone()));
         let frame = drain.next().await.expect("connected");
         assert!(frame.len() == 1 && frame[0].message == reply);
         let mut forwarded = 0;
@@ -292,14 +274,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn repeated_large_byzantine_message_is_queued_once() {
+    async fn express_message_takes_the_ordered_lane_only_if_there_is_no_other() {
         let outbox = Outbox::new(&Metrics::new());
-        let drain = outbox.connect(1).expect("no other stream");
-        let large = |byte| Outgoing { message: PeerMessage::Byzantine(vec![byte; LARGE_BYTES].into()), ..message(0) };
-        assert!([1, 2, 1].into_iter().all(|byte| outbox.push(large(byte))));
-        assert_eq!(drain.next().await.expect("connected").len(), 2);
-        outbox.push(large(1));
-        assert_eq!(drain.next().await.expect("connected").len(), 1);
+        let drain = outbox.connect(2).expect("no other stream");
+        let urgent = Outgoing { lane: Lane::Express, message: PeerMessage::ReadIndex { id: 1 }, ..message(0) };
+        let marker = PeerMessage::Marker { sent: Default::default(), padding: Bytes::new() };
+        let marker = Outgoing { message: marker, ..message(0) };
+        let (responses, mut express) = tokio::sync::mpsc::channel(4);
+
+        outbox.set_express(Express::new(1, &responses));
+        assert!(!outbox.push(marker.clone()), "the peer's new process may be of an earlier release");
+        assert!(outbox.push(urgent.clone()));
+        assert_eq!(drain.next().await.expect("connected")[0].message, urgent.message);
+
+        outbox.set_express(Express::new(2, &responses));
+        assert!([message(1), marker.clone(), urgent].into_iter().all(|it| outbox.push(it)));
+        assert_eq!(express.try_recv().unwrap().unwrap().express.len(), 1);
+        assert_eq!(drain.next().await.expect("connected")[1].message, marker.message, "a marker overtakes nothing");
     }
 
     #[tokio::test]

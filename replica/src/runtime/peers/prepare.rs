@@ -11,12 +11,13 @@ use lockstep_wire::v1::{self, prepare_code_response::State};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::net::transport::Transport;
-use crate::runtime::peers::{Peers, dial};
+use crate::runtime::peers::dial;
 use crate::runtime::process::{Process, Running};
 
 /// The time within which a member must answer. It only reports its progress, so it does not need longer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The round trips that are added to it: for TCP, for TLS and for the call.
+const CALL_ROUND_TRIPS: u64 = 3;
 
 /// Whether a member could execute some code now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,20 +47,22 @@ pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) ->
 
 /// Makes another member compile stored code, and returns its progress. Only the crash model does this.
 pub(crate) async fn ask_to_prepare(
-    transport: &Transport,
-    peers: &Peers,
+    process: &Process,
     (slot, replica): (Slot, ReplicaId),
     id: CodeId,
     limits: CodeLimits,
 ) -> Readiness {
-    let Some(address) = peers.address_of(slot) else { return Readiness::Unreachable };
+    let Some(running) = process.running() else { return Readiness::Unreachable };
+    let Some(address) = running.peers.address_of(slot) else { return Readiness::Unreachable };
     let request = v1::PrepareCodeRequest {
         replica_id: id_bytes(replica.as_bytes()),
         sha256: code_id_bytes(id),
         limits: Some(limits.into()),
     };
-    let call = async { dial::connect(transport, &address).await?.0.prepare_code(request).await };
-    let response = match timeout(ANSWER_TIMEOUT, call).await.unwrap_or(Err(Status::deadline_exceeded("timed out"))) {
+    let call = async { dial::connect(process, &address).await?.0.prepare_code(request).await };
+    let round_trip = running.core.status.borrow().links.iter().find(|it| it.peer == slot).map_or(0, |it| it.round_trip);
+    let limit = ANSWER_TIMEOUT + Duration::from_micros(CALL_ROUND_TRIPS * round_trip);
+    let response = match timeout(limit, call).await.unwrap_or(Err(Status::deadline_exceeded("timed out"))) {
         Ok(response) => response.into_inner(),
         Err(status) => {
             tracing::debug!(peer = %slot, %status, "failed to ask a peer to compile code");

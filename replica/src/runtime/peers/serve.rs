@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::net::listen::Caller;
 use crate::runtime::core::{CoreHandle, PeerProcess};
+use crate::runtime::peers::express::{self, Arrivals, Express, Responses};
 use crate::runtime::peers::{HelloError, Peers, Remote, convert, dial_back, epochs, hints, prepare};
 use crate::runtime::process::{Process, Running};
 
@@ -34,6 +35,7 @@ impl v1::peer_server::Peer for PeerService {
         request: Request<Streaming<v1::PeerFrame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let caller = caller_of(&request)?;
+        let arrivals: Arrivals = request.extensions().get().cloned().unwrap_or_default();
         let mut frames = request.into_inner();
         let Some(running) = self.process.running() else {
             return Err(Status::unavailable(self.process.not_running_reason()));
@@ -50,23 +52,23 @@ impl v1::peer_server::Peer for PeerService {
                 return Err(error.into());
             }
         };
-        let (answers, stream) = mpsc::channel(1);
+        let (answers, stream) = mpsc::channel(express::QUEUED_MAX);
         answers.try_send(Ok(running.peers.hello())).expect("a new channel has capacity");
         if let Some(peer @ PeerProcess { slot: from, .. }) = peer {
             tracing::debug!(peer = %from, address = %caller.address, "accepted an incoming peer stream");
             caller.seat.pin();
             hints::follow(&self.process, &running.peers, &peer, &hello.direct_address);
             dial_back(&self.process, &running.peers, &hello.peer_address);
-            let receiver = Receiver { peer, core: running.core.clone(), peers: Arc::clone(&running.peers) };
+            let receiver = Receiver::new(peer, running);
             let process = Arc::clone(&self.process);
-            running.peers.stream_opened(from);
+            running.peers.stream_opened(from, &arrivals);
             tokio::spawn(async move {
                 let ended = tokio::select! {
                     ended = receiver.read(messages, &mut frames, &answers) => ended,
                     () = process.stopped() => Status::unavailable("the replica is shutting down"),
                 };
                 let disconnected = async {
-                    if receiver.peers.stream_closed(from) {
+                    if receiver.peers.stream_closed(from, &arrivals) {
                         // The core loop may have stopped already.
                         let _ = receiver.core.peer_disconnected(from).await;
                     }
@@ -103,22 +105,27 @@ async fn admit(running: &Running, caller: &Caller, hello: &v1::PeerHello) -> Res
     Ok(Some(peer))
 }
 
-/// The receiving side of one accepted stream.
-struct Receiver {
-    peer: PeerProcess,
-    core: CoreHandle,
-    peers: Arc<Peers>,
+/// The receiving side of one stream.
+pub(super) struct Receiver {
+    pub peer: PeerProcess,
+    pub core: CoreHandle,
+    pub peers: Arc<Peers>,
 }
 
 impl Receiver {
+    pub fn new(peer: PeerProcess, running: &Running) -> Self {
+        Receiver { peer, core: running.core.clone(), peers: Arc::clone(&running.peers) }
+    }
+
     /// Passes frames to the core thread until the stream ends. Returns the status to send to the caller.
     async fn read(
         &self,
         first: Vec<v1::PeerMessage>,
         frames: &mut Streaming<v1::PeerFrame>,
-        answers: &mpsc::Sender<Result<v1::PeerHello, Status>>,
+        answers: &Responses,
     ) -> Status {
         let mut messages = first;
+        let mut lane = self.peer.has_express_lane.then(|| Express::new(self.peer.report.boot, answers));
         loop {
             if let Err(status) = self.take(messages).await {
                 return status;
@@ -135,10 +142,15 @@ impl Receiver {
                     return status;
                 }
             };
+            // The Hello is not enough: a peer that reaches this replica at two addresses closes the second stream.
+            if let Some(lane) = lane.take() {
+                self.peers.outbox(self.peer.slot).set_express(lane);
+            }
         }
     }
 
-    async fn take(&self, messages: Vec<v1::PeerMessage>) -> Result<(), Status> {
+    /// Checks messages and passes them to the core thread.
+    pub async fn take(&self, messages: Vec<v1::PeerMessage>) -> Result<(), Status> {
         if messages.is_empty() {
             return Ok(());
         }

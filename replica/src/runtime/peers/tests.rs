@@ -141,11 +141,13 @@ fn all_connected_requires_every_other_member() {
 #[test]
 fn member_disconnects_when_last_stream_ends() {
     let (peers, slot) = (peers(), Slot::new(2));
-    peers.stream_opened(slot);
+    let (first, second) = (Arrivals::default(), Arrivals::default());
+    peers.stream_opened(slot, &first);
     // The member reconnects before the end of its first stream is noticed.
-    peers.stream_opened(slot);
-    assert!(!peers.stream_closed(slot));
-    assert!(peers.stream_closed(slot));
+    peers.stream_opened(slot, &second);
+    assert!(!peers.stream_closed(slot, &first));
+    assert!(peers.stream_closed(slot, &second));
+    assert_eq!(peers.arrivals(slot), None);
 }
 
 #[test]

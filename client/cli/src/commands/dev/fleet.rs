@@ -167,6 +167,8 @@ impl Fleet {
                 options.push("--log-format=json".to_owned());
             }
             options.extend(service.spec.etcd.iter().flat_map(super::etcd::replica_options));
+            let election = service.spec.consensus.as_ref().and_then(|settings| settings.election_timeout_ms);
+            options.extend(election.map(|millis| format!("--election-ms={millis}")));
             options.extend(tls.iter().flat_map(|tls| tls.replica_options.clone()));
             let address = ports.client(index).to_string();
             let admin = AdminClient::connect_by(&routes, &address, Some(&token)).map_err(CliError::failed)?;

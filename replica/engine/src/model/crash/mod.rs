@@ -8,20 +8,23 @@
 //! 3. The end of that batch and the followers' acknowledgements step consensus until the block is committed.
 //! 4. The next poll starts a task that applies the block. Its outcomes go to `requests`, which replies to the client.
 
+mod pacer;
 mod propose;
 mod step;
 
-use lockstep_consensus::{Input, Moment, Reject};
+use lockstep_consensus::{Input, Moment, Reject, Timing};
 use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot};
 use lockstep_wal::Disk;
 
 use super::Context;
 use crate::consensus::{ConsensusView, CrashConsensus};
+use crate::links::RequestTiming;
 use crate::message::PeerMessage;
 use crate::output::NEVER;
 use crate::requests::Requests;
 use crate::rollback::{BootReport, Rollback, RollbackDetector};
 use crate::ticker::Ticker;
+use pacer::Pacer;
 use step::HeldMessages;
 
 /// The state that only the crash model has.
@@ -30,6 +33,7 @@ pub(crate) struct Crash {
     pub requests: Requests,
     pub(super) rollback: RollbackDetector,
     ticker: Ticker,
+    pacer: Pacer,
     held: HeldMessages,
     /// The last committed height that this replica has announced as the leader, if it announces commits.
     announced: Option<Height>,
@@ -40,10 +44,18 @@ impl Crash {
         consensus: CrashConsensus,
         requests: Requests,
         rollback: RollbackDetector,
+        window: u64,
         announces_commits: bool,
     ) -> Self {
         let announced = announces_commits.then_some(consensus.chain().head().height);
-        Crash { consensus, requests, rollback, ticker: Ticker::default(), held: HeldMessages::default(), announced }
+        let (ticker, pacer, held) = (Ticker::default(), Pacer::new(window), HeldMessages::default());
+        Crash { consensus, requests, rollback, ticker, pacer, held, announced }
+    }
+
+    pub fn set_timing(&mut self, consensus: Timing, requests: RequestTiming) {
+        self.consensus.set_timing(consensus);
+        self.requests.set_timing(requests);
+        self.pacer.timing = requests;
     }
 
     /// Dispatches requests and then proposes, so that they make it into this poll's block.
@@ -57,8 +69,8 @@ impl Crash {
 
     /// The time of the earliest timer.
     pub fn deadline(&self, cx: &Context<'_, impl Disk>) -> Moment {
-        let idle_tick = self.idle_tick_at(cx).unwrap_or(NEVER);
-        self.consensus.deadline().min(self.requests.deadline()).min(self.rollback.deadline()).min(idle_tick)
+        let block = self.idle_tick_at(cx).unwrap_or(NEVER).min(self.pacer.deadline());
+        self.consensus.deadline().min(self.requests.deadline()).min(self.rollback.deadline()).min(block)
     }
 
     /// Notes that a peer has sent a message. Returns false if its data was rolled back.

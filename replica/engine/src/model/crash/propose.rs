@@ -9,6 +9,7 @@ use super::Crash;
 use crate::clock::Reading;
 use crate::consensus::ConsensusView;
 use crate::model::Context;
+use crate::output::NEVER;
 use crate::space::{Admission, Plan, screen};
 
 /// The number of committed blocks that may wait for a background task before the leader stops proposing. Commands then
@@ -22,6 +23,7 @@ impl Crash {
         let (committed, head) = (self.consensus.committed().height, self.consensus.chain().head().height);
         let leads = self.consensus.is_leader().then(|| self.consensus.view());
         self.ticker.observe(now, leads, committed, head, cx.space.held_since().is_some());
+        self.pacer.observe(now, leads, committed);
         if !self.consensus.is_leader() {
             return cx.space.on_not_leader();
         }
@@ -30,6 +32,7 @@ impl Crash {
         }
         while (self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_news())
             && self.may_propose(cx)
+            && self.pacer.admits(now)
         {
             let plan = self.plan(now, cx);
             if let Admission::Refuse(refusals) = plan.admission {
@@ -48,17 +51,21 @@ impl Crash {
                 .step(now, Input::Propose { body, wall, is_confirmed }, cx)
                 .proposed
                 .expect("consensus can propose");
+            self.pacer.on_proposed(now, block.height, body_bytes);
+            self.announced = self.announced.map(|announced| announced.max(committed));
             cx.space.on_proposed(now, block.height, body_bytes, &plan);
             self.requests.on_proposed(proposal, block, cx.outbox);
         }
     }
 
-    /// Sends the commit pointer to the followers if no further block will carry it. A read round does that, and bounds
-    /// the number of such messages in flight.
+    /// Sends the commit pointer to the followers if no further block will carry it. A read round does that.
     pub(super) fn announce_commit(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         let Some(announced) = &mut self.announced else { return };
         let committed = self.consensus.committed().height;
-        if committed > *announced && committed == self.consensus.chain().head().height && self.consensus.is_leader() {
+        // The blocks in flight to a distant quorum may not commit for a long time.
+        let is_last = committed == self.consensus.chain().head().height
+            || (self.pacer.timing.distance > 0 && self.pacer.deadline() == NEVER);
+        if committed > *announced && is_last && self.consensus.is_leader() {
             *announced = committed;
             let read = self.requests.start_empty_read();
             self.step(now, Input::Read(read), cx);

@@ -22,7 +22,7 @@ use crate::snapshot_files::manifest::Manifest;
 
 /// The maximum number of outstanding requests to one follower.
 const IN_FLIGHT: usize = 8;
-/// The same for the leader if it is the only source. Its heartbeats may wait behind these chunks. Beside other sources,
+/// The same for the leader if it is the only source. Its blocks may wait behind these chunks. Beside other sources,
 /// it gets one request at a time.
 const LEADER_IN_FLIGHT: usize = 4;
 /// The maximum number of chunks that are written together.
@@ -46,6 +46,8 @@ pub(super) struct Transfer {
     excluded: BTreeSet<Slot>,
     /// Microseconds that a peer may stay silent with a request outstanding.
     timeout: u64,
+    /// The microseconds that the network currently adds to it.
+    pub network_delay: u64,
     /// Whether a peer has been dropped because of that timeout.
     had_timeout: bool,
     stage: Stage,
@@ -94,6 +96,7 @@ impl Transfer {
             last_reply: BTreeMap::new(),
             excluded: BTreeSet::new(),
             timeout,
+            network_delay: 0,
             had_timeout: false,
             stage: Stage::Manifest { requested: None },
         }
@@ -142,7 +145,7 @@ impl Transfer {
 
     /// The time at which the peer of a request times out. Any valid reply from it extends this.
     fn timeout_at(&self, (peer, requested): (Slot, Moment)) -> Moment {
-        requested.max(self.last_reply.get(&peer).copied().unwrap_or_default()).plus(self.timeout)
+        requested.max(self.last_reply.get(&peer).copied().unwrap_or_default()).plus(self.timeout + self.network_delay)
     }
 
     /// Adds a peer that has the snapshot.

@@ -4,6 +4,7 @@
 pub mod byzantine;
 pub mod divergence;
 pub mod machine;
+pub mod network;
 pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,13 +15,13 @@ use std::{fs, io};
 use lockstep_consensus::{Moment, Reject, RoleName};
 use lockstep_engine::snapshot_files::manifest::{Manifest, is_manifest};
 use lockstep_engine::{
-    Answer, Damage, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, PeerMessage, Rollback,
+    Answer, Damage, Engine, EngineOptions, Event, Identity, Job, JobDone, Operation, Outgoing, PeerMessage, Rollback,
     SnapshotError, StartError, Status, Task, Token,
 };
 use lockstep_machine::{KeyValueWithFaults, MachineView, StateMachine};
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{
-    Change, Command, Epoch, FaultModel, FeatureLevel, Genesis, Height, LogTime, Outcome, ReplicaId, ServiceId, Slot,
+    Change, Command, FaultModel, FeatureLevel, Genesis, Height, LogTime, Outcome, ReplicaId, ServiceId, Slot,
 };
 use lockstep_wal::{FileDisk, Prepared, Writer};
 use tempfile::TempDir;
@@ -77,6 +78,7 @@ pub struct Group {
     pub tokens: u64,
     pub answers: BTreeMap<Token, Answer>,
     pub byzantine: byzantine::Observed,
+    pub network: network::Network,
     /// The number of messages with execution digests sent so far.
     pub sent_digests: usize,
     /// The pairs of replicas that cannot reach each other, in either direction.
@@ -161,6 +163,7 @@ impl Group {
             tokens: 0,
             answers,
             byzantine: Default::default(),
+            network: Default::default(),
             sent_digests: 0,
             partitions,
         }
@@ -254,16 +257,15 @@ impl Group {
     }
 
     /// Advances the clock by one millisecond. Polls every engine, runs one batch, one job and one task on each, and
-    /// delivers all messages.
+    /// delivers the messages that have arrived.
     pub fn turn(&mut self) {
         self.now = self.now.plus(1_000);
         let true_ms = self.true_time_ms();
-        let mut sent: Vec<(Slot, Slot, Epoch, PeerMessage)> = Vec::new();
         for (from, host) in &mut self.hosts {
             let Some(up) = &mut host.up else { continue };
             let wall = LogTime::from_millis(true_ms.saturating_add_signed(host.wall_offset_ms));
             let output = up.engine.poll(self.now, wall).unwrap();
-            sent.extend(output.send.into_iter().map(|outgoing| (*from, outgoing.to, outgoing.epoch, outgoing.message)));
+            output.send.into_iter().for_each(|outgoing| self.network.send(self.now, *from, outgoing));
             self.answers.extend(output.replies);
             self.byzantine.receipts.extend(output.receipts);
             self.byzantine.faults.extend(output.faults);
@@ -304,7 +306,7 @@ impl Group {
                 up.engine.handle(self.now, Event::Job(done));
             }
         }
-        for (from, to, epoch, message) in sent {
+        while let Some((from, Outgoing { to, epoch, message, .. })) = self.network.next_arrival(self.now) {
             self.sent_digests += usize::from(matches!(message, PeerMessage::Digests { .. }));
             let partitioned = self.partitions.contains(&(from, to)) || self.partitions.contains(&(to, from));
             if let Some(up) = self.hosts.get_mut(&to).and_then(|host| host.up.as_mut()).filter(|_| !partitioned) {

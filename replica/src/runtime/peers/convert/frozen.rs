@@ -153,7 +153,7 @@ const V1_NAMES: &[(&str, &str)] = &[
 ];
 
 fn to_wire((epoch, message): &(Epoch, PeerMessage)) -> Vec<u8> {
-    encode(Outgoing { to: Slot::new(1), epoch: *epoch, message: message.clone() }).encode_to_vec()
+    encode(Outgoing::new(Slot::new(1), *epoch, message.clone())).encode_to_vec()
 }
 
 fn from_wire(bytes: Vec<u8>) -> (Epoch, PeerMessage) {
@@ -190,5 +190,9 @@ fn version_3_messages_decode() {
 fn version_7_messages_decode() {
     let frozen = Fixtures::of("v7", "peer");
     frozen.check("clock", &(EPOCH, PeerMessage::Clock(LogTime::from_millis(1_700_000_000_000))), to_wire, from_wire);
+    let [sent, echo, marker] = [300, 200, 100].map(lockstep_consensus::Moment::from_micros);
+    let probe = lockstep_engine::Probe { sent, echo: Some(echo), marker, lag: 50 };
+    frozen.check("probe", &(EPOCH, PeerMessage::Probe(probe)), to_wire, from_wire);
+    frozen.check("marker", &(EPOCH, PeerMessage::Marker { sent, padding: "pad".into() }), to_wire, from_wire);
     frozen.finish();
 }

@@ -2,9 +2,11 @@
 //! that a message is well formed. The engine still has to validate its contents.
 
 use bytes::{Bytes, BytesMut};
-use lockstep_consensus::{FetchRefusal, Message};
+use lockstep_consensus::{FetchRefusal, Message, Moment};
 use lockstep_engine::rollback::{PeerRecord, Watermark};
-use lockstep_engine::{BootReport, DiskLevel, ForwardResult, Outgoing, PeerMessage, ReplicaCapacity, SpaceReport};
+use lockstep_engine::{
+    BootReport, DiskLevel, ForwardResult, Outgoing, PeerMessage, Probe, ReplicaCapacity, SpaceReport,
+};
 use lockstep_types::{Block, Epoch, Height, LogTime, Outcome, ReplicaId, SnapshotRef};
 use lockstep_wire::WireError;
 use lockstep_wire::convert::{block_ref, digest, digest_bytes, id_bytes, replica_id, view};
@@ -57,6 +59,15 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
             peer_message::Message::Writes(v1::Writes { height: height.get(), writes })
         }
         PeerMessage::Space(report) => peer_message::Message::Space(encode_space(report)),
+        PeerMessage::Probe(Probe { sent, echo, marker, lag }) => peer_message::Message::Probe(v1::Probe {
+            sent: sent.as_micros(),
+            echo: echo.map(Moment::as_micros),
+            marker: marker.as_micros(),
+            lag,
+        }),
+        PeerMessage::Marker { sent, padding } => {
+            peer_message::Message::Marker(v1::Marker { sent: sent.as_micros(), padding })
+        }
         PeerMessage::Clock(time) => peer_message::Message::ClockMs(time.as_millis()),
         PeerMessage::Byzantine(bytes) => peer_message::Message::Byzantine(bytes),
     };
@@ -325,6 +336,13 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
             });
         }
         peer_message::Message::Space(space) => return Ok(PeerMessage::Space(decode_space(space))),
+        peer_message::Message::Probe(v1::Probe { sent, echo, marker, lag }) => {
+            let [sent, marker] = [sent, marker].map(Moment::from_micros);
+            return Ok(PeerMessage::Probe(Probe { sent, echo: echo.map(Moment::from_micros), marker, lag }));
+        }
+        peer_message::Message::Marker(v1::Marker { sent, padding }) => {
+            return Ok(PeerMessage::Marker { sent: Moment::from_micros(sent), padding });
+        }
         peer_message::Message::ClockMs(time) => return Ok(PeerMessage::Clock(LogTime::from_millis(time))),
         peer_message::Message::Byzantine(bytes) => return Ok(PeerMessage::Byzantine(bytes)),
         peer_message::Message::FetchWrites(fetch) => {

@@ -169,7 +169,7 @@ proptest! {
     #[test]
     fn message_round_trips(epoch: u64, message in any_message()) {
         let epoch = Epoch::new(epoch);
-        let outgoing = Outgoing { to: Slot::new(2), epoch, message: message.clone() };
+        let outgoing = Outgoing::new(Slot::new(2), epoch, message.clone());
         let bytes = encode(outgoing).encode_to_vec();
         let received = v1::PeerMessage::decode(&bytes[..]).expect("just encoded");
         prop_assert_eq!(decode(received), Ok((epoch, message)));
@@ -184,7 +184,7 @@ proptest! {
 
     #[test]
     fn corrupt_message_never_panics(message in any_message(), at: prop::sample::Index, byte: u8) {
-        let outgoing = Outgoing { to: Slot::new(2), epoch: Epoch::FIRST, message };
+        let outgoing = Outgoing::new(Slot::new(2), Epoch::FIRST, message);
         let mut bytes = encode(outgoing).encode_to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;

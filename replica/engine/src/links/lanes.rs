@@ -1,0 +1,135 @@
+//! Chooses the lane for each message to one peer, and drops the copies of large messages that are still in transit.
+//!
+//! The protocols tolerate loss and reordering, so neither decision can affect safety. The express lane is used only
+//! while the ordered one is congested, because messages on one lane share their packets and system calls.
+
+use std::collections::VecDeque;
+
+use lockstep_bft::Traffic;
+use lockstep_consensus::{Message, Moment};
+use lockstep_types::{BlockRef, Digest};
+
+use super::meter::{Meter, PROBE_INTERVAL};
+use crate::message::PeerMessage;
+use crate::output::Outgoing;
+
+/// The size from which one message counts as congestion, before any lag has been measured.
+const CONGESTING_BYTES: usize = 256 << 10;
+/// The size from which a message is compared with those in transit.
+const COMPARED_BYTES: usize = 16 << 10;
+/// The number of such messages that are remembered.
+const IN_TRANSIT_MAX: usize = 64;
+/// The bytes that identify a Byzantine message. They include the signature of its first ballot or frame, or a hash.
+const PREFIX_BYTES: usize = 1 << 10;
+
+/// One of the two ways to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Carries any message. A marker must not overtake an earlier message on it.
+    Ordered,
+    /// Carries only small messages, which do not wait for the other lane.
+    Express,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Router {
+    /// Messages that were sent before this time have arrived or are lost.
+    delivered: Moment,
+    /// The time of the last message with data, and that of the last congesting one.
+    data_at: Option<Moment>,
+    congested_at: Option<Moment>,
+    /// The time of the last heartbeat on the express lane.
+    heartbeat_at: Moment,
+    /// The fingerprint and the size of each large message in transit, and when it was sent.
+    in_transit: VecDeque<((Digest, usize), Moment)>,
+}
+
+impl Router {
+    pub fn on_delivered(&mut self, before: Moment) {
+        self.delivered = before;
+        while self.in_transit.pop_front_if(|(_, sent)| *sent < before).is_some() {}
+    }
+
+    /// Sets the lane of a message, or adds a variant of it for the express lane. Returns false to drop the message.
+    pub fn route(&mut self, now: Moment, meter: &Meter, outgoing: &mut Outgoing, added: &mut Vec<Outgoing>) -> bool {
+        let is_pending = |sent: Option<Moment>| sent >= Some(self.delivered);
+        let is_congested = || meter.outgoing_lag() > 0 || is_pending(self.congested_at);
+        match traffic(&outgoing.message) {
+            _ if matches!(outgoing.message, PeerMessage::Probe(_)) => {}
+            _ if !meter.is_live(now) => return true,
+            Traffic::Data | Traffic::Requests => return self.admit(now, &outgoing.message),
+            Traffic::Urgent if is_congested() => {}
+            // Measuring a lag takes several probes. Until then, some heartbeats take the express lane as a precaution.
+            Traffic::Heartbeat
+                if is_congested() || (is_pending(self.data_at) && now.since(self.heartbeat_at) >= PROBE_INTERVAL) =>
+            {
+                self.heartbeat_at = now;
+            }
+            Traffic::Heartbeat | Traffic::Urgent | Traffic::Other => return true,
+        }
+        if let PeerMessage::Consensus(Message::Heartbeat { view, round, committed, acknowledged, .. }) =
+            outgoing.message
+        {
+            // The head stays on the ordered lane. Otherwise the follower would fetch the blocks that are in transit.
+            let heartbeat = Message::Heartbeat { view, round, head: BlockRef::GENESIS, committed, acknowledged };
+            added.push(Outgoing { lane: Lane::Express, message: PeerMessage::Consensus(heartbeat), ..*outgoing });
+        } else {
+            outgoing.lane = Lane::Express;
+        }
+        true
+    }
+
+    /// Records a message with data. Returns false if it is in transit already.
+    fn admit(&mut self, now: Moment, message: &PeerMessage) -> bool {
+        let size = message.size();
+        if size >= COMPARED_BYTES
+            && let Some(digest) = fingerprint(message)
+        {
+            if self.in_transit.iter().any(|(other, _)| *other == (digest, size)) {
+                return false;
+            }
+            self.in_transit.drain(..self.in_transit.len().saturating_sub(IN_TRANSIT_MAX - 1));
+            self.in_transit.push_back(((digest, size), now));
+        }
+        self.data_at = Some(now);
+        if size >= CONGESTING_BYTES {
+            self.congested_at = Some(now);
+        }
+        true
+    }
+}
+
+/// Identifies a message that a timer on either side can repeat.
+fn fingerprint(message: &PeerMessage) -> Option<Digest> {
+    match message {
+        PeerMessage::Consensus(Message::Fetched { blocks: Ok(blocks), .. }) => Some(blocks.last()?.hash()),
+        PeerMessage::Chunk { digest, .. } => Some(*digest),
+        PeerMessage::Byzantine(bytes) => Some(Digest::of(bytes.get(..PREFIX_BYTES)?)),
+        _ => None,
+    }
+}
+
+fn traffic(message: &PeerMessage) -> Traffic {
+    match message {
+        PeerMessage::Byzantine(bytes) => Traffic::of(bytes),
+        PeerMessage::Consensus(Message::Heartbeat { .. } | Message::HeartbeatReply { .. }) => Traffic::Heartbeat,
+        PeerMessage::Marker { padding, .. } if padding.is_empty() => Traffic::Other,
+        PeerMessage::Consensus(Message::Propose { .. } | Message::Fetched { .. })
+        | PeerMessage::ForwardReply { .. }
+        | PeerMessage::Chunk { .. }
+        | PeerMessage::Writes { .. }
+        | PeerMessage::Marker { .. } => Traffic::Data,
+        PeerMessage::Forward { .. } => Traffic::Requests,
+        PeerMessage::Consensus(_)
+        | PeerMessage::ReadIndex { .. }
+        | PeerMessage::ReadIndexReply { .. }
+        | PeerMessage::FetchChunk { .. }
+        | PeerMessage::Space(_)
+        | PeerMessage::Clock(_)
+        | PeerMessage::Probe(_) => Traffic::Urgent,
+        PeerMessage::PeerRecords(_)
+        | PeerMessage::Snapshots { .. }
+        | PeerMessage::Digests { .. }
+        | PeerMessage::FetchWrites { .. } => Traffic::Other,
+    }
+}

@@ -1,0 +1,184 @@
+//! The measurements of one link. All durations are in microseconds, and the two clocks are never compared.
+
+use std::collections::VecDeque;
+
+use lockstep_consensus::Moment;
+
+/// The interval between two probes.
+pub(super) const PROBE_INTERVAL: u64 = 100_000;
+/// The highest lag is remembered for at least this long, and at most twice as long.
+pub(super) const LAG_MEMORY: u64 = 15_000_000;
+/// The longest round trip and the longest lag that count.
+const DELAY_MAX: u64 = 15_000_000;
+/// A shorter lag is only the jitter between two connections.
+const LAG_MIN: u64 = PROBE_INTERVAL / 2;
+/// A link is down after this time and two round trips without a probe.
+const SILENCE: u64 = 1_000_000;
+/// The number of round trips that are remembered.
+const SAMPLES: usize = 32;
+/// The number of those from which the distance is taken.
+const DISTANCE_SAMPLES: usize = 8;
+
+/// The message that measures a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Probe {
+    /// The sender's clock. Its marker has the same value.
+    pub sent: Moment,
+    /// The `sent` of the receiver's last probe, plus the time since that arrived. `None` if it is not recent.
+    pub echo: Option<Moment>,
+    /// The `sent` of the receiver's last marker.
+    pub marker: Moment,
+    /// The microseconds by which the receiver's markers trail its probes.
+    pub lag: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Meter {
+    /// The peer's last probe, and the time of its arrival.
+    last: Option<(Probe, Moment)>,
+    /// The peer's last marker.
+    marker: Moment,
+    /// The peer's probes whose markers have not arrived: when each was sent, and when it arrived.
+    unmatched: VecDeque<(Moment, Moment)>,
+    /// The lag of the incoming direction, as of the last probe to the peer.
+    incoming_lag: u64,
+    /// The recent round trips, newest first.
+    samples: VecDeque<u64>,
+    /// The longest of them, as of the last probe to the peer.
+    settled: u64,
+    /// The highest lag of the previous and of the current period, and the start of the latter.
+    peaks: [u64; 2],
+    period_start: Moment,
+}
+
+impl Meter {
+    /// Returns whether probes pass in both directions.
+    #[inline]
+    pub fn is_live(&self, now: Moment) -> bool {
+        self.recent_probe(now).is_some_and(|(probe, _)| probe.echo.is_some())
+    }
+
+    /// Returns the longest recent round trip. Timeouts follow it.
+    pub fn round_trip(&self) -> u64 {
+        self.samples.iter().copied().max().unwrap_or(0)
+    }
+
+    /// Returns the shortest recent round trip, which excludes the time that a busy process adds. Windows follow it.
+    pub fn distance(&self) -> u64 {
+        self.samples.iter().take(DISTANCE_SAMPLES).copied().min().unwrap_or(0)
+    }
+
+    /// Returns the current lag from this replica to the peer.
+    #[inline]
+    pub fn outgoing_lag(&self) -> u64 {
+        self.last.map_or(0, |(probe, _)| probe.lag.min(DELAY_MAX))
+    }
+
+    /// Returns the current lag of the slower direction.
+    pub fn lag(&self) -> u64 {
+        self.incoming_lag.max(self.outgoing_lag())
+    }
+
+    /// Returns the highest recent lag. A request and its reply cross the link in turn, so a timeout must not shrink as
+    /// soon as the first has arrived.
+    pub fn peak_lag(&self) -> u64 {
+        self.peaks.into_iter().fold(self.lag(), u64::max)
+    }
+
+    pub fn on_probe(&mut self, now: Moment, probe: Probe) {
+        if self.last.replace((probe, now)).is_some_and(|(previous, _)| probe.sent < previous.sent) {
+            // The peer has restarted with another clock.
+            self.unmatched.clear();
+            self.marker = self.marker.min(probe.sent);
+        }
+        if probe.sent > self.marker && (self.unmatched.len() as u64) < DELAY_MAX / PROBE_INTERVAL {
+            self.unmatched.push_back((probe.sent, now));
+        }
+        if let Some(echo) = probe.echo {
+            // A paused process yields huge samples for an instant. Only a lasting delay may raise the timeouts far.
+            let highest = (2 * (self.settled + PROBE_INTERVAL)).min(DELAY_MAX);
+            self.samples.truncate(SAMPLES - 1);
+            self.samples.push_front(now.since(echo).min(highest));
+        }
+    }
+
+    pub fn on_marker(&mut self, sent: Moment) {
+        self.marker = sent;
+        while self.unmatched.pop_front_if(|(probe, _)| *probe <= sent).is_some() {}
+    }
+
+    /// Updates the measurements and returns the probe for the peer.
+    pub fn next_probe(&mut self, now: Moment) -> Probe {
+        // The number of probes bounds the lag, so a peer that falls silent does not look slow.
+        let waited = self.unmatched.front().map_or(0, |(_, arrived)| now.since(*arrived));
+        let lag = waited.min(self.unmatched.len() as u64 * PROBE_INTERVAL);
+        self.incoming_lag = if lag < LAG_MIN { 0 } else { lag };
+        if now.since(self.period_start) >= LAG_MEMORY {
+            (self.peaks, self.period_start) = ([self.peaks[1], 0], now);
+        }
+        self.peaks[1] = self.peaks[1].max(self.lag());
+        self.settled = self.round_trip();
+        let echo = self.recent_probe(now).map(|(probe, arrived)| probe.sent.plus(now.since(arrived)));
+        Probe { sent: now, echo, marker: self.marker, lag: self.incoming_lag }
+    }
+
+    #[inline]
+    fn recent_probe(&self, now: Moment) -> Option<(Probe, Moment)> {
+        self.last.filter(|(_, arrived)| now.since(*arrived) < SILENCE + 2 * self.settled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(tick: u64) -> Moment {
+        Moment::from_micros(tick * PROBE_INTERVAL)
+    }
+
+    fn probe(sent: u64, echo: u64) -> Probe {
+        Probe { sent: at(sent), echo: Some(at(echo)), marker: at(0), lag: 0 }
+    }
+
+    #[test]
+    fn only_a_lasting_delay_raises_the_round_trip_far() {
+        let mut meter = Meter::default();
+        (1..=20).for_each(|tick| meter.on_probe(at(100), probe(tick, tick)));
+        assert_eq!(meter.round_trip(), 2 * PROBE_INTERVAL, "the probes waited for a paused process");
+        for tick in 101..104 {
+            meter.next_probe(at(tick));
+            meter.on_probe(at(tick), probe(tick, tick - 10));
+        }
+        assert_eq!(meter.round_trip(), 10 * PROBE_INTERVAL);
+    }
+
+    #[test]
+    fn lag_grows_only_while_probes_arrive_and_is_forgotten_later() {
+        let mut meter = Meter::default();
+        (1..=8).for_each(|tick| meter.on_probe(at(tick), probe(tick, tick)));
+        assert_eq!([8, 50].map(|tick| meter.next_probe(at(tick)).lag / PROBE_INTERVAL), [7, 8]);
+        assert!(!meter.is_live(at(50)));
+        meter.on_marker(at(8));
+        let peaks = [51, 150, 300].map(|tick| (meter.next_probe(at(tick)).lag, meter.peak_lag() / PROBE_INTERVAL));
+        assert_eq!(peaks, [(0, 8), (0, 8), (0, 0)]);
+    }
+
+    #[test]
+    fn restarted_peer_does_not_look_slow() {
+        let mut meter = Meter::default();
+        meter.on_probe(at(1), probe(1_000, 1));
+        meter.on_probe(at(5), probe(1, 5));
+        meter.on_marker(at(1));
+        assert_eq!(meter.next_probe(at(6)).lag, 0);
+    }
+
+    #[test]
+    fn extreme_numbers_are_bounded() {
+        let mut meter = Meter::default();
+        for tick in 1..1_000 {
+            meter.on_probe(at(tick), Probe { sent: Moment::from_micros(u64::MAX), lag: u64::MAX, ..probe(0, 0) });
+            meter.next_probe(at(tick + 1));
+        }
+        assert_eq!((meter.round_trip(), meter.peak_lag(), meter.unmatched.len()), (DELAY_MAX, DELAY_MAX, 150));
+    }
+}

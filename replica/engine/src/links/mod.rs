@@ -1,0 +1,155 @@
+//! Measures the link to each peer, and keeps urgent messages from waiting behind data
+//! (`docs/internals/protocol.md#links`).
+//!
+//! A link has two [`Lane`]s, which the host carries on different connections. Normally everything takes the ordered
+//! lane. At intervals a replica sends a [`Probe`] on the express lane and a *marker* on the ordered one. They show:
+//!
+//! - The *round trip*, from the echo of a probe.
+//! - The *lag*, which is the time by which a marker trails its probe. It grows while a large message is in transit, so a
+//!   timeout that includes it does not expire during a transfer. It stops growing when the peer dies.
+//! - Which messages are no longer in transit: all that were sent before the last marker that has arrived.
+//!
+//! Probes need no leader, so the timeouts already fit the network when an election starts. A backoff after failed
+//! elections would find the same value, but only through an outage. No measurement affects safety.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `meter` | The measurements of one link |
+//! | `lanes` | The choice of a lane, and the suppression of copies |
+//! | `timing` | The timeouts and windows that each fault model derives |
+
+mod lanes;
+mod meter;
+mod timing;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lockstep_consensus::{Moment, Options};
+use lockstep_types::{Configuration, Slot};
+
+use crate::message::PeerMessage;
+use crate::output::{NEVER, Outbox, Outgoing};
+
+pub use lanes::Lane;
+use lanes::Router;
+pub use meter::Probe;
+use meter::{LAG_MEMORY, Meter, PROBE_INTERVAL};
+pub(crate) use timing::RequestTiming;
+
+/// The size of the padding with which a Byzantine replica tests a link. It is half of the largest block.
+const TEST_BYTES: usize = 1 << 20;
+
+/// The current measurements of the link to a peer, in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkStatus {
+    /// The peer.
+    pub peer: Slot,
+    /// The shortest recent round trip.
+    pub round_trip: u64,
+    /// The time for which data waits behind other data, in the slower direction.
+    pub lag: u64,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    meter: Meter,
+    router: Router,
+}
+
+/// The links to the peers that have an express lane. A peer of an earlier release has none.
+#[derive(Debug)]
+pub(crate) struct Links {
+    /// The configured timeouts and window, which are the lower bounds.
+    options: Options,
+    links: BTreeMap<Slot, Link>,
+    probe_at: Moment,
+    /// The earliest time for the next test with padding.
+    test_at: Moment,
+    /// Whether a probe has arrived since the last poll.
+    has_news: bool,
+}
+
+impl Links {
+    pub fn new(options: Options) -> Self {
+        Links { options, links: BTreeMap::new(), probe_at: NEVER, test_at: Moment::default(), has_news: false }
+    }
+
+    pub fn deadline(&self) -> Moment {
+        self.probe_at
+    }
+
+    /// Returns whether [`Self::poll`] has work, after which the timing may differ.
+    #[inline]
+    pub fn is_due(&self, now: Moment) -> bool {
+        self.has_news || now >= self.probe_at
+    }
+
+    pub fn status(&self, now: Moment) -> Vec<LinkStatus> {
+        self.live(now).map(|(peer, it)| LinkStatus { peer, round_trip: it.distance(), lag: it.lag() }).collect()
+    }
+
+    /// Starts to measure a link.
+    pub fn open(&mut self, now: Moment, peer: Slot) {
+        self.links.entry(peer).or_default();
+        self.probe_at = self.probe_at.min(now.plus(PROBE_INTERVAL));
+    }
+
+    pub fn on_disconnected(&mut self, peer: Slot) {
+        self.links.entry(peer).and_modify(|link| *link = Link::default());
+    }
+
+    pub fn on_probe(&mut self, now: Moment, from: Slot, probe: Probe) {
+        let Some(link) = self.links.get_mut(&from) else { return };
+        link.meter.on_probe(now, probe);
+        link.router.on_delivered(probe.marker);
+        self.has_news = true;
+    }
+
+    pub fn on_marker(&mut self, from: Slot, sent: Moment) {
+        self.links.entry(from).and_modify(|link| link.meter.on_marker(sent));
+    }
+
+    /// Sends the probes and markers that are due.
+    ///
+    /// `untrusted_leader` is set in the Byzantine model, where a leader could feign a slow link to excuse delays. If its
+    /// link lags, this replica loads its idle links too, so that other voters can confirm that the network is slow.
+    pub fn poll(&mut self, now: Moment, config: &Configuration, untrusted_leader: Option<Slot>, out: &mut Outbox) {
+        self.has_news = false;
+        if now < self.probe_at {
+            return;
+        }
+        self.probe_at = now.plus(PROBE_INTERVAL);
+        self.links.retain(|peer, _| !config.is_removed(*peer));
+        for (peer, link) in &mut self.links {
+            out.send(*peer, PeerMessage::Probe(link.meter.next_probe(now)));
+        }
+        let mut padding = Bytes::new();
+        if now >= self.test_at && self.live(now).any(|(peer, it)| Some(peer) == untrusted_leader && it.lag() > 0) {
+            (self.test_at, padding) = (now.plus(LAG_MEMORY), vec![0; TEST_BYTES].into());
+        }
+        for (peer, Link { meter, .. }) in &self.links {
+            let is_tested = config.voter(*peer).is_some() && meter.is_live(now) && meter.lag() == 0;
+            let padding = if is_tested { padding.clone() } else { Bytes::new() };
+            out.send(*peer, PeerMessage::Marker { sent: now, padding });
+        }
+    }
+
+    /// Assigns a lane to each message, and removes the copies of large messages that are still in transit.
+    #[inline]
+    pub fn route(&mut self, now: Moment, messages: &mut Vec<Outgoing>) {
+        if self.links.is_empty() {
+            return;
+        }
+        let mut added = Vec::new();
+        messages.retain_mut(|outgoing| {
+            self.links.get_mut(&outgoing.to).is_none_or(|it| it.router.route(now, &it.meter, outgoing, &mut added))
+        });
+        messages.append(&mut added);
+    }
+
+    /// Iterates over the links on which probes pass in both directions.
+    fn live(&self, now: Moment) -> impl Iterator<Item = (Slot, &Meter)> + Clone {
+        self.links.iter().map(|(peer, link)| (*peer, &link.meter)).filter(move |(_, meter)| meter.is_live(now))
+    }
+}

@@ -1,0 +1,96 @@
+//! Derives timeouts and windows from the measurements. On a fast network, all of them keep their configured values.
+
+use std::collections::BTreeMap;
+
+use lockstep_consensus::{Moment, RoleName, Timing};
+use lockstep_types::{Configuration, Slot};
+
+use super::Links;
+use super::meter::Meter;
+use crate::consensus::{ConsensusView, CrashConsensus};
+
+/// The round trips in an election timeout. An election needs two, and TCP needs about two to repair a loss.
+const ELECTION_ROUND_TRIPS: u64 = 4;
+/// The lags that an exchange of data may take: one for each direction, and one as a margin.
+const EXCHANGE_LAGS: u64 = 3;
+/// The microseconds of round trip from which a peer counts as distant.
+const DISTANT: u64 = 5_000;
+/// The blocks, and the rounds of reads, that start within one round trip to a distant quorum.
+const BATCHES_PER_ROUND_TRIP: u64 = 48;
+/// The fewest microseconds between two of them.
+const PAUSE_MIN: u64 = 1_000;
+/// The window grows by one block for this many microseconds of round trip to the farthest peer.
+const MICROS_PER_BLOCK: u64 = 250;
+/// The most blocks by which the window grows.
+const WINDOW_GROWTH_MAX: u64 = 512;
+
+/// What the network means for client requests in the crash model, in microseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RequestTiming {
+    /// The election timeout.
+    pub election: u64,
+    /// The time that the network may add to a request that is forwarded to the leader.
+    pub delay: u64,
+    /// The round trip to the leader, or on the leader to a quorum. Zero unless that is distant.
+    pub distance: u64,
+    /// Whether each quorum includes a link that has lagged recently.
+    pub is_congested: bool,
+}
+
+impl RequestTiming {
+    /// Returns the pause between two overlapping batches. Zero means that the replies to earlier ones set the pace.
+    pub fn pause(&self) -> u64 {
+        if self.distance == 0 { 0 } else { (self.distance / BATCHES_PER_ROUND_TRIP).max(PAUSE_MIN) }
+    }
+}
+
+fn exchange_time(meter: &Meter) -> u64 {
+    2 * meter.round_trip() + EXCHANGE_LAGS * meter.peak_lag()
+}
+
+fn distance(meter: &Meter) -> u64 {
+    Some(meter.distance()).filter(|distance| *distance >= DISTANT).unwrap_or(0)
+}
+
+impl Links {
+    /// Returns the timing of the crash model, in which each peer's measurement counts.
+    pub fn crash_timing(&self, now: Moment, consensus: &CrashConsensus) -> (Timing, RequestTiming) {
+        let voters = self.live(now).filter(|(peer, _)| consensus.is_voter(*peer)).map(|(_, meter)| meter);
+        let leader = self.links.get(&consensus.view().leader).map(|link| &link.meter);
+        let leader = leader.filter(|_| consensus.role() == RoleName::Follower);
+        let base = self.options.election;
+        // A full queue on the path also drops packets of the express lane.
+        let timeout = |it: &Meter| base.max(ELECTION_ROUND_TRIPS * it.round_trip()) + it.lag().min(base);
+        // A follower waits only for its leader, so a distant third voter does not slow down a failover.
+        let election = leader.map(timeout).or_else(|| voters.clone().map(timeout).max()).unwrap_or(base);
+
+        let is_congested = voters.clone().any(|it| it.peak_lag() > 0)
+            && voters.clone().filter(|it| it.peak_lag() == 0).count() + 1 < consensus.config().quorum();
+        let mut distances: Vec<u64> = voters.map(distance).chain([0]).collect();
+        distances.sort_unstable();
+        let to_quorum = distances.get(consensus.config().quorum() - 1).copied().unwrap_or(0);
+        let farthest = self.live(now).map(|(_, meter)| distance(meter)).max().unwrap_or(0);
+        let window = self.options.window + (farthest / MICROS_PER_BLOCK).min(WINDOW_GROWTH_MAX);
+
+        let delays: BTreeMap<Slot, u64> = self.live(now).map(|(peer, meter)| (peer, exchange_time(meter))).collect();
+        // The leader's own round trip to a quorum is unknown here, and probably like this replica's.
+        let delay = leader.map_or(0, exchange_time) + 2 * to_quorum;
+        let requests =
+            RequestTiming { election, delay, is_congested, distance: leader.map_or(0, distance).max(to_quorum) };
+        (Timing { election, window, read_pause: (to_quorum > 0).then(|| requests.pause()), delays }, requests)
+    }
+
+    /// Returns the timing of the Byzantine model. A delay counts only as far as the links to f+1 voters show it, so
+    /// the faulty ones cannot raise a timeout beyond what a correct voter's link needs.
+    pub fn byzantine_timing(&self, now: Moment, config: &Configuration) -> lockstep_bft::Timing {
+        let confirmed = |measure: fn(&Meter) -> u64| {
+            let voters = self.live(now).filter(|(peer, _)| config.voter(*peer).is_some());
+            let mut values: Vec<u64> = voters.map(|(_, meter)| measure(meter)).collect();
+            values.sort_unstable();
+            values.into_iter().nth_back(config.liars_max()).unwrap_or(0)
+        };
+        let (base, lag) = (self.options.election, confirmed(Meter::peak_lag));
+        let idle = base.max(ELECTION_ROUND_TRIPS * confirmed(Meter::round_trip));
+        lockstep_bft::Timing { silence: idle + lag.min(base), delay: idle - base + EXCHANGE_LAGS * lag }
+    }
+}
