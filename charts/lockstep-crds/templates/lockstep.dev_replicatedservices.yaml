@@ -236,6 +236,23 @@ spec:
                   rule: >-
                     has(self.schedule) || (!has(self.keep) && !has(self.keepFor) &&
                     (!has(self.archive) || !self.archive))
+              consensus:
+                description: >-
+                  Settings for the protocol between the replicas. A change restarts the replicas
+                  one at a time.
+                nullable: true
+                properties:
+                  electionTimeoutMs:
+                    description: |-
+                      The shortest time in milliseconds for which the replicas wait for a silent leader. They extend it on a slow
+                      network by themselves. Raise it if pauses of nodes or lost packets cause elections. Defaults to 500.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: electionTimeoutMs must be between 200 and 8000 milliseconds; the default is 500
+                      rule: self >= 200 && self <= 8000
+                type: object
               etcd:
                 description: >-
                   Settings for the built-in machine Etcd. A change restarts the replicas one at a

@@ -1,4 +1,5 @@
-//! Tests for the rules of `spec.service` and `spec.pod.securityContext`, and for correcting `spec.storage`.
+//! Tests for the rules of `spec.service`, `spec.consensus` and `spec.pod.securityContext`, and for correcting
+//! `spec.storage`.
 
 use lockstep_api::resource::{self, ReplicatedService, Status};
 use lockstep_api::rules;
@@ -13,6 +14,7 @@ fn with(field: &str) -> Result<ReplicatedService, Vec<String>> {
 fn valid_settings_are_accepted() {
     for field in [
         "service: {}",
+        "consensus: {electionTimeoutMs: 200}",
         "service: {type: NodePort, nodePort: 30400, externalTrafficPolicy: Local, annotations: {a/b: c}}",
         "service: {type: LoadBalancer, loadBalancerSourceRanges: [10.0.0.0/8], ipFamilyPolicy: PreferDualStack}",
         "pod: {securityContext: {}}",
@@ -25,6 +27,7 @@ fn valid_settings_are_accepted() {
 #[test]
 fn invalid_settings_name_their_rule() {
     for (field, rule) in [
+        ("consensus: {electionTimeoutMs: 199}", rules::ELECTION_TIMEOUT),
         ("service: {type: ExternalName}", rules::SERVICE_TYPE),
         ("service: {nodePort: 30400}", rules::SERVICE_EXTERNAL),
         ("service: {type: NodePort, nodePort: 70000}", rules::NODE_PORT),

@@ -155,14 +155,16 @@ fn variables(service: &Service) -> Vec<EnvVar> {
         value_from: Some(EnvVarSource { field_ref: Some(field), ..Default::default() }),
         value: None,
     };
-    let etcd = [
+    let election = service.consensus.election_timeout_ms.map(|millis| millis.to_string());
+    let settings = [
+        ("LOCKSTEP_ELECTION_MS", &election),
         ("LOCKSTEP_ETCD_COMPACTION", &service.etcd.compaction),
         ("LOCKSTEP_ETCD_PROGRESS_INTERVAL", &service.etcd.progress_interval),
     ]
     .into_iter()
     .filter(|(_, value)| value.is_some())
     .map(|(name, value)| EnvVar { name: name.to_owned(), value: value.clone(), value_from: None });
-    [pod_name].into_iter().chain(etcd).collect()
+    [pod_name].into_iter().chain(settings).collect()
 }
 
 fn arguments(service: &Service) -> Vec<String> {
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_settings_become_variables_only_if_set() {
+    fn settings_become_variables_only_if_set() {
         let added = |service: &Service| -> Vec<String> {
             let variables = spec(service).containers.remove(0).env.expect("variables");
             variables.into_iter().filter_map(|it| Some(format!("{}={}", it.name, it.value?))).collect()
@@ -347,6 +349,8 @@ mod tests {
             ["LOCKSTEP_ETCD_COMPACTION=1h", "LOCKSTEP_ETCD_PROGRESS_INTERVAL=5s"]
         );
         let plain = include_str!("../../../examples/kv.yaml").replace("KeyValue", "Etcd");
+        let slow = service(&format!("{plain}  consensus: {{electionTimeoutMs: 2000}}"));
+        assert_eq!(added(&slow), ["LOCKSTEP_ELECTION_MS=2000"]);
         let by_revisions = service(&format!("{plain}  etcd: {{compaction: '10000'}}"));
         assert_eq!(added(&by_revisions), ["LOCKSTEP_ETCD_COMPACTION=10000"]);
         assert_eq!(template(&service(&plain)), template(&example()));

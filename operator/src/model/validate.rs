@@ -13,7 +13,7 @@ use kube::Resource;
 use lockstep_api::quantity::Amount;
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::{
-    EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext, ServiceSettings, Status,
+    ConsensusSettings, EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext, ServiceSettings, Status,
 };
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
@@ -53,6 +53,7 @@ pub struct Service {
     pub code: Option<Wanted>,
     /// The settings of the machine Etcd. They are empty for other machines.
     pub etcd: EtcdSettings,
+    pub consensus: ConsensusSettings,
     /// The size of each volume, as written in the spec.
     pub size: String,
     /// The size of each volume in bytes.
@@ -225,6 +226,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         },
         machine: spec.state_machine.builtin.clone(),
         code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        consensus: spec.consensus.clone().unwrap_or_default(),
         etcd: spec.etcd.clone().unwrap_or_default(),
         size: spec.storage.size.clone(),
         size_bytes,

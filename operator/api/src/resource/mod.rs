@@ -5,6 +5,7 @@
 //! newer fields.
 
 mod backup;
+mod consensus;
 mod etcd;
 mod fault_model;
 mod pod;
@@ -19,6 +20,7 @@ mod wasm;
 pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
 pub use backup::{ArchiveStatus, BACKUP_OF_LABEL, BackupSettings, BackupSummary};
+pub use consensus::ConsensusSettings;
 pub use etcd::EtcdSettings;
 pub use fault_model::{ADMIN_KEY_ENTRY, FaultModel, GENESIS_ENTRY, admin_key_secret};
 pub use pod::{PodSettings, SecurityContext};

@@ -5,8 +5,10 @@ use std::num::NonZeroU64;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use super::{EtcdSettings, FaultModel, PodSettings, ServiceSettings, Status, Wasm};
-use super::{NetworkPolicySettings, TlsSettings};
+use super::{
+    ConsensusSettings, EtcdSettings, FaultModel, NetworkPolicySettings, PodSettings, ServiceSettings, Status,
+    TlsSettings, Wasm,
+};
 use crate::quantity::Amount;
 use crate::spec::{ImagePullPolicy, Snapshots, Storage};
 use crate::{rules, schema};
@@ -106,6 +108,10 @@ pub struct Spec {
     /// Settings for the built-in machine Etcd. A change restarts the replicas one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdSettings>,
+
+    /// Settings for the protocol between the replicas. A change restarts the replicas one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consensus: Option<ConsensusSettings>,
 
     /// The volumes that hold each replica's log and snapshots.
     pub storage: Storage,

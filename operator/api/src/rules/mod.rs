@@ -105,6 +105,9 @@ pub const MACHINE_CHOSEN: Rule = (
 /// Forbids `spec.stateMachine.wasm` beside a built-in machine.
 pub const MACHINE_SINGLE: Rule =
     ("self.builtin == 'Wasm' || !has(self.wasm)", "stateMachine names two machines: remove either builtin or wasm");
+/// Requires `spec.consensus.electionTimeoutMs` to cover four heartbeats, and to end before a request's default timeout.
+pub const ELECTION_TIMEOUT: Rule =
+    ("self >= 200 && self <= 8000", "electionTimeoutMs must be between 200 and 8000 milliseconds; the default is 500");
 /// Forbids the machine Etcd in the Byzantine model.
 pub const ETCD_CRASH_ONLY: Rule = (
     "self.spec.stateMachine.builtin != 'Etcd' || self.spec.faultModel != 'Byzantine'",

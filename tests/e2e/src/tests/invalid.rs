@@ -28,6 +28,11 @@ pub async fn run(scope: &Scope) -> Result {
             rules::ETCD_CRASH_ONLY.1,
         ),
         ("etcd settings for another machine", manifest("kv", 3, "  etcd: {compaction: 1h}"), rules::ETCD_SETTINGS.1),
+        (
+            "an election timeout in seconds",
+            manifest("kv", 3, "  consensus: {electionTimeoutMs: 2}"),
+            rules::ELECTION_TIMEOUT.1,
+        ),
         ("an invalid compaction", etcd("compaction: 1d"), rules::ETCD_COMPACTION.1),
         ("a progress interval that is too short", etcd("progressInterval: 99ms"), rules::ETCD_PROGRESS_INTERVAL.1),
         ("a short hash", with("builtin: KeyValue", "wasm: {sha256: abc}"), rules::WASM_SHA256.1),
