@@ -153,11 +153,12 @@ pub struct PodOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tolerations: Option<Vec<Toleration>>,
 
-    /// The pods' affinity and anti-affinity rules.
+    /// The pods' affinity and anti-affinity rules. Any rule other than a required node affinity replaces the default
+    /// preference for separate zones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
 
-    /// The spread of the pods over zones and nodes. Replaces the default, a best-effort spread over nodes. A constraint
+    /// The spread of the pods over zones and nodes. Replaces the default, a best-effort spread over both. A constraint
     /// without a label selector selects this service's pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,

@@ -91,7 +91,7 @@ reasons! {
                 connected."
             => "Upgrade `spec.image` and bring all members up, or remove `spec.quota`. The operator retries.",
         ConnectionLimitReached: "A replica is at its connection limit, or has refused a client within a minute."
-            => "Let clients share connections.",
+            => "Let clients share connections, or raise the limit that the message names.",
         SnapshotsFailing: "A replica cannot write, read or fetch snapshots."
             => "Run `why` for the error.",
         ReplicaWarning: "A replica [warns of a limit](diagnosis.md#what-can-expire-fill-up-or-drift)."
@@ -106,6 +106,19 @@ reasons! {
             => "Save a bundle and await the rebuild.",
         StateRebuilt: "A diverged or unreadable state was rebuilt."
             => "[Find the cause](runbooks.md#lockstepdiverged).",
+    }
+    "Nodes and zones" {
+        VotersShareNode: "One node holds more voters than the service can lose."
+            => "Add nodes and [move a replica](../operations/zones.md#move-a-replica). Ignore it on a test cluster.",
+        VotersShareZone: "One zone holds more voters than the service can lose."
+            => "[Move a replica](../operations/zones.md#move-a-replica) if the service must survive the loss of a \
+                zone.",
+        ZonesUnreadable: "The operator may not read nodes, so `spec.consensus.preferredLeaderZone` has no effect."
+            => "[Let it read nodes](chart.md#restrict-the-operator-to-one-namespace), or remove the field.",
+        NoVoterInZone: "No voter runs in the preferred leader zone."
+            => "Correct the zone, label the nodes, or [move a replica](../operations/zones.md#move-a-replica) there.",
+        LeaderNotMoved: "The last transfer of leadership to the preferred zone failed."
+            => "Run `why`, and check the links to that zone. The operator retries.",
     }
     "Volumes" {
         VolumesFromAnotherService: "The volumes hold an earlier service, and `spec.serviceId` is not set to adopt it."
@@ -232,6 +245,10 @@ reasons! {
         NoGenesis: "The service is not bootstrapped yet.",
         SingleReplica: "The service has one replica and tolerates no failure.",
         SpareReplicas: "The service tolerates the stated number of further failures.",
+        VotersSpread: "No node, and no zone that the operator knows, holds more voters than the service can lose.",
+        LeaderInZone: "The leader runs in the preferred zone.",
+        WaitingToMoveLeader: "Leadership moves to the preferred zone once the service is steady and a voter there \
+                can take it.",
         Converged: "There is nothing to do.",
         AsExpected: "Nothing is wrong.",
         Building: "The operator is creating or updating its objects.",
@@ -276,6 +293,7 @@ reasons! {
         VolumesAdopted: "An earlier service's genesis and volumes were adopted.",
         GenesisSent: "The genesis was sent to a replica.",
         LeaderHandedOver: "The leader was asked to transfer leadership before its pod is removed.",
+        LeaderMoved: "The leader was asked to transfer leadership to a voter in the preferred zone.",
         StandbyAdded: "A new replica was added as a standby.",
         StandbyJoined: "A new replica received its genesis and slot.",
         StandbyPromoted: "A standby was promoted to a voter.",

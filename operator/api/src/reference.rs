@@ -15,7 +15,7 @@ pub const FILE: &str = "docs/reference/resource.md";
 pub const TROUBLESHOOTING_FILE: &str = "docs/reference/troubleshooting.md";
 
 /// The condition types, and when each is true.
-const CONDITIONS: [(&str, &str); 8] = [
+const CONDITIONS: [(&str, &str); 10] = [
     ("Ready", "every replica is up to date and ready, and the code of the spec is active"),
     ("Available", "requests commit: a quorum of the voters is ready"),
     ("FaultTolerant", "one more replica may fail and requests still commit"),
@@ -24,6 +24,8 @@ const CONDITIONS: [(&str, &str); 8] = [
     ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
     ("ReplicaFaulty", "a member is proven to have signed conflicting votes; present only for a Byzantine service"),
     ("BackedUp", "the newest backup is recent and verified, and so is the archive; present only with `spec.backup`"),
+    ("Spread", "no node or zone holds more voters than the service can lose; absent if it tolerates no failure"),
+    ("LeaderInPreferredZone", "the leader runs in `spec.consensus.preferredLeaderZone`; present only with that field"),
 ];
 
 /// Fields with standard Kubernetes types, which the page does not expand.
@@ -77,7 +79,7 @@ explains. For an alert or an error message, see the [runbooks](runbooks.md).
 
 A condition's message names the objects involved. With several problems, `Degraded` lists them all and has the reason of
 the first. `Ready` and `Progressing` take their reason from the operator's current action or wait. Problems of backups
-appear only in `BackedUp`.
+appear only in `BackedUp`, and those of nodes and zones only in `Spread` and `LeaderInPreferredZone`.
 "
     );
     for (topic, reasons) in Reason::TOPICS {
@@ -90,8 +92,8 @@ appear only in `BackedUp`.
         }
     }
     text + "\nThe operator also emits an event, with the same reason, when `Degraded` becomes true or changes its \
-            reason, when it\ntakes a step towards new code, for each activation, and for new evidence against a \
-            member.\n"
+            reason, when it\ntakes a step towards new code, for each activation, for new evidence against a \
+            member, and for a new problem of nodes\nand zones.\n"
 }
 
 /// Appends the sections about `ReplicatedServiceBackup`.

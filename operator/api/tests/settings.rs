@@ -1,5 +1,5 @@
-//! Tests for the rules of `spec.service`, `spec.consensus` and `spec.pod.securityContext`, and for correcting
-//! `spec.storage`.
+//! Tests for the rules of `spec.service`, `spec.consensus`, `spec.clientLimits` and `spec.pod.securityContext`, and for
+//! correcting `spec.storage`.
 
 use lockstep_api::resource::{self, ReplicatedService, Status};
 use lockstep_api::rules;
@@ -15,6 +15,10 @@ fn valid_settings_are_accepted() {
     for field in [
         "service: {}",
         "consensus: {electionTimeoutMs: 200}",
+        "consensus: {preferredLeaderZone: eu-west-1a}",
+        "clientLimits: {}",
+        "clientLimits: {connections: 1, streamsPerConnection: 1, eventStreams: 1, memory: 67108864}",
+        "clientLimits: {connections: 1000000, streamsPerConnection: 1000000, eventStreams: 65535, memory: 8Gi}",
         "service: {type: NodePort, nodePort: 30400, externalTrafficPolicy: Local, annotations: {a/b: c}}",
         "service: {type: LoadBalancer, loadBalancerSourceRanges: [10.0.0.0/8], ipFamilyPolicy: PreferDualStack}",
         "pod: {securityContext: {}}",
@@ -28,6 +32,16 @@ fn valid_settings_are_accepted() {
 fn invalid_settings_name_their_rule() {
     for (field, rule) in [
         ("consensus: {electionTimeoutMs: 199}", rules::ELECTION_TIMEOUT),
+        ("consensus: {preferredLeaderZone: ''}", rules::LEADER_ZONE),
+        ("consensus: {preferredLeaderZone: 'a,b'}", rules::LEADER_ZONE),
+        ("clientLimits: {connections: 0}", rules::CLIENT_CONNECTIONS),
+        ("clientLimits: {connections: 1000001}", rules::CLIENT_CONNECTIONS),
+        ("clientLimits: {streamsPerConnection: 0}", rules::CLIENT_STREAMS),
+        ("clientLimits: {streamsPerConnection: 1000001}", rules::CLIENT_STREAMS),
+        ("clientLimits: {eventStreams: 0}", rules::CLIENT_EVENT_STREAMS),
+        ("clientLimits: {eventStreams: 65536}", rules::CLIENT_EVENT_STREAMS),
+        ("clientLimits: {memory: 63Mi}", rules::CLIENT_MEMORY),
+        ("clientLimits: {memory: lots}", rules::CLIENT_MEMORY),
         ("service: {type: ExternalName}", rules::SERVICE_TYPE),
         ("service: {nodePort: 30400}", rules::SERVICE_EXTERNAL),
         ("service: {type: NodePort, nodePort: 70000}", rules::NODE_PORT),
@@ -44,6 +58,15 @@ fn invalid_settings_name_their_rule() {
         let errors = with(field).expect_err(field);
         assert!(errors.len() == 1 && errors[0].ends_with(rule.1), "{field}: {errors:?}");
     }
+}
+
+#[test]
+fn byzantine_service_cannot_prefer_a_leader_zone() {
+    let byzantine = EXAMPLE.replace("Crash", "Byzantine").replace("replicas: 3", "replicas: 4");
+    let with = |setting: &str| resource::parse(&format!("{byzantine}\n  consensus: {{{setting}}}\n"));
+    with("electionTimeoutMs: 900").expect("valid in both fault models");
+    let expected = format!("spec.consensus.preferredLeaderZone: {}", rules::LEADER_ZONE_CRASH_ONLY.1);
+    assert_eq!(with("preferredLeaderZone: a"), Err(vec![expected]));
 }
 
 #[test]

@@ -155,15 +155,19 @@ fn variables(service: &Service) -> Vec<EnvVar> {
         value_from: Some(EnvVarSource { field_ref: Some(field), ..Default::default() }),
         value: None,
     };
-    let election = service.consensus.election_timeout_ms.map(|millis| millis.to_string());
+    let text = |number: Option<i32>| number.map(|number| number.to_string());
     let settings = [
-        ("LOCKSTEP_ELECTION_MS", &election),
-        ("LOCKSTEP_ETCD_COMPACTION", &service.etcd.compaction),
-        ("LOCKSTEP_ETCD_PROGRESS_INTERVAL", &service.etcd.progress_interval),
+        ("LOCKSTEP_ELECTION_MS", text(service.consensus.election_timeout_ms)),
+        ("LOCKSTEP_ETCD_COMPACTION", service.etcd.compaction.clone()),
+        ("LOCKSTEP_ETCD_PROGRESS_INTERVAL", service.etcd.progress_interval.clone()),
+        ("LOCKSTEP_MAX_CONNECTIONS", text(service.client_limits.connections)),
+        ("LOCKSTEP_MAX_STREAMS", text(service.client_limits.streams_per_connection)),
+        ("LOCKSTEP_MAX_WATCHERS", text(service.client_limits.event_streams)),
+        ("LOCKSTEP_CLIENT_MEMORY_BYTES", service.client_memory_bytes.map(|bytes| bytes.to_string())),
     ]
     .into_iter()
     .filter(|(_, value)| value.is_some())
-    .map(|(name, value)| EnvVar { name: name.to_owned(), value: value.clone(), value_from: None });
+    .map(|(name, value)| EnvVar { name: name.to_owned(), value, value_from: None });
     [pod_name].into_iter().chain(settings).collect()
 }
 
@@ -195,7 +199,7 @@ fn arguments(service: &Service) -> Vec<String> {
 }
 
 /// Returns the topology spread constraints. The default prefers separate nodes but does not require them, because
-/// replicas that share a node are better than replicas that do not start.
+/// replicas that share a node are better than replicas that do not start. [`zones`](super::zones) adds the zones.
 fn spread(service: &Service, chosen: Option<Vec<TopologySpreadConstraint>>) -> Vec<TopologySpreadConstraint> {
     let Some(chosen) = chosen else {
         return vec![TopologySpreadConstraint {
@@ -351,6 +355,19 @@ mod tests {
         let plain = include_str!("../../../examples/kv.yaml").replace("KeyValue", "Etcd");
         let slow = service(&format!("{plain}  consensus: {{electionTimeoutMs: 2000}}"));
         assert_eq!(added(&slow), ["LOCKSTEP_ELECTION_MS=2000"]);
+        let limits = "connections: 9, streamsPerConnection: 8, eventStreams: 7, memory: 64Mi";
+        assert_eq!(
+            added(&service(&format!("{plain}  clientLimits: {{{limits}}}"))),
+            [
+                "LOCKSTEP_MAX_CONNECTIONS=9",
+                "LOCKSTEP_MAX_STREAMS=8",
+                "LOCKSTEP_MAX_WATCHERS=7",
+                "LOCKSTEP_CLIENT_MEMORY_BYTES=67108864"
+            ]
+        );
+        for field in ["clientLimits: {}", "consensus: {preferredLeaderZone: a}"] {
+            assert_eq!(template(&service(&format!("{plain}  {field}"))), template(&example()), "{field}");
+        }
         let by_revisions = service(&format!("{plain}  etcd: {{compaction: '10000'}}"));
         assert_eq!(added(&by_revisions), ["LOCKSTEP_ETCD_COMPACTION=10000"]);
         assert_eq!(template(&service(&plain)), template(&example()));

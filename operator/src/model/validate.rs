@@ -13,7 +13,8 @@ use kube::Resource;
 use lockstep_api::quantity::Amount;
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::{
-    ConsensusSettings, EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext, ServiceSettings, Status,
+    ClientLimits, ConsensusSettings, EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext,
+    ServiceSettings, Status,
 };
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
@@ -54,6 +55,10 @@ pub struct Service {
     /// The settings of the machine Etcd. They are empty for other machines.
     pub etcd: EtcdSettings,
     pub consensus: ConsensusSettings,
+    /// The limits on the clients of each replica.
+    pub client_limits: ClientLimits,
+    /// `client_limits.memory` in bytes.
+    pub client_memory_bytes: Option<u64>,
     /// The size of each volume, as written in the spec.
     pub size: String,
     /// The size of each volume in bytes.
@@ -208,6 +213,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
     let replicas = usize::try_from(spec.replicas)
         .map_err(|_| Invalid::Spec(vec![format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]))?;
     let code = spec.state_machine.wasm.as_ref().map(Wanted::read).transpose();
+    let client_limits = spec.client_limits.clone().unwrap_or_default();
     let pod = spec.pod.clone().unwrap_or_default();
     let name = meta.name.clone().ok_or_else(|| missing("name"))?;
     let namespace = meta.namespace.clone().ok_or_else(|| missing("namespace"))?;
@@ -227,6 +233,8 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         machine: spec.state_machine.builtin.clone(),
         code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         consensus: spec.consensus.clone().unwrap_or_default(),
+        client_memory_bytes: client_limits.memory_bytes().map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        client_limits,
         etcd: spec.etcd.clone().unwrap_or_default(),
         size: spec.storage.size.clone(),
         size_bytes,

@@ -5,6 +5,7 @@
 //! newer fields.
 
 mod backup;
+mod client_limits;
 mod consensus;
 mod etcd;
 mod fault_model;
@@ -20,6 +21,7 @@ mod wasm;
 pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
 pub use backup::{ArchiveStatus, BACKUP_OF_LABEL, BackupSettings, BackupSummary};
+pub use client_limits::ClientLimits;
 pub use consensus::ConsensusSettings;
 pub use etcd::EtcdSettings;
 pub use fault_model::{ADMIN_KEY_ENTRY, FaultModel, GENESIS_ENTRY, admin_key_secret};

@@ -6,8 +6,8 @@ use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ConsensusSettings, EtcdSettings, FaultModel, NetworkPolicySettings, PodSettings, ServiceSettings, Status,
-    TlsSettings, Wasm,
+    ClientLimits, ConsensusSettings, EtcdSettings, FaultModel, NetworkPolicySettings, PodSettings, ServiceSettings,
+    Status, TlsSettings, Wasm,
 };
 use crate::quantity::Amount;
 use crate::spec::{ImagePullPolicy, Snapshots, Storage};
@@ -82,6 +82,7 @@ use crate::{rules, schema};
     validation = rules::on_replicas(rules::REPLICAS_BYZANTINE),
     validation = rules::on_field(rules::ETCD_CRASH_ONLY, ".spec.faultModel"),
     validation = rules::on_field(rules::ETCD_SETTINGS, ".spec.etcd"),
+    validation = rules::on_field(rules::LEADER_ZONE_CRASH_ONLY, ".spec.consensus.preferredLeaderZone"),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]
@@ -109,9 +110,14 @@ pub struct Spec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdSettings>,
 
-    /// Settings for the protocol between the replicas. A change restarts the replicas one at a time.
+    /// Settings for the protocol between the replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consensus: Option<ConsensusSettings>,
+
+    /// Limits on what the clients of each replica can use. Unset limits scale with the pod's memory limit. A change
+    /// restarts the replicas one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_limits: Option<ClientLimits>,
 
     /// The volumes that hold each replica's log and snapshots.
     pub storage: Storage,

@@ -89,7 +89,8 @@ pub struct Status {
     /// fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
     /// do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
     /// for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
-    /// backup is recent and verified.
+    /// backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
+    /// LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -108,6 +108,31 @@ pub const MACHINE_SINGLE: Rule =
 /// Requires `spec.consensus.electionTimeoutMs` to cover four heartbeats, and to end before a request's default timeout.
 pub const ELECTION_TIMEOUT: Rule =
     ("self >= 200 && self <= 8000", "electionTimeoutMs must be between 200 and 8000 milliseconds; the default is 500");
+/// Requires `spec.consensus.preferredLeaderZone` to be the value of a label.
+pub const LEADER_ZONE: Rule = (
+    "self.matches('^[a-zA-Z0-9]([-._a-zA-Z0-9]*[a-zA-Z0-9])?$')",
+    "preferredLeaderZone must be a value of the node label topology.kubernetes.io/zone, such as eu-west-1a; omit it \
+     to let any voter lead",
+);
+/// Forbids `spec.consensus.preferredLeaderZone` in the Byzantine model.
+pub const LEADER_ZONE_CRASH_ONLY: Rule = (
+    "self.spec.faultModel != 'Byzantine' || !has(self.spec.consensus) || !has(self.spec.consensus.preferredLeaderZone)",
+    "preferredLeaderZone needs faultModel Crash: the voters of a Byzantine service lead in a fixed order; remove it",
+);
+/// Limits the range of `spec.clientLimits.connections`.
+pub const CLIENT_CONNECTIONS: Rule =
+    ("self >= 1 && self <= 1000000", "connections must be from 1 to 1000000; omit it for the automatic limit");
+/// Limits the range of `spec.clientLimits.streamsPerConnection`.
+pub const CLIENT_STREAMS: Rule =
+    ("self >= 1 && self <= 1000000", "streamsPerConnection must be from 1 to 1000000; omit it for the automatic limit");
+/// Limits the range of `spec.clientLimits.eventStreams`.
+pub const CLIENT_EVENT_STREAMS: Rule =
+    ("self >= 1 && self <= 65535", "eventStreams must be from 1 to 65535; omit it for the automatic limit");
+/// Limits the range of `spec.clientLimits.memory`.
+pub const CLIENT_MEMORY: Rule = (
+    size_between!("64Mi", "1Pi"),
+    "memory must be a quantity from 64Mi to 1Pi; omit it for a third of the pod's memory limit",
+);
 /// Forbids the machine Etcd in the Byzantine model.
 pub const ETCD_CRASH_ONLY: Rule = (
     "self.spec.stateMachine.builtin != 'Etcd' || self.spec.faultModel != 'Byzantine'",

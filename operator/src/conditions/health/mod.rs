@@ -107,8 +107,12 @@ fn connections(service: &Service, observed: &Observed) -> Option<String> {
     let pods = pods_where(service, observed, |report| limited(report).is_some())?;
     let first = reports(service, observed).find_map(|(_, report)| limited(report))?;
     let raise = match first.limit_source {
+        ConnectionLimitSource::Memory if service.client_memory_bytes.is_some() => {
+            "raise spec.clientLimits.memory, and keep the memory limit in spec.pod.resources at least twice as high"
+        }
         ConnectionLimitSource::Memory => "raise the memory limit in spec.pod.resources",
         ConnectionLimitSource::OpenFiles => "raise the container runtime's limit on open files",
+        _ if service.client_limits.connections.is_some() => "raise spec.clientLimits.connections",
         _ => "add replicas",
     };
     Some(format!(

@@ -33,6 +33,13 @@ pub async fn run(scope: &Scope) -> Result {
             manifest("kv", 3, "  consensus: {electionTimeoutMs: 2}"),
             rules::ELECTION_TIMEOUT.1,
         ),
+        (
+            "a leader zone in the Byzantine model",
+            manifest("kv", 4, "  consensus: {preferredLeaderZone: a}").replace("Crash", "Byzantine"),
+            rules::LEADER_ZONE_CRASH_ONLY.1,
+        ),
+        ("no connections", manifest("kv", 3, "  clientLimits: {connections: 0}"), rules::CLIENT_CONNECTIONS.1),
+        ("too little client memory", manifest("kv", 3, "  clientLimits: {memory: 1Mi}"), rules::CLIENT_MEMORY.1),
         ("an invalid compaction", etcd("compaction: 1d"), rules::ETCD_COMPACTION.1),
         ("a progress interval that is too short", etcd("progressInterval: 99ms"), rules::ETCD_PROGRESS_INTERVAL.1),
         ("a short hash", with("builtin: KeyValue", "wasm: {sha256: abc}"), rules::WASM_SHA256.1),
