@@ -16,6 +16,7 @@ mod policy;
 pub mod restore;
 mod set;
 mod tls;
+mod zones;
 
 use std::collections::BTreeMap;
 
@@ -55,7 +56,8 @@ pub struct Sizing {
 /// claim template cannot be changed. `tls` is `None` for pods without certificates.
 pub fn build(service: &Service, sizing: Sizing, existing: Option<&StatefulSet>, tls: Option<&TlsMode>) -> Vec<Object> {
     let template = existing.and_then(ClaimTemplate::read).unwrap_or_else(|| ClaimTemplate::new(service));
-    let mut set = await_restore(set::stateful_set(service, sizing.pods, template), service, existing);
+    let set = await_restore(set::stateful_set(service, sizing.pods, template), service, existing);
+    let mut set = zones::spread(set, service, existing);
     if let Some((tls, pod)) = tls.zip(set.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())) {
         tls.add_to(pod, service);
     }
@@ -160,8 +162,9 @@ pub mod tests {
     #[test]
     fn objects_match_their_pinned_hashes() {
         let hashes = |objects: Vec<Object>| objects.iter().map(|it| drift::hash(&it.to_json())).collect::<Vec<_>>();
+        // The tests of `zones` pin what a new StatefulSet has in addition.
         assert_eq!(
-            hashes(objects(&example())),
+            hashes(build(&example(), initial_sizing(&example()), Some(&StatefulSet::default()), None)),
             ["ff273fe6e40a1968", "207908c2dd16b139", "6545b095eb370d72", "0489f831b0a2a3fa", "9b4365854e194f8f"]
         );
         let template = json!({"spec": {"resources": {"requests": {"storage": "512Mi"}}}});

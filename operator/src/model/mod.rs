@@ -4,6 +4,7 @@ pub mod admin_key;
 pub mod code;
 pub mod drift;
 pub mod history;
+pub mod node;
 pub mod object;
 pub mod observed;
 pub mod problem;
