@@ -10,7 +10,7 @@
 //! | [`runtime`] | watches the cluster and runs the reconciles |
 //! | [`observe`], [`apply`] | read the state of a service; carry out an action |
 //! | [`state`] | what the process remembers about a service |
-//! | [`features`] | TLS, the NetworkPolicy, the quota, code, backups and restores |
+//! | [`features`] | TLS, the NetworkPolicy, the quota, code, backups, restores and zones |
 //! | [`cluster`] | calls to the API server and to replicas |
 //! | [`conditions`] | computes the status |
 //! | [`decide`] | chooses the next action |
@@ -111,6 +111,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         no_retry: client_of(config)?,
         rollouts: RolloutLimiter::new(usize::from(args.concurrent_rolls)).into(),
         event_lists: events::EventLists::default(),
+        nodes: Default::default(),
         fetch_slots: Default::default(),
         backups: Default::default(),
         client: client.clone(),

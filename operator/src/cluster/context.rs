@@ -34,6 +34,8 @@ pub struct Context {
     pub event_lists: EventLists,
     /// The backup resources of all services.
     pub backups: crate::cluster::backups::Cache,
+    /// The nodes of all services.
+    pub nodes: crate::cluster::nodes::Cache,
 }
 
 impl Context {

@@ -82,6 +82,7 @@ impl FakeApi {
             metrics: Metrics::default(),
             rollouts: RolloutLimiter::new(4).into(),
             event_lists: crate::cluster::events::EventLists::default(),
+            nodes: Default::default(),
             fetch_slots: Default::default(),
             backups: Default::default(),
         }

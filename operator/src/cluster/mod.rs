@@ -14,6 +14,7 @@ pub mod fetch_slots;
 pub mod introductions;
 pub mod link;
 pub mod metrics;
+pub mod nodes;
 pub mod read;
 pub mod replicas;
 pub mod report;

@@ -13,7 +13,9 @@ use serde_json::json;
 
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
-use crate::conditions::{AVAILABLE, BACKED_UP, CODE_ACTIVE, DEGRADED, PROGRESSING, READY, REPLICA_FAULTY};
+use crate::conditions::{
+    AVAILABLE, BACKED_UP, CODE_ACTIVE, DEGRADED, LEADER_IN_PREFERRED_ZONE, PROGRESSING, READY, REPLICA_FAULTY, SPREAD,
+};
 use crate::decide::Action;
 use crate::model::drift;
 use crate::model::object::{Kind, MANAGER};
@@ -163,8 +165,8 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
         changes.retain(|(_, other, _)| *other != reason);
         changes.push((EventType::Warning, reason, message));
     }
-    let backups = new_backup_problem(before, after);
-    changes.extend(backups.map(|(reason, message)| (EventType::Warning, reason, message)));
+    let problems = [BACKED_UP, SPREAD, LEADER_IN_PREFERRED_ZONE].map(|type_| new_problem(type_, before, after));
+    changes.extend(problems.into_iter().flatten().map(|(reason, message)| (EventType::Warning, reason, message)));
     for repair in [Reason::StateRebuilt, Reason::CorruptionRepaired] {
         let message = |status: &Status| {
             status.condition(DEGRADED).filter(|it| it.reason == repair.as_str()).map(|it| it.message.clone())
@@ -222,11 +224,11 @@ async fn record(context: &Context, reference: &ObjectReference, event: &Event) {
     }
 }
 
-/// Returns the reason and the message of a warning, if BackedUp has a new problem.
-fn new_backup_problem(before: &Status, after: &Status) -> Option<(String, String)> {
-    let problem =
-        after.condition(BACKED_UP).filter(|it| it.status != "True" && it.reason != Reason::NoBackup.as_str())?;
-    let is_known = before.condition(BACKED_UP).is_some_and(|known| known.reason == problem.reason);
+/// Returns the reason and the message of a warning, if a condition that should hold has a new problem.
+fn new_problem(type_: &str, before: &Status, after: &Status) -> Option<(String, String)> {
+    let normal = [Reason::NoBackup, Reason::WaitingToMoveLeader].map(Reason::as_str);
+    let problem = after.condition(type_).filter(|it| it.status != "True" && !normal.contains(&it.reason.as_str()))?;
+    let is_known = before.condition(type_).is_some_and(|known| known.reason == problem.reason);
     (!is_known).then(|| (problem.reason.clone(), problem.message.clone()))
 }
 
@@ -271,6 +273,14 @@ mod tests {
         assert!(reasons(&refused, &refused).is_empty());
         assert_eq!(reasons(&refused, &[("Degraded", true, "ForeignVolume")]), ["ForeignVolume"]);
         assert!(reasons(&refused, &[("Degraded", false, "AsExpected")]).is_empty());
+    }
+
+    #[test]
+    fn problems_of_zones_raise_one_event_each() {
+        let problems = [("Spread", false, "VotersShareZone"), ("LeaderInPreferredZone", false, "NoVoterInZone")];
+        assert_eq!(reasons(&[], &problems), ["VotersShareZone", "NoVoterInZone"]);
+        assert!(reasons(&problems, &problems).is_empty());
+        assert!(reasons(&[], &[("LeaderInPreferredZone", false, "WaitingToMoveLeader")]).is_empty());
     }
 
     #[test]

@@ -45,6 +45,10 @@ pub const BACKED_UP: &str = "BackedUp";
 pub const REPLICA_FAULTY: &str = "ReplicaFaulty";
 /// The condition that the code and the limits of the spec are active. Only WebAssembly services have it.
 pub const CODE_ACTIVE: &str = "CodeActive";
+/// The condition that no node or zone holds more voters than the service can lose.
+pub const SPREAD: &str = "Spread";
+/// The condition that the leader runs in the preferred zone. Only services that prefer one have it.
+pub const LEADER_IN_PREFERRED_ZONE: &str = "LeaderInPreferredZone";
 
 /// The seconds that a bootstrapping service may take to become ready before it counts as degraded.
 const BOOTSTRAP_SECONDS: i64 = 60;

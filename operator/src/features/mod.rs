@@ -13,6 +13,7 @@ pub mod code;
 pub mod network_policy;
 mod quota;
 pub mod tls;
+mod zones;
 
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,7 @@ pub struct Features {
     policy: network_policy::Policy,
     code: code::Driver,
     backup: backup::State,
+    zones: zones::Pace,
 }
 
 /// The reports of [`Features::prepare`].
@@ -47,6 +49,7 @@ pub struct Advanced {
     pub restore: Option<backup::restore::Report>,
     pub code: Option<code::Progress>,
     pub backups: backup::Report,
+    pub zones: zones::Placement,
 }
 
 impl Features {
@@ -67,6 +70,7 @@ impl Features {
     pub async fn advance(
         &mut self,
         context: &Context,
+        resource: &ReplicatedService,
         service: &Service,
         observed: &Observed,
         decision: &Decision,
@@ -79,11 +83,14 @@ impl Features {
         let is_restoring = restore.as_ref().is_some_and(|restore| restore.is_unfinished());
         let code = if is_restoring { None } else { self.code.step(context, service, observed, now) };
         let backups = backup::step(context, service, observed, is_restoring, &mut self.backup).await;
-        Advanced { quota, restore, code, backups }
+        // A change of the leader would interrupt an import or an upload.
+        let is_idle = *decision == Decision::Converged && !is_restoring && !self.code.is_busy();
+        let zones = zones::step(context, resource, service, observed, is_idle, &mut self.zones, now).await;
+        Advanced { quota, restore, code, backups, zones }
     }
 
     /// Returns the delay after which a feature needs its next step, if no watch event marks its progress.
     pub fn recheck(&self) -> Option<Duration> {
-        self.code.recheck().into_iter().chain(self.backup.recheck).min()
+        self.code.recheck().into_iter().chain(self.backup.recheck).chain(self.zones.recheck()).min()
     }
 }

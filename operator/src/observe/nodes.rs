@@ -1,6 +1,7 @@
 //! Reads the node and the PersistentVolume of a pod whose replica does not respond.
 //!
-//! The operator does not watch nodes or PersistentVolumes. It reads them only here, by name or by host name label.
+//! The operator does not watch nodes or PersistentVolumes. These reads are by name or by host name label, and bypass
+//! the [cache of nodes](crate::cluster::nodes), because a volume may be deleted on their evidence.
 
 use std::collections::BTreeMap;
 

@@ -34,6 +34,7 @@ mod tls;
 mod tutorial;
 mod unary;
 mod upgrade;
+mod zones;
 
 use std::fmt;
 use std::time::Duration;
@@ -211,6 +212,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, recoveries| Box::pin(scale::run(scope, recoveries)),
+    },
+    Test {
+        name: "zones",
+        description: "a zone with too many voters is reported, and the leader moves to the preferred zone",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(zones::run(scope)),
     },
     Test {
         name: "byzantine",

@@ -30,7 +30,9 @@ async fn alone(scope: &Scope) -> Result {
         }
     }
 
-    let service = Service::start(scope, "kv", 3).await?;
+    let service = Service::start_with(scope, "kv", 3, "  consensus: {preferredLeaderZone: a}").await?;
+    let zone = service.condition("LeaderInPreferredZone").await?;
+    ensure!(zone.1 == "ZonesUnreadable", "LeaderInPreferredZone is {zone:?}");
     let before = service.pods().await?;
     service.change(TEMPLATE).await?;
     service.until_ready(ROLLOUT_TIMEOUT).await?;

@@ -103,6 +103,11 @@ impl Driver {
         self.recheck
     }
 
+    /// Returns true while an attempt is running.
+    pub fn is_busy(&self) -> bool {
+        self.task.is_some()
+    }
+
     /// Collects the result of the attempt. Returns the progress unless there is a next step to plan.
     fn check_task(&mut self, wanted: &Wanted, now: Instant) -> Option<Progress> {
         let task = self.task.as_mut()?;

@@ -1,0 +1,188 @@
+//! Plans the transfer of leadership to `spec.consensus.preferredLeaderZone`, without I/O.
+//!
+//! A transfer pauses writes and is never urgent. It waits until the operator has been idle for a while, with the same
+//! view and the same pods, so it cannot undo the transfer of a rollout. Each attempt doubles that wait, even if it
+//! succeeds, because a zone with bad links may lose leadership again and again.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use lockstep_api::reason::Reason;
+use lockstep_types::{ReplicaId, View};
+
+use super::node_name;
+use crate::conditions::{Draft, LEADER_IN_PREFERRED_ZONE, Report};
+use crate::model::node::{Node, Nodes, ZONE};
+use crate::model::observed::{Observed, Replica};
+use crate::model::problem::quoted;
+use crate::model::validate::Service;
+
+/// The time for which a service must be steady before the first attempt.
+const STEADY_MIN: Duration = Duration::from_secs(30);
+/// The longest time for which it must be steady before a later attempt.
+const STEADY_MAX: Duration = Duration::from_secs(1800);
+/// The time for which a leader must stay in the zone before earlier attempts are forgotten.
+const SETTLED_AFTER: Duration = Duration::from_secs(600);
+/// The delay after which the status shows the result of an attempt.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// What to do about the leader's zone.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// The leader is in the zone.
+    Stay,
+    /// The service is not steady yet, or no voter in the zone is fit to lead.
+    Wait,
+    /// The same, after an attempt that failed with this message.
+    Retry(String),
+    /// The operator may not read nodes.
+    Forbidden,
+    /// The voters are only in these other zones.
+    NoVoter(Vec<String>),
+    /// Transfer leadership between the pods of these ordinals.
+    Transfer { from: usize, to: usize, target: ReplicaId },
+}
+
+/// The memory that spaces the transfers of one service.
+#[derive(Debug, Default)]
+pub struct Pace {
+    /// The preferred zone that the other fields refer to.
+    zone: Option<String>,
+    steady: Option<Steady>,
+    attempts: u32,
+    /// The error of the last attempt.
+    failure: Option<String>,
+    has_just_attempted: bool,
+}
+
+/// A period in which the operator was idle, and neither the view nor a pod changed.
+#[derive(Debug)]
+struct Steady {
+    since: Instant,
+    view: View,
+    pods: Vec<String>,
+}
+
+impl Pace {
+    /// Records an observation.
+    pub fn track(&mut self, service: &Service, observed: &Observed, nodes: &Nodes, is_idle: bool, now: Instant) {
+        if self.zone != service.consensus.preferred_leader_zone {
+            *self = Pace { zone: service.consensus.preferred_leader_zone.clone(), ..Pace::default() };
+        }
+        self.has_just_attempted = false;
+        let Some(zone) = &self.zone else { return };
+        let (leader, previous) = (leader(service, observed), self.steady.take());
+        self.steady = leader.filter(|_| is_idle).map(|(_, &Replica { view, .. })| {
+            let pods: Vec<String> = observed.pods.values().map(|pod| pod.uid.clone()).collect();
+            previous.filter(|it| it.view == view && it.pods == pods).unwrap_or(Steady { since: now, view, pods })
+        });
+        if leader.is_some_and(|(ordinal, _)| node(observed, nodes, ordinal).zone() == Some(zone)) {
+            self.failure = None;
+            if self.is_steady_for(SETTLED_AFTER, now) {
+                self.attempts = 0;
+            }
+        }
+    }
+
+    /// Records an attempt to transfer leadership, with its error if it failed.
+    pub fn attempted(&mut self, failure: Option<String>) {
+        self.attempts = self.attempts.saturating_add(1);
+        (self.steady, self.failure, self.has_just_attempted) = (None, failure, true);
+    }
+
+    /// Returns the delay before the next step, if the usual interval is too long.
+    pub fn recheck(&self) -> Option<Duration> {
+        self.has_just_attempted.then_some(RECHECK)
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.is_steady_for(STEADY_MIN.saturating_mul(2_u32.saturating_pow(self.attempts)).min(STEADY_MAX), now)
+    }
+
+    fn is_steady_for(&self, time: Duration, now: Instant) -> bool {
+        self.steady.as_ref().is_some_and(|steady| now >= steady.since + time)
+    }
+}
+
+/// Returns the plan, or `None` if the service is stopped or prefers no zone. `pace` must have tracked `observed`.
+pub fn plan(service: &Service, observed: &Observed, nodes: &Nodes, pace: &Pace, now: Instant) -> Option<Plan> {
+    let zone = service.consensus.preferred_leader_zone.as_deref().filter(|_| !service.is_stopped())?;
+    if nodes.values().any(|node| *node == Node::Forbidden) {
+        return Some(Plan::Forbidden);
+    }
+    let wait = pace.failure.clone().map_or(Plan::Wait, Plan::Retry);
+    let Some(((from, leader), genesis)) = leader(service, observed).zip(service.recorded.as_ref()) else {
+        return Some(wait);
+    };
+    if node(observed, nodes, from).zone() == Some(zone) {
+        return Some(Plan::Stay);
+    }
+    if pace.steady.is_none() || nodes.values().any(|node| *node == Node::Unknown) {
+        return Some(wait);
+    }
+    // Every pod of a steady service holds a voter.
+    let zones: BTreeSet<&str> = nodes.values().filter_map(Node::zone).collect();
+    if !zones.contains(zone) {
+        return Some(Plan::NoVoter(zones.into_iter().map(str::to_owned).collect()));
+    }
+    let is_fit = |&(ordinal, replica): &(usize, &Replica)| {
+        let usage = observed.details.reports.get(&ordinal).and_then(|report| report.usage);
+        matches!(node(observed, nodes, ordinal), Node::Found { zone: Some(own), is_cordoned: false } if own == zone)
+            && observed.is_ready(ordinal, genesis)
+            && observed.pods[&ordinal].stable
+            && replica.caught_up
+            && leader.connected_peers.contains(&replica.id)
+            && usage.is_none_or(|usage| !usage.disk_low)
+    };
+    let fit: Vec<_> = observed.replicas().filter(is_fit).collect();
+    if fit.is_empty() || !pace.is_due(now) {
+        return Some(wait);
+    }
+    // The voters take turns, in case one of them cannot hold on to leadership.
+    let (to, target) = fit[pace.attempts as usize % fit.len()];
+    Some(Plan::Transfer { from, to, target: target.id })
+}
+
+fn leader<'a>(service: &Service, observed: &'a Observed) -> Option<(usize, &'a Replica)> {
+    let ordinal = observed.leader(service.recorded.as_ref()?)?;
+    Some((ordinal, observed.replica(ordinal)?))
+}
+
+fn node<'a>(observed: &Observed, nodes: &'a Nodes, ordinal: usize) -> &'a Node {
+    node_name(observed, ordinal).and_then(|name| nodes.get(name)).unwrap_or(&Node::Unknown)
+}
+
+impl Report for Plan {
+    fn write(&self, Draft { service, list, .. }: &mut Draft<'_>) {
+        let zone = service.consensus.preferred_leader_zone.as_deref().unwrap_or_default();
+        let (reason, message) = match self {
+            Plan::Stay => (Reason::LeaderInZone, format!("the leader is in zone {zone}")),
+            Plan::Wait | Plan::Transfer { .. } => (
+                Reason::WaitingToMoveLeader,
+                format!(
+                    "leadership moves to zone {zone} once the service is steady, and a voter there has caught up, has \
+                     disk space and runs on a node that is not cordoned"
+                ),
+            ),
+            Plan::Retry(failure) => (Reason::LeaderNotMoved, format!("{}; the operator retries", quoted(failure))),
+            Plan::Forbidden => (
+                Reason::ZonesUnreadable,
+                "spec.consensus.preferredLeaderZone has no effect, because the operator may not read nodes; allow it \
+                 to get nodes, or remove the field"
+                    .to_owned(),
+            ),
+            Plan::NoVoter(zones) if zones.is_empty() => {
+                (Reason::NoVoterInZone, format!("no voter is in zone {zone}; give their nodes the label {ZONE}"))
+            }
+            Plan::NoVoter(zones) => (
+                Reason::NoVoterInZone,
+                format!(
+                    "no voter is in zone {zone}; move a replica there, or set spec.consensus.preferredLeaderZone to \
+                     one of {}",
+                    zones.join(", ")
+                ),
+            ),
+        };
+        list.push(LEADER_IN_PREFERRED_ZONE, *self == Plan::Stay, reason, &message);
+    }
+}
