@@ -14,7 +14,8 @@ replicaImage: ""
 replicaCount: 1
 
 # Restricts the operator and its permissions to one namespace. If empty, it watches all namespaces. A restricted
-# operator cannot read nodes or persistent volumes, so spec.storage.replaceAfter has no effect.
+# operator cannot read nodes or persistent volumes, so spec.storage.replaceAfter and
+# spec.consensus.preferredLeaderZone have no effect.
 watchNamespace: ""
 # The only namespaces in which the operator may read Secrets and create workloads. They must exist. A service elsewhere
 # is not managed, and gets a condition that says so. If empty, all watched namespaces are allowed. Workloads are

@@ -95,6 +95,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if not .Values.watchNamespace }}
 # Used to determine whether a silent pod's volume is tied to an unreachable node. Both kinds are cluster-scoped, so
 # spec.storage.replaceAfter has no effect if the operator watches a single namespace.
+# Nodes also give the zones for the condition Spread and for spec.consensus.preferredLeaderZone.
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get, list]
