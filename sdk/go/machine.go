@@ -25,7 +25,7 @@ type Machine struct {
 	Apply Handler
 	// Query answers a read-only request.
 	Query Handler
-	// OnTimer handles a timer. After an error, the timer fires again five seconds later.
+	// OnTimer handles a timer. After an error, the timer fires again in five seconds or more.
 	OnTimer func(ctx *Context, name string) error
 	// Migrate runs whenever this code is activated, including on an empty service. After an error, the previous code
 	// stays active.

@@ -18,7 +18,7 @@ export interface Machine {
   apply?: AsyncHandler;
   /** Answers a read-only request. */
   query?: AsyncHandler;
-  /** Handles a timer. After an exception, the timer fires again five seconds later. */
+  /** Handles a timer. After an exception, the timer fires again in five seconds or more. */
   onTimer?: (context: Context, name: string) => void;
   /**
    * Runs whenever this code is activated, including on an empty service. After an exception, the previous code stays

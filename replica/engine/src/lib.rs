@@ -12,7 +12,7 @@
 //! 3. Commit [`Output::write`] with the log's `Writer` and report [`Event::Written`]. Then carry out
 //!    [`Output::compaction`].
 //! 4. Run [`Output::jobs`] in order on another thread and report each result as [`Event::Job`].
-//! 5. Run [`Output::task`] on a third thread and report [`Event::Executed`].
+//! 5. Run [`Output::task`] and [`Output::reads`] on two further threads, and report [`Event::Executed`].
 //! 6. Poll again at [`Output::wake_at`] at the latest.
 //!
 //! Group commit needs no timer. Records and commands accumulate while one batch is being synced, and the next batch
@@ -82,7 +82,7 @@ pub use clock::ClockStatus;
 pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 pub use engine::{BatchLimits, CommittedBlocks, Engine, EngineOptions, Event, StartError};
-pub use execution::{Task, TaskDone};
+pub use execution::{OVERLAP_BYTES_MIN, Task, TaskDone};
 pub use identity::{Identity, IdentityError};
 pub use jobs::{Job, JobDone};
 pub use links::{Lane, LinkStatus, Probe};

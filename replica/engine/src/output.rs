@@ -32,8 +32,10 @@ pub struct Output {
     pub write_commands: usize,
     /// Jobs to run on another thread, one at a time and in order.
     pub jobs: Vec<Job>,
-    /// A task to run on a thread of its own. At most one task is in flight at a time.
+    /// A task of blocks to run on a thread of its own. At most one is in flight at a time.
     pub task: Option<Task>,
+    /// A task of reads, for yet another thread. At most one is in flight at a time.
+    pub reads: Option<Task>,
     /// The machine's events and status, if they have changed. The view includes every block that this replica has
     /// applied. The reply to a forwarded command can arrive before its block is applied here.
     pub view: Option<Box<MachineView>>,
@@ -170,6 +172,10 @@ impl Outbox {
 
     pub fn execute(&mut self, task: Task) {
         self.output.task = Some(task);
+    }
+
+    pub fn read(&mut self, task: Task) {
+        self.output.reads = Some(task);
     }
 
     pub fn publish(&mut self, view: MachineView) {

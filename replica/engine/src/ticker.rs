@@ -17,6 +17,8 @@ use lockstep_types::{Height, View, planted};
 const IDLE_INTERVAL: u64 = TICK_MAX / 2;
 /// The shortest pause before an idle tick. It bounds the rate of blocks that timers can cause.
 const PAUSE_MIN: u64 = 10_000;
+/// The same while the last block has left timers that are due.
+const BACKLOG_PAUSE: u64 = 1_000;
 
 /// Measures the time between proposals.
 #[derive(Debug, Default)]
@@ -61,5 +63,5 @@ impl Ticker {
 
 /// Returns the microseconds from one block to the next idle tick, given the time that the next timer has left.
 pub(crate) fn idle_pause(next_timer: u64) -> u64 {
-    next_timer.clamp(PAUSE_MIN, IDLE_INTERVAL)
+    if next_timer == 0 { BACKLOG_PAUSE } else { next_timer.clamp(PAUSE_MIN, IDLE_INTERVAL) }
 }

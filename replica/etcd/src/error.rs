@@ -51,7 +51,8 @@ errors! {
     Stopped = 18, Unavailable, "etcdserver: server stopped";
     KeyTooLarge = 19, InvalidArgument, "lockstep: the key is longer than 4,000 bytes";
     TooManyKeys = 20, InvalidArgument,
-        "lockstep: a write may delete 200,000 keys, examine 1,000,000 and read 256 MiB of values; use smaller ranges";
+        "lockstep: a write may delete 4,000,000 keys (200,000 until all members are upgraded), examine 8,000,000 and \
+         read 256 MiB of values; use smaller ranges";
     LeaseFull = 21, ResourceExhausted, "lockstep: the lease has 200,000 keys, which is the limit";
     TooManyLeases = 22, ResourceExhausted, "lockstep: the service has reached its limit of 250,000 leases";
     ResponseTooLarge = 23, ResourceExhausted,

@@ -14,7 +14,7 @@
 
 use lockstep_machine::Store;
 
-use crate::limits::{DELETES_MAX, KEY_BYTES_MAX, TTL_MAX};
+use crate::limits::{KEY_BYTES_MAX, LEASE_KEYS_MAX, TTL_MAX};
 
 pub(crate) const ATTACHED: u8 = b'a';
 pub(crate) const EVENT: u8 = b'e';
@@ -213,7 +213,7 @@ impl Lease {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let [ttl, renewed, keys] = fixed_numbers(bytes)?;
         let lease = Lease { ttl, renewed: renewed.cast_unsigned(), keys: keys.cast_unsigned() };
-        ((1..=TTL_MAX).contains(&ttl) && lease.keys <= DELETES_MAX).then_some(lease)
+        ((1..=TTL_MAX).contains(&ttl) && lease.keys <= LEASE_KEYS_MAX).then_some(lease)
     }
 }
 

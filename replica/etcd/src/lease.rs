@@ -59,6 +59,11 @@ pub(crate) fn store(transaction: &mut Transaction, id: i64, lease: Lease, remain
     transaction.set_timer(name.to_vec(), remaining.cast_unsigned() * 1000 + GRACE_MS)
 }
 
+/// Returns the lease that a timer belongs to.
+pub(crate) fn of_timer(name: &[u8]) -> Option<i64> {
+    name.strip_prefix(&[LEASE])?.try_into().ok().map(i64::from_be_bytes)
+}
+
 /// Removes a lease, and deletes its keys in key order.
 pub(crate) fn revoke(revision: &mut Revision<'_>, id: i64) -> Result<(), Failure> {
     let name = layout::lease_entry(LEASE, id);

@@ -50,6 +50,7 @@ mod size;
 mod validate;
 mod view;
 pub mod watch;
+mod weight;
 mod write;
 
 pub use error::Error;

@@ -6,11 +6,14 @@ pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
 pub const KEY_BYTES_MAX: usize = 4000;
 /// The maximum number of comparisons, and of operations in each branch, which is etcd's default.
 pub const TXN_OPERATIONS_MAX: usize = 128;
-/// The maximum number of keys that one request deletes, and therefore of the keys of one lease. A request runs on the
-/// consensus thread, and this many deletes block it for about a second.
-pub const DELETES_MAX: u64 = 200_000;
+/// The maximum number of keys of one lease.
+pub const LEASE_KEYS_MAX: u64 = 200_000;
+/// The maximum number of keys that one request deletes.
+pub const DELETES_MAX: u64 = 4_000_000;
 /// The maximum number of keys that the comparisons and deletes of one request examine.
-pub const EXAMINED_MAX: u64 = 1_000_000;
+pub const EXAMINED_MAX: u64 = 8_000_000;
+/// These two limits below feature level 5.
+pub const EARLIER_MAXIMA: (u64, u64) = (200_000, 1_000_000);
 /// The maximum number of operations and comparisons of a transaction, including nested ones. etcd has no such limit.
 pub const TXN_TOTAL_MAX: usize = 16_384;
 /// The maximum number of transactions within each other.

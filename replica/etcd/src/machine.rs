@@ -1,18 +1,18 @@
 //! Connects the etcd machine to Lockstep's executor.
 
 use bytes::Bytes;
-use lockstep_machine::{Code, Context, Instance, StateMachine, Store, Transaction, Unavailable};
+use lockstep_machine::{Code, Context, Inputs, Instance, StateMachine, Store, Transaction, Unavailable};
 use lockstep_types::limits::LARGE_REQUEST_BYTES_MAX;
 use lockstep_types::{Failure, FeatureLevel};
 
-use crate::layout::{self, HEAD, Head, LEASE};
-use crate::limits::EXAMINED_MAX;
+use crate::layout::{self, HEAD, Head};
+use crate::limits::{DELETES_MAX, EARLIER_MAXIMA, EXAMINED_MAX};
 use crate::plan::Plan;
 use crate::view::{Budget, KeyRange, View};
 use crate::write::Revision;
 use crate::{Error, Operation, Receipt, Request, compaction, is_read_only, lease, may_put, read, validate};
 
-/// The steps for examining a key and for deleting one. A block ends after about one request at the limits.
+/// The steps for examining a key and for deleting one. A block ends after about a second of such work.
 const EXAMINE_STEPS: u64 = 200;
 const DELETE_STEPS: u64 = 2000;
 /// The bytes of stored values that one write may compare or copy. Sixteen of those bytes are a step.
@@ -36,6 +36,10 @@ impl StateMachine for Etcd {
 
     fn runs_inline(&self) -> bool {
         true
+    }
+
+    fn is_slow(&self, requests: Inputs<'_, '_>, timers: Inputs<'_, '_>, store: &Store) -> bool {
+        crate::weight::is_slow(requests, timers, View::Live(store))
     }
 
     fn may_free_space(&self, request: &[u8]) -> bool {
@@ -62,6 +66,7 @@ impl StateMachine for Etcd {
 #[derive(Debug, Default)]
 struct EtcdInstance {
     steps: u64,
+    wanted_level: FeatureLevel,
 }
 
 impl Instance for EtcdInstance {
@@ -94,8 +99,7 @@ impl Instance for EtcdInstance {
             transaction.exempt_from_quota();
             return compaction::step(transaction);
         }
-        let id = name.strip_prefix(&[LEASE]).and_then(|id| id.try_into().ok()).map(i64::from_be_bytes);
-        match id.filter(|id| View::Live(transaction.store()).lease(*id).is_some()) {
+        match lease::of_timer(name).filter(|id| View::Live(transaction.store()).lease(*id).is_some()) {
             Some(id) => self.execute(context, &Request::Revoke { id }, transaction).map(drop),
             None => Ok(()),
         }
@@ -108,6 +112,10 @@ impl Instance for EtcdInstance {
     fn steps(&self) -> u64 {
         self.steps
     }
+
+    fn wanted_level(&self) -> FeatureLevel {
+        self.wanted_level
+    }
 }
 
 impl EtcdInstance {
@@ -119,11 +127,16 @@ impl EtcdInstance {
         transaction: &mut Transaction,
     ) -> Result<Receipt, Failure> {
         transaction.lift_write_limit();
-        let mut revision = Revision::begin(transaction);
+        let (deletes_max, examined_max) =
+            if context.level >= FeatureLevel::CLOCKS { (DELETES_MAX, EXAMINED_MAX) } else { EARLIER_MAXIMA };
+        let mut revision = Revision::begin(transaction, deletes_max);
         let mut receipt = Receipt { height: context.height, base: revision.head.revision, ..Receipt::default() };
-        let mut budget = Budget { entries: EXAMINED_MAX, bytes: VALUE_BYTES_MAX };
+        let mut budget = Budget { entries: examined_max, bytes: VALUE_BYTES_MAX };
         let adds_data = run(context, request, &mut revision, &mut receipt, &mut budget);
-        self.steps += (EXAMINED_MAX - budget.entries) * EXAMINE_STEPS
+        if adds_data.as_ref().err().and_then(Error::of) == Some(Error::TooManyKeys) {
+            self.wanted_level = FeatureLevel::CLOCKS;
+        }
+        self.steps += (examined_max - budget.entries) * EXAMINE_STEPS
             + (VALUE_BYTES_MAX - budget.bytes) as u64 / 16
             + revision.deletes() * DELETE_STEPS;
         // A delete adds an event, so it frees space only through a later compaction. A full store must accept both.

@@ -102,15 +102,18 @@ fn wanted(request: &pb::RangeRequest, limit: usize) -> usize {
         (request.sort_target(), request.sort_order()),
         (_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)
     );
-    let filters =
-        [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
     match request.count_only {
         true => 0,
-        false if is_key_order && (filters == [0; 4] || request.sort_target() == SortTarget::Key) => {
+        false if is_key_order && (!has_filters(request) || request.sort_target() == SortTarget::Key) => {
             limit.saturating_add(1)
         }
         false => usize::MAX,
     }
+}
+
+pub(crate) fn has_filters(request: &pb::RangeRequest) -> bool {
+    [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision]
+        != [0; 4]
 }
 
 fn passes_filters(request: &pb::RangeRequest, meta: &Meta) -> bool {

@@ -5,8 +5,9 @@ use bytes::Bytes;
 use tonic::Status;
 
 use crate::layout::Position;
+use crate::limits::KEY_BYTES_MAX;
 use crate::pb::range_request::{SortOrder, SortTarget};
-use crate::range::{check_revision, header, load};
+use crate::range::{check_revision, has_filters, header, load};
 use crate::view::{Budget, KeyRange, View};
 use crate::{Error, pb};
 
@@ -22,6 +23,7 @@ pub struct RangeStream {
     newest: Option<i64>,
     /// The number of keys in the earlier chunks.
     count: i64,
+    chunk_bytes: usize,
 }
 
 impl RangeStream {
@@ -30,15 +32,30 @@ impl RangeStream {
     /// # Errors
     /// The request has a revision filter, or an order other than that of the keys.
     pub fn new(request: pb::RangeRequest) -> Result<Self, Status> {
-        if request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
-            return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
+        // A slice would keep the whole message alive. No stored key compares differently with a bound that is cut here.
+        let copy = |bound: &[u8]| Bytes::copy_from_slice(&bound[..bound.len().min(KEY_BYTES_MAX + 1)]);
+        let request = pb::RangeRequest { key: copy(&request.key), range_end: copy(&request.range_end), ..request };
+        match unsupported(&request) {
+            Some(feature) => Err(Status::unimplemented(format!("RangeStream does not support {feature}"))),
+            None => Ok(RangeStream { request, newest: None, count: 0, chunk_bytes: CHUNK_BYTES }),
         }
-        let pb::RangeRequest { min_mod_revision, max_mod_revision, min_create_revision, max_create_revision, .. } =
-            request;
-        if [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision] != [0; 4] {
-            return Err(Status::unimplemented("RangeStream does not support revision filters"));
-        }
-        Ok(RangeStream { request, newest: None, count: 0 })
+    }
+
+    /// Returns whether a request can be answered in chunks.
+    pub fn supports(request: &pb::RangeRequest) -> bool {
+        unsupported(request).is_none()
+    }
+
+    /// Changes the size of the chunks.
+    #[must_use]
+    pub fn with_chunks_of(self, chunk_bytes: usize) -> Self {
+        RangeStream { chunk_bytes, ..self }
+    }
+
+    /// Fixes the newest revision before the first chunk is read.
+    #[must_use]
+    pub fn started_at(self, newest: i64) -> Self {
+        RangeStream { newest: Some(newest), ..self }
     }
 
     /// Returns the next chunk and the rest of the range. Only the last chunk has a header, `count` and `more`.
@@ -53,19 +70,31 @@ impl RangeStream {
         let limit = if request.limit > 0 { request.limit } else { i64::MAX };
         let (mut kvs, mut count, mut memory, free) = (Vec::new(), self.count, *budget, budget.bytes);
         let range = KeyRange { key: &request.key, end: &request.range_end };
+        let mut rest = None;
         for found in view.keys(range, Position::after(revision), budget) {
             let (key, meta) = found?;
             if count < limit && !request.count_only {
-                if free - memory.bytes >= CHUNK_BYTES {
+                if free - memory.bytes >= self.chunk_bytes {
                     let request = pb::RangeRequest { key: Bytes::copy_from_slice(key), ..request.clone() };
-                    let rest = RangeStream { request, newest: Some(newest), count };
-                    return Ok((pb::RangeResponse { kvs, ..Default::default() }, Some(rest)));
+                    rest = Some(RangeStream { request, newest: Some(newest), count, ..*self });
+                    break;
                 }
                 kvs.push(load(view, request, key, &meta, &mut memory)?);
             }
             count += 1;
         }
+        budget.bytes = memory.bytes;
+        if rest.is_some() {
+            return Ok((pb::RangeResponse { kvs, ..Default::default() }, rest));
+        }
         let more = count > limit && !request.count_only;
         Ok((pb::RangeResponse { header: header(newest), kvs, more, count }, None))
     }
+}
+
+fn unsupported(request: &pb::RangeRequest) -> Option<&'static str> {
+    if request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
+        return Some("custom sort orders");
+    }
+    has_filters(request).then_some("revision filters")
 }

@@ -4,7 +4,7 @@ use lockstep_machine::Transaction;
 use lockstep_types::Failure;
 
 use crate::layout::{self, EVENT, HEAD, Head, INLINE_BYTES, LEASE, Meta, OVERFLOW, Position};
-use crate::limits::DELETES_MAX;
+use crate::limits::LEASE_KEYS_MAX;
 use crate::view::{Budget, KeyRange, View};
 use crate::{Error, pb};
 
@@ -16,12 +16,13 @@ pub(crate) struct Revision<'a> {
     /// The number of events so far.
     events: u32,
     deletes: u64,
+    deletes_max: u64,
 }
 
 impl<'a> Revision<'a> {
-    pub fn begin(transaction: &'a mut Transaction) -> Self {
+    pub fn begin(transaction: &'a mut Transaction, deletes_max: u64) -> Self {
         let head = View::Live(transaction.store()).head();
-        Revision { transaction, head, events: 0, deletes: 0 }
+        Revision { transaction, head, events: 0, deletes: 0, deletes_max }
     }
 
     pub fn view(&self) -> View<'_> {
@@ -46,13 +47,14 @@ impl<'a> Revision<'a> {
 
     /// Deletes the keys of a range, and returns their number.
     pub fn delete_range(&mut self, range: KeyRange<'_>, budget: &mut Budget) -> Result<i64, Failure> {
-        let (mut keys, allowed) = (Vec::new(), DELETES_MAX - self.deletes);
+        let (mut keys, allowed) = (Vec::new(), self.deletes_max - self.deletes);
         for found in self.view().keys(range, Position::first(i64::MAX), budget) {
             let (key, meta) = found.ok().filter(|_| (keys.len() as u64) < allowed).ok_or(Error::TooManyKeys)?;
             keys.push((key.to_vec(), meta));
         }
-        keys.iter().try_for_each(|(key, current)| self.delete(key, current))?;
-        Ok(keys.len() as i64)
+        let count = keys.len() as i64;
+        keys.into_iter().try_for_each(|(key, current)| self.delete(&key, &current))?;
+        Ok(count)
     }
 
     /// Deletes a key that exists.
@@ -123,7 +125,7 @@ pub(crate) fn store_event(transaction: &mut Transaction, key: &[u8], meta: &Meta
 /// Attaches a key to a lease.
 pub(crate) fn attach(transaction: &mut Transaction, id: i64, key: &[u8]) -> Result<(), Failure> {
     let mut lease = View::Live(transaction.store()).lease(id).ok_or(Error::LeaseNotFound)?;
-    if lease.keys >= DELETES_MAX {
+    if lease.keys >= LEASE_KEYS_MAX {
         return Err(Error::LeaseFull.into());
     }
     lease.keys += 1;

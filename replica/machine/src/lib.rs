@@ -64,16 +64,19 @@ mod testing;
 pub mod transaction;
 
 pub use executor::{
-    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE,
-    StateReader, Stats, Tables,
+    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, QueryState, REPLY_BYTES_MAX,
+    STEPS_PER_LOG_BYTE, StateReader, Stats, Tables,
 };
 pub use export::Export;
 pub use faults::KeyValueWithFaults;
 pub use key_value::KeyValue;
 pub use kind::MachineKind;
-pub use machine::{Code, Context, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
+pub use machine::{Code, Context, Inputs, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
 pub use sandbox::Sandbox;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
 pub use store::{FrozenStore, Store, Value, first_difference};
-pub use system::{CLIENT_KEYS_MAX, MachineView, Retention, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
+pub use system::{
+    CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Retention, TICK_MAX,
+    TIMER_RETRY_MS, TIMERS_MAX,
+};
 pub use transaction::Transaction;

@@ -64,9 +64,15 @@ pub trait StateMachine: Debug + Send + Sync {
         false
     }
 
-    /// Returns whether any block takes only a few milliseconds. The engine then executes it on the consensus thread,
-    /// which saves two thread switches for each block and each batch of reads.
+    /// Returns whether most blocks take only a few milliseconds. The engine then executes those on the consensus
+    /// thread, which saves two thread switches for each block and each batch of reads.
     fn runs_inline(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a block with these requests and due timers is too much work to [run inline](Self::runs_inline).
+    /// The result is an estimate, and affects no outcome.
+    fn is_slow(&self, _requests: Inputs<'_, '_>, _timers: Inputs<'_, '_>, _store: &Store) -> bool {
         false
     }
 
@@ -104,6 +110,9 @@ pub trait StateMachine: Debug + Send + Sync {
     }
 }
 
+/// The bodies of requests, or the names of timers.
+pub type Inputs<'i, 'a> = &'i mut dyn Iterator<Item = &'a [u8]>;
+
 /// A running state machine. No instance outlives its block, so all lasting state must be in the store.
 ///
 /// Each call is atomic. If it returns a [`Failure`], its writes, events and timers are discarded.
@@ -123,7 +132,7 @@ pub trait Instance {
     /// Handles a timer that is due. The timer is no longer set.
     ///
     /// # Errors
-    /// The handler failed. The timer fires again after [`TIMER_RETRY_MS`](crate::TIMER_RETRY_MS).
+    /// The handler failed. The timer fires again after [`TIMER_RETRY_MS`](crate::TIMER_RETRY_MS) or later.
     fn on_timer(&mut self, _context: &Context, _name: &[u8], _transaction: &mut Transaction) -> Result<(), Failure> {
         Ok(())
     }
@@ -144,6 +153,11 @@ pub trait Instance {
     fn steps(&self) -> u64 {
         0
     }
+
+    /// Returns a feature level at which a call that has failed might succeed. The leader raises the level if it can.
+    fn wanted_level(&self) -> FeatureLevel {
+        FeatureLevel::BASE
+    }
 }
 
 /// The information that a state machine gets about a call. It is the same on every replica.
@@ -160,6 +174,8 @@ pub struct Context {
     pub clock: u64,
     /// The version of the code, which counts activations. It is 0 for a built-in machine.
     pub version: u64,
+    /// The service's feature level.
+    pub level: FeatureLevel,
     /// A value that differs for each block. It is zero for a query.
     pub block_seed: Digest,
 }

@@ -15,6 +15,7 @@ use crate::ingress::Ingress;
 use crate::ingress::access::Access;
 use crate::ingress::call::{Call, CallError};
 use crate::ingress::watch::{Batch, Watch, WatchError};
+use crate::net::budget::Account;
 
 /// The executor of requests that have no session.
 #[derive(Clone)]
@@ -41,6 +42,7 @@ impl Backend {
     pub(crate) async fn watch(
         &self,
         access: &Access,
+        account: &Account,
         after: Option<u64>,
         prefix: String,
     ) -> Result<BoxStream<'static, Result<Batch, WatchError>>, WatchError> {
@@ -48,7 +50,9 @@ impl Backend {
             return Err(WatchError::InvalidPrefix);
         }
         match self {
-            Backend::Replica(ingress) => Ok(Watch::start(ingress, access, after, prefix).await?.into_stream().boxed()),
+            Backend::Replica(ingress) => {
+                Ok(Watch::start(ingress, access, account, after, prefix).await?.into_stream().boxed())
+            }
             Backend::Gateway(gateway) => Box::pin(gateway.watch(after, prefix)).await,
         }
     }
@@ -58,6 +62,7 @@ impl Backend {
 pub(crate) struct Context<'a> {
     pub backend: &'a Backend,
     pub access: &'a Access,
+    pub account: &'a Account,
     pub timeout: Duration,
     pub request_id: Option<&'a str>,
 }
@@ -66,18 +71,18 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     /// Answers a linearizable query.
     pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
-        let Context { backend, access, timeout, request_id } = *self;
+        let Context { backend, access, account, timeout, request_id } = *self;
         match backend {
-            Backend::Replica(ingress) => Call { ingress, access, timeout, request_id }.read(body).await,
+            Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.read(body).await,
             Backend::Gateway(gateway) => Box::pin(gateway.read(body, timeout)).await,
         }
     }
 
     /// Executes a request, at most once for the idempotency key if there is one.
     pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
-        let Context { backend, access, timeout, request_id } = *self;
+        let Context { backend, access, account, timeout, request_id } = *self;
         match backend {
-            Backend::Replica(ingress) => Call { ingress, access, timeout, request_id }.write(key, body).await,
+            Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.write(key, body).await,
             Backend::Gateway(gateway) => Box::pin(gateway.write(key, body, timeout)).await,
         }
     }

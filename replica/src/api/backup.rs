@@ -20,7 +20,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::ingress::Ingress;
-use crate::net::budget::Exhausted;
+use crate::net::budget::{Exhausted, Pool};
 use crate::net::framing;
 use crate::runtime::core::CoreStopped;
 use crate::runtime::process::{Running, Stage};
@@ -86,7 +86,7 @@ pub(super) async fn turn_to_read<'a>(
 ) -> Result<SemaphorePermit<'a>, Status> {
     hold_blocks(running, metadata)?;
     let turn = ingress.block_reads.acquire().await.expect("the semaphore is never closed");
-    if ingress.response_budget.is_half_used() { Err(Exhausted.into()) } else { Ok(turn) }
+    if ingress.budget.is_short(Pool::Responses) { Err(Exhausted.into()) } else { Ok(turn) }
 }
 
 /// Passes on the [`HOLD_BLOCKS`] of an authorized call.

@@ -39,7 +39,7 @@ async fn page(ingress: &Ingress, etcd: &EtcdApi) -> String {
     let (metrics, connections) = (&ingress.process.metrics, ingress.connections.status());
     metrics.client_connections.set(signed(connections.open));
     metrics.client_connections_limit.set(signed(connections.limit));
-    metrics.client_memory.set(signed((ingress.request_budget.used() + ingress.response_budget.used()) as u64));
+    metrics.client_memory.set(signed(ingress.budget.total_used() as u64));
     metrics.usage.observe_warnings(&crate::api::warnings::current(ingress));
     metrics.page()
 }

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::backup;
 use crate::ingress::access::Access;
 use crate::ingress::{Ingress, frames};
-use crate::net::budget::Account;
+use crate::net::budget::{Account, Pool};
 use crate::net::framing;
 use crate::net::messages::Messages;
 use crate::runtime::peers::{self, ByzantinePeers};
@@ -67,7 +67,7 @@ impl v1::byzantine_server::Byzantine for ByzantineService {
         let history = self.running()?.1.history();
         let changes = history.changes_from(Epoch::new(request.get_ref().epoch));
         // The charge for the call covers one change.
-        let count = if self.ingress.response_budget.is_half_used() { 1 } else { EPOCHS_MAX };
+        let count = if self.ingress.budget.is_short(Pool::Responses) { 1 } else { EPOCHS_MAX };
         Ok(Response::new(v1::GetEpochsResponse { changes: changes.iter().take(count).map(Encoding::encode).collect() }))
     }
 

@@ -7,6 +7,7 @@ use lockstep_machine::{MachineKind, TIMERS_MAX, Tables};
 use lockstep_wire::{Warning, WarningKind};
 
 use crate::ingress::Ingress;
+use crate::net::budget::Pool;
 
 /// The use of a limit from which it is near.
 const NEAR_PERCENT: u64 = 90;
@@ -27,15 +28,17 @@ const SKEW_MS: u64 = 1_000;
 /// Returns the current warnings of this replica.
 pub(crate) fn current(ingress: &Ingress) -> Vec<Warning> {
     let connections = ingress.connections.status();
-    let watchers_max = u64::from(ingress.process.args.max_watchers);
+    let watchers_max = ingress.limits.event_streams as u64;
     let watchers = watchers_max.saturating_sub(ingress.watchers.available_permits() as u64);
-    let (limits, watch_bytes) = (&ingress.limits, ingress.limits.watch_bytes());
-    // Each budget keeps a reserve, and refuses its largest items at about these sizes.
-    let budgets = [
-        ("requests", ingress.request_budget.used(), limits.request_bytes / 10 * 7),
-        ("unread responses", ingress.response_budget.used(), limits.response_bytes / 8 * 7),
-        ("etcd's watches", watch_bytes.saturating_sub(ingress.watch_bytes.available_permits()), watch_bytes / 100 * 93),
+    // Each pool keeps a reserve, and one connection gets at most about three quarters of it.
+    let pools = [
+        ("unread input", Pool::Buffers),
+        ("open calls", Pool::Calls),
+        ("requests", Pool::Messages),
+        ("unread responses", Pool::Responses),
+        ("watches", Pool::Watches),
     ];
+    let budgets = pools.map(|(what, pool)| (what, ingress.budget.used(pool), ingress.limits.bytes(pool) / 4 * 3));
     let mut found = vec![
         count(WarningKind::Connections, "client connections", connections.open, connections.limit),
         count(WarningKind::Watchers, "event streams", watchers, watchers_max),
@@ -66,7 +69,7 @@ fn count(kind: WarningKind, what: &str, used: u64, limit: u64) -> Option<Warning
 }
 
 /// Describes the fullest budget, given the name, the use and the usable size of each.
-fn client_memory(budgets: [(&str, usize, usize); 3]) -> Option<Warning> {
+fn client_memory<const N: usize>(budgets: [(&str, usize, usize); N]) -> Option<Warning> {
     let shares = budgets.map(|(what, used, usable)| (used as u64 * 100 / usable.max(1) as u64, what));
     let (percent, what) = shares.into_iter().max().filter(|(percent, _)| *percent >= CLIENT_MEMORY_NEAR_PERCENT)?;
     let message = format!("{}% of the memory for {what} is in use", percent.min(100));

@@ -114,14 +114,19 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_ELECTION_MS", value_name = "MS", default_value_t = 500)]
     pub election_ms: u64,
 
-    /// Maximum number of client connections. A low limit on memory or open files reduces it. Further connections can
-    /// only make admin calls and health checks
-    #[arg(long, env = "LOCKSTEP_MAX_CONNECTIONS", value_name = "COUNT", default_value_t = 1024)]
-    pub max_connections: usize,
+    /// Maximum number of client connections. A low limit on open files reduces it. Further connections can only make
+    /// admin calls and health checks [default: by the memory limit; 10240 with 2 GiB]
+    #[arg(long, env = "LOCKSTEP_MAX_CONNECTIONS", value_name = "COUNT")]
+    pub max_connections: Option<usize>,
 
-    /// Maximum number of concurrent calls and streams per connection; further ones wait
-    #[arg(long, env = "LOCKSTEP_MAX_STREAMS", value_name = "COUNT", default_value_t = 256)]
-    pub max_streams: u32,
+    /// Memory for the calls, requests, responses and watches of all clients; at most half of the memory limit
+    /// [default: a third of the memory limit, at most 2 GiB]
+    #[arg(long, env = "LOCKSTEP_CLIENT_MEMORY_BYTES", value_name = "BYTES")]
+    pub client_memory_bytes: Option<usize>,
+
+    /// Maximum number of concurrent calls and streams per connection; further ones wait [default: by the client memory]
+    #[arg(long, env = "LOCKSTEP_MAX_STREAMS", value_name = "COUNT")]
+    pub max_streams: Option<u32>,
 
     /// Maximum number of requests in flight per client stream; at the limit, the replica stops reading the stream
     #[arg(
@@ -137,9 +142,9 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_AWAIT_RESTORE")]
     pub await_restore: bool,
 
-    /// Maximum number of event streams; further ones are refused
-    #[arg(long, env = "LOCKSTEP_MAX_WATCHERS", value_name = "COUNT", default_value_t = 512)]
-    pub max_watchers: u16,
+    /// Maximum number of event streams; further ones are refused [default: by the client memory]
+    #[arg(long, env = "LOCKSTEP_MAX_WATCHERS", value_name = "COUNT")]
+    pub max_watchers: Option<u16>,
 
     /// Maximum bytes of requests queued for processing; at the limit, the replica stops reading requests. A low memory
     /// limit reduces it
@@ -239,10 +244,11 @@ impl Default for Args {
             log_format: LogFormat::Text,
             heartbeat_ms: 50,
             election_ms: 500,
-            max_connections: 1024,
-            max_streams: 256,
+            max_connections: None,
+            client_memory_bytes: None,
+            max_streams: None,
             await_restore: false,
-            max_watchers: 512,
+            max_watchers: None,
             max_stream_requests: limits::STREAM_REQUESTS_MAX,
             max_queued_bytes: 64 << 20,
             segment_bytes: 64 << 20,
@@ -293,7 +299,7 @@ impl Args {
         if !(8 << 20..=1 << 30).contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(4096) {
             return invalid("--segment-bytes", "must be a multiple of 4096 between 8 MiB and 1 GiB".to_owned());
         }
-        if self.max_connections == 0 || self.max_streams == 0 {
+        if self.max_connections == Some(0) || self.max_streams == Some(0) {
             return invalid("--max-connections and --max-streams", "must be at least 1".to_owned());
         }
         if self.max_stream_requests < STREAM_REQUESTS_MIN {

@@ -44,6 +44,6 @@ impl<'a> Admin<'a> {
     /// Commits a command. It is resent if the leader changes, so it must be safe to repeat.
     pub async fn commit(self, command: &Command, timeout: Duration) -> Result<Outcome, Status> {
         self.0.for_admin()?;
-        self.0.submit(Operation::Command(command.encode()), timeout, None).await.map_err(status)
+        self.0.submit(&self.0.account, Operation::Command(command.encode()), timeout, None).await.map_err(status)
     }
 }

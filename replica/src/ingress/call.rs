@@ -14,6 +14,7 @@ use tonic::Status;
 use crate::ingress::access::{Access, Denial, Screen, Verdict};
 use crate::ingress::errors::{failure_status, status};
 use crate::ingress::{Ingress, canonical};
+use crate::net::budget::Account;
 use crate::runtime::process::Stage;
 
 /// The number of times that a call retries after [`FailureCode::Busy`].
@@ -21,10 +22,14 @@ const BUSY_RETRIES: u32 = 6;
 /// The pause before the first retry. It doubles each time, because every attempt is written to the log.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
+/// The detail of a failure for lack of space for a new key.
+const KEYS_FULL: &str = "the table of idempotency keys is full; it grows with the memory limit and the volume";
+
 /// The context of one call.
 pub(crate) struct Call<'a> {
     pub ingress: &'a Ingress,
     pub access: &'a Access,
+    pub account: &'a Account,
     pub timeout: Duration,
     pub request_id: Option<&'a str>,
 }
@@ -68,7 +73,7 @@ impl Call<'_> {
         };
         match self.submit(Operation::Command(command.clone()), self.timeout).await {
             // The box keeps the state of this rare case out of every call's future.
-            Err(error) if error.is_busy() => Box::pin(self.retry_busy(command, started)).await,
+            Err(error) if error.is_busy() => Box::pin(self.retry_busy(command, has_key, started)).await,
             Err(CallError::Unexpected(Outcome::Invalid { reason: Invalid::Malformed })) if has_key => {
                 Err(CallError::KeysUnavailable)
             }
@@ -90,7 +95,7 @@ impl Call<'_> {
             Verdict::Decided(outcome) => return Ok(outcome),
             Verdict::Refused(refusal) => return Err(status(refusal)),
         };
-        let submitted = self.ingress.submit(canonical(operation), self.timeout, self.request_id);
+        let submitted = self.ingress.submit(self.account, canonical(operation), self.timeout, self.request_id);
         match (submitted.await.map_err(status)?, denial) {
             (Outcome::Cancelled, Some(denial)) => Err(denial.into()),
             (outcome, _) => Ok(outcome),
@@ -99,7 +104,7 @@ impl Call<'_> {
 
     /// Resends a command for which its block had no capacity. This is safe: the engine never duplicates a command
     /// without a key, so it has not been executed, and a key makes any repetition safe.
-    async fn retry_busy(&self, command: Bytes, started: Instant) -> Result<Bytes, CallError> {
+    async fn retry_busy(&self, command: Bytes, has_key: bool, started: Instant) -> Result<Bytes, CallError> {
         for retry in 0..BUSY_RETRIES {
             // The attempt needs time too. If it timed out, a definite failure would become an unknown outcome.
             let pause = BUSY_PAUSE * (1 << retry);
@@ -115,7 +120,10 @@ impl Call<'_> {
                 result => return result,
             }
         }
-        Err(CallError::Failed(FailureCode::Busy.into()))
+        let is_full =
+            self.ingress.process.last_status().is_some_and(|status| status.symptoms.tables.keys_percent >= 100);
+        let detail = if has_key && is_full { KEYS_FULL.into() } else { Bytes::new() };
+        Err(CallError::Failed(Failure { code: FailureCode::Busy, detail }))
     }
 
     fn check(&self, body: &[u8]) -> Result<(), CallError> {
@@ -124,7 +132,12 @@ impl Call<'_> {
     }
 
     async fn submit(&self, operation: Operation, timeout: Duration) -> Result<Bytes, CallError> {
-        match self.ingress.submit(operation, timeout, self.request_id).await.map_err(CallError::Refused)? {
+        match self
+            .ingress
+            .submit(self.account, operation, timeout, self.request_id)
+            .await
+            .map_err(CallError::Refused)?
+        {
             Outcome::Replied { reply } => Ok(reply),
             Outcome::Failed { failure } => Err(CallError::Failed(failure)),
             outcome => Err(CallError::Unexpected(outcome)),

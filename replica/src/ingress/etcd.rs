@@ -20,19 +20,18 @@ use lockstep_session::{
     Ticket,
 };
 use lockstep_types::limits::SESSION_WINDOW;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::{sleep_until, timeout};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep_until;
 
-use crate::ingress::Ingress;
 use crate::ingress::access::Authorized;
+use crate::ingress::{Ingress, REQUEST_OVERHEAD};
+use crate::net::budget::{Account, Charge, Pool};
 use crate::runtime::core::{ClientRequest, ReplyTo, Sink};
 
 /// The most sessions of one replica for each kind of write. Further writes queue in the sessions.
 const SESSIONS_MAX: usize = 128;
 /// The bits of a request's id that hold the attempt. The others hold the index of the session.
 const ATTEMPT_BITS: u32 = 56;
-/// The memory of a waiting write, apart from its body.
-const WRITE_OVERHEAD: usize = 512;
 /// The number that distinguishes the writer's responses from those of client streams.
 const SINK_NUMBER: u64 = u64::MAX;
 /// The only replica that the sessions know, which is this one. The engine finds the leader.
@@ -47,26 +46,25 @@ const BACKOFF_MAX: Micros = 50_000;
 pub(crate) struct EtcdRequests {
     ingress: Arc<Ingress>,
     writes: mpsc::UnboundedSender<Write>,
-    /// The bytes of the writes that have no outcome yet. A write outlives a cancelled call.
-    memory: Arc<Semaphore>,
 }
 
 struct Write {
     request: Authorized,
-    timeout: Duration,
+    deadline: Micros,
     caller: Caller,
 }
 
 struct Caller {
     reply: oneshot::Sender<Outcome>,
-    _memory: OwnedSemaphorePermit,
+    /// A write outlives a cancelled call.
+    _charge: Charge,
 }
 
 impl EtcdRequests {
     pub fn start(ingress: &Arc<Ingress>) -> Self {
         let (writes, queue) = mpsc::unbounded_channel();
         let (answers, answered) = mpsc::unbounded_channel();
-        let sink = Sink { number: SINK_NUMBER, answers, response_budget: ingress.response_budget.per_stream() };
+        let sink = Sink { number: SINK_NUMBER, answers, charge: ingress.account.empty_charge(Pool::Pending) };
         let driver = Driver {
             ingress: Arc::clone(ingress),
             sink: Arc::new(sink),
@@ -78,39 +76,34 @@ impl EtcdRequests {
             outgoing_bytes: 0,
         };
         tokio::spawn(driver.run(queue, answered));
-        EtcdRequests {
-            ingress: Arc::clone(ingress),
-            writes,
-            memory: Arc::new(Semaphore::new(ingress.limits.pending_bytes / 2)),
-        }
+        EtcdRequests { ingress: Arc::clone(ingress), writes }
     }
 
     /// Answers a small linearizable read.
     pub async fn read(
         &self,
+        account: &Account,
         request: Authorized,
         within: Duration,
     ) -> Result<lockstep_types::Outcome, lockstep_wire::Refusal> {
         self.ingress.check_accepting(None)?;
-        self.ingress.submit(engine::Operation::Read(request.body), within, None).await
+        self.ingress.submit(account, engine::Operation::Read(request.body), within, None).await
     }
 
     /// Executes a request at most once. After an error, it has not been submitted.
-    pub async fn write(&self, request: Authorized, within: Duration) -> Result<Outcome, lockstep_wire::Refusal> {
+    pub async fn write(
+        &self,
+        account: &Account,
+        request: Authorized,
+        within: Duration,
+    ) -> Result<Outcome, lockstep_wire::Refusal> {
         self.ingress.check_accepting(None)?;
-        self.enqueue(request, within).await.ok_or_else(|| self.ingress.explain(engine::Refusal::Overloaded))
-    }
-
-    /// Returns `None` if other writes hold all memory.
-    async fn enqueue(&self, request: Authorized, within: Duration) -> Option<Outcome> {
-        let bytes = u32::try_from(WRITE_OVERHEAD + request.body.len()).ok()?;
-        let _memory = match Arc::clone(&self.memory).try_acquire_many_owned(bytes) {
-            Ok(permit) => permit,
-            Err(_) => Box::pin(timeout(within, Arc::clone(&self.memory).acquire_many_owned(bytes))).await.ok()?.ok()?,
-        };
+        let (bytes, deadline) = (REQUEST_OVERHEAD + request.body.len(), self.ingress.process.clock.after(within));
+        let _charge = self.ingress.wait(account, Pool::Pending, bytes, deadline).await?;
         let (reply, outcome) = oneshot::channel();
-        self.writes.send(Write { request, timeout: within, caller: Caller { reply, _memory } }).ok()?;
-        Some(outcome.await.expect("the task answers every write, and runs while it has a handle"))
+        let write = Write { request, deadline: deadline.as_micros(), caller: Caller { reply, _charge } };
+        self.writes.send(write).map_err(|_| self.ingress.stopping())?;
+        Ok(outcome.await.expect("the task answers every write, and runs while it has a handle"))
     }
 }
 
@@ -175,12 +168,11 @@ impl Driver {
         self.ingress.process.clock.now().as_micros()
     }
 
-    fn submit(&mut self, now: Micros, Write { request, timeout, caller }: Write) {
+    fn submit(&mut self, now: Micros, Write { request, deadline, caller }: Write) {
         let (index, body) = (self.choose_session(now, request.may_free_space), request.body);
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         self.callers.insert(ticket, caller);
-        let deadline = now.saturating_add(timeout.as_micros().try_into().unwrap_or(Micros::MAX));
         self.step(now, index, Input::Submit { ticket, body, deadline });
     }
 

@@ -48,11 +48,7 @@ pub(crate) fn serve(
     let slots = Arc::new(Slots::new(ingress.process.args.max_stream_requests, account));
     let open = OpenStream::new(&ingress.process.metrics.client_streams);
     let reader = Reader {
-        sink: Arc::new(FrameSink {
-            answers: sender,
-            response_budget: ingress.response_budget.per_stream(),
-            accepts_quorum,
-        }),
+        sink: Arc::new(FrameSink { answers: sender, account: account.clone(), accepts_quorum }),
         ingress,
         account: account.clone(),
         slots: Arc::clone(&slots),

@@ -36,6 +36,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lockstep_consensus::Moment;
 use lockstep_engine::{Answer, Operation, SessionState};
 use lockstep_machine::MachineView;
 use lockstep_types::{Height, Outcome, ServiceId, SessionId};
@@ -46,14 +47,18 @@ use tonic::Status;
 
 use crate::ingress::token::AdminToken;
 use crate::metrics::QueuedBytes;
-use crate::net::budget::Budget;
+use crate::net::budget::{Account, Budget, Charge, Exhausted, Pool};
 use crate::net::client_limits::ClientLimits;
 use crate::net::connection_limit::ConnectionLimit;
-use crate::runtime::core::{ClientQueue, ClientRequest, ReplyTo, ResponseBudget};
+use crate::runtime::core::{CallSink, ClientQueue, ClientRequest, ReplyTo};
 use crate::runtime::process::{Process, Running, Stage};
 
 /// The bytes that a request is charged in addition to its body.
-const REQUEST_OVERHEAD: usize = 128;
+const REQUEST_OVERHEAD: usize = 512;
+/// The time for which a client may read and answer nothing, as in etcd.
+const SILENCE_MAX: Duration = Duration::from_secs(7200);
+/// The same while other clients need its connection or its memory.
+const CONTESTED_SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The id of a session that cannot exist, because no block has the height 0.
 const PLACEHOLDER_SESSION: SessionId = SessionId { height: Height::ZERO, index: 0 };
@@ -67,49 +72,52 @@ pub(crate) struct Ingress {
     /// The clients' share of memory and file descriptors.
     pub limits: ClientLimits,
     pub connections: ConnectionLimit,
-    /// The budget for open calls and for the requests that they are receiving.
-    pub request_budget: Arc<Budget>,
-    /// The global budget for unread responses.
-    pub response_budget: ResponseBudget,
+    /// The memory of all clients.
+    pub budget: Arc<Budget>,
+    /// The account for this replica's own requests and for admin commands.
+    pub account: Account,
     /// The permit to receive an upload of code. There is only one, because an upload is held in memory.
     pub uploads: Arc<Semaphore>,
     /// The permit to read blocks for a client.
     pub block_reads: Semaphore,
     /// The permits for event streams.
     pub watchers: Arc<Semaphore>,
-    /// The unused bytes for etcd's watches and their streams.
-    pub watch_bytes: Arc<Semaphore>,
     /// Set once no import can hold clients back any more. It saves each request a look at the machine's view.
     is_past_restore: AtomicBool,
 }
 
 impl Ingress {
-    pub fn new(
-        process: Arc<Process>,
-        queue: ClientQueue,
-        token: AdminToken,
-        limits: ClientLimits,
-        response_budget: ResponseBudget,
-    ) -> Self {
+    pub fn new(process: Arc<Process>, queue: ClientQueue, token: AdminToken, limits: ClientLimits) -> Self {
+        let budget = Budget::new(|pool| limits.bytes(pool));
         Ingress {
             connections: ConnectionLimit::new(&limits, process.metrics.client_connections_refused.clone()),
-            request_budget: Arc::new(Budget::new(limits.request_bytes)),
+            account: Account::new(&budget),
             uploads: Arc::new(Semaphore::new(1)),
             block_reads: Semaphore::new(1),
-            watch_bytes: Arc::new(Semaphore::new(limits.watch_bytes())),
-            watchers: Arc::new(Semaphore::new(process.args.max_watchers.into())),
+            watchers: Arc::new(Semaphore::new(limits.event_streams)),
             is_past_restore: AtomicBool::new(false),
             process,
             queue,
             token,
             limits,
-            response_budget,
+            budget,
         }
     }
 
-    /// Returns whether clients hold so much memory that those who waste it should lose it.
-    pub fn is_short_of_client_memory(&self) -> bool {
-        self.request_budget.is_half_used() || self.response_budget.is_half_used()
+    /// Returns whether to close the connection of a client that has not read or answered for some time. A client that is
+    /// merely paused keeps its connection and its watches, unless others need what it holds.
+    pub fn gives_up_on(&self, account: &Account, silence: Duration) -> bool {
+        silence >= SILENCE_MAX
+            || account.is_in_the_way_of(Pool::Responses)
+            || (silence >= CONTESTED_SILENCE_MAX
+                && (self.connections.is_reached()
+                    || account.is_in_the_way()
+                    || account.is_in_the_way_of(Pool::Watches)))
+    }
+
+    /// Counts a call or a connection for which the client port had no memory.
+    pub fn count_overload(&self) {
+        self.process.metrics.observe_refusal(errors::reason_label(Reason::Overloaded));
     }
 
     /// Returns the bytes that wait for the core thread.
@@ -126,7 +134,7 @@ impl Ingress {
     /// Waits until this replica has applied everything that was committed before this call.
     pub async fn barrier(&self, timeout: Duration) -> Result<&Running, Refusal> {
         let running = self.check_running(None)?;
-        self.submit(Operation::Barrier, timeout, None).await.map(|_| running)
+        self.submit(&self.account, Operation::Barrier, timeout, None).await.map(|_| running)
     }
 
     /// Validates a request to `lockstep.v1.Client`, and returns its operation and its timeout.
@@ -175,7 +183,7 @@ impl Ingress {
         if state != SessionState::Unknown {
             return Ok(state);
         }
-        self.submit(Operation::Barrier, timeout, None).await.map_err(|refusal| Refusal {
+        self.submit(&self.account, Operation::Barrier, timeout, None).await.map_err(|refusal| Refusal {
             message: format!("this replica has not caught up with session {session}; retry, or try another replica"),
             never_proposed: true,
             ..refusal
@@ -185,16 +193,32 @@ impl Ingress {
 
     /// Submits an operation to the engine and waits for the answer. `id` is the caller's request id. The outcome of a
     /// successful read is [`Outcome::Replied`].
-    async fn submit(&self, operation: Operation, timeout: Duration, id: Option<&str>) -> Result<Outcome, Refusal> {
-        let stopping = || self.stopping();
-        self.process.running().ok_or_else(stopping)?;
-        let (reply, answer) = oneshot::channel();
-        let bytes = bytes_of(&operation);
+    async fn submit(
+        &self,
+        account: &Account,
+        operation: Operation,
+        timeout: Duration,
+        id: Option<&str>,
+    ) -> Result<Outcome, Refusal> {
         let deadline = self.process.clock.after(timeout);
-        let id = id.map(|id| Box::new(id.into()));
-        let request = ClientRequest { operation, deadline, reply: ReplyTo::Call { reply, id } };
-        self.queue.requests(vec![request], bytes).await.map_err(|_| stopping())?;
-        match answer.await {
+        self.process.running().ok_or_else(|| self.stopping())?;
+        let (bytes, mut reserved) = (bytes_of(&operation), None);
+        let answer = loop {
+            let charge = self.wait(account, Pool::Pending, bytes, deadline).await?;
+            let ((reply, answer), room) = (oneshot::channel(), reserved.as_ref().map_or(0, Charge::bytes));
+            let reply = ReplyTo::Call(Box::new(CallSink { reply, id: id.map(Into::into), charge, room }));
+            let request = ClientRequest { operation: operation.clone(), deadline, reply };
+            self.queue.requests(vec![request], bytes).await.map_err(|_| self.stopping())?;
+            let needed = match answer.await {
+                Ok(Ok(answer)) => break Ok(answer),
+                Ok(Err(needed)) => needed,
+                Err(stopped) => break Err(stopped),
+            };
+            // The reply to a read did not fit, so the read is repeated when it is its turn.
+            drop(reserved.take());
+            reserved = Some(self.wait(account, Pool::Responses, needed, deadline).await?);
+        };
+        match answer {
             Ok(Answer::Outcome(outcome)) => Ok(outcome),
             Ok(Answer::Read(reply)) => Ok(Outcome::Replied { reply }),
             Ok(Answer::Refused(refusal)) => Err(self.explain(refusal)),
@@ -206,6 +230,18 @@ impl Ingress {
                 leader: None,
             }),
         }
+    }
+
+    /// Waits for memory until a request's deadline.
+    async fn wait(&self, account: &Account, pool: Pool, bytes: usize, deadline: Moment) -> Result<Charge, Refusal> {
+        if let Ok(charge) = account.admit(pool, bytes) {
+            return Ok(charge);
+        }
+        let within = Duration::from_micros(deadline.since(self.process.clock.now()));
+        account
+            .wait_within(pool, bytes, within)
+            .await
+            .map_err(|_| self.refuse(Reason::Overloaded, Exhausted::MESSAGE.to_owned()))
     }
 
     fn stopping(&self) -> Refusal {

@@ -7,8 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use crate::net::budget::{Account, Charge, Exhausted};
-use crate::runtime::core::SMALL_REPLY_BYTES;
+use crate::net::budget::{Account, Charge, Exhausted, Pool, SMALL_REPLY_BYTES};
 
 /// The charge for one slot.
 const SLOT_BYTES: usize = SMALL_REPLY_BYTES + 256;
@@ -22,7 +21,7 @@ pub(super) struct Slots {
 
 impl Slots {
     pub fn new(limit: usize, account: &Account) -> Self {
-        Slots { limit, charge: Mutex::new(account.empty_charge()), released: Notify::new() }
+        Slots { limit, charge: Mutex::new(account.empty_charge(Pool::Calls)), released: Notify::new() }
     }
 
     /// Takes up to `wanted` slots and returns their number. After 0, the caller must wait for [`Self::released`].
@@ -33,10 +32,10 @@ impl Slots {
         let mut charge = self.lock();
         let used = charge.bytes() / SLOT_BYTES;
         let mut count = wanted.min(self.limit - used);
-        while count > 0 && charge.resize((used + count) * SLOT_BYTES).is_err() {
+        while count > 0 && charge.resize_in_turn((used + count) * SLOT_BYTES).is_err() {
             count /= 2;
         }
-        if used + count == 0 { Err(Exhausted) } else { Ok(count) }
+        if used + count == 0 { charge.raise_to(SLOT_BYTES).map(|()| 1) } else { Ok(count) }
     }
 
     /// Takes `count` slots or none, and returns which. After false, the caller must wait for [`Self::released`].
@@ -71,20 +70,18 @@ impl Slots {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::net::budget::Budget;
 
     #[test]
     fn slots_are_limited_by_number_and_by_memory() {
-        let slots = Slots::new(10, &Account::new(&Arc::new(Budget::new(1 << 20))));
+        let slots = Slots::new(10, &Account::new(&Budget::new(|_| 1 << 20)));
         assert_eq!([slots.take(8), slots.take(8), slots.take(1)], [Ok(8), Ok(2), Ok(0)]);
         slots.release(3);
         assert_eq!(slots.take(8), Ok(3));
 
-        let account = Account::new(&Arc::new(Budget::new(0)));
+        let account = Account::new(&Budget::new(|_| 0));
         let (first, second) = (Slots::new(1024, &account), Slots::new(1024, &account));
-        assert_eq!([first.take(25), first.take(1), second.take(1)], [Ok(25), Ok(0), Err(Exhausted)]);
+        assert_eq!([first.take(22), first.take(1), second.take(1)], [Ok(22), Ok(0), Err(Exhausted)]);
     }
 }

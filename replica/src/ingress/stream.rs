@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use lockstep_consensus::Moment;
 use lockstep_engine::Answer;
 use lockstep_types::{Failure, Outcome};
 use lockstep_wire::{Operation, convert, limits, v1};
@@ -18,7 +19,7 @@ use crate::ingress::access::{Access, Cancellations, Screen, Verdict};
 use crate::ingress::failures::AcceptsFailures;
 use crate::ingress::slots::Slots;
 use crate::ingress::{self, Ingress, Unprepared, unsigned};
-use crate::net::budget::Account;
+use crate::net::budget::{Account, Pool};
 use crate::net::framing::Responses;
 use crate::net::messages::{Message, Messages};
 use crate::runtime::core::{ClientRequest, CoreStopped, ReplyTo, Sink};
@@ -44,7 +45,9 @@ pub(crate) fn serve(
     let cancellations = screen.is_some().then(Cancellations::default);
     let reader = Reader {
         ingress: Arc::clone(&ingress),
-        sink: Arc::new(Sink { number, answers, response_budget: ingress.response_budget.per_stream() }),
+        number,
+        answers,
+        account: account.clone(),
         refusals,
         slots: Arc::clone(&slots),
         screen: screen.zip(cancellations.clone()),
@@ -83,7 +86,9 @@ impl Drop for OpenStream {
 /// The request half of a stream.
 struct Reader {
     ingress: Arc<Ingress>,
-    sink: Arc<Sink>,
+    number: u64,
+    answers: mpsc::UnboundedSender<Vec<(u64, Answer)>>,
+    account: Account,
     /// Responses to requests that never reach the engine.
     refusals: mpsc::UnboundedSender<v1::Response>,
     slots: Arc<Slots>,
@@ -100,7 +105,7 @@ impl Reader {
         loop {
             let frame = tokio::select! {
                 frame = requests.next() => frame,
-                () = self.sink.answers.closed() => return,
+                () = self.answers.closed() => return,
                 () = &mut draining => {
                     let _ = end.send(CoreStopped.into());
                     return;
@@ -141,7 +146,7 @@ impl Reader {
                 if free == 0 {
                     // Submit first, because the responses that free slots may belong to this frame.
                     self.submit(&mut requests, &mut bytes).await?;
-                    message.charge.resize(decoded_bytes)?;
+                    message.charge.raise_to(decoded_bytes)?;
                     self.wait_for_slots().await?;
                 }
             }
@@ -156,8 +161,7 @@ impl Reader {
                     let Some(operation) = self.screen(id, operation).await.map(ingress::canonical) else { continue };
                     bytes += ingress::bytes_of(&operation);
                     let deadline = self.ingress.process.clock.after(timeout);
-                    let reply = ReplyTo::Stream { sink: Arc::clone(&self.sink), id };
-                    requests.push(ClientRequest { operation, deadline, reply });
+                    requests.push((id, operation, deadline));
                 }
                 Err(Unprepared::Refused(refusal)) => self.answer(id, lockstep_wire::Answer::Refused(refusal)),
                 Err(Unprepared::Invalid(error)) => {
@@ -190,7 +194,7 @@ impl Reader {
     async fn wait_for_slots(&self) -> Result<(), Status> {
         tokio::select! {
             () = self.slots.released() => Ok(()),
-            () = self.sink.answers.closed() => Err(Status::cancelled("the client disconnected")),
+            () = self.answers.closed() => Err(Status::cancelled("the client disconnected")),
         }
     }
 
@@ -199,12 +203,23 @@ impl Reader {
         let _ = self.refusals.send(convert::response(id, answer));
     }
 
-    async fn submit(&self, requests: &mut Vec<ClientRequest>, bytes: &mut usize) -> Result<(), Status> {
+    async fn submit(
+        &self,
+        requests: &mut Vec<(u64, lockstep_engine::Operation, Moment)>,
+        bytes: &mut usize,
+    ) -> Result<(), Status> {
         if requests.is_empty() {
             return Ok(());
         }
         let (requests, bytes) = (std::mem::take(requests), std::mem::take(bytes));
-        self.ingress.queue.requests(requests, bytes).await.map_err(Status::from)
+        let charge = self.account.wait(Pool::Pending, bytes).await?;
+        let sink = Arc::new(Sink { number: self.number, answers: self.answers.clone(), charge });
+        let address = |(id, operation, deadline)| ClientRequest {
+            operation,
+            deadline,
+            reply: ReplyTo::Stream { sink: Arc::clone(&sink), id },
+        };
+        self.ingress.queue.requests(requests.into_iter().map(address).collect(), bytes).await.map_err(Status::from)
     }
 }
 

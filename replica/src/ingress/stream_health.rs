@@ -47,7 +47,6 @@ impl StreamHealth {
             (status.leader.is_none() && !self.ignores_leader, Self::NO_LEADER),
             (status.stall.is_some(), "cannot execute the state machine's code"),
             (core_idle >= OUTAGE_MAX, "has an unresponsive core thread"),
-            (ingress.response_budget.is_half_used(), "holds too many responses that clients have not read"),
         ];
         let Some((_, reason)) = outages.into_iter().find(|(applies, _)| *applies) else {
             self.outage_since = None;

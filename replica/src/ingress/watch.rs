@@ -4,6 +4,7 @@
 //! falls behind, and learns if the history has dropped its next event. Events have the same sequence numbers on every
 //! replica, so the cursor is also the token with which a client resumes elsewhere.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use tokio::time::{Instant, sleep};
 use crate::ingress::access::Access;
 use crate::ingress::stream_health::StreamHealth;
 use crate::ingress::{self, Ingress};
+use crate::net::budget::{Account, Charge, Exhausted, Pool};
+use crate::net::client_limits::WATCH_STREAM_BYTES;
 use crate::runtime::core::CoreHandle;
 use crate::runtime::process::Stage;
 
@@ -63,6 +66,12 @@ pub(crate) enum WatchError {
     Denied(lockstep_types::Failure),
 }
 
+impl From<Exhausted> for WatchError {
+    fn from(Exhausted: Exhausted) -> Self {
+        WatchError::Unavailable("holds too many responses that clients have not read")
+    }
+}
+
 /// One client's stream of events.
 pub(crate) struct Watch {
     ingress: Arc<Ingress>,
@@ -72,6 +81,7 @@ pub(crate) struct Watch {
     /// The last event that was examined.
     position: u64,
     health: StreamHealth,
+    charge: Charge,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -80,6 +90,7 @@ impl Watch {
     pub async fn start(
         ingress: &Arc<Ingress>,
         access: &Access,
+        account: &Account,
         after: Option<u64>,
         prefix: String,
     ) -> Result<Watch, WatchError> {
@@ -89,9 +100,11 @@ impl Watch {
         }
         let core = ingress.check_accepting(None).map_err(WatchError::Refused)?.core.clone();
         let _permit = Arc::clone(&ingress.watchers).try_acquire_owned().map_err(|_| WatchError::TooManyWatchers)?;
+        let charge = account.admit(Pool::Watches, WATCH_STREAM_BYTES).map_err(|_| WatchError::TooManyWatchers)?;
         ingress.process.metrics.machine.watchers.inc();
         let (ingress, views) = (Arc::clone(ingress), core.views.clone());
-        let mut watch = Watch { ingress, core, views, prefix, position: 0, health: StreamHealth::default(), _permit };
+        let mut watch =
+            Watch { ingress, core, views, prefix, position: 0, health: StreamHealth::default(), charge, _permit };
         watch.check_health()?;
 
         // The token may come from a replica that is ahead of this one, so only a barrier can show that it is wrong.
@@ -127,7 +140,9 @@ impl Watch {
             tokio::task::yield_now().await;
             let is_healthy = self.check_health()?;
             let examined = self.position;
-            let events = self.advance()?;
+            let (account, views, prefix) = (self.charge.account(), &mut self.views, &self.prefix);
+            let Batch { events, position } = account.read_in_turn(|| ready(read(views, examined, prefix))).await?;
+            self.position = position;
             let interval = if self.position == reported { KEEP_ALIVE_INTERVAL } else { PROGRESS_INTERVAL };
             if !events.is_empty() || (is_healthy && since.elapsed() >= interval) {
                 return Ok(Batch { events, position: self.position });
@@ -143,19 +158,6 @@ impl Watch {
         }
     }
 
-    /// Moves the cursor over the next events and returns those that match.
-    fn advance(&mut self) -> Result<Vec<MachineEvent>, WatchError> {
-        // Do not hold the channel's lock while reading, because the core thread needs it.
-        let view = self.views.borrow_and_update().clone();
-        // Events that clients leave unread must not use up the budget for replies.
-        let Some(view) = view.filter(|_| !self.ingress.response_budget.is_half_used()) else { return Ok(Vec::new()) };
-        let (after, compacted) = (self.position, view.status().compacted_event);
-        let history = view.events_after(after).ok_or(WatchError::Compacted { after, compacted })?;
-        let Batch { events, position } = take_batch(history, after, &self.prefix);
-        self.position = position;
-        Ok(events)
-    }
-
     /// Returns whether this replica can deliver new events, or an error if the client should go elsewhere.
     fn check_health(&mut self) -> Result<bool, WatchError> {
         self.health.check(&self.ingress, &self.core).map_err(WatchError::Unavailable)
@@ -166,6 +168,21 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.ingress.process.metrics.machine.watchers.dec();
     }
+}
+
+/// Returns the batch after a position in the newest view, and its size.
+fn read(
+    views: &mut watch::Receiver<Option<MachineView>>,
+    after: u64,
+    prefix: &str,
+) -> Result<(Batch, usize), WatchError> {
+    // Do not hold the channel's lock while reading, because the core thread needs it.
+    let view = views.borrow_and_update().clone();
+    let Some(view) = view else { return Ok((Batch { events: Vec::new(), position: after }, 0)) };
+    let compacted = view.status().compacted_event;
+    let batch = take_batch(view.events_after(after).ok_or(WatchError::Compacted { after, compacted })?, after, prefix);
+    let bytes = batch.events.iter().map(|event| event.topic.len() + event.payload.len()).sum();
+    Ok((batch, bytes))
 }
 
 /// Takes a bounded batch from the events that follow `position`.

@@ -7,17 +7,21 @@ use lockstep_wire::ConnectionLimitSource;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::args::Args;
+use crate::net::budget::Pool;
 
-/// The largest budget for open calls and for the requests that they are receiving.
-const REQUEST_BYTES_MAX: usize = 128 << 20;
-/// The largest budget for requests that wait for their result.
-const PENDING_BYTES_MAX: usize = 64 << 20;
-/// The largest budget for responses that clients have not read.
-const RESPONSE_BYTES_MAX: usize = 128 << 20;
-/// The memory of a connection outside these budgets: its buffers, and the allowance of its account.
-const CONNECTION_BYTES: usize = 64 << 10;
-/// The further memory of a connection with TLS: its keys, its certificates and four buffers of about one record each.
-const TLS_BYTES: usize = 64 << 10;
+/// The largest default for the memory of all pools.
+const CLIENT_BYTES_MAX: usize = 2 << 30;
+/// The largest pool for requests that the engine holds. More would only lengthen the queue before the log.
+const PENDING_BYTES_MAX: usize = 32 << 20;
+/// The memory of a stream of watches or events, including that of its call.
+pub(crate) const WATCH_STREAM_BYTES: usize = 12 << 10;
+/// The streams that a connection may have beyond the watches for which there is memory.
+const SPARE_STREAMS: usize = 256;
+/// Up to this memory limit, a replica allows two connections for each MiB. Its fixed costs are covered then, and it
+/// allows six for each further MiB.
+const SMALL_MIB: usize = 512;
+/// The largest default for the number of client connections.
+const CONNECTIONS_MAX: usize = 65_536;
 
 /// The connections beyond the client limit, for admin calls and health checks.
 const SPARE_CONNECTIONS: usize = 64;
@@ -31,10 +35,12 @@ const USUAL_FILES: usize = 1024;
 /// The limits on the memory and the connections of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClientLimits {
-    pub request_bytes: usize,
+    /// The memory that the pools divide.
+    client_bytes: usize,
     pub queued_bytes: usize,
-    pub pending_bytes: usize,
-    pub response_bytes: usize,
+    /// The calls and streams of one connection.
+    pub streams: u32,
+    pub event_streams: usize,
     pub client_connections: usize,
     /// What determines `client_connections`.
     pub limit_source: ConnectionLimitSource,
@@ -44,13 +50,17 @@ pub(crate) struct ClientLimits {
 }
 
 impl ClientLimits {
-    /// Returns the memory for etcd's watches and their streams.
-    pub fn watch_bytes(&self) -> usize {
-        self.request_bytes / 2
+    /// Returns the size of a pool.
+    pub fn bytes(&self, pool: Pool) -> usize {
+        pool_bytes(self.client_bytes, pool)
     }
 
-    /// Divides a limit of `memory` bytes and a limit of `files` descriptors. Clients get less than a third of the
-    /// memory, unless that is too little for one request of the largest size.
+    /// Returns the size limit of a response that must be in memory all at once.
+    pub fn response_bytes_max(&self) -> usize {
+        self.bytes(Pool::Responses) / 4 * 3
+    }
+
+    /// Divides a limit of `memory` bytes and a limit of `files` descriptors.
     pub fn divide(args: &Args, memory: Option<u64>, files: usize) -> Self {
         let memory = memory.map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let scaled = |connections: usize| (connections * files.min(USUAL_FILES) / USUAL_FILES).max(1);
@@ -58,24 +68,37 @@ impl ClientLimits {
             [SPARE_CONNECTIONS, PEER_CONNECTIONS, METRICS_CONNECTIONS].map(scaled);
         // A quarter is for log segments, snapshot files, outgoing connections and the compiler's pipes.
         let files_left = (files - files / 4).saturating_sub(others.iter().sum());
-        let connection_bytes = CONNECTION_BYTES + if args.tls_dir.is_some() { TLS_BYTES } else { 0 };
-        let limits = [
-            (args.max_connections, ConnectionLimitSource::MaxConnections),
-            (files_left, ConnectionLimitSource::OpenFiles),
-            (memory / 8 / connection_bytes, ConnectionLimitSource::Memory),
-        ];
-        let (connections, limit_source) = limits.into_iter().min_by_key(|(limit, _)| *limit).unwrap_or_default();
+        let (files_left, mib) = ((files_left, ConnectionLimitSource::OpenFiles), memory >> 20);
+        let for_memory = (2 * mib + 4 * mib.saturating_sub(SMALL_MIB)) / if args.tls_dir.is_some() { 2 } else { 1 };
+        let wanted = match args.max_connections {
+            None if for_memory < CONNECTIONS_MAX => (for_memory, ConnectionLimitSource::Memory),
+            set => (set.unwrap_or(CONNECTIONS_MAX), ConnectionLimitSource::MaxConnections),
+        };
+        let (connections, limit_source) = std::cmp::min_by_key(wanted, files_left, |(limit, _)| *limit);
+        let client_bytes = args.client_memory_bytes.unwrap_or(CLIENT_BYTES_MAX.min(memory / 3)).min(memory / 2);
+        // A client waits without an error for a free stream, so its watches must not be able to take them all.
+        let watch_streams = pool_bytes(client_bytes, Pool::Watches) / WATCH_STREAM_BYTES;
         ClientLimits {
-            request_bytes: (memory / 16).clamp(16 << 20, REQUEST_BYTES_MAX),
+            client_bytes,
             queued_bytes: (memory / 64).max(2 << 20).min(args.max_queued_bytes),
-            pending_bytes: (memory / 32).clamp(4 << 20, PENDING_BYTES_MAX),
-            response_bytes: (memory / 16).clamp(8 << 20, RESPONSE_BYTES_MAX),
+            streams: args.max_streams.unwrap_or((watch_streams + SPARE_STREAMS).try_into().unwrap_or(u32::MAX)),
+            event_streams: args.max_watchers.map_or(watch_streams / 4 * 3, usize::from),
             client_connections: connections.max(1),
             limit_source,
             spare_connections,
             peer_connections,
             metrics_connections,
         }
+    }
+}
+
+fn pool_bytes(client_bytes: usize, pool: Pool) -> usize {
+    let part = |sixteenths: usize, least_mib: usize| (client_bytes / 16 * sixteenths).max(least_mib << 20);
+    match pool {
+        Pool::Buffers | Pool::Messages => part(2, 10),
+        Pool::Calls => part(3, 8),
+        Pool::Pending => part(1, 4).min(PENDING_BYTES_MAX),
+        Pool::Responses | Pool::Watches => part(4, 11),
     }
 }
 
@@ -100,8 +123,9 @@ mod tests {
             let client_limits = ClientLimits::divide(&Args::default(), memory, files);
             (client_limits.client_connections, client_limits.limit_source)
         };
-        assert_eq!(limit(None, usize::MAX), (1024, ConnectionLimitSource::MaxConnections));
-        assert_eq!(limit(Some(512 << 20), 4096), (1024, ConnectionLimitSource::MaxConnections));
+        assert_eq!(limit(None, usize::MAX), (65_536, ConnectionLimitSource::MaxConnections));
+        assert_eq!(limit(Some(512 << 20), 4096), (1024, ConnectionLimitSource::Memory));
+        assert_eq!(limit(Some(2 << 30), 1 << 20), (10_240, ConnectionLimitSource::Memory));
         assert_eq!(limit(Some(256 << 20), 4096), (512, ConnectionLimitSource::Memory));
         assert_eq!(limit(None, 1024), (608, ConnectionLimitSource::OpenFiles));
         assert_eq!(limit(None, 256), (152, ConnectionLimitSource::OpenFiles));
@@ -110,11 +134,10 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_less_than_a_third_of_the_memory() {
+    fn pools_get_at_most_a_third_of_the_memory() {
         for memory in (8..20).map(|shift| 1_usize << (20 + shift)) {
             let it = ClientLimits::divide(&Args::default(), Some(memory as u64), usize::MAX);
-            let budgets = it.request_bytes + it.queued_bytes + it.pending_bytes + it.response_bytes;
-            assert!(budgets + it.client_connections * CONNECTION_BYTES < memory / 3, "{it:?}");
+            assert!(Pool::ALL.map(|pool| it.bytes(pool)).iter().sum::<usize>() <= memory / 3, "{it:?}");
         }
     }
 }

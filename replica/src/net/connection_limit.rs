@@ -61,6 +61,15 @@ impl ConnectionLimit {
         seat.is_pinned()
     }
 
+    /// Returns the number of regular connections.
+    pub fn open(&self) -> usize {
+        self.limit - self.permits.available_permits()
+    }
+
+    pub fn is_reached(&self) -> bool {
+        self.open() == self.limit
+    }
+
     /// Explains the limit to a client.
     pub(crate) fn refusal(&self) -> String {
         format!("this replica is at its connection limit of {}; try another replica, or reuse connections", self.limit)
@@ -69,7 +78,7 @@ impl ConnectionLimit {
     pub fn status(&self) -> ConnectionsStatus {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         let mut status = ConnectionsStatus::default();
-        status.open = (self.limit - self.permits.available_permits()) as u64;
+        status.open = self.open() as u64;
         status.limit = self.limit as u64;
         status.limit_source = self.source;
         status.refused = refusals.count;

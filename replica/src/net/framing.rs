@@ -31,12 +31,17 @@ pub(crate) fn response<M: Message + 'static>(frames: Responses<M>) -> Response<B
 
 /// Like [`response`], for messages that are already encoded.
 pub(crate) fn encoded_response(frames: Responses<Bytes>) -> Response<Body> {
-    let encode = |message: Bytes| {
-        let mut bytes = with_prefix(message.len());
-        bytes.put_slice(&message);
-        bytes.into()
-    };
-    with_frames(Outgoing { frames: Some(frames), encode })
+    with_frames(Outgoing { frames: Some(frames), encode: |message| start_message(&message, 0) })
+}
+
+/// Returns a response with one message, whose last `rest_bytes` are produced as the client reads them.
+pub(crate) fn piecewise_response(first: &[u8], rest_bytes: usize, rest: Responses<Bytes>) -> Response<Body> {
+    let frames = futures::stream::iter([Ok(start_message(first, rest_bytes))]).chain(rest).boxed();
+    with_frames(Outgoing { frames: Some(frames), encode: |piece| piece })
+}
+
+fn start_message(start: &[u8], rest_bytes: usize) -> Bytes {
+    [&prefix(start.len() + rest_bytes), start].concat().into()
 }
 
 fn with_frames<M: 'static>(body: Outgoing<M>) -> Response<Body> {
@@ -70,17 +75,16 @@ impl<M> http_body::Body for Outgoing<M> {
 }
 
 fn encode(message: &impl Message) -> Bytes {
-    let mut bytes = with_prefix(message.encoded_len());
+    let length = message.encoded_len();
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    bytes.put_slice(&prefix(length));
     message.encode(&mut bytes).expect("a vector grows as needed");
     bytes.into()
 }
 
-/// Returns a buffer that holds the prefix of a message and has room for the message.
-fn with_prefix(length: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-    bytes.put_u8(UNCOMPRESSED);
-    bytes.put_u32(u32::try_from(length).expect("a frame's length fits in u32"));
-    bytes
+fn prefix(length: usize) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = u32::try_from(length).expect("a frame's length fits in u32").to_be_bytes();
+    [UNCOMPRESSED, a, b, c, d]
 }
 
 #[cfg(test)]

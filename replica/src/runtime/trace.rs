@@ -128,8 +128,7 @@ fn session_id(command: &Bytes) -> Option<String> {
 fn caller_id(reply: &ReplyTo, token: Token) -> String {
     match reply {
         ReplyTo::Stream { sink, id } => format!("c{}#{id}", sink.number),
-        ReplyTo::Call { id: Some(id), .. } => id.to_string(),
-        ReplyTo::Call { id: None, .. } => format!("u{}", token.0),
+        ReplyTo::Call(call) => call.id.as_deref().map_or_else(|| format!("u{}", token.0), str::to_owned),
     }
 }
 
@@ -139,6 +138,8 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+    use crate::net::budget::{Account, Budget, Pool};
+    use crate::runtime::core::CallSink;
 
     #[test]
     fn session_request_id_derives_from_the_command() {
@@ -152,8 +153,10 @@ mod tests {
 
     #[test]
     fn sessionless_request_uses_the_callers_id() {
-        let call =
-            |id: Option<&str>| ReplyTo::Call { reply: oneshot::channel().0, id: id.map(|id| Box::new(id.into())) };
+        let call = |id: Option<&str>| {
+            let charge = Account::new(&Budget::new(|_| 0)).empty_charge(Pool::Pending);
+            ReplyTo::Call(Box::new(CallSink { reply: oneshot::channel().0, id: id.map(Into::into), charge, room: 0 }))
+        };
         assert_eq!(
             caller_id(&call(Some("0af7651916cd43dd8448eb211c80319c")), Token(7)),
             "0af7651916cd43dd8448eb211c80319c"

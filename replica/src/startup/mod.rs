@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::net::client_limits::{ClientLimits, raise_file_limit};
 use crate::net::listen;
 use crate::net::transport::Tls;
-use crate::runtime::core::{self, ClientQueue, ResponseBudget};
+use crate::runtime::core::{self, ClientQueue};
 use crate::runtime::process::Process;
 use crate::runtime::{disk_probe, key};
 use crate::startup::servers::Servers;
@@ -57,11 +57,10 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
         data_dir = %args.data_dir.display(),
         "starting replica"
     );
-    let response_budget = ResponseBudget::new(client_limits.response_bytes);
-    let (queue, inlet) = ClientQueue::new(&client_limits, response_budget.clone());
+    let (queue, inlet) = ClientQueue::new(&client_limits);
     let (process, mut endings) =
         Process::new(args, bound, (disk, key, startup_identity), metrics, tls, core_runtime, inlet);
-    let ingress = Arc::new(Ingress::new(Arc::clone(&process), queue, token, client_limits, response_budget));
+    let ingress = Arc::new(Ingress::new(Arc::clone(&process), queue, token, client_limits));
     let servers = Servers::start(&ingress, clients, peers, metrics_listener);
     if process.key.get().is_some() {
         tokio::spawn(key::destroy_when_removed(Arc::clone(&process), Arc::clone(&process.disk)));

@@ -143,16 +143,17 @@ async fn partial_messages(address: String, path: &'static str) -> Vec<Call> {
 
 /// Starts calls that send `head` and up to [`LONG`] more bytes, for as long as the replica reads, and never end.
 async fn long_calls(calls: SendRequest<Bytes>, path: &str, head: Bytes) -> Vec<Call> {
-    let mut held = Vec::new();
-    for _ in 0..80 {
-        let (answer, mut body) = begin(&calls, path, head.clone(), false).await;
+    let calls = &calls;
+    let head = &head;
+    let one = |_| async move {
+        let (answer, mut body) = begin(calls, path, head.clone(), false).await;
         let mut sent = 0;
         while sent < LONG && timeout(Duration::from_secs(1), send_part(&mut body)).await.unwrap_or(false) {
             sent += PART;
         }
-        held.push((answer, body));
-    }
-    held
+        (answer, body)
+    };
+    futures::future::join_all((0..80).map(one)).await
 }
 
 /// Sends [`PART`] bytes once flow control allows it. Returns false if the call has ended.
@@ -257,6 +258,7 @@ pub async fn with_large_value(replicas: usize, options: &[&str]) -> Service {
     let mut service = Service::stopped(replicas);
     for replica in &mut service.replicas {
         options.iter().for_each(|option| replica.option(option));
+        replica.option(&format!("--client-memory-bytes={}", 512 << 20));
         replica.start();
     }
     service.bootstrap().await;
@@ -274,11 +276,12 @@ async fn responses_buffered_in_http2_count_against_budget() {
     for _ in 0..3 {
         let calls = connect(&replica.client_address(), 0).await;
         for _ in 0..150 {
-            // The calls are sequential, so unread responses accumulate only in HTTP/2.
-            let (answer, _) = begin(&calls, "/lockstep.v1.KeyValue/Get", get.clone(), true).await;
-            held.push(answer.await.expect("response headers arrive"));
+            held.push(begin(&calls, "/lockstep.v1.KeyValue/Get", get.clone(), true).await);
         }
     }
+    let is_filled = || async { (metric(replica, "lockstep_client_memory_bytes").await > 80e6).then_some(()) };
+    eventually("the responses have taken their share", is_filled).await;
+    assert!(replica.get("large").await.expect("another client has room").is_some());
     assert!(replica.memory_peak() <= MEMORY_MAX, "{} MiB", replica.memory_peak() >> 20);
     replica.put("key", "value").await.expect("small responses still work");
     drop(held);

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use futures::future::join_all;
 use lockstep_types::kv::KvRequest;
 use lockstep_wire::{ConnectionLimitSource, Operation, v1};
-use tonic::Code;
 
 use crate::admin::metric;
 use crate::http2::{DATA, END_HEADERS, Frames, HEADERS, begin, connect, frame, framed, headers, unary};
@@ -76,19 +75,42 @@ async fn clients_that_hold_memory_leave_the_replica_serving() {
 async fn unread_responses_are_cancelled_when_others_need_the_memory() {
     let service = start().await;
     let replica = &service.replicas[0];
-    let calls = connect(&replica.client_address(), 0).await;
     let get = Bytes::from(framed(&v1::GetRequest { key: "large".into() }));
     let mut unread = Vec::new();
-    while let (answer, _) = begin(&calls, GET, get.clone(), true).await
-        && let answer = answer.await.expect("response headers arrive")
-    {
-        if let Some(status) = tonic::Status::from_header_map(answer.headers()) {
-            assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
-            break;
-        }
+    // These responses exceed the memory for them.
+    for _ in 0..25 {
+        let calls = connect(&replica.client_address(), 0).await;
+        let answer = begin(&calls, GET, get.clone(), true).await.0.await.expect("response headers arrive");
+        assert!(tonic::Status::from_header_map(answer.headers()).is_none(), "{answer:?}");
         unread.push(answer.into_body());
     }
-    eventually("large responses work again", || async { replica.get("large").await.ok() }).await;
-    let ended = unread[0].data().await.expect("an error").expect_err("the window is closed");
-    assert_eq!(ended.reason(), Some(h2::Reason::CANCEL));
+    let (ended, ..) = futures::future::select_all(unread.iter_mut().map(|body| Box::pin(body.data()))).await;
+    assert_eq!(ended.expect("an error").expect_err("the window is closed").reason(), Some(h2::Reason::CANCEL));
+}
+
+#[tokio::test]
+async fn calls_that_exceed_the_memory_wait_their_turn() {
+    let service = start().await;
+    let replica = &service.replicas[0];
+    fn patient<T>(message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.set_timeout(std::time::Duration::from_secs(60));
+        request
+    }
+    for (connections, calls, bytes) in [(1, 60, 1_000_000), (20, 60, 1_000_000), (1, 4000, 10), (10, 10_000, 10)] {
+        let (clients, value) =
+            ((0..connections).map(|_| replica.kv()).collect::<Vec<_>>(), Bytes::from(vec![7; bytes]));
+        let client = |number: usize| clients[number % connections].clone();
+        let put = async |number| {
+            let request = patient(v1::PutRequest { key: "key".into(), value: value.clone() });
+            client(number).put(request).await.unwrap_or_else(|error| panic!("{connections} × {calls}: {error}"));
+        };
+        join_all((0..calls).map(put)).await;
+        let get = async |number| {
+            let response = client(number).get(patient(v1::GetRequest { key: "key".into() })).await;
+            assert!(prost::Message::encoded_len(response.expect("the read waits").get_ref()) > bytes);
+        };
+        join_all((0..calls).map(get)).await;
+    }
+    assert!(replica.memory_peak() < LIMIT * 2 / 3, "{} MiB", replica.memory_peak() >> 20);
 }

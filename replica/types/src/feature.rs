@@ -19,8 +19,9 @@ impl FeatureLevel {
     pub const QUOTAS: FeatureLevel = FeatureLevel(3);
     /// Adds the import of a state and snapshot format 4.
     pub const IMPORTS: FeatureLevel = FeatureLevel(4);
-    /// Adds snapshot format 5 and imports that skip revisions and event numbers. In the Byzantine model, it adds ticks,
-    /// and budgets that replayed frames cannot use up.
+    /// Adds snapshot format 5, imports that skip revisions and event numbers, backoff for failed timers, and higher
+    /// limits for idempotency keys and for etcd's deletes. In the Byzantine model, it adds ticks, and budgets that
+    /// replayed frames cannot use up.
     pub const CLOCKS: FeatureLevel = FeatureLevel(5);
     /// The highest level that this release supports.
     pub const LATEST: FeatureLevel = FeatureLevel::CLOCKS;

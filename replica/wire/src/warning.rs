@@ -98,7 +98,7 @@ impl WarningKind {
             Self::IdempotencyKeys => (
                 "idempotency_keys",
                 "is running out of space for idempotency keys",
-                "send fewer keyed calls, return smaller replies, or use sessions",
+                "give the replicas more memory and disk, return smaller replies, or use sessions",
             ),
             Self::Timers => (
                 "timers",

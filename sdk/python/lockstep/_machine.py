@@ -46,7 +46,7 @@ class Machine:
     query: AsyncHandler = _no_query_handler
     """Answers a read-only request."""
     on_timer: Callable[[Context, str], Awaitable[None] | None] = _no_timer_handler
-    """Handles a timer. After an exception, the timer fires again five seconds later."""
+    """Handles a timer. After an exception, the timer fires again in five seconds or more."""
     migrate: Callable[[Context], Awaitable[None] | None] = _do_nothing
     """Runs whenever this code is activated, including on an empty service. After an exception, the previous code stays
     active."""

@@ -49,7 +49,7 @@ pub trait Machine {
         reject!("the machine has no query handler")
     }
 
-    /// Handles a timer. After an error, the timer fires again five seconds later.
+    /// Handles a timer. After an error, the timer fires again in five seconds or more.
     fn on_timer(_context: &mut Context, _name: &str) -> Result<()> {
         reject!("the machine has no on_timer handler")
     }

@@ -26,8 +26,8 @@ pub struct ClientLimits {
     #[x_kube(validation = rules::CLIENT_EVENT_STREAMS)]
     pub event_streams: Option<i32>,
 
-    /// The memory that a replica sets aside for connections, requests and responses, such as 512Mi. Defaults to a third
-    /// of the pod's memory limit. The replica caps it at half of that limit.
+    /// The memory that a replica sets aside for requests, responses and watches, such as 512Mi. Defaults to a third
+    /// of the pod's memory limit, at most 2Gi. The replica caps it at half of that limit.
     #[serde(default, deserialize_with = "schema::optional_size", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::CLIENT_MEMORY)]

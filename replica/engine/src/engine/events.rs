@@ -62,7 +62,7 @@ pub enum Event {
     Written(BatchSeq),
     /// A background job has finished.
     Job(JobDone),
-    /// The task from [`Output::task`](crate::Output::task) has finished.
+    /// A [`Task`](crate::Task) has finished.
     Executed(TaskDone),
     /// This peer has connected, and supports feature levels up to this one.
     PeerConnected(Slot, FeatureLevel),
@@ -143,7 +143,10 @@ impl<D: Disk> Engine<D> {
                 }
             }
             Event::HandOver(target) => self.notify(now, Notice::HandOver(target)),
-            Event::Measured(resources) => self.on_measured(now, resources),
+            Event::Measured(resources) => {
+                self.execution.memory_bytes = resources.memory_bytes;
+                self.on_measured(now, resources);
+            }
         }
     }
 

@@ -1,13 +1,13 @@
 //! Starts the state machine's tasks and distributes their results.
 
 use lockstep_consensus::Moment;
-use lockstep_types::{FeatureLevel, Height, Outcome, planted};
+use lockstep_types::{Block, FeatureLevel, Height, Outcome, planted};
 use lockstep_wal::Disk;
 
 use super::Engine;
 use crate::client::Refusal;
 use crate::consensus::ConsensusView;
-use crate::execution::{ExecutedBlock, Results, TaskDone, Work};
+use crate::execution::{ExecutedBlock, TaskDone};
 use crate::log::ReadError;
 use crate::model::{Model, Notice};
 use crate::output::AppliedBlock;
@@ -22,7 +22,7 @@ const BACKLOG_IN_MEMORY: u64 = 32;
 const BACKLOG_TO_LEAD_MAX: u64 = 512;
 
 impl<D: Disk> Engine<D> {
-    /// Applies committed blocks and answers reads, or starts a task that does one of the two. Returns whether more work
+    /// Applies committed blocks and answers reads, or starts the tasks that do so. Returns whether more work
     /// could start at once.
     pub(super) fn poll_execution(&mut self, now: Moment) -> Result<bool, ReadError> {
         if let Some(index) = self.model.requests().and_then(|requests| requests.lowest_read_index()) {
@@ -30,13 +30,16 @@ impl<D: Disk> Engine<D> {
         }
         self.publish_view();
         self.apply_deferred = self.should_defer_apply();
+        if self.execution.reads_go_first() && self.execution.is_ready(now) && self.has_reads_to_answer() {
+            self.check_digests(now);
+            self.publish_view();
+            self.start_reads(now);
+        }
         if self.execution.is_ready(now) {
-            let reads_first = self.execution.reads_next() && self.has_reads_to_answer();
             if !self.has_blocks_to_apply() {
                 self.execution.retry_stall(now);
-            } else if !self.apply_deferred && !reads_first {
-                let blocks = self.next_blocks()?;
-                self.start_task(now, blocks);
+            } else if !self.apply_deferred {
+                self.start_blocks(now)?;
             }
         }
         if !self.execution.is_busy() && !self.apply_deferred {
@@ -44,13 +47,7 @@ impl<D: Disk> Engine<D> {
             self.check_digests(now);
             self.publish_view();
         }
-        if self.execution.is_ready(now)
-            && self.has_reads_to_answer()
-            && let Some(requests) = self.model.requests()
-        {
-            let reads = requests.take_ready_reads(self.execution.applied());
-            self.start_task(now, Work::Reads(reads, self.clock.read(now).time));
-        }
+        self.start_reads(now);
         let refusal = self.read_refusal();
         if let (false, Some(refusal)) = (std::mem::replace(&mut self.refuses_reads, refusal.is_some()), refusal)
             && let Some(requests) = self.model.requests()
@@ -75,6 +72,7 @@ impl<D: Disk> Engine<D> {
 
     fn has_reads_to_answer(&self) -> bool {
         self.may_answer_reads()
+            && !self.execution.is_reading()
             && matches!(&self.model, Model::Crash(crash) if crash.requests.has_ready_reads(self.execution.applied()))
     }
 
@@ -106,7 +104,7 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Reads a bounded number of the blocks that may be applied.
-    fn next_blocks(&mut self) -> Result<Work, ReadError> {
+    fn next_blocks(&mut self) -> Result<Vec<Block>, ReadError> {
         let count = if self.execution.runs_inline() { usize::MAX } else { BACKGROUND_BLOCKS }.min(self.limits.apply);
         let (mut blocks, mut bytes, mut height) = (Vec::new(), 0, self.execution.applied().next());
         while height <= self.apply_limit() && bytes < APPLY_BYTES && blocks.len() < count {
@@ -117,43 +115,63 @@ impl<D: Disk> Engine<D> {
             blocks.push(block);
             height = height.next();
         }
-        Ok(Work::Blocks(blocks))
+        Ok(blocks)
     }
 
-    fn start_task(&mut self, now: Moment, work: Work) {
+    fn start_blocks(&mut self, now: Moment) -> Result<(), ReadError> {
+        let blocks = self.next_blocks()?;
         if !self.execution.runs_inline() {
             // A repair needs the state, which the snapshot phase of a busy service would never find idle.
             let (state, health) = (self.execution.executor(), self.divergence.health());
             self.snapshots.start_repair(now, state, health, self.model.log_base(), &mut self.outbox);
         }
-        let task = self.execution.start(work);
-        if self.execution.runs_inline() { self.on_executed(now, task.run()) } else { self.outbox.execute(task) }
+        let task = self.execution.start_blocks(blocks);
+        if self.execution.runs_inline() {
+            self.on_executed(now, task.run())
+        } else {
+            self.outbox.execute(task)
+        }
+        Ok(())
+    }
+
+    fn start_reads(&mut self, now: Moment) {
+        if self.execution.is_ready(now)
+            && self.has_reads_to_answer()
+            && let Some(requests) = self.model.requests()
+        {
+            let reads = requests.take_ready_reads(self.execution.applied());
+            let task = self.execution.start_reads(reads, self.clock.read(now).time);
+            if self.execution.is_inline_machine() { self.on_executed(now, task.run()) } else { self.outbox.read(task) }
+        }
     }
 
     /// Handles the end of a task, and then whatever had to wait for it.
     pub(super) fn on_executed(&mut self, now: Moment, done: TaskDone) {
-        match self.execution.finish(now, done) {
-            Results::Blocks(blocks) if blocks.is_empty() => {}
-            Results::Blocks(blocks) => {
-                blocks.into_iter().for_each(|block| self.on_block_executed(now, block));
-                self.step_applied(now);
-            }
-            Results::Reads { mut answers, mut unanswered } => {
-                // What the peers have sent during the task may refute the state that it has read.
-                self.check_deferred_snapshots(now);
-                self.check_digests(now);
-                if !self.may_answer_reads() {
-                    unanswered.splice(..0, answers.drain(..).map(|(token, _)| token));
-                }
-                if let Some(requests) = self.model.requests() {
-                    requests.on_reads_done(self.execution.applied(), answers, unanswered, &mut self.outbox);
-                }
-            }
+        let blocks = self.execution.finish(now, done);
+        if self.execution.is_busy() {
+            return;
+        }
+        if !blocks.is_empty() {
+            blocks.into_iter().for_each(|block| self.on_block_executed(now, block));
+            self.step_applied(now);
+        }
+        if self.execution.has_answers() {
+            self.answer_reads(now);
         }
         for done in self.execution.take_held_jobs() {
             self.on_job_done(now, done);
         }
         self.check_deferred_snapshots(now);
+    }
+
+    fn answer_reads(&mut self, now: Moment) {
+        // What the peers have sent during the task may refute the state that it has read.
+        self.check_deferred_snapshots(now);
+        self.check_digests(now);
+        let answers = self.execution.take_answers(self.may_answer_reads());
+        if let Some(((height, answers), requests)) = answers.zip(self.model.requests()) {
+            requests.on_reads_done(height, answers.answered, answers.unanswered, &mut self.outbox);
+        }
     }
 
     fn check_deferred_snapshots(&mut self, now: Moment) {

@@ -101,6 +101,11 @@ impl<D: Disk> Engine<D> {
         self.execution.executor().filter(|_| !self.divergence.is_halted() && !self.is_rebuilding())
     }
 
+    /// Returns whether a task has the state.
+    pub fn is_executing(&self) -> bool {
+        self.execution.is_busy()
+    }
+
     /// Looks up a session in the applied state.
     pub fn session(&self, session: SessionId) -> SessionState {
         match self.execution.executor() {

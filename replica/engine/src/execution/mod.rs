@@ -3,7 +3,10 @@
 //! While a task runs, the engine keeps replicating, voting and serving snapshots. It knows the state only through a
 //! [`Summary`] from before the task. Everything that judges or replaces the state waits until the task is done. The
 //! other components therefore see the same sequences of events as if the task had run on the consensus thread, which is
-//! what a [built-in machine](lockstep_machine::StateMachine::runs_inline) does.
+//! what a [built-in machine](lockstep_machine::StateMachine::runs_inline) does for all but its slowest blocks.
+//!
+//! Reads are a second task, on a frozen copy of the state, so blocks do not wait for them. They start and are answered
+//! between two tasks of blocks, when the engine can judge the state.
 //!
 //! Execution *stalls* if the machine is unavailable on this replica, usually because it is compiling code. The engine
 //! then avoids leadership and tries again shortly.
@@ -19,9 +22,10 @@ use std::collections::VecDeque;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineView, Stats, Tables, Unavailable};
-use lockstep_types::{Digest, FeatureLevel, Height, ImportState, MachineStatus, Quota, planted};
+use lockstep_types::{Block, Digest, FeatureLevel, Height, ImportState, LogTime, MachineStatus, Quota, planted};
 
-pub(crate) use task::{ExecutedBlock, ReadyRead, Results, Work};
+pub(crate) use task::{Answers, ExecutedBlock, ReadyRead};
+use task::{Obstacle, Results, Work};
 pub use task::{Task, TaskDone};
 
 use crate::jobs::JobDone;
@@ -29,6 +33,11 @@ use crate::output::NEVER;
 
 /// Microseconds between two attempts to end a stall.
 const STALL_RETRY: u64 = 20_000;
+/// Reads beside blocks need a second instance and a second stack. They take turns with the blocks instead, unless the
+/// memory limit is at least this size.
+pub const OVERLAP_BYTES_MIN: u64 = 512 << 20;
+/// The same limit as a multiple of an instance's memory limit.
+const OVERLAP_INSTANCES_MIN: u64 = 8;
 
 /// The execution component.
 #[derive(Debug)]
@@ -36,13 +45,18 @@ pub(crate) struct Execution {
     /// The executor, unless a task has it.
     executor: Option<Box<Executor>>,
     summary: Summary,
-    runs_inline: bool,
+    is_inline_machine: bool,
+    /// Whether the next block is too slow to run inline.
+    has_slow_block: bool,
+    reading: Option<Reading>,
+    /// The memory limit of the process.
+    pub memory_bytes: Option<u64>,
     stall: Option<Stall>,
     /// A height that includes everything that was committed before this process started.
     floor: Option<Height>,
     /// The highest height of any state that has been replaced.
     replaced: Height,
-    /// Whether the last task applied blocks. Reads then go first.
+    /// Whether the last task that started has blocks. If tasks take turns, reads then go first.
     reads_next: bool,
     /// The status in the last [`MachineView`] that the host received.
     published: Option<(MachineStatus, ImportState)>,
@@ -60,6 +74,7 @@ pub(crate) struct Summary {
     pub stats: Stats,
     pub tables: Tables,
     pub level: FeatureLevel,
+    pub wanted_level: FeatureLevel,
     pub quota: Quota,
     pub import: ImportState,
     pub instance_memory_bytes: u64,
@@ -75,12 +90,22 @@ impl Summary {
             stats: executor.stats(),
             tables: executor.tables(),
             level: executor.feature_level(),
+            wanted_level: executor.wanted_level(),
             quota: executor.quota(),
             import: executor.import_state(),
             instance_memory_bytes: executor.instance_memory_bytes(),
             next_timer: executor.next_timer(),
         }
     }
+}
+
+/// A task of reads, from its start until its answers are taken.
+#[derive(Debug)]
+struct Reading {
+    height: Height,
+    /// Whether the state that it reads has been replaced, perhaps because it was wrong.
+    is_stale: bool,
+    answers: Option<Answers>,
 }
 
 #[derive(Debug)]
@@ -93,7 +118,10 @@ impl Execution {
     pub fn new(now: Moment, executor: Executor) -> Self {
         Execution {
             summary: Summary::of(&executor),
-            runs_inline: executor.machine().runs_inline(),
+            is_inline_machine: executor.machine().runs_inline(),
+            has_slow_block: false,
+            reading: None,
+            memory_bytes: None,
             stall: check_code(now, &executor),
             executor: Some(Box::new(executor)),
             floor: None,
@@ -122,12 +150,22 @@ impl Execution {
         self.executor.is_none()
     }
 
-    pub fn runs_inline(&self) -> bool {
-        self.runs_inline
+    pub fn is_inline_machine(&self) -> bool {
+        self.is_inline_machine
     }
 
-    pub fn reads_next(&self) -> bool {
-        self.reads_next
+    /// Returns whether the next block runs on the consensus thread.
+    pub fn runs_inline(&self) -> bool {
+        self.is_inline_machine && !self.has_slow_block
+    }
+
+    pub fn is_reading(&self) -> bool {
+        self.reading.is_some()
+    }
+
+    /// Returns whether reads should start before the next blocks.
+    pub fn reads_go_first(&self) -> bool {
+        !self.runs_inline() && (self.reads_next || self.may_overlap())
     }
 
     /// Returns the reason why execution is stalled, if it is.
@@ -154,11 +192,20 @@ impl Execution {
 
     /// Returns whether a task may start.
     pub fn is_ready(&self, now: Moment) -> bool {
-        !self.is_busy() && self.stall.as_ref().is_none_or(|stall| now >= stall.retry_at)
+        self.has_room() && self.stall.as_ref().is_none_or(|stall| now >= stall.retry_at)
+    }
+
+    fn has_room(&self) -> bool {
+        !self.is_busy() && (!self.is_reading() || self.may_overlap())
+    }
+
+    fn may_overlap(&self) -> bool {
+        let needed = OVERLAP_BYTES_MIN.max(OVERLAP_INSTANCES_MIN * self.summary.instance_memory_bytes);
+        self.memory_bytes.is_none_or(|bytes| bytes >= needed)
     }
 
     pub fn deadline(&self) -> Moment {
-        self.stall.as_ref().filter(|_| !self.is_busy()).map_or(NEVER, |stall| stall.retry_at)
+        self.stall.as_ref().filter(|_| self.has_room()).map_or(NEVER, |stall| stall.retry_at)
     }
 
     /// Retries a stall when there is no work that would do so.
@@ -172,27 +219,63 @@ impl Execution {
     }
 
     /// Hands the executor to a task.
-    pub fn start(&mut self, work: Work) -> Task {
-        self.reads_next = !self.runs_inline && matches!(work, Work::Blocks(_));
-        Task { executor: self.executor.take().expect("only one task runs at a time"), work }
+    pub fn start_blocks(&mut self, blocks: Vec<Block>) -> Task {
+        self.reads_next = true;
+        let executor = self.executor.take().expect("only one task of blocks runs at a time");
+        Task(Work::Blocks { executor, blocks, is_inline: self.runs_inline() })
     }
 
-    /// Takes the executor back.
-    pub fn finish(&mut self, now: Moment, TaskDone { executor, results, unavailable }: TaskDone) -> Results {
-        let was_importing = self.summary.import.is_running();
-        if let Results::Blocks(_) = results {
-            (self.summary, self.is_dirty) = (Summary::of(&executor), true);
+    pub fn start_reads(&mut self, reads: Vec<ReadyRead>, time: LogTime) -> Task {
+        self.reads_next = false;
+        let reading = Reading { height: self.applied(), is_stale: false, answers: None };
+        assert!(self.reading.replace(reading).is_none(), "only one task of reads runs at a time");
+        let state = Box::new(self.executor().expect("reads start between two tasks of blocks").query_state());
+        Task(Work::Reads { state, reads, time })
+    }
+
+    /// Records the end of a task, and returns the blocks that it has executed.
+    pub fn finish(&mut self, now: Moment, TaskDone { results, obstacle }: TaskDone) -> Vec<ExecutedBlock> {
+        let (stall, is_slow) = match obstacle {
+            Some(Obstacle::Unavailable(reason)) => (Some(Stall { reason, retry_at: now.plus(STALL_RETRY) }), false),
+            Some(Obstacle::SlowBlock) => (None, true),
+            None => (None, false),
+        };
+        match results {
+            Results::Reads(answers) => {
+                // Reads need only the active code, so their success does not end a stall on the code of a later block.
+                self.stall = stall.or(self.stall.take());
+                self.reading.as_mut().expect("the task has started").answers = Some(answers);
+                Vec::new()
+            }
+            Results::Blocks(mut executor, blocks) => {
+                if self.is_rebuilding() {
+                    executor.forget_missed_level();
+                }
+                let was_importing = self.summary.import.is_running();
+                (self.summary, self.is_dirty) = (Summary::of(&executor), true);
+                (self.stall, self.has_slow_block) = (stall, is_slow);
+                // Imported code is compiled at once, and not for the first request.
+                if was_importing && !self.summary.import.is_running() && self.stall.is_none() {
+                    self.stall = check_code(now, &executor);
+                }
+                assert!(self.executor.replace(executor).is_none(), "a task finished twice");
+                blocks
+            }
         }
-        // Reads need only the active code, so their success does not end a stall on the code of a later block.
-        if unavailable.is_some() || matches!(results, Results::Blocks(_)) {
-            self.stall = unavailable.map(|reason| Stall { reason, retry_at: now.plus(STALL_RETRY) });
+    }
+
+    pub fn has_answers(&self) -> bool {
+        self.reading.as_ref().is_some_and(|reading| reading.answers.is_some())
+    }
+
+    /// Returns the results of the reads and their height. Reads of a doubtful state count as unanswered.
+    pub fn take_answers(&mut self, is_trusted: bool) -> Option<(Height, Answers)> {
+        let Reading { height, is_stale, answers } = self.reading.take_if(|reading| reading.answers.is_some())?;
+        let Answers { mut answered, mut unanswered } = answers?;
+        if is_stale || !is_trusted {
+            unanswered.splice(..0, answered.drain(..).map(|(token, _)| token));
         }
-        // Imported code is compiled at once, and not for the first request.
-        if was_importing && !self.summary.import.is_running() && self.stall.is_none() {
-            self.stall = check_code(now, &executor);
-        }
-        assert!(self.executor.replace(executor).is_none(), "a task finished twice");
-        results
+        Some((height, Answers { answered, unanswered }))
     }
 
     /// Replaces the state with that of a snapshot or of the genesis.
@@ -203,6 +286,7 @@ impl Execution {
         self.executor = Some(Box::new(executor));
         // A state that has diverged can have the right status and the wrong events.
         self.published = None;
+        self.reading.iter_mut().for_each(|reading| reading.is_stale = true);
     }
 
     /// Returns a new view for the host, if the machine's status has changed since the last one.

@@ -1,14 +1,14 @@
 //! A bounded piece of work for the state machine, which can run on any thread.
 
 use bytes::Bytes;
-use lockstep_machine::{Applied, Executor, Frozen, Store, Unavailable};
+use lockstep_machine::{Applied, Executor, Frozen, QueryState, Store, Unavailable};
 use lockstep_proof::{Body, Replies};
 use lockstep_types::{Block, Digest, LogTime, Outcome, block};
 
 use crate::client::{Answer, Token};
 use crate::divergence::KEPT_WRITE_BYTES;
 
-/// A task ends early once the machine has taken this many steps, so that blocks and reads take turns.
+/// A task ends early once the machine has taken this many steps, because its first result waits for its last.
 const TASK_STEPS: u64 = 20_000_000;
 /// A task of reads ends early once its replies have this size.
 const REPLY_BYTES: usize = 1 << 20;
@@ -16,39 +16,45 @@ const REPLY_BYTES: usize = 1 << 20;
 /// A read whose read index is applied. It has no query if it is a [barrier](crate::Operation::Barrier).
 pub(crate) type ReadyRead = (Token, Option<Bytes>);
 
-/// The executor together with its next work. The host runs it and returns the result in
+/// Work for the state machine. The host runs it and returns the result in
 /// [`Event::Executed`](crate::Event::Executed).
 #[derive(Debug)]
-pub struct Task {
-    pub(super) executor: Box<Executor>,
-    pub(super) work: Work,
-}
+pub struct Task(pub(super) Work);
 
 #[derive(Debug)]
-pub(crate) enum Work {
-    /// Consecutive committed blocks.
-    Blocks(Vec<Block>),
+pub(super) enum Work {
+    /// Consecutive committed blocks. An inline task ends before a slow one.
+    Blocks { executor: Box<Executor>, blocks: Vec<Block>, is_inline: bool },
     /// Reads, and the time that they see.
-    Reads(Vec<ReadyRead>, LogTime),
+    Reads { state: Box<QueryState>, reads: Vec<ReadyRead>, time: LogTime },
 }
 
-/// The result of a [`Task`], which returns the executor to the engine.
+/// The result of a [`Task`].
 #[derive(Debug)]
 pub struct TaskDone {
-    pub(super) executor: Box<Executor>,
     pub(super) results: Results,
-    /// The reason why the task could not continue, if that is why it ended.
-    pub(super) unavailable: Option<Unavailable>,
+    pub(super) obstacle: Option<Obstacle>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Results {
-    /// The executed prefix of the task's blocks.
-    Blocks(Vec<ExecutedBlock>),
-    Reads {
-        answers: Vec<(Token, Answer)>,
-        unanswered: Vec<Token>,
-    },
+pub(super) enum Results {
+    /// The executor, and the executed prefix of the task's blocks.
+    Blocks(Box<Executor>, Vec<ExecutedBlock>),
+    Reads(Answers),
+}
+
+/// The reason why a task could not continue.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    Unavailable(Unavailable),
+    SlowBlock,
+}
+
+/// The results of a task of reads.
+#[derive(Debug)]
+pub(crate) struct Answers {
+    pub answered: Vec<(Token, Answer)>,
+    pub unanswered: Vec<Token>,
 }
 
 /// A block, and what the engine needs to know about the state right after it.
@@ -68,28 +74,35 @@ pub(crate) struct ExecutedBlock {
 impl Task {
     /// Runs the state machine. This can take seconds, and needs the stack that the machine requires.
     pub fn run(self) -> TaskDone {
-        let Task { mut executor, work } = self;
-        let (results, unavailable) = match work {
-            Work::Blocks(blocks) => {
+        match self.0 {
+            Work::Blocks { mut executor, blocks, is_inline } => {
                 let mut executed = Vec::with_capacity(blocks.len());
-                let unavailable = apply(&mut executor, blocks, &mut executed).err();
-                (Results::Blocks(executed), unavailable)
+                let obstacle = apply(&mut executor, blocks, is_inline, &mut executed).err();
+                TaskDone { results: Results::Blocks(executor, executed), obstacle }
             }
-            Work::Reads(reads, time) => {
-                let (mut answers, mut reads) = (Vec::with_capacity(reads.len()), reads.into_iter());
-                let unavailable = answer(&executor, time, &mut reads, &mut answers).err();
-                (Results::Reads { answers, unanswered: reads.map(|(token, _)| token).collect() }, unavailable)
+            Work::Reads { state, reads, time } => {
+                let (mut answered, mut reads) = (Vec::with_capacity(reads.len()), reads.into_iter());
+                let obstacle = answer(*state, time, &mut reads, &mut answered).err().map(Obstacle::Unavailable);
+                let unanswered = reads.map(|(token, _)| token).collect();
+                TaskDone { results: Results::Reads(Answers { answered, unanswered }), obstacle }
             }
-        };
-        TaskDone { executor, results, unavailable }
+        }
     }
 }
 
-fn apply(executor: &mut Executor, blocks: Vec<Block>, executed: &mut Vec<ExecutedBlock>) -> Result<(), Unavailable> {
+fn apply(
+    executor: &mut Executor,
+    blocks: Vec<Block>,
+    is_inline: bool,
+    executed: &mut Vec<ExecutedBlock>,
+) -> Result<(), Obstacle> {
     let mut steps = 0;
     for block in blocks {
         let commands = block::decode_body(&**block.body()).expect("the body was validated when the block was decoded");
-        let applied = executor.try_apply(block.header(), block.hash(), &commands)?;
+        if is_inline && executor.is_slow(&commands) {
+            return Err(Obstacle::SlowBlock);
+        }
+        let applied = executor.try_apply(block.header(), block.hash(), &commands).map_err(Obstacle::Unavailable)?;
         steps += applied.steps;
         let writes = executor.writes();
         executed.push(ExecutedBlock {
@@ -111,12 +124,12 @@ fn apply(executor: &mut Executor, blocks: Vec<Block>, executed: &mut Vec<Execute
 }
 
 fn answer(
-    executor: &Executor,
+    state: QueryState,
     time: LogTime,
     reads: &mut std::vec::IntoIter<ReadyRead>,
     answers: &mut Vec<(Token, Answer)>,
 ) -> Result<(), Unavailable> {
-    let (mut reader, mut bytes) = (executor.reader()?.at(time), 0);
+    let (mut reader, mut bytes) = (state.reader()?.at(time), 0);
     while bytes <= REPLY_BYTES && reader.steps() < TASK_STEPS {
         if reads.len() > 1 && answers.len().is_multiple_of(Store::PREFETCH_BATCH) {
             let upcoming = reads.as_slice().iter().take(Store::PREFETCH_BATCH);

@@ -3,7 +3,7 @@
 //! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
 //! enforce is no risk, and applying it would restrict services that work today.
 
-use lockstep_types::Capacity;
+use lockstep_types::{Capacity, FeatureLevel};
 
 use super::Resources;
 use crate::execution::Summary;
@@ -17,8 +17,10 @@ const STATE_BYTES_MAX: u64 = 15 << 30;
 pub(super) const LOG_SEGMENTS: u64 = 1 + super::disk::RESERVE_SEGMENTS;
 /// The lower bound of [`Capacity::table_bytes`]. It fits the replies of one block of the built-in machine.
 const TABLE_BYTES_MIN: u64 = 8 * MIB;
-/// The fixed limit of the idempotency keys and of the cached replies. A capacity above it has no effect.
-const TABLE_BYTES_MAX: u64 = 64 * MIB;
+/// The limit of the idempotency keys and of the cached replies while no capacity is logged.
+const TABLE_BYTES_USUAL: u64 = 64 * MIB;
+/// The size to which young idempotency keys can grow their table.
+const TABLE_BYTES_MAX: u64 = lockstep_machine::KEY_GROWTH_MAX * TABLE_BYTES_USUAL;
 /// The factor by which the state is assumed to grow faster than the log. Small keys cause the most growth.
 pub(super) const GROWTH_PER_LOG_BYTE: u64 = 8;
 
@@ -57,7 +59,8 @@ impl ReplicaCapacity {
     pub(super) fn is_near(&self, state: &Summary, pending_bytes: u64) -> bool {
         let tables = state.stats.key_bytes.max(state.stats.reply_bytes);
         state.stats.state_bytes + GROWTH_PER_LOG_BYTE * pending_bytes >= self.state_bytes / 2
-            || (self.table_bytes < TABLE_BYTES_MAX && tables >= self.table_bytes / 2)
+            || (self.table_bytes < TABLE_BYTES_USUAL && tables >= self.table_bytes / 2)
+            || (state.level >= FeatureLevel::CLOCKS && state.stats.key_bytes >= TABLE_BYTES_USUAL / 2)
     }
 
     /// Returns the first quota of a state of this size.
@@ -115,7 +118,7 @@ mod tests {
 
     #[test]
     fn smaller_resource_decides() {
-        assert_eq!(in_mib(None, 1024, 64, 0), (256, 64));
+        assert_eq!(in_mib(None, 1024, 64, 0), (256, 85));
         assert_eq!(in_mib(Some(256), 1024, 64, 0), (74, 32));
         assert_eq!(in_mib(Some(512), 10_240, 64, 64), (138, 64));
         assert_eq!(in_mib(Some(4096), 100, 8, 0), (22, 8));

@@ -3,13 +3,13 @@
 
 use bytes::Bytes;
 use lockstep_consensus::RoleName;
-use lockstep_engine::{Answer, Operation, Refusal, StateDoubt, Token};
+use lockstep_engine::{Answer, Event, OVERLAP_BYTES_MIN, Operation, Refusal, Resources, StateDoubt, Token};
 use lockstep_machine::KeyValueWithFaults;
 use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{NotReadyCode, Outcome};
 
 use crate::group::divergence::{diverge, divergence_of, has_state, put};
-use crate::group::machine::{EMIT, plain, start};
+use crate::group::machine::{EMIT, Inline, SLOW, plain, start};
 use crate::group::{Group, slot};
 
 fn get(key: impl Into<Bytes>) -> Operation {
@@ -59,25 +59,55 @@ fn backlog_makes_the_leader_collect_commands() {
 }
 
 #[test]
-fn reads_and_blocks_take_turns() {
-    let (mut group, _) = start();
-    let (leader, follower) = (group.leader().unwrap(), group.follower());
-    group.pause_task(follower, true);
-    group.put(leader, "first".into(), 1);
-    let read = group.send(follower, get("first"));
-    group.run_for_ms(200);
-    group.put(leader, "second".into(), 1);
-    group.run_for_ms(200);
+fn blocks_wait_for_a_read_only_if_memory_is_small() {
+    for (memory_bytes, overlaps) in [(OVERLAP_BYTES_MIN, true), (OVERLAP_BYTES_MIN - 1, false)] {
+        let (mut group, _) = start();
+        let leader = group.leader().unwrap();
+        let resources = Resources {
+            memory_bytes: Some(memory_bytes),
+            disk_free_bytes: u64::MAX,
+            spare_segments: 4,
+            ..Resources::default()
+        };
+        group.deliver(leader, Event::Measured(resources));
+        let before = group.send(leader, get("key"));
+        group.run_for_ms(200);
+        group.pause_reads(leader, true);
+        let read = group.send(leader, get("key"));
+        group.until("the read runs", |group| group.running(leader).reads.is_some());
+        let write = group.send(leader, put("key".into()));
+        group.run_for_ms(200);
+        assert_eq!(has_succeeded(&group, write), overlaps);
 
-    // The first task applies the read's block. The read then goes before the second block.
-    group.finish_task(follower);
-    let applied = group.status(follower).applied;
-    assert!(applied < group.status(follower).committed);
-    group.finish_task(follower);
-    assert!(matches!(group.answers.get(&read), Some(Answer::Read(_))));
-    assert_eq!(group.status(follower).applied, applied);
-    group.finish_task(follower);
-    assert_eq!(group.status(follower).applied, applied.next());
+        group.pause_reads(leader, false);
+        group.run_for_ms(200);
+        assert!(has_succeeded(&group, write));
+        assert_eq!(group.answers[&read], group.answers[&before], "the read sees the state at its start");
+    }
+}
+
+#[test]
+fn slow_block_of_an_inline_machine_leaves_the_consensus_thread() {
+    let (mut group, _) = start();
+    for number in 1..=3 {
+        group.down(number);
+        group.hosts.get_mut(&slot(number)).unwrap().machine = std::sync::Arc::new(Inline);
+        group.up(number);
+        group.pause_task(number, true);
+    }
+    group.until("there is a leader", |group| group.leader().is_some());
+    let leader = group.leader().unwrap();
+    let view = group.status(leader).view;
+    let tokens = [put("before".into()), plain(SLOW), put("after".into())].map(|request| {
+        let token = group.send(leader, request);
+        group.run_for_ms(1_000);
+        token
+    });
+    assert_eq!(tokens.map(|token| has_succeeded(&group, token)), [true, false, false]);
+    group.finish_task(leader);
+    let later = group.send(leader, put("later".into()));
+    group.until("blocks run inline again", |group| has_succeeded(group, later));
+    assert_eq!((tokens.map(|token| has_succeeded(&group, token)), group.status(leader).view), ([true; 3], view));
 }
 
 #[test]
@@ -130,12 +160,14 @@ fn read_in_flight_is_withheld_if_its_state_is_refuted() {
     (1..=3).for_each(|number| group.pause_task(number, true));
     group.send(group.leader().unwrap(), put(key.clone()));
     group.finish_task(follower);
+    group.pause_reads(follower, true);
     let read = group.send(follower, get(key));
-    group.until("the follower executes the read", |group| group.running(follower).task.is_some());
+    group.until("the follower executes the read", |group| group.running(follower).reads.is_some());
     (1..=3).for_each(|number| group.pause_task(number, number == follower));
     group.run_for_ms(1_000);
 
-    group.finish_task(follower);
+    group.pause_reads(follower, false);
+    group.run_for_ms(10);
     assert_eq!(group.answers.get(&read), Some(&Answer::Refused(Refusal::Fenced)));
 }
 

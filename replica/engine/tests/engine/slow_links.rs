@@ -208,6 +208,8 @@ fn byzantine_leader_stays_while_it_delivers_large_blocks() {
                 assert!(matches!(group.outcomes(at, token).unwrap()[..], [Outcome::Replied { .. }]));
             }
         });
+        // The leader's links have nothing to carry until the first frame has reached it.
+        let took = took - if is_forwarded { 20 + 8_000 / mbit } else { 0 };
         assert!(took * mbit / 2 <= 6 * 8_000, "{took} ms at {mbit} Mbit/s");
         // Each follower tests its links to the two others.
         let sent = group.network.bulk_bytes / MB;

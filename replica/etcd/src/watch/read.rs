@@ -115,6 +115,11 @@ impl Batch {
         self.events.is_empty()
     }
 
+    /// Returns the size of the encoded events.
+    pub fn bytes(&self) -> usize {
+        self.fragments.iter().chain([&self.events]).map(Vec::len).sum()
+    }
+
     /// Returns the encoded responses. No other response of the stream may come between them.
     pub fn into_responses(self, header: Option<pb::ResponseHeader>) -> impl Iterator<Item = Bytes> {
         let last = (!self.is_empty()).then_some((self.events, false));

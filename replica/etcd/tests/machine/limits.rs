@@ -98,6 +98,44 @@ fn failed_transaction_changes_nothing() {
     assert_eq!((service.head().revision, service.all(0).unwrap().len()), (2, 1));
 }
 
+fn with_keys(count: u32, lease: i64) -> Service {
+    let mut service = Service::new();
+    service.call(Request::Grant { id: 7, ttl: 2 }).unwrap();
+    for first in (0..count).step_by(100) {
+        service.run(txn((first..first + 100).map(|number| put(format!("k{number:06}"), "", lease)))).unwrap();
+    }
+    service
+}
+
+#[test]
+fn block_that_visits_many_keys_is_slow() {
+    let mut service = with_keys(5000, 7);
+    service.run(put("a", vec![0; 1_000_000], 0)).unwrap();
+    let keep = Operation::RequestPut(pb::PutRequest { key: "a".into(), ignore_value: true, ..Default::default() });
+    let is_slow =
+        |request: Request| service.0.executor().is_slow(&[Command::Plain { body: request.encode() }.encode()]);
+    let compare = vec![pb::Compare { key: "k".into(), range_end: "l".into(), ..Default::default() }];
+    let compares = Operation::RequestTxn(pb::TxnRequest { compare, ..Default::default() });
+    for slow in [delete("k", "l"), txn([txn([delete("k", [0])])]), compares, txn(vec![keep; 9])] {
+        assert!(is_slow(Request::Operation(slow)));
+    }
+    for quick in [delete("k", "k001"), delete("k", ""), txn([put("k", "l", 7)])] {
+        assert!(!is_slow(Request::Operation(quick)));
+    }
+    assert!(is_slow(Request::Revoke { id: 7 }) && !is_slow(Request::KeepAlive { id: 7 }));
+    service.0.advance(2000);
+    let expires = [400_000, 600_000].map(|elapsed| service.0.executor().is_slow(&[Command::Tick { elapsed }.encode()]));
+    assert_eq!(expires, [false, true]);
+}
+
+#[test]
+fn large_delete_asks_for_the_level_that_allows_it() {
+    let mut service = with_keys(200_100, 0);
+    assert_eq!(service.run(delete("k", "l")), Err(Error::TooManyKeys));
+    service.0.block(&[Command::SetFeatureLevel { level: service.0.executor().wanted_level() }]);
+    assert_eq!(service.run(delete("k", "l")).unwrap().results, [200_100]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 

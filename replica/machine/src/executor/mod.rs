@@ -2,6 +2,7 @@
 
 mod digest;
 mod filter;
+mod hints;
 mod import;
 mod ordered_reads;
 mod reader;
@@ -24,7 +25,7 @@ use lockstep_types::{
 };
 
 use filter::{Batch, merge_outcomes};
-pub use reader::StateReader;
+pub use reader::{QueryState, StateReader};
 use run::{Activation, Instances, Run, Tally, Work};
 pub use tables::Tables;
 
@@ -63,6 +64,8 @@ pub struct Executor {
     /// The bytes of blocks applied since the last snapshot point. Always below the snapshot interval.
     since_point: u64,
     counters: Counters,
+    /// The highest feature level that a call in this process has missed. It is not part of the replicated state.
+    missed_level: FeatureLevel,
 }
 
 /// Totals since the genesis.
@@ -150,6 +153,7 @@ impl Executor {
             digest: Digest::ZERO,
             since_point: 0,
             counters: Counters::default(),
+            missed_level: FeatureLevel::BASE,
         }
     }
 
@@ -173,7 +177,18 @@ impl Executor {
         system: System,
     ) -> Self {
         let Head { origin, applied, digest, since_point, counters, .. } = head;
-        Executor { machine, origin, store, system, sessions, applied, digest, since_point, counters }
+        Executor {
+            machine,
+            origin,
+            store,
+            system,
+            sessions,
+            applied,
+            digest,
+            since_point,
+            counters,
+            missed_level: FeatureLevel::BASE,
+        }
     }
 
     /// Captures the current state in constant time, so that a snapshot can be written while execution continues.
@@ -311,6 +326,7 @@ impl Executor {
             log_time: registers.log_time,
             clock: registers.clock,
             version: registers.deployment.version,
+            level: registers.level,
             block_seed: Digest::ZERO,
         }
     }
@@ -338,7 +354,8 @@ impl Executor {
             tally: Tally::default(),
         };
         let results = run.execute(work);
-        let Run { context, transaction, tally, .. } = run;
+        let Run { context, transaction, tally, instances, .. } = run;
+        self.note_missed_level(instances.active.as_deref(), &tally);
         self.store = transaction.close();
         self.counters.executed = context.sequence;
         if self.system.level() > FeatureLevel::BASE {

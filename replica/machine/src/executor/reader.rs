@@ -1,31 +1,62 @@
 //! Serves queries from the state at one height.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use lockstep_types::{Failure, FailureCode, LogTime};
 
 use super::{Executor, bounded};
-use crate::machine::{Context, Instance, Unavailable};
+use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
 use crate::store::Store;
 
-/// An instance of the state machine that answers queries. It borrows the state, so it cannot outlive its height.
-pub struct StateReader<'a> {
-    /// The instance, or the reason why every query fails.
+/// What queries need of the state. Any thread can read it while execution continues.
+#[derive(Debug)]
+pub struct QueryState {
+    machine: Arc<dyn StateMachine>,
+    /// The active code, or the reason why every query fails.
+    code: Result<Option<Code>, FailureCode>,
+    context: Context,
+    store: Store,
+}
+
+/// An instance of the state machine that answers queries at one height.
+pub struct StateReader {
     instance: Result<Box<dyn Instance>, FailureCode>,
     context: Context,
-    store: &'a Store,
+    store: Store,
+}
+
+impl QueryState {
+    /// Returns a reader.
+    ///
+    /// # Errors
+    /// This replica cannot run the code now.
+    pub fn reader(self) -> Result<StateReader, Unavailable> {
+        let instance = match self.code {
+            Ok(code) => Ok(self.machine.instantiate(code.as_ref())?),
+            Err(reason) => Err(reason),
+        };
+        Ok(StateReader { instance, context: self.context, store: self.store })
+    }
 }
 
 impl Executor {
+    /// Captures the state at [`Executor::applied`] without copying it. Writes are slower until it is dropped.
+    pub fn query_state(&self) -> QueryState {
+        let code = match self.system.active_code() {
+            _ if self.system.is_importing() => Err(FailureCode::Busy),
+            None if self.machine.runs_code() => Err(FailureCode::NoCode),
+            code => Ok(code),
+        };
+        QueryState { machine: Arc::clone(&self.machine), code, context: self.context(), store: self.store.share() }
+    }
+
     /// Returns a reader that serves queries from the state at [`Executor::applied`].
     ///
     /// # Errors
     /// This replica cannot run the active code now.
-    pub fn reader(&self) -> Result<StateReader<'_>, Unavailable> {
-        let instance = match self.system.is_importing() {
-            true => Err(FailureCode::Busy),
-            false => self.active_instance()?.ok_or(FailureCode::NoCode),
-        };
-        Ok(StateReader { instance, context: self.context(), store: &self.store })
+    pub fn reader(&self) -> Result<StateReader, Unavailable> {
+        self.query_state().reader()
     }
 
     /// Serves one query, for a machine that is always available.
@@ -40,7 +71,7 @@ impl Executor {
     }
 }
 
-impl StateReader<'_> {
+impl StateReader {
     /// Sets the time that queries see, unless that of the last block is later.
     #[must_use]
     pub fn at(mut self, time: LogTime) -> Self {
@@ -54,13 +85,13 @@ impl StateReader<'_> {
     /// The query failed, the service has no code, or an import is running.
     pub fn query(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
         let instance = self.instance.as_mut().map_err(|code| *code)?;
-        bounded(instance.query(&self.context, request, self.store))
+        bounded(instance.query(&self.context, request, &self.store))
     }
 
     /// Announces up to [`Store::PREFETCH_BATCH`] upcoming queries, so that their cache misses overlap.
     pub fn prefetch(&self, requests: &[&[u8]]) {
         if let Ok(instance) = &self.instance {
-            instance.prefetch(requests, self.store);
+            instance.prefetch(requests, &self.store);
         }
     }
 

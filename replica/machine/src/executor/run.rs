@@ -12,12 +12,16 @@ use super::ordered_reads::{Read, Reads};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
 use crate::machine::{Context, Instance, StateMachine};
 use crate::store::Store;
-use crate::system::{Recall, System, TIMER_RETRY_MS};
+use crate::system::{Recall, System};
 use crate::transaction::Transaction;
 
 /// The size by which a migration may take the state above its quota. Code that can delete data must be deployable on a
 /// full service, even if its migration writes a little.
 const MIGRATION_ALLOWANCE: u64 = 1 << 20;
+
+/// The steps that failing timers may take for each microsecond of a tick, which is one trap at the default limit in
+/// 20 ms. They thus delay a block in proportion to the time that blocks take anyway.
+const FAILED_STEPS_PER_MICRO: u64 = 500;
 
 /// A command that has passed the session table and must be executed.
 #[derive(Debug)]
@@ -183,24 +187,36 @@ impl Run<'_> {
 
     /// Advances the clock and fires the timers that are due. They may use half of the block's budget, so that they
     /// cannot starve its requests. The remaining ones fire in the next blocks.
+    ///
+    /// Retries follow the other timers, and end at the first one that fails again.
     fn tick(&mut self, elapsed: u64) -> Outcome {
+        let before = self.system.registers.clock;
         self.system.advance_clock(elapsed);
         self.context.clock = self.system.registers.clock;
         self.system.expire_keys();
+        let mut failed_steps = 0;
         for _ in 0..TIMERS_PER_BLOCK {
             if self.tally.steps >= BLOCK_STEPS_MAX / 2 || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX / 2 {
                 break;
             }
             // The size includes the timer, so that a handler on a full service can set it again.
             let size = self.state_bytes();
-            let Some(name) = self.system.take_due_timer() else { break };
+            let due = self.system.take_due_timer().map(|name| (name, 0));
+            let Some((name, failures)) = due.or_else(|| self.system.take_due_retry(before)) else { break };
+            let steps = self.tally.steps;
             let fired = self.call(Transaction::WRITE_BYTES_MAX, size, |instance, context, transaction| {
                 instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
             });
             if let Err(failure) = fired {
                 // Dropping the timer could leave a lock held forever. An upgrade can fix the handler.
-                self.system.set_timer(&name, TIMER_RETRY_MS);
+                self.system.retry_timer(&name, failures);
                 self.tally.failed_timers.push(FailedTimer { name: name.into(), failure });
+                failed_steps += self.tally.steps - steps;
+                if self.system.backs_off()
+                    && (failures > 0 || failed_steps > elapsed.saturating_mul(FAILED_STEPS_PER_MICRO))
+                {
+                    break;
+                }
             }
         }
         done(Ok(()))

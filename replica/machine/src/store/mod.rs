@@ -37,6 +37,11 @@ pub struct Store {
 pub struct FrozenStore(Tree);
 
 impl FrozenStore {
+    /// Returns the number of keys.
+    pub fn entries(&self) -> usize {
+        self.0.len()
+    }
+
     /// Returns the size of the entries in a snapshot, where each key and each value has a length prefix.
     pub(crate) fn encoded_bytes(&self) -> u64 {
         self.0.bytes(Value::RECORD_OVERHEAD)
@@ -191,6 +196,11 @@ impl Store {
         FrozenStore(self.entries.clone())
     }
 
+    /// Returns a store with the same entries and no write set, in constant time.
+    pub(crate) fn share(&self) -> Store {
+        Store { entries: self.entries.clone(), ..Store::default() }
+    }
+
     /// Inserts an entry from a snapshot, without recording a write. Its key must be greater than all others.
     pub(crate) fn restore(&mut self, entry: Value) {
         self.entries.set(&self.entries.end(), entry);
@@ -201,6 +211,7 @@ impl Store {
         self.writes.clear();
         self.writes.shrink_to(WRITES_CAPACITY_KEPT);
         self.undo.clear();
+        self.undo.shrink_to(WRITES_CAPACITY_KEPT / size_of::<(usize, Option<Value>)>());
     }
 
     /// Returns the encoded writes since [`Store::begin`].

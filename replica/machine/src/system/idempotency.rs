@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
-use lockstep_types::{DecodeError, Digest, Failure, FailureCode, Outcome, planted};
+use lockstep_types::{DecodeError, Digest, Failure, FailureCode, FeatureLevel, Outcome, planted};
 
 use super::{System, key, split_number};
 use crate::executor::REPLY_BYTES_MAX;
@@ -19,6 +19,9 @@ pub(super) const BY_AGE: u8 = b'l';
 const KEY_OVERHEAD: u64 = 256;
 /// The maximum number of keys that one tick removes for their age.
 const EXPIRED_PER_TICK: usize = 1024;
+
+/// The factor by which young keys may exceed the usual size of the table, if all voters have the capacity.
+pub const KEY_GROWTH_MAX: u64 = 12;
 
 /// What the table knows about a request with an idempotency key.
 #[derive(Debug)]
@@ -51,7 +54,19 @@ impl System {
     }
 
     pub fn key_bytes_max(&self) -> u64 {
-        self.retention.key_bytes.min(self.registers.quota.table_bytes())
+        let factor = if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
+        self.retention.key_bytes.saturating_mul(factor).min(self.registers.quota.table_bytes())
+    }
+
+    fn keys_may_grow(&self) -> bool {
+        self.level() >= FeatureLevel::CLOCKS && self.registers.quota.capacity.is_some()
+    }
+
+    /// Returns whether young keys may soon fill the table, although the voters have the capacity for more.
+    pub fn keys_need_space(&self) -> bool {
+        self.totals.key_bytes >= self.retention.key_bytes / 4 * 3
+            && self.registers.quota.capacity.is_none_or(|it| it.table_bytes > self.retention.key_bytes)
+            && self.oldest_key_due().is_some_and(|due| due > -self.retention.key_age_min.cast_signed() / 2)
     }
 
     /// Returns the microseconds until the oldest key reaches the minimum age, or since then if negative.
@@ -73,10 +88,12 @@ impl System {
         self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes()]), &age);
     }
 
-    /// Removes a bounded number of keys that have reached the maximum age.
+    /// Removes a bounded number of keys that have reached the maximum age, or the minimum age if the table has grown.
     pub fn expire_keys(&mut self) {
         for _ in 0..EXPIRED_PER_TICK {
-            if !self.forget_oldest_key(self.retention.key_age_max) {
+            let has_grown = self.keys_may_grow() && self.totals.key_bytes > self.retention.key_bytes;
+            if !self.forget_oldest_key(if has_grown { self.retention.key_age_min } else { self.retention.key_age_max })
+            {
                 return;
             }
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, Deployment, Digest, FeatureLevel, ImportProgress};
 
-use super::{System, code, events, idempotency, timers};
+use super::{System, code, events, idempotency, retries, timers};
 use crate::export::RECORD_BYTES_MAX;
 use crate::snapshot::CHUNK_BYTES_MAX;
 
@@ -33,8 +33,9 @@ const _: () = assert!(RECORD_BYTES_MAX + 16 <= CHUNK_BYTES_MAX);
 
 /// Returns whether an entry belongs to the machine. The other tables describe the service that runs it.
 pub(crate) fn is_exported(key: &[u8]) -> bool {
-    use {code::CHUNKS, events::EVENTS};
-    let tables = [CHUNKS, EVENTS, idempotency::BY_KEY, idempotency::BY_AGE, timers::BY_NAME, timers::BY_DEADLINE];
+    use {code::CHUNKS, events::EVENTS, retries::RETRIES};
+    let tables =
+        [CHUNKS, EVENTS, idempotency::BY_KEY, idempotency::BY_AGE, timers::BY_NAME, timers::BY_DEADLINE, RETRIES];
     key.first().is_some_and(|table| tables.contains(table))
 }
 

@@ -16,7 +16,8 @@
 //! | `idempotency` | `l`, number | Clock at the first use, and key |
 //! | `import` | `i` | Source digest, parts done, parts, and whether the import has finished |
 //! | `import` | `i`, field | What a running import keeps between its steps |
-//! | `timers` | `t`, name | Deadline |
+//! | `retries` | `v`, code version, doublings, deadline, name | Empty |
+//! | `timers` | `t`, name | What precedes the name in `u` or `v` |
 //! | `timers` | `u`, deadline, name | Empty |
 //!
 //! All of this state is empty at [`FeatureLevel::BASE`]. A snapshot is checked entry by entry, but not across tables,
@@ -29,6 +30,7 @@ mod events;
 mod idempotency;
 mod import;
 mod registers;
+mod retries;
 mod timers;
 
 use std::ops::Bound;
@@ -37,10 +39,12 @@ use bytes::Bytes;
 use lockstep_types::{Failure, FeatureLevel, ImportProgress, ImportState, MachineEvent, MachineStatus};
 
 pub use client_keys::CLIENT_KEYS_MAX;
+pub use idempotency::KEY_GROWTH_MAX;
 pub(crate) use idempotency::Recall;
 pub(crate) use import::{ImportField, is_exported};
 pub(crate) use registers::Registers;
-pub use timers::{TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
+pub use retries::{RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, TIMER_RETRY_MS};
+pub use timers::{TICK_MAX, TIMERS_MAX};
 
 use crate::machine::Code;
 use crate::store::{FrozenStore, Store, Value};
@@ -53,7 +57,7 @@ pub struct Retention {
     pub event_bytes: u64,
     /// The size of the remembered idempotency keys and their replies.
     pub key_bytes: u64,
-    /// The microseconds for which a key is always remembered. If such keys fill `key_bytes`, new keys are refused.
+    /// The microseconds for which a key is always remembered. Only such keys may [exceed](KEY_GROWTH_MAX) `key_bytes`.
     pub key_age_min: u64,
     /// The microseconds after which a key is forgotten even if there is space.
     pub key_age_max: u64,
@@ -138,6 +142,7 @@ impl System {
             Some((&import::IMPORT, rest)) => self.restore_import(rest, value)?,
             Some((&timers::BY_NAME, name)) => self.restore_timer(name, value)?,
             Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
+            Some((&retries::RETRIES, rest)) if self.backs_off() => retries::check(rest)?,
             _ => return Err("unknown system table"),
         }
         Ok(())

@@ -5,11 +5,12 @@
 //! with their monotonic clocks. The intervals do not overlap, so a timer never fires early.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{Failure, FailureCode};
 
-use super::{System, key, split_number};
+use super::{System, key, retries, split_number};
 use crate::snapshot::COUNT_MAX;
 
 pub(super) const BY_NAME: u8 = b't';
@@ -17,8 +18,6 @@ pub(super) const BY_DEADLINE: u8 = b'u';
 
 /// The maximum number of timers.
 pub const TIMERS_MAX: u64 = 1 << 18;
-/// The delay after which a timer fires again if its handler failed.
-pub const TIMER_RETRY_MS: u64 = 5_000;
 /// The microseconds by which one tick can advance the clock while timers are set. A leader ticks more often than that,
 /// so a longer gap means that the service was unavailable.
 pub const TICK_MAX: u64 = 1_000_000;
@@ -36,15 +35,25 @@ impl System {
 
     /// Returns the microseconds until the next timer is due, if any is set.
     pub fn next_timer(&self) -> Option<u64> {
-        let (deadline, _) = self.first_timer().filter(|_| !self.is_importing())?;
+        if self.totals.timers == 0 || self.is_importing() {
+            return None;
+        }
+        let deadline = self.first_timer().map(|(deadline, _)| deadline).into_iter().chain(self.next_retry()).min()?;
         Some(deadline.saturating_sub(self.registers.clock))
+    }
+
+    /// Iterates over the names of the timers that a tick of this length would make due, apart from retries.
+    pub fn timers_due_within(&self, elapsed: u64) -> impl Iterator<Item = &[u8]> {
+        let entries = self.store.range(Bound::Included(&[BY_DEADLINE]), Bound::Unbounded);
+        let timers = entries.map_while(|(key, _)| split_number(key.strip_prefix(&[BY_DEADLINE])?));
+        timers.map_while(move |(deadline, name)| (deadline <= self.registers.clock + elapsed).then_some(name))
     }
 
     /// Removes the earliest timer and returns its name, if it is due.
     pub fn take_due_timer(&mut self) -> Option<Vec<u8>> {
         let (deadline, name) = self.first_timer().filter(|(deadline, _)| *deadline <= self.registers.clock)?;
         let name = name.to_vec();
-        self.store.delete(&deadline_key(deadline, &name));
+        self.store.delete(&queue_key(&deadline.to_be_bytes(), &name));
         self.cancel_timer(&name);
         Some(name)
     }
@@ -89,19 +98,24 @@ impl System {
 
     /// Sets a timer. Its deadline is always in the future, so a handler that sets a timer cannot loop within a block.
     pub fn set_timer(&mut self, name: &[u8], delay_ms: u64) {
-        self.cancel_timer(name);
         let deadline = self.registers.clock.saturating_add(delay_ms.saturating_mul(1000).max(1));
-        self.store.put(&key(BY_NAME, &[name]), &deadline.to_be_bytes());
-        self.store.put(&deadline_key(deadline, name), &[]);
+        self.enqueue_timer(name, &deadline.to_be_bytes());
+    }
+
+    /// Puts a timer at a position, which is a deadline or that of a [retry](retries).
+    pub(super) fn enqueue_timer(&mut self, name: &[u8], position: &[u8]) {
+        self.cancel_timer(name);
+        self.store.put(&key(BY_NAME, &[name]), position);
+        self.store.put(&queue_key(position, name), &[]);
         self.totals.timers += 1;
         self.totals.timer_bytes += timer_bytes(name);
     }
 
-    fn cancel_timer(&mut self, name: &[u8]) {
+    pub(super) fn cancel_timer(&mut self, name: &[u8]) {
         let by_name = key(BY_NAME, &[name]);
-        let Some((deadline, _)) = self.store.get(&by_name).and_then(|value| split_number(value)) else { return };
+        let Some(queued) = self.store.get(&by_name).map(|position| queue_key(position, name)) else { return };
         self.store.delete(&by_name);
-        self.store.delete(&deadline_key(deadline, name));
+        self.store.delete(&queued);
         self.totals.timers -= 1;
         self.totals.timer_bytes -= timer_bytes(name);
     }
@@ -110,8 +124,10 @@ impl System {
         split_number(self.first(BY_DEADLINE)?.0)
     }
 
-    pub(super) fn restore_timer(&mut self, name: &[u8], deadline: &[u8]) -> Result<(), &'static str> {
-        let Some((_, [])) = split_number(deadline) else { return Err("malformed timer") };
+    pub(super) fn restore_timer(&mut self, name: &[u8], position: &[u8]) -> Result<(), &'static str> {
+        if position.len() != size_of::<u64>() && !(self.backs_off() && position.len() == retries::POSITION_BYTES) {
+            return Err("malformed timer");
+        }
         self.totals.timers += 1;
         self.totals.timer_bytes += timer_bytes(name);
         Ok(())
@@ -135,6 +151,6 @@ pub(super) fn check_deadline(key: &[u8]) -> Result<(), &'static str> {
     }
 }
 
-fn deadline_key(deadline: u64, name: &[u8]) -> Vec<u8> {
-    key(BY_DEADLINE, &[&deadline.to_be_bytes(), name])
+fn queue_key(position: &[u8], name: &[u8]) -> Vec<u8> {
+    key(if position.len() == retries::POSITION_BYTES { retries::RETRIES } else { BY_DEADLINE }, &[position, name])
 }

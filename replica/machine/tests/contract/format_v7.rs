@@ -9,7 +9,7 @@ use lockstep_types::{Command, Digest};
 
 use crate::format_v2::{check_command, chunks, restore};
 use crate::import::source;
-use crate::{renumbering, replays};
+use crate::{renumbering, replays, timers};
 
 #[test]
 fn v7_commands_decode() {
@@ -29,12 +29,16 @@ fn v7_execution_yields_the_frozen_states() {
     let (frozen, mut restored) = (Fixtures::of("v7", "snapshot"), renumbering::restore(&source(), 0));
     restored.call("emit topic payload").unwrap();
     let summary = |executor: &Executor| (executor.machine_status(), executor.digest());
-    frozen.check(
-        "renumbered",
-        &summary(restored.executor()),
-        |_| encode_body(&chunks(restored.executor())).to_vec(),
-        |bytes| summary(&restore(decode_body(Bytes::from(bytes)).unwrap()).unwrap()),
-    );
+    let mut retrying = timers::with_failed_timers(timers::deployed(), 3);
+    retrying.advance(5_050);
+    for (name, state) in [("renumbered", restored), ("retries", retrying)] {
+        frozen.check(
+            name,
+            &summary(state.executor()),
+            |_| encode_body(&chunks(state.executor())).to_vec(),
+            |bytes| summary(&restore(decode_body(Bytes::from(bytes)).unwrap()).unwrap()),
+        );
+    }
     let mut flooded = replays::Service::new(Some(1_500));
     flooded.flood_with_reads();
     let decode = |bytes: Vec<u8>| Digest::from_bytes(bytes.try_into().unwrap());

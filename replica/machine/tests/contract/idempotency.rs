@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lockstep_machine::{BLOCK_STEPS_MAX, ChunkSizes, KeyValue, Retention, Sandbox};
 use lockstep_types::kv::{KvReply, KvRequest};
-use lockstep_types::{Command, Failure, FailureCode, FeatureLevel, Invalid, Outcome};
+use lockstep_types::{Capacity, Command, Failure, FailureCode, FeatureLevel, Invalid, Outcome};
 
 use crate::script::*;
 
@@ -125,4 +125,22 @@ fn built_in_machine_needs_a_feature_level_for_keys() {
 #[should_panic(expected = "the service uses feature level 6, but this release supports only 5")]
 fn level_of_a_later_release_makes_the_block_unavailable() {
     service().block(&[Command::SetFeatureLevel { level: FeatureLevel::new(6) }]);
+}
+
+#[test]
+fn young_keys_grow_the_table_up_to_the_capacity() {
+    let mut service = small_table();
+    let fill = |service: &mut Sandbox| {
+        (0..).take_while(|key| service.command(keyed(&format!("{key:02}"), "put a b")).is_ok()).count()
+    };
+    assert_eq!((fill(&mut service), service.executor().wanted_level()), (2, FeatureLevel::CLOCKS));
+    for (table_bytes, keys) in [(1400, 5), (1 << 30, 21)] {
+        service.block(&[LEVEL_5, Command::SetCapacity { capacity: Capacity { table_bytes, ..crate::quota::AMPLE } }]);
+        assert_eq!(fill(&mut service), keys);
+    }
+    service.restart().unwrap();
+    for (millis, keys) in [(999, 21), (1, 1)] {
+        service.advance(millis);
+        assert_eq!(service.executor().machine_status().idempotency_keys, keys);
+    }
 }

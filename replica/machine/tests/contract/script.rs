@@ -56,7 +56,7 @@ impl Interpreter {
                 }
                 "emit" => transaction.emit(first.into(), second.into())?,
                 "after" => transaction.set_timer(second.replace('&', "+").into(), number(first) as u64)?,
-                "cancel" => transaction.cancel_timer(rest.into())?,
+                "cancel" => transaction.cancel_timer(rest.replace('&', "+").into())?,
                 "require" if transaction.store().get(first.as_bytes()).is_some() => {}
                 "require" | "fail" => return Err(Failure::rejected(rest.to_owned())),
                 "work" => self.steps += number(first) as u64,
@@ -92,6 +92,8 @@ impl Instance for Interpreter {
         self.steps
     }
 }
+
+pub const LEVEL_5: Command = Command::SetFeatureLevel { level: lockstep_types::FeatureLevel::CLOCKS };
 
 pub fn service() -> Sandbox {
     with_retention(Retention::default())

@@ -1,8 +1,8 @@
 //! Timers and the service clock.
 
 use lockstep_machine::executor::TIMERS_PER_BLOCK;
-use lockstep_machine::{BLOCK_STEPS_MAX, FailedTimer, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
-use lockstep_types::{Command, Failure, FailureCode, Invalid, Outcome};
+use lockstep_machine::{BLOCK_STEPS_MAX, FailedTimer, RETRY_INTERVAL, Sandbox, TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX};
+use lockstep_types::{Command, Failure, FailureCode, FeatureLevel, Invalid, Outcome};
 
 use crate::script::*;
 
@@ -114,4 +114,66 @@ fn number_of_timers_is_bounded() {
     service.call("after 1 nothing new;cancel nothing 0.0;after 1 nothing 0.1").unwrap();
     service.block(&[tick(1000)]);
     assert_eq!(service.executor().machine_status().timers, TIMERS_MAX - TIMERS_PER_BLOCK as u64);
+}
+
+pub fn deployed() -> Sandbox {
+    let mut service = service_without_code();
+    deploy(&mut service, "put broken yes").unwrap();
+    service
+}
+
+/// Makes `count` timers fail once at feature level 5.
+pub fn with_failed_timers(mut service: Sandbox, count: usize) -> Sandbox {
+    service.block(&[LEVEL_5]);
+    (0..count).for_each(|number| drop(service.call(format!("after 50 put {number} x&require fixed")).unwrap()));
+    assert_eq!(service.block(&[tick(RETRY_INTERVAL)]).failed_timers.len(), count);
+    service
+}
+
+#[test]
+fn first_failure_asks_for_the_level_at_which_retries_back_off() {
+    let mut early = service();
+    early.call("after 1 require fixed").unwrap();
+    assert_eq!(early.executor().wanted_level(), FeatureLevel::BASE);
+    early.advance(1);
+    assert_eq!(early.executor().wanted_level(), FeatureLevel::CLOCKS);
+
+    let mut service = with_failed_timers(service(), 1);
+    for seconds in [5, 10, 20, 40, 80, 160, 320, 320] {
+        service.restart().unwrap();
+        assert_eq!(service.executor().next_timer(), Some(seconds * 1_000_000));
+        service.advance(seconds * 1000);
+    }
+    service.call("cancel put 0 x&require fixed").unwrap();
+    assert_eq!(service.executor().next_timer(), None);
+}
+
+#[test]
+fn retries_yield_to_other_timers_until_they_succeed() {
+    let mut service = with_failed_timers(deployed(), 500);
+    service.advance(TIMER_RETRY_MS);
+    service.call("after 1 emit healthy").unwrap();
+    assert_eq!(service.block(&[tick(1000)]).failed_timers, []);
+    assert_eq!(events(&service, 0).unwrap(), "1:healthy");
+    assert_eq!((0..1000).map(|_| service.block(&[tick(1000)]).failed_timers.len()).sum::<usize>(), 20);
+
+    service = crate::renumbering::restore(&service, 0);
+    service.call("put fixed yes").unwrap();
+    service.block(&[tick(RETRY_INTERVAL)]);
+    assert_eq!(service.executor().machine_status().timers, 21, "only those that have failed twice still wait");
+}
+
+#[test]
+fn new_code_retries_at_once() {
+    let mut service = with_failed_timers(deployed(), 10);
+    deploy(&mut service, "put fixed yes").unwrap();
+    service.block(&[tick(RETRY_INTERVAL)]);
+    assert_eq!(service.executor().machine_status().timers, 0);
+}
+
+#[test]
+fn first_failures_get_a_share_of_the_time_between_blocks() {
+    let mut service = with_failed_timers(service(), 0);
+    (0..10).for_each(|number| drop(service.call(format!("after 1 work 10000000&fail {number}")).unwrap()));
+    assert_eq!([1_000, 60_000].map(|elapsed| service.block(&[tick(elapsed)]).failed_timers.len()), [1, 4]);
 }

@@ -7,12 +7,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use lockstep_machine::{BLOCK_STEPS_MAX, TICK_MAX, TIMER_RETRY_MS};
+use lockstep_machine::{
+    BLOCK_STEPS_MAX, KEY_GROWTH_MAX, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, TICK_MAX, TIMER_RETRY_MS,
+};
 use lockstep_types::command::required_level;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{
-    CodeId, CodeLimits, CodeUpload, Command, Digest, FailedMigration, Failure, FailureCode, Height, Invalid,
-    MachineEvent, MachineStatus, Outcome, Quota, SessionId, StagedCode,
+    CodeId, CodeLimits, CodeUpload, Command, Digest, FailedMigration, Failure, FailureCode, FeatureLevel, Height,
+    Invalid, MachineEvent, MachineStatus, Outcome, Quota, SessionId, StagedCode,
 };
 
 use super::model::Model;
@@ -53,6 +55,8 @@ pub(super) struct MachineModel {
     /// The key-value requests that have succeeded, for their size.
     key_values: Model,
     pub quota: Quota,
+    /// Whether the current block runs at feature level 5. A raise applies to the tick before it too.
+    has_level_5: bool,
     /// The steps of the current block.
     steps: u64,
     result: BlockResult,
@@ -63,6 +67,8 @@ struct Timer {
     deadline: Micros,
     delay: Micros,
     set_in: Height,
+    /// For a retry, the version of the code that failed and the number of times that the delay has doubled.
+    retry: Option<(u64, u8)>,
 }
 
 #[derive(Debug)]
@@ -110,6 +116,7 @@ impl MachineModel {
             sessions: BTreeMap::new(),
             key_values: Model::default(),
             quota: Quota::default(),
+            has_level_5: false,
             steps: 0,
             result: BlockResult::default(),
         }
@@ -118,6 +125,7 @@ impl MachineModel {
     /// Executes the next block. `executed` lists the requests that passed the session table, which has its own checks.
     pub fn apply(&mut self, commands: Vec<Bytes>, mut executed: &[(SessionId, u64)]) -> BlockResult {
         self.steps = 0;
+        self.has_level_5 |= commands.contains(&Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }.encode());
         for encoded in commands {
             let outcome = match Command::decode(encoded.clone()).expect("the simulator sends only valid commands") {
                 _ if required_level(&encoded) > self.state.status.feature_level => {
@@ -287,27 +295,42 @@ impl MachineModel {
 
     fn set_timer(&mut self, name: TimerName, delay_ms: u64) {
         let delay = delay_ms * 1_000;
-        self.timers.insert(name, Timer { deadline: self.clock + delay.max(1), delay, set_in: self.height() });
+        self.timers
+            .insert(name, Timer { deadline: self.clock + delay.max(1), delay, set_in: self.height(), retry: None });
     }
 
     fn tick(&mut self, elapsed: Micros) {
+        let interval = self.clock / RETRY_INTERVAL;
         self.clock += if self.timers.is_empty() { elapsed } else { elapsed.min(TICK_MAX) };
+        while self.keys_may_grow()
+            && self.key_bytes() > self.plan.retention().key_bytes
+            && self.forget_key(self.plan.key_age.0)
+        {}
         while self.forget_key(self.plan.key_age.1) {}
-        while let Some((&name, &timer)) = self.timers.iter().min_by_key(|(_, timer)| timer.deadline)
-            && timer.deadline <= self.clock
+        let (clock, version) = (self.clock, self.state.status.deployment.version);
+        let is_outdated = |timer: &Timer| timer.retry.is_some_and(|(failed, _)| failed != version);
+        let is_due = |timer: &Timer| {
+            (timer.deadline <= clock || is_outdated(timer))
+                && (timer.retry.is_none() || clock / RETRY_INTERVAL > interval)
+        };
+        while let Some((&name, &timer)) =
+            self.timers.iter().filter(|(_, it)| is_due(it)).min_by_key(|(_, it)| (it.retry, it.deadline))
         {
             let before = self.bytes();
             self.timers.remove(&name);
             self.count(Kind::TimerFired);
-            self.result.waits.push(Wait { property: "no timer fires early", since: timer.set_in, micros: timer.delay });
+            let micros = if is_outdated(&timer) { 0 } else { timer.delay };
+            self.result.waits.push(Wait { property: "no timer fires early", since: timer.set_in, micros });
             let program = self.state.program.expect("only code sets timers");
-            if self
-                .call(program, self.state.status.deployment.version, name.effects(self.sequence + 1), before)
-                .is_err()
-            {
+            if self.call(program, version, name.effects(self.sequence + 1), before).is_err() {
                 self.count(Kind::TimerFailed);
                 self.result.failed_timers += 1;
-                self.set_timer(name, TIMER_RETRY_MS);
+                let doublings = timer.retry.map_or(0, |(_, doublings)| RETRY_DOUBLINGS_MAX.min(doublings + 1));
+                self.set_timer(name, TIMER_RETRY_MS << doublings);
+                self.timers.entry(name).and_modify(|it| it.retry = self.has_level_5.then_some((version, doublings)));
+                if timer.retry.is_some() {
+                    return;
+                }
             }
         }
     }
@@ -324,7 +347,9 @@ impl MachineModel {
             self.count(Kind::KeyRecalled);
             return self.check_budget().map_or_else(|failure| Outcome::Failed { failure }, |()| outcome);
         }
-        if self.keys.len() as u64 == self.plan.keys && !self.forget_key(self.plan.key_age.0) {
+        let limit = self.plan.retention().key_bytes * if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
+        while self.key_bytes() >= limit && self.forget_key(self.plan.key_age.0) {}
+        if self.key_bytes() >= limit {
             return self.refuse(Kind::KeyTableFull, FailureCode::Busy).into();
         }
         let calls = self.sequence;
@@ -342,6 +367,15 @@ impl MachineModel {
             self.keys.push_back(Key { name, request, outcome: outcome.clone(), since: self.clock });
         }
         outcome
+    }
+
+    /// A key counts its name twice, its digest, its outcome and a fixed overhead.
+    fn key_bytes(&self) -> u64 {
+        self.keys.iter().map(|key| (2 * key.name.len() + 32 + key.outcome.encode().len() + 256) as u64).sum()
+    }
+
+    fn keys_may_grow(&self) -> bool {
+        self.has_level_5 && self.quota.capacity.is_some()
     }
 
     /// Forgets the oldest key and returns true, if it has reached this age.

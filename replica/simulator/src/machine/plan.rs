@@ -16,7 +16,7 @@ const MILLISECOND: Micros = 1_000;
 const SALT: u64 = 5 << 32;
 
 /// The sizes that the executor charges for one event and one idempotency key of this workload, rounded so that the
-/// byte limits amount to exact counts. The model then needs no copy of that accounting.
+/// byte limits amount to exact counts. The model then needs no copy of the accounting of events.
 const EVENT_BYTES: u64 = 205;
 const KEY_BYTES: u64 = 300;
 

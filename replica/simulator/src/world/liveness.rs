@@ -54,7 +54,9 @@ impl World {
             // Allow time for a hung disk to return, for an election and for a snapshot transfer.
             let consensus = &self.plan.consensus;
             let hangs = self.plan.faults.hang.map_or(0, |_| 6 * self.plan.second);
-            let half = hangs + consensus.slow_disk + 8 * consensus.election + SNAPSHOT_FETCH + self.plan.phase_delay();
+            let half = hangs + consensus.slow_disk + 8 * consensus.election + SNAPSHOT_FETCH;
+            // The load must end before the deadlines of the phases, which the distance extends only once.
+            let half = half + self.plan.phase_delay() / 2;
             self.load_until = self.now + 2 * half;
             self.after(half, Event::CheckProgress { half: true });
             self.after(2 * half, Event::CheckProgress { half: false });

@@ -35,7 +35,7 @@ pub(super) async fn run(api: Arc<EtcdApi>, retention: Retention) {
                 .is_some_and(|running| running.core.status.borrow().role == RoleName::Leader)
             && let Ok(request) = Access::UNRESTRICTED.authorize(&Request::Compact { revision })
         {
-            match api.requests.write(request, TIMEOUT).await {
+            match api.requests.write(&api.ingress.account, request, TIMEOUT).await {
                 Ok(Outcome::Committed { .. }) => tracing::debug!(revision, "compacted the history"),
                 // A client may have compacted first. Otherwise the next round tries again.
                 outcome => tracing::info!(revision, ?outcome, "automatic compaction failed"),

@@ -9,10 +9,11 @@ use tonic::body::Body;
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{Response, Uri};
 
+use super::methods::Reply;
 use super::{Call, EtcdApi, is_stream};
 use crate::api::port::Resumable;
 use crate::net::budget::Account;
-use crate::net::framing::encoded_response;
+use crate::net::framing::{encoded_response, piecewise_response};
 use crate::net::messages::Messages;
 
 /// The size limit of a message. It exceeds that of a request, so that most large requests get etcd's own error.
@@ -34,8 +35,11 @@ impl EtcdApi {
         Box::pin(async move {
             // The message holds its charge until the call has its response.
             let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;
-            let response = call.unary(uri.path(), message.bytes()).await?;
-            Ok(encoded_response(stream::iter([Ok(response)]).boxed()))
+            let Reply { first, rest } = call.unary(uri.path(), message.bytes()).await?;
+            Ok(match rest {
+                None => encoded_response(stream::iter([Ok(first)]).boxed()),
+                Some((bytes, pieces)) => piecewise_response(&first, bytes, pieces),
+            })
         })
     }
 }

@@ -1,16 +1,17 @@
 //! The KV service: ranges, puts, deletes, transactions and compaction.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use lockstep_etcd::{Budget, Error, Head, Operation, Receipt, Request, Response, View, pb};
 use lockstep_session::{Outcome, Rejection};
-use lockstep_types::Failure;
+use lockstep_types::{Failure, FeatureLevel};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::methods::decode;
+use super::state::measure;
 use super::{Call, refusal_status};
 use crate::ingress::access::Authorized;
 use crate::ingress::errors;
@@ -30,7 +31,7 @@ impl Call {
             Box::pin(self.check_leases_of(&operation)).await?;
         }
         let mut response = if lockstep_etcd::is_read_only(&operation) {
-            self.read(operation, body).await?
+            self.read(operation, body, usize::MAX).await??
         } else {
             let receipt = self.write(body).await?;
             self.render(operation, receipt).await?
@@ -72,8 +73,13 @@ impl Call {
 
     /// Like [`Call::write`], without waiting for this replica.
     pub(super) async fn commit(&self, body: Authorized) -> Result<Receipt, Status> {
+        let level = self.api.running()?.core.status.borrow().feature_level;
         match self.write_once(body.clone(), self.timeout).await? {
             Err(error @ (Error::TooManyRequests | Error::NoSpace)) => Box::pin(self.write_again(body, error)).await,
+            // The failure makes the leader raise the feature level, and with it the limit.
+            Err(Error::TooManyKeys) if level < FeatureLevel::CLOCKS => {
+                Ok(Box::pin(self.write_once(body, self.timeout)).await??)
+            }
             result => Ok(result?),
         }
     }
@@ -110,7 +116,7 @@ impl Call {
 
     /// Submits a request. After the inner error, the request has not been executed and never will be.
     async fn write_once(&self, body: Authorized, within: Duration) -> Result<Result<Receipt, Error>, Status> {
-        match self.api.requests.write(body, within).await.map_err(refusal_status)? {
+        match self.api.requests.write(&self.account, body, within).await.map_err(refusal_status)? {
             Outcome::Committed { reply } => {
                 Receipt::decode(&reply).map(Ok).ok_or_else(|| Status::internal("lockstep: malformed receipt"))
             }
@@ -132,7 +138,7 @@ impl Call {
         let render =
             move |view: View<'_>, budget: &mut Budget| lockstep_etcd::render(Some(view), &operation, &receipt, budget);
         // The write has taken effect, so the error must be one after which clients treat the outcome as unknown.
-        match Box::pin(self.api.read(render)).await {
+        match Box::pin(self.read_state(render)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(Error::ResponseTooLarge)) => Err(Status::unavailable(
                 "lockstep: the request was executed, but its response does not fit this replica's memory for responses",
@@ -141,31 +147,37 @@ impl Call {
         }
     }
 
-    async fn read(&self, operation: Operation, body: Authorized) -> Result<Response, Status> {
+    /// Answers a read. A range fails if it needs more than `bytes_max` of memory.
+    pub(super) async fn read(
+        &self,
+        operation: Operation,
+        body: Authorized,
+        bytes_max: usize,
+    ) -> Result<Result<Response, Error>, Status> {
         let is_serializable = is_serializable(&operation);
         if let Some(count) = self.api.pages.count(&operation) {
             if !is_serializable {
                 self.barrier().await?;
             }
-            return Box::pin(self.read_large(operation, Some(count))).await;
+            return Box::pin(self.read_frozen(operation, Some(count), bytes_max)).await;
         }
         let result = if is_serializable {
             let operation = operation.clone();
-            let read = move |store: View<'_>| lockstep_etcd::read(store, &operation, &mut { Budget::INLINE });
-            Box::pin(self.api.inspect(move |state| read(View::Live(state.store())))).await?
+            let read = move |store: View<'_>, budget: &mut Budget| lockstep_etcd::read(store, &operation, budget);
+            Box::pin(self.read_small(read)).await?
         } else {
             self.query(body).await?
         };
         match result {
             // The state is at least as new as that of the first attempt, so the read needs no further barrier.
-            Err(Error::ResponseTooLarge) => Box::pin(self.read_large(operation, None)).await,
-            result => Ok(result?),
+            Err(Error::ResponseTooLarge) => Box::pin(self.read_frozen(operation, None, bytes_max)).await,
+            result => Ok(result),
         }
     }
 
     /// Has the engine answer a small linearizable read.
     async fn query(&self, body: Authorized) -> Result<Result<Response, Error>, Status> {
-        match self.api.requests.read(body, self.timeout).await.map_err(refusal_status)? {
+        match self.api.requests.read(&self.account, body, self.timeout).await.map_err(refusal_status)? {
             lockstep_types::Outcome::Replied { reply } => {
                 decode::<pb::ResponseOp>(reply)?.response.map(Ok).ok_or_else(|| Status::internal("empty response"))
             }
@@ -174,19 +186,23 @@ impl Call {
         }
     }
 
-    async fn read_large(&self, operation: Operation, count: Option<i64>) -> Result<Response, Status> {
-        let Operation::RequestRange(request) = operation else {
-            return Ok(self
-                .api
-                .read_large(move |view, budget| lockstep_etcd::read(view, &operation, budget))
-                .await??);
-        };
+    async fn read_frozen(
+        &self,
+        operation: Operation,
+        count: Option<i64>,
+        bytes_max: usize,
+    ) -> Result<Result<Response, Error>, Status> {
+        let api = Arc::clone(&self.api);
         let read = move |view: View<'_>, budget: &mut Budget| {
-            lockstep_etcd::range(view, &request, count, budget).map(|response| (request, response))
+            let Operation::RequestRange(request) = &operation else {
+                return lockstep_etcd::read(view, &operation, budget);
+            };
+            let allowed = Budget { bytes: budget.bytes.min(bytes_max), ..*budget };
+            let (response, bytes) = measure(allowed, |allowed| lockstep_etcd::range(view, request, count, allowed));
+            budget.hold(bytes)?;
+            response.inspect(|response| api.pages.remember(request, response)).map(Response::ResponseRange)
         };
-        let (request, response) = self.api.read_large(read).await??;
-        self.api.pages.remember(&request, &response);
-        Ok(Response::ResponseRange(response))
+        self.read_large(Weak::new(), read).await
     }
 }
 

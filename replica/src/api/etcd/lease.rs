@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use lockstep_etcd::{Budget, Error, Operation, Request, View, pb};
 use tonic::Status;
 
 use super::methods::{decode, encode};
 use super::{Call, Messages};
 use crate::ingress::access::Denial;
+use crate::net::budget::Pool;
 use crate::runtime::process::Stage;
 
 /// The renewals of one stream that are in flight at a time. A client renews all of its leases on one stream.
@@ -34,7 +35,10 @@ impl Call {
     pub(super) fn keep_alive(self, requests: Messages) -> Messages {
         let draining = self.api.ingress.process.reached(Stage::Draining);
         let ending = self.clone();
-        let renewals = requests.take_until(draining).map_ok(move |request| self.clone().renew(request));
+        // Each renewal is a task. A stream whose client does not read is not polled, and would keep shared permits.
+        let renew =
+            move |request| tokio::spawn(self.clone().renew(request)).unwrap_or_else(|_| Err(Error::Stopped.into()));
+        let renewals = requests.take_until(draining).map_ok(renew);
         let end =
             async move { (ending.api.ingress.process.stage() >= Stage::Draining).then(|| Err(Error::Stopped.into())) };
         renewals.try_buffered(RENEWALS_MAX).chain(futures::stream::once(end).filter_map(std::future::ready)).boxed()
@@ -42,7 +46,8 @@ impl Call {
 
     async fn renew(self, request: Bytes) -> Result<Bytes, Status> {
         let id = decode::<pb::LeaseKeepAliveRequest>(request)?.id;
-        let _charge = self.account.charge(RENEWAL_BYTES)?;
+        let mut charge = self.account.empty_charge(Pool::Calls);
+        charge.grow(RENEWAL_BYTES).await?;
         if self.access.is_limited() {
             Box::pin(self.check_leases(&[id])).await?;
         }
@@ -72,10 +77,11 @@ impl Call {
 
     pub(super) async fn leases(&self) -> Result<pb::LeaseLeasesResponse, Status> {
         self.barrier().await?;
-        let list = |view: View<'_>, _: &mut Budget| {
-            (view.head().revision, view.leases().map(|id| pb::LeaseStatus { id }).collect())
+        let list = |view: View<'_>, budget: &mut Budget| {
+            budget.hold(view.lease_count() as usize * 2 * size_of::<pb::LeaseStatus>())?;
+            Ok((view.head().revision, view.leases().map(|id| pb::LeaseStatus { id }).collect()))
         };
-        let (revision, leases) = self.api.read_large(list).await?;
+        let (revision, leases) = self.read_state(list).await??;
         Ok(pb::LeaseLeasesResponse { header: self.api.header(revision), leases })
     }
 
@@ -87,7 +93,7 @@ impl Call {
             };
             view.attached(id).map(copy).collect()
         };
-        Ok(self.api.read(list).await??)
+        Ok(self.read_state(list).await??)
     }
 
     /// Checks the leases to which an operation could attach keys.

@@ -59,7 +59,7 @@ impl Call {
             let revision = if request.revision > 0 { request.revision } else { head.revision };
             hash_history(view, revision, budget).map(|hash| (head, revision, hash.sum()))
         };
-        let (head, hash_revision, hash) = self.api.read_large(read).await??;
+        let (head, hash_revision, hash) = self.scan(None, read).await??;
         let header = self.api.header(head.revision);
         Ok(pb::HashKvResponse { header, hash, compact_revision: head.compacted, hash_revision })
     }
@@ -75,7 +75,7 @@ impl Call {
             }
             Ok::<_, Error>((revision, hash.sum()))
         };
-        let (revision, hash) = self.api.read_large(read).await??;
+        let (revision, hash) = self.scan(None, read).await??;
         Ok(pb::HashResponse { header: self.api.header(revision), hash })
     }
 }

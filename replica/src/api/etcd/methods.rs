@@ -7,11 +7,15 @@ use lockstep_etcd::{Operation, Response, pb};
 use prost::Message;
 use tonic::Status;
 
+use super::json::Probe;
 use super::refusals::refusal;
 use super::{Call, Messages};
+use crate::net::budget::Pool;
 
 /// The memory of a transaction's decoded operation and of its response.
 const OPERATION_BYTES: usize = 512;
+/// The operations that the charge for a call covers.
+const FREE_OPERATIONS: usize = 4;
 
 /// Returns whether a path belongs to one of etcd's gRPC services.
 pub(crate) fn is_etcd(path: &str) -> bool {
@@ -30,31 +34,50 @@ pub(crate) fn is_stream(path: &str) -> bool {
     )
 }
 
+/// Returns whether a path of gRPC or HTTP only reports the replica's health.
+pub(crate) fn is_status(path: &str) -> bool {
+    matches!(path, "/etcdserverpb.Maintenance/Status" | "/v3/maintenance/status") || Probe::of(path).is_some()
+}
+
+/// The encoded response of a unary method.
+pub(super) struct Reply {
+    pub first: Bytes,
+    /// The size of the further pieces, and the pieces. Each consists of whole fields.
+    pub rest: Option<(usize, Messages)>,
+}
+
+impl From<Bytes> for Reply {
+    fn from(first: Bytes) -> Self {
+        Reply { first, rest: None }
+    }
+}
+
 impl Call {
     /// Serves a method that has one request and one response.
-    pub(super) async fn unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
+    pub(super) async fn unary(&self, path: &str, request: Bytes) -> Result<Reply, Status> {
         self.api.running()?;
         if self.needs_leader {
             Box::pin(self.api.leadership.require()).await?;
         }
-        let mut _decoded = None;
+        let mut decoded = None;
         let operation = match path {
-            "/etcdserverpb.KV/Range" => Operation::RequestRange(decode(request)?),
+            "/etcdserverpb.KV/Range" => return self.range(decode(request)?).await,
             "/etcdserverpb.KV/Put" => Operation::RequestPut(decode(request)?),
             "/etcdserverpb.KV/DeleteRange" => Operation::RequestDeleteRange(decode(request)?),
             "/etcdserverpb.KV/Txn" => {
-                _decoded = Some(self.account.charge(lockstep_etcd::count_in_txn(&request)? * OPERATION_BYTES)?);
+                let bytes = lockstep_etcd::count_in_txn(&request)?.saturating_sub(FREE_OPERATIONS) * OPERATION_BYTES;
+                decoded.insert(self.account.empty_charge(Pool::Calls)).grow(bytes).await?;
                 Operation::RequestTxn(decode(request)?)
             }
             // The box keeps the rare methods out of the size of every call's task.
-            _ => return Box::pin(self.other_unary(path, request)).await,
+            _ => return Box::pin(self.other_unary(path, request)).await.map(Reply::from),
         };
-        Ok(match self.operation(operation).await? {
+        Ok(Reply::from(match self.operation(operation).await? {
             Response::ResponseRange(response) => encode(&response),
             Response::ResponsePut(response) => encode(&response),
             Response::ResponseDeleteRange(response) => encode(&response),
             Response::ResponseTxn(response) => encode(&response),
-        })
+        }))
     }
 
     async fn other_unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {

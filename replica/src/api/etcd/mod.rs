@@ -8,6 +8,7 @@
 //! | [`json`] | The JSON gateway |
 //! | [`methods`] | The choice of a handler |
 //! | [`kv`] | Ranges, puts, deletes, transactions and compaction |
+//! | [`large_range`] | Ranges that are read as the client downloads them |
 //! | [`range_stream`] | Ranges in chunks |
 //! | [`lease`] | Leases |
 //! | [`concurrency`], [`queue`] | Locks and elections |
@@ -17,7 +18,6 @@
 //! | [`compactor`] | Automatic compaction |
 //! | [`watch`] | A stream of watches |
 //! | [`watch_hub`] | The task that follows the store for all watches |
-//! | [`watch_memory`] | The limits on the memory of all watches |
 //! | [`state`] | Reading this replica's state |
 
 mod cluster;
@@ -26,6 +26,7 @@ mod concurrency;
 mod grpc;
 mod json;
 mod kv;
+mod large_range;
 mod leadership;
 mod lease;
 mod maintenance;
@@ -36,7 +37,6 @@ mod refusals;
 mod state;
 mod watch;
 mod watch_hub;
-mod watch_memory;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ use tonic::codegen::http::{Extensions, HeaderMap};
 
 pub(crate) use grpc::MESSAGE_BYTES_MAX;
 pub(crate) use json::JsonLines;
-pub(crate) use methods::{is_etcd, is_stream};
+pub(crate) use methods::{is_etcd, is_status, is_stream};
 
 use crate::api::metadata;
 use crate::ingress::Ingress;
@@ -77,7 +77,6 @@ pub(crate) struct EtcdApi {
     readers: state::Readers,
     pages: kv::PageCounts,
     watches: watch_hub::Watches,
-    watch_memory: watch_memory::WatchMemory,
 }
 
 impl EtcdApi {
@@ -90,7 +89,6 @@ impl EtcdApi {
             readers: state::Readers::default(),
             pages: kv::PageCounts::default(),
             watches: watch_hub::Watches::default(),
-            watch_memory: watch_memory::WatchMemory::new(ingress),
         });
         if let Some(retention) = ingress.process.args.etcd_compaction {
             spawn_while_serving(&ingress.process, compactor::run(Arc::clone(&api), retention));

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::methods::{decode, encode};
 use super::{Call, Messages};
-use crate::net::budget::Charge;
+use crate::net::budget::{Charge, Pool};
 
 /// The TTL in seconds of the lease for a waiter that names none, as in etcd.
 const DEFAULT_TTL: i64 = 60;
@@ -116,7 +116,7 @@ impl Call {
             if lease == 0 { self.grant(pb::LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id } else { lease };
         let sign = if lease < 0 { "-" } else { "" };
         let key: Bytes = [&*queue.prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
-        let charge = self.account.charge(TASK_BYTES + key.len() + value.len())?;
+        let charge = self.account.charge(Pool::Calls, TASK_BYTES + key.len() + value.len())?;
         let put = pb::PutRequest { key, value, lease, prev_kv: true, ..Default::default() };
         // A write outlives a cancelled call. The task does too, and then drops the withdrawal.
         let joining = Call { timeout: DETACHED_TIMEOUT, ..self.clone() }.join(put, queue.clone(), charge);

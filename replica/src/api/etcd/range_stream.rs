@@ -1,10 +1,8 @@
 //! `KV.RangeStream`. The next chunk is read only when the client has taken the previous one.
 
-use std::sync::Arc;
-
 use futures::{StreamExt, stream};
-use lockstep_etcd::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX};
-use lockstep_etcd::{Error, Operation, RangeStream, pb};
+use lockstep_etcd::limits::REQUEST_BYTES_MAX;
+use lockstep_etcd::{Budget, Error, Operation, RangeStream, View, pb};
 use tonic::Status;
 
 use super::methods::{decode, encode};
@@ -16,24 +14,23 @@ impl Call {
         if message.len() > REQUEST_BYTES_MAX {
             return Err(Error::RequestTooLarge.into());
         }
-        // The stream holds the request, and the first key of its next chunk.
-        let charge = self.account.charge(message.len() + KEY_BYTES_MAX)?;
         let request: pb::RangeRequest = decode(message)?;
         lockstep_etcd::validate(&Operation::RequestRange(request.clone()))?;
         let range = RangeStream::new(request.clone())?;
         self.access.check_etcd_read(&request.key, &request.range_end)?;
-        if !request.serializable {
+        let is_serializable = request.serializable;
+        drop(request);
+        if !is_serializable {
             self.barrier().await?;
         }
-        let chunks = stream::try_unfold((Some(range), charge), move |(range, charge)| {
-            let api = Arc::clone(&self.api);
+        let chunks = stream::try_unfold(Some(range), move |range| {
+            let call = self.clone();
             async move {
                 let Some(range) = range else { return Ok::<_, Status>(None) };
-                // Without room, a stream would fail after it has delivered a part of its range.
-                let _turn = api.watch_memory.turn().await;
-                let (mut chunk, rest) = api.read(move |view, budget| range.next_chunk(view, budget)).await??;
-                chunk.header = chunk.header.and_then(|header| api.header(header.revision));
-                Ok(Some((encode(&pb::RangeStreamResponse { range_response: Some(chunk) }), (rest, charge))))
+                let read = move |view: View<'_>, budget: &mut Budget| range.next_chunk(view, budget);
+                let (mut chunk, rest) = call.read_state(read).await??;
+                chunk.header = chunk.header.and_then(|header| call.api.header(header.revision));
+                Ok(Some((encode(&pb::RangeStreamResponse { range_response: Some(chunk) }), rest)))
             }
         });
         Ok(chunks.boxed())

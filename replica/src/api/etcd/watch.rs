@@ -11,14 +11,14 @@ use futures::{FutureExt, StreamExt};
 use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, StreamId, oldest_revision};
 use lockstep_etcd::{Budget, Error, Head, KeyRange, View, pb};
-use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use super::methods::{decode, encode};
-use super::watch_memory::{Seat, WatchMemory};
 use super::{Call, Messages};
 use crate::ingress::stream_health::StreamHealth;
-use crate::net::budget::{Charge, Exhausted};
+use crate::net::budget::{Charge, Exhausted, Pool};
+use crate::net::client_limits::WATCH_STREAM_BYTES;
 
 /// The memory of a watch, without its keys.
 const WATCH_BYTES: usize = 1 << 10;
@@ -28,14 +28,12 @@ const REQUESTS_MAX: usize = 128;
 const INLINE: Budget = Budget { entries: 2048, bytes: 2 << 20 };
 /// etcd's `cancel_reason` for a watch that the client may not read. Clients compare the whole text.
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+const FULL: &str = "has no memory for more watches";
 const TOO_LARGE: &str = "lockstep: the events of one revision do not fit this replica's memory for responses";
-
-/// The memory of a watch in its connection's account, and in the share of all watches.
-type Charges = (Charge, OwnedSemaphorePermit);
 
 /// A request that has been authorized and charged.
 enum Command {
-    Create(Options, Charges),
+    Create(Options, Charge),
     /// A request for a watch that is refused for this reason.
     Refuse(String),
     Cancel(i64),
@@ -46,7 +44,9 @@ enum Command {
 
 impl Call {
     pub(super) fn watch(self, requests: Messages) -> Result<Messages, Status> {
-        let seat = self.api.watch_memory.admit_stream().ok_or_else(|| unavailable(WatchMemory::FULL))?;
+        // New streams leave the reserve of the pool to watches. Clients retry a stream that is refused, but not a watch.
+        let charge = self.account.admit(Pool::Watches, WATCH_STREAM_BYTES).map_err(|_| unavailable(FULL))?;
+        let seat = (charge, Arc::clone(&self.api.watches.streams));
         self.api.start_watch_hub();
         let outage = self.api.watches.outage().boxed();
         let start = (Session::open(self, requests, seat), outage);
@@ -79,12 +79,9 @@ impl Call {
             return Command::Refuse(DENIED.to_owned());
         }
         let bytes = WATCH_BYTES + key.len() + end.len();
-        let Some(permit) = self.api.watch_memory.admit(bytes) else {
-            return Command::Refuse(format!("lockstep: this replica {}", WatchMemory::FULL));
-        };
-        match self.account.charge(bytes) {
-            Ok(charge) => Command::Create(options, (charge, permit)),
-            Err(Exhausted) => Command::Refuse(format!("lockstep: {}", Exhausted::MESSAGE)),
+        match self.account.charge(Pool::Watches, bytes) {
+            Ok(charge) => Command::Create(options, charge),
+            Err(Exhausted) => Command::Refuse(format!("lockstep: this replica {FULL}")),
         }
     }
 
@@ -103,35 +100,27 @@ impl Call {
 
     /// Collects a batch from the cheapest source that has it. The caller must charge the batch before it yields.
     async fn collect(&self, mut read: Read) -> Result<Result<Batch, ReadError>, Status> {
-        let memory = &self.api.watch_memory;
-        read.batch_bytes = read.batch_bytes.min(memory.batch_bytes());
-        match memory.has_room().then(|| read.in_window()).flatten() {
-            Some(batch) => Ok(Ok(batch)),
-            None => Box::pin(self.collect_in_turn(read)).await,
-        }
+        // Any stream can stall with a batch unsent, so the batches shrink as the number of streams grows.
+        let share = self.api.ingress.limits.bytes(Pool::Responses) / 8 / Arc::strong_count(&self.api.watches.streams);
+        read.batch_bytes = read.batch_bytes.min(share);
+        let attempt = || async {
+            let batch = match read.in_window() {
+                Some(batch) => Ok(batch),
+                None => Box::pin(self.collect_from_store(read.clone())).await?,
+            };
+            let bytes = batch.as_ref().map_or(0, Batch::bytes);
+            Ok((batch, bytes))
+        };
+        self.account.read_in_turn(attempt).await
     }
 
-    async fn collect_in_turn(&self, read: Read) -> Result<Result<Batch, ReadError>, Status> {
-        let _turn = self.api.watch_memory.turn().await;
-        if let Some(batch) = read.in_window() {
-            return Ok(Ok(batch));
-        }
-        let inline = read.clone();
-        match self.api.inspect(move |state| inline.in_store(View::Live(state.store()), &mut { INLINE })).await? {
-            Err(ReadError::TooLarge) => {}
-            result => return Ok(result),
-        }
-        // The limit is fixed, so that other clients' responses can delay a watch but cannot cancel it.
-        let bytes = self.api.ingress.limits.response_bytes / 2;
-        loop {
-            let read = read.clone();
-            let large = move |view: View<'_>, free: &mut Budget| {
-                (free.bytes >= bytes).then(|| read.in_store(view, &mut Budget { bytes, ..*free }))
-            };
-            match self.api.read_large(large).await? {
-                Some(result) => return Ok(result),
-                None => self.api.watch_memory.until_room().await,
-            }
+    async fn collect_from_store(&self, read: Read) -> Result<Result<Batch, ReadError>, Status> {
+        let (turn, inline) = (self.api.readers.watches.acquire().await, read.clone());
+        let batch = self.api.inspect(move |state| inline.in_store(View::Live(state.store()), &mut { INLINE })).await?;
+        drop(turn);
+        match batch {
+            Err(ReadError::TooLarge) => self.scan(None, move |view, budget| read.in_store(view, budget)).await,
+            batch => Ok(batch),
         }
     }
 }
@@ -153,14 +142,14 @@ struct Session {
     /// It never ends, because watches continue after the client has closed its sending side.
     commands: BoxStream<'static, Vec<Result<Command, Status>>>,
     woken: Arc<Notify>,
-    charges: HashMap<i64, Charges>,
-    _seat: Seat,
+    charges: HashMap<i64, Charge>,
+    _seat: (Charge, Arc<()>),
     /// The answers to one group of commands, and the fragments of one batch.
     responses: VecDeque<Bytes>,
 }
 
 impl Session {
-    fn open(call: Call, requests: Messages, _seat: Seat) -> Self {
+    fn open(call: Call, requests: Messages, _seat: (Charge, Arc<()>)) -> Self {
         let (woken, admitting) = (Arc::new(Notify::new()), call.clone());
         let id = call.api.watches.hub().open(Arc::clone(&woken));
         let commands = requests.map(move |request| admitting.watch_command(request?));
@@ -209,10 +198,12 @@ impl Session {
                 api.watches.hub().complete(self.id, &batch);
                 let header = api.header(batch.through);
                 let responses = batch.into_responses(header);
-                self.responses.extend(responses.map(|response| api.ingress.response_budget.charge(response)));
+                self.responses.extend(responses.map(|response| self.call.account.hold(response)));
             }
             Err(ReadError::Compacted(oldest)) => self.cancel_compacted(id, oldest),
             Err(ReadError::TooLarge) => {
+                // etcd's Go client drops the reason.
+                tracing::warn!("cancelled a watch because one revision is too large; raise the memory for clients");
                 self.cancel(id, 0, pb::WatchResponse { cancel_reason: TOO_LARGE.to_owned(), ..Default::default() });
             }
         }
@@ -239,7 +230,7 @@ impl Session {
         Ok(())
     }
 
-    fn create(&mut self, options: Options, charge: Charges, head: &Head) {
+    fn create(&mut self, options: Options, charge: Charge, head: &Head) {
         let start = options.start;
         let created =
             self.call.api.watches.hub().create(self.id, options.after_compaction(head.compacted), head.revision);

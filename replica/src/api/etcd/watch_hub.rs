@@ -27,12 +27,20 @@ pub(super) struct Watches {
     /// The reason why streams must end, from [`StreamHealth::check`].
     outage: watch::Sender<Option<&'static str>>,
     started: Once,
+    /// Each open stream has a clone.
+    pub streams: Arc<()>,
 }
 
 impl Default for Watches {
     fn default() -> Self {
         let hub = Mutex::new(Hub::new(WINDOW_BYTES));
-        Watches { hub, created: Notify::new(), outage: watch::Sender::new(None), started: Once::new() }
+        Watches {
+            hub,
+            created: Notify::new(),
+            outage: watch::Sender::new(None),
+            started: Once::new(),
+            streams: Arc::default(),
+        }
     }
 }
 

@@ -89,7 +89,7 @@ impl Router {
             .add_service(ClientServer::new(services.clone()).max_decoding_message_size(most))
             .add_service(HealthServer::new(services))
             .prepare();
-        Router { http: HttpApi { backend: backend() }, grpc, budget: Arc::new(Budget::new(REQUEST_BYTES)) }
+        Router { http: HttpApi { backend: backend() }, grpc, budget: Budget::new(|_| REQUEST_BYTES) }
     }
 
     async fn call(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Body>, Infallible> {
@@ -105,6 +105,7 @@ impl Router {
             Messages::new(std::mem::take(request.body_mut()), encoding, target.message_bytes_max(), &account);
         let (body, _charge) = messages.into_body(not_executed);
         *request.body_mut() = body;
+        request.extensions_mut().insert(account);
         let call_timeout = CallTimeout::of(request.headers());
         let answer = self.grpc.clone().oneshot(request);
         match call_timeout {

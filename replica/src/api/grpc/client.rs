@@ -41,7 +41,7 @@ impl ClientService {
     async fn answer(
         &self,
         metadata: &MetadataMap,
-        access: &Access,
+        extensions: &http::Extensions,
         request: v1::Request,
         request_id: Option<&str>,
     ) -> Result<v1::Response, Status> {
@@ -52,7 +52,8 @@ impl ClientService {
             Unprepared::Invalid(error) => Status::invalid_argument(error.to_string()),
         })?;
         let timeout = limit.map_or(timeout, |limit| limit.min(timeout));
-        let call = Call { ingress: &self.ingress, access, timeout, request_id };
+        let (access, account) = (Access::of(extensions), Account::of(extensions));
+        let call = Call { ingress: &self.ingress, access, account, timeout, request_id };
         let outcome = match operation {
             lockstep_wire::Operation::Command(Command::Plain { body }) => {
                 match call.write(idempotency::key(metadata.as_ref())?, body).await {
@@ -82,7 +83,7 @@ impl v1::client_server::Client for ClientService {
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {
         let (metadata, extensions, request) = request.into_parts();
         let id = metadata::request_id(metadata.as_ref());
-        let answered = self.answer(&metadata, Access::of(&extensions), request, id).await;
+        let answered = self.answer(&metadata, &extensions, request, id).await;
         answered.map(Response::new).map_err(|status| metadata::with_request_id(id, status))
     }
 

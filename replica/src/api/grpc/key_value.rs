@@ -12,6 +12,7 @@ use crate::api::backend::{Backend, Context};
 use crate::api::{idempotency, metadata};
 use crate::ingress::access::Access;
 use crate::ingress::errors;
+use crate::net::budget::Account;
 
 /// The implementation of `lockstep.v1.KeyValue`.
 pub(crate) struct KeyValueService {
@@ -26,15 +27,13 @@ impl KeyValueService {
         request: KvRequest,
     ) -> Result<KvReply, Status> {
         let id = metadata::request_id(metadata.as_ref());
-        self.answer(metadata, Access::of(extensions), request, id)
-            .await
-            .map_err(|status| metadata::with_request_id(id, status))
+        self.answer(metadata, extensions, request, id).await.map_err(|status| metadata::with_request_id(id, status))
     }
 
     async fn answer(
         &self,
         metadata: &MetadataMap,
-        access: &Access,
+        extensions: &Extensions,
         request: KvRequest,
         id: Option<&str>,
     ) -> Result<KvReply, Status> {
@@ -55,7 +54,8 @@ impl KeyValueService {
         let key = if reads { None } else { idempotency::key(metadata.as_ref())? };
         let has_key = key.is_some();
         let timeout = metadata::timeout(metadata.as_ref());
-        let call = Context { backend: &self.backend, access, timeout, request_id: id };
+        let (access, account) = (Access::of(extensions), Account::of(extensions));
+        let call = Context { backend: &self.backend, access, account, timeout, request_id: id };
         let reply = if reads { call.read(body).await? } else { call.write(key, body).await? };
         match KvReply::decode(reply) {
             Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine rejected the request as invalid")),

@@ -18,6 +18,7 @@ use crate::ingress::access::Access;
 use crate::ingress::call::CallError;
 use crate::ingress::errors;
 use crate::ingress::watch::{Batch, WatchError};
+use crate::net::budget::Account;
 use crate::net::framing;
 use crate::net::messages::Messages;
 
@@ -38,9 +39,16 @@ impl MachineService {
         started.await.map_or_else(Status::into_http, |batches| framing::response(batches.into_inner()))
     }
 
-    fn context<'a>(&'a self, metadata: &'a MetadataMap, access: &'a Access) -> Context<'a> {
+    fn context<'a>(&'a self, metadata: &'a MetadataMap, extensions: &'a http::Extensions) -> Context<'a> {
         let (backend, headers) = (&self.backend, metadata.as_ref());
-        Context { backend, access, timeout: metadata::timeout(headers), request_id: metadata::request_id(headers) }
+        let (access, account) = (Access::of(extensions), Account::of(extensions));
+        Context {
+            backend,
+            access,
+            account,
+            timeout: metadata::timeout(headers),
+            request_id: metadata::request_id(headers),
+        }
     }
 }
 
@@ -59,7 +67,7 @@ impl v1::machine_server::Machine for MachineService {
 
     async fn call(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let call = self.context(&metadata, Access::of(&extensions));
+        let call = self.context(&metadata, &extensions);
         let key = idempotency::key(metadata.as_ref());
         let key = key.map_err(|error| metadata::with_request_id(call.request_id, error.into()))?;
         respond(&call, call.write(key, request.body).await)
@@ -67,7 +75,7 @@ impl v1::machine_server::Machine for MachineService {
 
     async fn query(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let call = self.context(&metadata, Access::of(&extensions));
+        let call = self.context(&metadata, &extensions);
         // Copy the body, because a slice would keep the whole message alive while the read waits.
         let body = Bytes::copy_from_slice(&request.body);
         drop(request);
@@ -78,7 +86,8 @@ impl v1::machine_server::Machine for MachineService {
         let (_, extensions, v1::WatchRequest { after, topic_prefix, service_id: service }) = request.into_parts();
         self.backend.accepting(service_id("service_id", &service)?).map_err(errors::status)?;
         drop(service);
-        let batches = self.backend.watch(Access::of(&extensions), after, topic_prefix).await?;
+        let batches =
+            self.backend.watch(Access::of(&extensions), Account::of(&extensions), after, topic_prefix).await?;
         Ok(Response::new(Box::pin(batches.map(|batch| {
             let Batch { events, position } = batch?;
             Ok(v1::WatchResponse { events: events.into_iter().map(Into::into).collect(), position })

@@ -13,7 +13,7 @@ use tonic::body::Body;
 
 use super::error::ApiError;
 use crate::ingress::call::CallError;
-use crate::net::budget::{Account, Charge, Exhausted};
+use crate::net::budget::{Account, Charge, Exhausted, Pace, Pool};
 use crate::net::messages::RECEIVE_TIMEOUT;
 
 /// Returns the body and its charge.
@@ -28,28 +28,37 @@ pub(super) async fn read(headers: &HeaderMap, body: Body, account: &Account) -> 
     if declared.is_some_and(|length| length > worth_reading) {
         return Err(too_large());
     }
-    timeout(RECEIVE_TIMEOUT, collect(body, account)).await.unwrap_or_else(|_| {
+    let charge = account.wait(Pool::Messages, declared.unwrap_or(0).min(REQUEST_BYTES_MAX)).await?;
+    timeout(RECEIVE_TIMEOUT, collect(body, charge)).await.unwrap_or_else(|_| {
         let message = format!("the request body did not arrive within {RECEIVE_TIMEOUT:?}");
         Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", message))
     })
 }
 
-async fn collect(body: Body, account: &Account) -> Result<(Bytes, Charge), ApiError> {
+impl From<Exhausted> for ApiError {
+    fn from(Exhausted: Exhausted) -> Self {
+        ApiError::overloaded(Exhausted::MESSAGE)
+    }
+}
+
+async fn collect(body: Body, mut charge: Charge) -> Result<(Bytes, Charge), ApiError> {
     let mut chunks = body.into_data_stream();
-    let (mut bytes, mut charge, mut length) = (Vec::new(), account.empty_charge(), 0);
+    let (mut bytes, mut length) = (Vec::with_capacity(charge.bytes()), 0);
+    let mut pace = Pace::of(&charge);
     let error = loop {
-        let Some(chunk) = chunks.next().await else { return Ok((bytes.into(), charge)) };
+        let Some(chunk) = pace.receive(chunks.next()).await? else { return Ok((bytes.into(), charge)) };
         let chunk = chunk.map_err(|status| match status.code() {
-            Code::ResourceExhausted => ApiError::overloaded(Exhausted::MESSAGE),
+            Code::ResourceExhausted => Exhausted.into(),
             _ => ApiError::invalid("the request body is incomplete or malformed"),
         })?;
         length += chunk.len();
+        pace.count(chunk.len());
         if length > REQUEST_BYTES_MAX {
             break too_large();
         }
         bytes.extend_from_slice(&chunk);
-        if charge.resize(bytes.capacity()).is_err() {
-            break ApiError::overloaded(Exhausted::MESSAGE);
+        if charge.grow(bytes.capacity()).await.is_err() {
+            break Exhausted.into();
         }
     };
     drop((bytes, charge));
@@ -88,11 +97,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_or_excess_body_is_refused_and_releases_its_share() {
-        let all = Arc::new(Budget::new(600_000));
+        let all = Budget::new(|_| 600_000);
         assert_eq!(error_code(1, false, &all).await, "request_timeout");
         assert_eq!(error_code(400_000, false, &all).await, "request_timeout");
-        assert_eq!(error_code(600_000, true, &all).await, "overloaded");
+        assert_eq!(error_code(600_000, false, &all).await, "overloaded");
         assert_eq!(error_code(REQUEST_BYTES_MAX + 1, true, &all).await, "request_too_large");
-        assert_eq!(all.used(), 0);
+        assert_eq!(all.total_used(), 0);
     }
 }

@@ -19,13 +19,14 @@ use super::insert_bytes;
 use crate::api::backend::Backend;
 use crate::ingress::access::Access;
 use crate::ingress::watch::{Batch, WatchError};
+use crate::net::budget::Account;
 
 pub(super) const MEDIA_TYPE: &str = "text/event-stream";
 
-pub(super) async fn serve(backend: &Backend, request: &Parts) -> Result<Response<Body>, ApiError> {
+pub(super) async fn serve(backend: &Backend, request: &Parts, account: &Account) -> Result<Response<Body>, ApiError> {
     let (after, prefix) = parameters(request)?;
     let mut last_id = None;
-    let batches = backend.watch(Access::of(&request.extensions), after, prefix).await?;
+    let batches = backend.watch(Access::of(&request.extensions), account, after, prefix).await?;
     let text = batches.map(move |batch| Ok::<_, Infallible>(encode(batch, &mut last_id)));
     let mut response = Response::new(Body::new(axum::body::Body::from_stream(text)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));

@@ -131,7 +131,7 @@ impl HttpApi {
                 Err(ApiError::new(StatusCode::FORBIDDEN, "signature_required", unsigned::UNSIGNED_REQUEST))
             }
             Route::Call | Route::Query => self.execute(route, request, body, account).await,
-            Route::Events => events::serve(&self.backend, request).await,
+            Route::Events => events::serve(&self.backend, request, account).await,
             Route::Status => match &self.backend {
                 Backend::Replica(ingress) => Self::status(ingress, access),
                 Backend::Gateway(gateway) => Ok(Self::gateway_status(gateway).await),
@@ -154,7 +154,7 @@ impl HttpApi {
             ));
         }
         let (access, request_id) = (Access::of(&request.extensions), metadata::request_id(&request.headers));
-        let call = Context { backend: &self.backend, access, timeout: ingress::timeout_of(0), request_id };
+        let call = Context { backend: &self.backend, access, account, timeout: ingress::timeout_of(0), request_id };
         let reply = if route == Route::Query {
             call.read(body).await.map_err(ApiError::of_query)?
         } else {

@@ -6,7 +6,7 @@
 //! however many frames and cancellations have piled up in the socket.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -16,23 +16,24 @@ use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use lockstep_tls::Identity;
 use tokio::task::yield_now;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, Sleep, interval, sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::server::Connected;
 
 use super::cork::{Cork, Corked};
-use super::inbox::{Filler, Inbox};
+use super::inbox::Inboxes;
 use super::interrupt;
-use super::respond::{Call, Chunk, respond};
+use super::respond::{Chunk, respond};
 use super::router::{Router, Target};
+use super::windows::Windows;
 use crate::api::http_api::HttpApi;
 use crate::ingress::Ingress;
 use crate::ingress::access::Access;
 use crate::ingress::errors::not_executed;
-use crate::net::budget::{Account, Charge, Exhausted};
-use crate::net::listen::{Caller, Connection, PREFACE_TIMEOUT, ReadLimit, Seat};
+use crate::net::budget::{Account, Charge, Exhausted, Pool};
+use crate::net::listen::{Caller, Connection, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat};
 use crate::net::transport::{Lease, LeaseState, Secured};
 use crate::runtime::process::Stage;
 
@@ -40,6 +41,8 @@ use crate::runtime::process::Stage;
 const STEP_BYTES: usize = 16 << 10;
 /// The steps after which a connection yields to the others.
 const STEPS: usize = 4;
+/// The interval at which a connection that has stopped reading checks whether it may continue.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(20);
 /// The cancelled calls that may wait to be accepted. This is more than one step can read.
 const CANCELLED_CALLS_MAX: usize = 4096;
 /// The calls that the server has ended early and whose late frames it ignores.
@@ -48,7 +51,7 @@ const ENDED_CALLS_MAX: usize = 256;
 const SMALL_FRAMES_BYTES_MAX: usize = 4 << 20;
 /// The size limit of a call's headers.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// The time of silence after which a client is pinged, and the time within which it must answer.
+/// The time of silence after which a client is pinged. If its host is gone, TCP then closes the connection.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The approximate size of h2's table entries for a call. The tables never shrink, so their peak size is charged.
@@ -57,6 +60,9 @@ const TABLE_BYTES_PER_CALL: usize = 1536;
 const TABLE_BYTES_PER_FRAME: usize = 256;
 /// The size of the tables that is part of a connection's fixed cost.
 const TABLE_BYTES_FREE: usize = 16 << 10;
+
+/// The memory of a call that waits for its turn, apart from its headers.
+const WAITING_CALL_BYTES: usize = 2 << 10;
 
 /// Serves a connection until it closes.
 pub(super) async fn serve(
@@ -69,13 +75,14 @@ pub(super) async fn serve(
     // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
     let read_limit = connection.limit_reads(2 * STEP_BYTES);
     let (connection, cork) = Corked::new(connection);
-    let handshake = timeout(PREFACE_TIMEOUT, settings(&ingress).handshake(connection));
+    let windows = Windows::wide(&ingress, &account);
+    let handshake = timeout(PREFACE_TIMEOUT, settings(&ingress, windows).handshake(connection));
     let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut draining = pin!(first(ingress.process.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
     let mut stopped = pin!(first(ingress.process.stopped(), lease.as_ref(), LeaseState::Closed));
     let pings = h2.ping_pong();
-    let tables = account.empty_charge();
-    let (fillers, open_calls) = Default::default();
+    let tables = account.empty_charge(Pool::Buffers);
+    let (inboxes, open_calls) = Default::default();
     let mut server = Server {
         h2,
         cork,
@@ -86,10 +93,13 @@ pub(super) async fn serve(
         read_limit,
         account,
         tables,
-        fillers,
+        inboxes,
+        windows,
         open_calls,
         pings,
+        pause: None,
         silence: 0,
+        is_evicted: false,
     };
 
     let (mut is_draining, mut ticks) = (false, interval(PING_INTERVAL));
@@ -105,7 +115,7 @@ pub(super) async fn serve(
             }
             () = &mut stopped, if is_draining => break,
             _ = ticks.tick() => if !server.tick() {
-                tracing::debug!("closing a client connection that did not answer a ping");
+                tracing::debug!("closing a client connection that is silent or holds unused memory");
                 return Ok(());
             }
         }
@@ -131,14 +141,12 @@ fn first<F: Future<Output = ()>>(
     }
 }
 
-fn settings(ingress: &Ingress) -> Builder {
-    // A stream under backpressure fills its window, so the window must be a small part of the budget.
-    let window = u32::try_from(ingress.limits.request_bytes / 32).expect("the budget has an upper bound");
+fn settings(ingress: &Ingress, windows: Windows) -> Builder {
     let mut builder = Builder::new();
     builder
-        .max_concurrent_streams(ingress.process.args.max_streams)
-        .initial_window_size(window)
-        .initial_connection_window_size(4 * window)
+        .max_concurrent_streams(ingress.limits.streams)
+        .initial_window_size(windows.stream)
+        .initial_connection_window_size(windows.connection)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
         .max_concurrent_reset_streams(ENDED_CALLS_MAX)
@@ -157,21 +165,27 @@ struct Server {
     account: Account,
     /// The charge for h2's tables.
     tables: Charge,
-    /// The calls whose request has not ended.
-    fillers: Vec<Filler>,
+    inboxes: Inboxes,
+    windows: Windows,
     /// Every open call holds a reference.
     open_calls: Arc<()>,
     pings: Option<PingPong>,
+    pause: Option<Pin<Box<Sleep>>>,
     /// The ticks since the client last sent anything.
-    silence: u8,
+    silence: u32,
+    /// Whether the client has been told to leave, so that its tables are freed.
+    is_evicted: bool,
 }
 
 impl Server {
     /// Reads and writes until the socket blocks or the turn is over. Completes when the connection has closed.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        self.adjust_windows();
+        let mut has_read = false;
         for _ in 0..STEPS {
-            self.read_limit.reset(STEP_BYTES);
-            let (mut calls, mut frames) = (Arc::strong_count(&self.open_calls), 0);
+            let step = self.step_bytes();
+            self.read_limit.reset(step);
+            let mut calls = Arc::strong_count(&self.open_calls);
             // With one call there is nothing to combine. The first reference is the connection's own.
             if calls > 2 {
                 self.cork.close();
@@ -181,7 +195,7 @@ impl Server {
                     Poll::Ready(Some(accepted)) => {
                         let (request, sender) = accepted?;
                         calls += 1;
-                        frames += self.accept(request, sender);
+                        self.accept(request, sender);
                     }
                     Poll::Ready(None) => return Poll::Ready(Ok(())),
                     // Every poll ends with a flush.
@@ -189,17 +203,32 @@ impl Server {
                     Poll::Pending => break,
                 }
             }
-            self.fillers.retain(|filler| filler.fill(&mut frames));
+            let frames = self.inboxes.fill();
             let tables = calls * TABLE_BYTES_PER_CALL + frames * TABLE_BYTES_PER_FRAME;
             if self.tables.raise_to(tables.saturating_sub(TABLE_BYTES_FREE)).is_err() {
+                self.router.ingress.count_overload();
                 return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
             }
-            let left = self.read_limit.left();
-            if left < STEP_BYTES {
+            if step == 0 {
                 self.silence = 0;
+                if self.pause.insert(Box::pin(sleep(PAUSE_INTERVAL))).as_mut().poll(cx).is_ready() {
+                    break;
+                }
+                return Poll::Pending;
+            }
+            let left = self.read_limit.left();
+            if left < step {
+                (self.silence, has_read) = (0, true);
             }
             if left > 0 {
+                // The client may have used up its window. The next turn sees what the calls leave unread.
+                if has_read && self.inboxes.unread_bytes() >= self.windows.connection as usize / 2 {
+                    break;
+                }
                 return Poll::Pending;
+            }
+            if step < STEP_BYTES {
+                break;
             }
         }
         // The first poll schedules the task behind all sockets that are ready.
@@ -207,10 +236,39 @@ impl Server {
         Poll::Pending
     }
 
-    /// Starts a call, unless it is cancelled or refused. Returns the number of its frames that have arrived.
-    fn accept(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) -> usize {
+    /// Returns the bytes that the next step may read.
+    ///
+    /// Flow control does not hold back new calls. While many calls wait, further ones are therefore left in the socket.
+    /// Reading stops only while the engine has a request of this connection, because all else may depend on more input.
+    fn step_bytes(&self) -> usize {
+        let Ingress { budget, limits, .. } = &*self.router.ingress;
+        if budget.used(Pool::Buffers) < limits.bytes(Pool::Buffers) / 4 || budget.waiters(Pool::Calls) == 0 {
+            STEP_BYTES
+        } else if self.account.is_waiting(Pool::Calls) && self.account.uses(Pool::Pending) {
+            0
+        } else {
+            SHORT_READ_BYTES
+        }
+    }
+
+    fn adjust_windows(&mut self) {
+        let wide = Windows::wide(&self.router.ingress, &self.account);
+        let next = self.windows.next(wide, self.inboxes.unread_bytes(), self.inboxes.filled(), || {
+            Windows::backlog_max(&self.router.ingress)
+        });
+        // This fails until the client has acknowledged the previous change.
+        if next.stream != self.windows.stream && self.h2.set_initial_window_size(next.stream).is_err() {
+            return;
+        }
+        if std::mem::replace(&mut self.windows, next).connection != next.connection {
+            self.h2.set_target_window_size(next.connection);
+        }
+    }
+
+    /// Starts a call or queues it, unless it is cancelled or refused.
+    fn accept(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) {
         if sender.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready() {
-            return 0;
+            return;
         }
         let target = Target::of(&request);
         let limit = &self.router.ingress.connections;
@@ -218,39 +276,33 @@ impl Server {
             refuse(sender, target, Status::unavailable(limit.refusal()));
             // The client's next connection may reach another replica.
             self.h2.graceful_shutdown();
-            return 0;
+            return;
         }
-        let Ok(charge) = self.account.charge(target.overhead() + header_bytes(&request)) else {
-            refuse(sender, target, Exhausted.into());
-            return 0;
-        };
+        let headers = header_bytes(&request);
+        let bytes = target.overhead() + headers;
         let (head, stream) = request.into_parts();
-        let (inbox, filler) = Inbox::new(stream, &self.account);
-        let mut frames = 0;
-        if filler.fill(&mut frames) {
-            self.fillers.push(filler);
-        }
-        let lease = self.lease.clone();
-        let mut request = interrupt::request(target, Request::from_parts(head, Body::new(inbox)), lease.as_ref());
+        let body = Body::new(self.inboxes.open(stream, &self.account));
+        let mut request = interrupt::request(target, Request::from_parts(head, body), self.lease.as_ref());
         Access::attach(&self.router.ingress, self.identity.as_ref(), &mut request);
-        let (router, account) = (Arc::clone(&self.router), self.account.clone());
-        let call = Call::new(charge, Arc::clone(&self.open_calls));
-        // The future is large, and the runtime would move it several times.
-        tokio::spawn(Box::pin(async move {
-            let interruptible = |response| interrupt::response(target, response, lease.as_ref());
-            let response = pin!(router.call(target, request, &account).map(interruptible));
-            if let Err(error) = respond(response, sender, call, &router.ingress).await {
-                tracing::debug!(%error, "failed to send a response");
-            }
-        }));
-        frames
+        let (router, lease, open) = (Arc::clone(&self.router), self.lease.clone(), Arc::clone(&self.open_calls));
+        let call = Accepted { router, target, request, sender, lease, open };
+        if let Ok(charge) = self.account.admit(Pool::Calls, bytes) {
+            call.start(charge);
+        } else if let Ok(waiting) = self.account.charge(Pool::Buffers, WAITING_CALL_BYTES + headers) {
+            tokio::spawn(Box::new(call).start_in_turn(waiting, bytes));
+        } else {
+            call.refuse();
+        }
     }
 
-    /// Does the periodic work. Returns false if the client is gone.
+    /// Does the periodic work. Returns false if the connection must be closed.
     fn tick(&mut self) -> bool {
-        let is_idle = Arc::strong_count(&self.open_calls) == 1;
-        if is_idle && self.tables.bytes() > 0 && self.router.ingress.is_short_of_client_memory() {
-            // Only closing the connection frees its tables. The client reconnects for its next call.
+        let needed = (Arc::strong_count(&self.open_calls) - 1) * TABLE_BYTES_PER_CALL;
+        if self.tables.bytes() > 4 * needed && self.account.is_in_the_way_of(Pool::Buffers) {
+            // Only closing the connection frees its tables. Its calls get one interval to end, and its watches resume.
+            if std::mem::replace(&mut self.is_evicted, true) {
+                return false;
+            }
             self.h2.graceful_shutdown();
         }
         self.silence += 1;
@@ -261,7 +313,47 @@ impl Server {
             let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
             let _ = pings.send_ping(Ping::opaque());
         }
-        self.silence <= 2
+        self.silence <= 2 || !self.router.ingress.gives_up_on(&self.account, PING_INTERVAL * (self.silence - 1))
+    }
+}
+
+/// A call that has not started.
+struct Accepted {
+    router: Arc<Router>,
+    target: Target,
+    request: Request<Body>,
+    sender: SendResponse<Chunk>,
+    lease: Option<Lease>,
+    open: Arc<()>,
+}
+
+impl Accepted {
+    async fn start_in_turn(mut self: Box<Self>, waiting: Charge, bytes: usize) {
+        tokio::select! {
+            _ = poll_fn(|cx| self.sender.poll_reset(cx)) => {}
+            charge = waiting.account().wait(Pool::Calls, bytes) => match charge {
+                Ok(charge) => self.start(charge),
+                Err(Exhausted) => self.refuse(),
+            }
+        }
+    }
+
+    fn refuse(self) {
+        self.router.ingress.count_overload();
+        refuse(self.sender, self.target, Exhausted.into());
+    }
+
+    fn start(self, charge: Charge) {
+        let Accepted { router, target, request, sender, lease, open } = self;
+        // The future is large, and the runtime would move it several times.
+        tokio::spawn(Box::pin(async move {
+            let account = charge.account().clone();
+            let interruptible = |response| interrupt::response(target, response, lease.as_ref());
+            let response = pin!(router.call(target, request, &account).map(interruptible));
+            if let Err(error) = respond(target, response, sender, charge, open).await {
+                tracing::debug!(%error, "failed to send a response");
+            }
+        }));
     }
 }
 

@@ -6,15 +6,19 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use h2::RecvStream;
 use http_body::Frame;
 use tonic::Status;
 
-use crate::net::budget::{Account, Charge, Exhausted};
+use crate::net::budget::{Account, Charge, Exhausted, Pool};
 
 /// The most bytes that one read returns. The overhead of a call covers them.
 const READ_BYTES: usize = 8 << 10;
@@ -22,8 +26,25 @@ const READ_BYTES: usize = 8 << 10;
 /// The reading end, which is the call's request body.
 pub(super) struct Inbox(Arc<Mutex<State>>);
 
-/// The connection's end.
-pub(super) struct Filler(Weak<Mutex<State>>);
+/// The connection's end. It moves the received frames into the inbox, and completes when no more can follow.
+struct Filler(Weak<Mutex<State>>);
+
+/// The inboxes of one connection.
+#[derive(Default)]
+pub(super) struct Inboxes {
+    /// The requests that have not ended. Only those with new frames are polled, so idle streams cost no time.
+    fillers: FuturesUnordered<Filler>,
+    totals: Arc<Totals>,
+}
+
+#[derive(Default)]
+struct Totals {
+    unread_bytes: AtomicUsize,
+    /// The inboxes that have those bytes.
+    filled: AtomicUsize,
+    /// The frames since the last [`Inboxes::fill`].
+    frames: AtomicUsize,
+}
 
 struct State {
     stream: RecvStream,
@@ -32,6 +53,8 @@ struct State {
     charge: Charge,
     end: Option<End>,
     reader: Option<Waker>,
+    filler: Option<Waker>,
+    totals: Arc<Totals>,
 }
 
 #[derive(Clone, Copy)]
@@ -45,33 +68,44 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Inbox {
-    pub fn new(stream: RecvStream, account: &Account) -> (Inbox, Filler) {
-        let state = State { stream, bytes: VecDeque::new(), charge: account.empty_charge(), end: None, reader: None };
+impl Inboxes {
+    /// Returns the body of a new call, with what has arrived of it.
+    pub fn open(&mut self, stream: RecvStream, account: &Account) -> Inbox {
+        let (charge, totals) = (account.empty_charge(Pool::Buffers), Arc::clone(&self.totals));
+        let mut state = State { stream, bytes: VecDeque::new(), charge, end: None, reader: None, filler: None, totals };
+        let is_open = state.fill(&mut Context::from_waker(Waker::noop())).is_pending();
         let state = Arc::new(Mutex::new(state));
-        let filler = Filler(Arc::downgrade(&state));
-        (Inbox(state), filler)
+        if is_open {
+            self.fillers.push(Filler(Arc::downgrade(&state)));
+        }
+        Inbox(state)
+    }
+
+    /// Moves all received frames into their inboxes, and returns the number of frames since the last call. The
+    /// connection calls this after every read, so it needs no wake-up.
+    pub fn fill(&mut self) -> usize {
+        while self.fillers.next().now_or_never().flatten().is_some() {}
+        self.totals.frames.swap(0, Relaxed)
+    }
+
+    pub fn unread_bytes(&self) -> usize {
+        self.totals.unread_bytes.load(Relaxed)
+    }
+
+    /// Returns the number of inboxes with unread bytes.
+    pub fn filled(&self) -> usize {
+        self.totals.filled.load(Relaxed)
     }
 }
 
-impl Filler {
-    /// Moves the received frames into the inbox and adds their number to `frames`. Returns whether more may follow.
-    pub fn fill(&self, frames: &mut usize) -> bool {
-        let Some(state) = self.0.upgrade() else { return false };
+impl Future for Filler {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(state) = self.0.upgrade() else { return Poll::Ready(()) };
         let mut state = lock(&state);
-        // The connection calls this after every read, so it needs no wake-up.
-        while let Poll::Ready(frame) = state.stream.poll_data(&mut Context::from_waker(Waker::noop())) {
-            match frame {
-                Some(Ok(bytes)) => state.push(&bytes),
-                Some(Err(_)) => return false,
-                None => {
-                    state.finish(End::Complete);
-                    return false;
-                }
-            }
-            *frames += 1;
-        }
-        true
+        state.filler.get_or_insert_with(|| cx.waker().clone());
+        state.fill(cx)
     }
 }
 
@@ -84,7 +118,21 @@ impl Drop for Filler {
 }
 
 impl State {
+    fn fill(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let end = loop {
+            match ready!(self.stream.poll_data(cx)) {
+                Some(Ok(bytes)) => self.push(&bytes),
+                Some(Err(_)) => break End::Cancelled,
+                None => break End::Complete,
+            }
+        };
+        self.finish(end);
+        Poll::Ready(())
+    }
+
     fn push(&mut self, bytes: &[u8]) {
+        self.totals.frames.fetch_add(1, Relaxed);
+        self.totals.unread_bytes.fetch_add(bytes.len(), Relaxed);
         if self.end.is_none() && self.make_room(bytes.len()).is_err() {
             self.finish(End::Exhausted);
         }
@@ -100,6 +148,7 @@ impl State {
         if needed > self.bytes.capacity() {
             let capacity = if self.bytes.is_empty() { needed } else { needed.next_power_of_two() };
             self.charge.resize(capacity)?;
+            self.totals.filled.fetch_add((self.bytes.capacity() == 0).into(), Relaxed);
             self.bytes.reserve_exact(capacity - self.bytes.len());
         }
         Ok(())
@@ -131,12 +180,14 @@ impl State {
     /// Empties the inbox and releases its charge.
     fn take_all(&mut self) -> VecDeque<u8> {
         self.reopen_window(self.bytes.len());
+        self.totals.filled.fetch_sub((self.bytes.capacity() > 0).into(), Relaxed);
         let _ = self.charge.resize(0);
         std::mem::take(&mut self.bytes)
     }
 
     fn reopen_window(&mut self, bytes: usize) {
         if bytes > 0 {
+            self.totals.unread_bytes.fetch_sub(bytes, Relaxed);
             // This fails only if h2 has released the window itself, because the stream is closed.
             let _ = self.stream.flow_control().release_capacity(bytes);
         }
@@ -151,7 +202,8 @@ impl State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        self.reopen_window(self.bytes.len());
+        self.take_all();
+        self.filler.take().into_iter().for_each(Waker::wake);
     }
 }
 

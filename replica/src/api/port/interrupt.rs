@@ -31,7 +31,7 @@ pub(super) fn request(target: Target, request: Request<Body>, lease: Option<&Lea
 pub(super) fn response(target: Target, response: Response<Body>, lease: Option<&Lease>) -> Response<Body> {
     let Some(lease) = lease else { return response };
     let kind = match target {
-        Target::Watch | Target::Health | Target::Etcd { is_stream: true } => Kind::GrpcResponses,
+        Target::Watch | Target::Health | Target::Etcd { is_stream: true, .. } => Kind::GrpcResponses,
         Target::Http { .. } if HttpApi::is_event_stream(&response) => Kind::ServerSentEvents,
         Target::Http { .. } if response.extensions().get::<JsonLines>().is_some() => Kind::JsonLines,
         _ => return response,

@@ -8,6 +8,7 @@
 //! | [`interrupt`] | Ending streams when the client's certificate is not valid any more |
 //! | [`respond`] | Sending a response, and ending calls whose client does not read |
 //! | [`router`] | The services, and the choice between them |
+//! | [`windows`] | How much a client may send ahead of its turn |
 
 mod cork;
 mod http2;
@@ -15,6 +16,7 @@ mod inbox;
 mod interrupt;
 mod respond;
 mod router;
+mod windows;
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -83,7 +85,10 @@ async fn serve_connection(router: Arc<Router>, connection: Connection) {
     }
 }
 
-async fn secure_and_serve(router: Arc<Router>, connection: Connection) -> Result<(), tower::BoxError> {
+async fn secure_and_serve(router: Arc<Router>, mut connection: Connection) -> Result<(), tower::BoxError> {
+    let account = Account::new(&router.ingress.budget);
+    let (ingress, holder) = (Arc::clone(&router.ingress), account.clone());
+    connection.judge_blocked_writes(move |waited| ingress.gives_up_on(&holder, waited));
     // The boxes keep a connection from paying for the state of the handshake and of both protocols.
     let mut connection = match &router.ingress.process.tls {
         Some(tls) => Box::pin(tls.accept(Port::Clients, connection, refuse_plaintext)).await?,
@@ -95,7 +100,6 @@ async fn secure_and_serve(router: Arc<Router>, connection: Connection) -> Result
         tracing::debug!(%address, %identity, "accepted a client certificate");
     }
     let _plaintext = identity.is_none().then(|| OpenStream::new(&router.ingress.process.metrics.tls.plaintext_clients));
-    let account = Account::new(&router.ingress.request_budget);
     if is_http2 {
         Ok(Box::pin(http2::serve(router, connection, account)).await?)
     } else {
@@ -118,8 +122,8 @@ async fn serve_http1(router: &Router, connection: Secured<Connection>, account: 
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             response
         };
-        let budget = ingress.response_budget.clone();
-        let charged = |body: Body| body.map_frame(move |frame| frame.map_data(|bytes| budget.charge(bytes)));
+        let account = account.clone();
+        let charged = |body: Body| body.map_frame(move |frame| frame.map_data(|bytes| account.hold(bytes)));
         Ok::<_, Infallible>(response.map(charged))
     });
     let mut builder = http1::Builder::new();

@@ -1,8 +1,8 @@
 //! Sends an HTTP/2 response.
 //!
 //! h2 buffers whatever it is given until the client's window and the socket allow sending it. A call therefore produces
-//! more of its response only when little is buffered, and its charges last until h2 has released the bytes. While
-//! memory for clients is short, a call whose client does not read is cancelled.
+//! more of its response only when little is buffered, and its charges last until h2 has released the bytes. A
+//! call whose client does not read is cancelled once other calls need its memory.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,8 +20,9 @@ use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
 
-use crate::ingress::Ingress;
-use crate::net::budget::Charge;
+use super::router::Target;
+use crate::api::http_api::HttpApi;
+use crate::net::budget::{Charge, Pool, STALL_TIMEOUT};
 
 /// The buffered bytes up to which a call produces more of its response.
 const UNSENT_BYTES_MAX: usize = 8 << 10;
@@ -29,30 +30,21 @@ const UNSENT_BYTES_MAX: usize = 8 << 10;
 const LEFT_BYTES_MAX: usize = 2 << 10;
 /// The memory that h2 needs for a buffered chunk, apart from its bytes.
 const CHUNK_OVERHEAD: usize = 256;
-/// The time for which a client may leave a response unread while memory for clients is short.
+/// The time for which a client may read one part of a response while other connections need its memory.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for a [`Resumable`] response of which the client reads nothing at all.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Marks a response whose client continues on a new call without losing anything, so that ending it costs little.
 #[derive(Clone, Copy)]
 pub(crate) struct Resumable;
 
 /// An open call. It lasts until its task has ended and its response has been sent.
-pub(super) struct Call {
+struct Call {
     unsent: AtomicUsize,
     /// Set whenever h2 has sent some bytes.
     has_moved: AtomicBool,
     task: AtomicWaker,
-    _overhead: Charge,
+    overhead: Charge,
     _open: Arc<()>,
-}
-
-impl Call {
-    pub fn new(overhead: Charge, open: Arc<()>) -> Arc<Self> {
-        let (unsent, has_moved, task) = Default::default();
-        Arc::new(Call { unsent, has_moved, task, _overhead: overhead, _open: open })
-    }
 }
 
 /// A part of a response that counts as unsent until h2 drops it.
@@ -94,31 +86,41 @@ impl Buf for Chunk {
 
 /// Waits for a response and sends it. Returns early if the client cancels the call.
 pub(super) async fn respond(
+    target: Target,
     mut response: Pin<&mut impl Future<Output = Response<Body>>>,
     mut sender: SendResponse<Chunk>,
-    call: Arc<Call>,
-    ingress: &Ingress,
+    mut overhead: Charge,
+    open: Arc<()>,
 ) -> Result<(), h2::Error> {
     let response = poll_fn(|cx| match sender.poll_reset(cx) {
         Poll::Ready(_) => Poll::Ready(None),
         Poll::Pending => response.as_mut().poll(cx).map(Some),
     });
     let (stream, body, is_resumable) = {
-        let Some((head, body)) = response.await.map(Response::into_parts) else { return Ok(()) };
-        let is_resumable = head.extensions.get::<Resumable>().is_some();
+        let Some(response) = response.await else { return Ok(()) };
+        let is_resumable = response.extensions().get::<Resumable>().is_some();
+        if is_resumable
+            || target == Target::Watch
+            || (matches!(target, Target::Http { .. }) && HttpApi::is_event_stream(&response))
+        {
+            // The pool for watches pays for the stream from now on.
+            let _ = overhead.resize(0);
+        }
+        let (head, body) = response.into_parts();
         (sender.send_response(Response::from_parts(head, ()), body.is_end_stream())?, body, is_resumable)
     };
-    if body.is_end_stream() { Ok(()) } else { Sending { stream, call, ingress, is_resumable }.send(body).await }
+    let (unsent, has_moved, task) = Default::default();
+    let call = Arc::new(Call { unsent, has_moved, task, overhead, _open: open });
+    if body.is_end_stream() { Ok(()) } else { Sending { stream, call, is_resumable }.send(body).await }
 }
 
-struct Sending<'a> {
+struct Sending {
     stream: SendStream<Chunk>,
     call: Arc<Call>,
-    ingress: &'a Ingress,
     is_resumable: bool,
 }
 
-impl Sending<'_> {
+impl Sending {
     async fn send(&mut self, mut body: Body) -> Result<(), h2::Error> {
         loop {
             let frame = poll_fn(|cx| match self.stream.poll_reset(cx) {
@@ -127,7 +129,7 @@ impl Sending<'_> {
             });
             match frame.await?.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(bytes))) => {
-                    let bytes = self.ingress.response_budget.charge(bytes);
+                    let bytes = self.call.overhead.account().hold(bytes);
                     self.stream.send_data(Chunk::new(bytes, &self.call), false)?;
                 }
                 Some(Ok(Err(frame))) => break self.stream.send_trailers(frame.into_trailers().unwrap_or_default())?,
@@ -143,8 +145,7 @@ impl Sending<'_> {
     /// Waits until at most `most` bytes are unsent.
     async fn flush(&mut self, most: usize) -> Result<(), h2::Error> {
         // etcd's Go client gives up its watches after `CANCEL`, and resumes them after `INTERNAL_ERROR`.
-        let (interval, reason) =
-            if self.is_resumable { (STALL_TIMEOUT, Reason::INTERNAL_ERROR) } else { (UNREAD_TIMEOUT, Reason::CANCEL) };
+        let reason = if self.is_resumable { Reason::INTERNAL_ERROR } else { Reason::CANCEL };
         let mut waited = Duration::ZERO;
         while self.call.unsent.load(Ordering::Relaxed) > most {
             self.call.has_moved.store(false, Ordering::Relaxed);
@@ -155,16 +156,24 @@ impl Sending<'_> {
                 }
                 self.stream.poll_reset(cx).map(|reason| Err(reason.map_or_else(|error| error, h2::Error::from)))
             });
-            if let Ok(result) = timeout(interval, progress).await {
+            if let Ok(result) = timeout(STALL_TIMEOUT, progress).await {
                 return result;
             }
-            waited += interval;
-            let is_unread = waited >= UNREAD_TIMEOUT || !self.call.has_moved.load(Ordering::Relaxed);
-            if is_unread && self.ingress.is_short_of_client_memory() {
+            waited += STALL_TIMEOUT;
+            if self.must_yield(waited) {
                 return Err(self.reset(reason));
             }
         }
         Ok(())
+    }
+
+    /// Returns whether to cancel the call, whose client has left a part of the response unread for some time.
+    fn must_yield(&self, waited: Duration) -> bool {
+        let account = self.call.overhead.account();
+        let (is_stalled, is_overdue) = (!self.call.has_moved.load(Ordering::Relaxed), waited >= UNREAD_TIMEOUT);
+        let blocks_own_calls = (self.is_resumable || is_overdue) && account.is_waiting(Pool::Responses);
+        ((is_stalled || is_overdue) && account.is_in_the_way_of(Pool::Responses))
+            || (is_stalled && (blocks_own_calls || (is_overdue && account.is_in_the_way())))
     }
 
     fn reset(&mut self, reason: Reason) -> h2::Error {

@@ -62,6 +62,7 @@ pub(crate) enum Target {
     Health,
     Etcd {
         is_stream: bool,
+        is_status: bool,
     },
     /// Reflection, or a service that does not exist.
     Other,
@@ -74,7 +75,7 @@ impl Target {
     pub fn of<B>(request: &Request<B>) -> Self {
         let path = request.uri().path();
         if HttpApi::serves(request) {
-            return Target::Http { is_status: path == HttpApi::STATUS };
+            return Target::Http { is_status: path == HttpApi::STATUS || etcd::is_status(path) };
         }
         match path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default() {
             ("lockstep.v1.KeyValue", _) => Target::KeyValue,
@@ -89,7 +90,9 @@ impl Target {
             ("lockstep.v1.Admin", _) => Target::Admin,
             ("lockstep.v1.Backup", _) => Target::Backup,
             ("grpc.health.v1.Health", _) => Target::Health,
-            _ if etcd::is_etcd(path) => Target::Etcd { is_stream: etcd::is_stream(path) },
+            _ if etcd::is_etcd(path) => {
+                Target::Etcd { is_stream: etcd::is_stream(path), is_status: etcd::is_status(path) }
+            }
             _ => Target::Other,
         }
     }
@@ -107,8 +110,7 @@ impl Target {
             Target::KeyValue | Target::Machine | Target::Watch | Target::Client | Target::Exchange | Target::Submit => {
                 false
             }
-            Target::Etcd { .. } => false,
-            Target::Http { is_status } => is_status,
+            Target::Etcd { is_status, .. } | Target::Http { is_status } => is_status,
         }
     }
 
@@ -237,10 +239,11 @@ impl Router {
             }
             Target::Submit => return Ok(self.frames.serve_submit(&request, messages, account)),
             Target::Exchange => return Ok(self.streams.stream(&request, messages, account)),
-            Target::Watch => {
-                return Ok(Box::pin(self.watches.serve_watch(request.into_parts().0.extensions, messages)).await);
-            }
             _ => {}
+        }
+        request.extensions_mut().insert(account.clone());
+        if target == Target::Watch {
+            return Ok(Box::pin(self.watches.serve_watch(request.into_parts().0.extensions, messages)).await);
         }
         // The service keeps a copy of the request until it responds.
         let (body, _charge) = messages.into_body(not_executed);

@@ -29,11 +29,15 @@ use crate::error::RunError;
 pub(crate) const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 client preface. After the preface, keepalive pings detect dead connections.
 const PREFACE_BYTES: usize = 24;
-/// The longest time for which a write may block. HTTP/1 has no pings that would detect a client that stopped reading.
+/// The longest time for which a write may block, unless the owner [decides](Connection::judge_blocked_writes).
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval at which a blocked write is judged.
+const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 /// The bytes read from one connection before it yields. Tokio's own budget would allow megabytes, which delays other
 /// connections by milliseconds.
 const YIELD_BYTES: usize = 64 << 10;
+/// The size of a read whose [`ReadLimit`] is at most this.
+pub(crate) const SHORT_READ_BYTES: usize = 1 << 10;
 /// The pause after a failed accept. The most likely cause is the limit on open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -80,8 +84,9 @@ pub(crate) struct Connection {
     peeked: Bytes,
     /// The timeout for the preface and the number of its bytes still missing. `None` once it has arrived.
     preface: Option<(Pin<Box<Sleep>>, usize)>,
-    /// The timeout of the write that is blocked, if one is.
-    blocked: Option<Pin<Box<Sleep>>>,
+    /// If a write is blocked, the time of its next check and the time for which it has waited.
+    blocked: Option<(Pin<Box<Sleep>>, Duration)>,
+    has_blocked_too_long: Box<dyn Fn(Duration) -> bool + Send + Sync>,
     /// The bytes read since the connection last yielded or blocked.
     since_yield: usize,
     read_limit: Option<ReadLimit>,
@@ -123,7 +128,16 @@ impl Connection {
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         let caller = Caller { address, seat, key: None, identity: None };
         let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
-        Connection { stream, caller, peeked: Bytes::new(), preface, blocked: None, since_yield: 0, read_limit: None }
+        Connection {
+            stream,
+            caller,
+            peeked: Bytes::new(),
+            preface,
+            blocked: None,
+            has_blocked_too_long: Box::new(|waited| waited >= WRITE_TIMEOUT),
+            since_yield: 0,
+            read_limit: None,
+        }
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -145,6 +159,11 @@ impl Connection {
         self.read_limit.insert(ReadLimit(Arc::new(AtomicUsize::new(bytes)))).clone()
     }
 
+    /// Sets the rule that closes the connection after a write has been blocked for some time.
+    pub fn judge_blocked_writes(&mut self, is_too_long: impl Fn(Duration) -> bool + Send + Sync + 'static) {
+        self.has_blocked_too_long = Box::new(is_too_long);
+    }
+
     fn check_seat(&self, cx: &Context<'_>) -> io::Result<()> {
         if self.caller.seat.is_displaced(cx) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "displaced by a newer connection"));
@@ -159,7 +178,15 @@ impl Connection {
             return written;
         }
         self.check_seat(cx)?;
-        ready!(self.blocked.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT))).as_mut().poll(cx));
+        let (check, waited) = self.blocked.get_or_insert_with(|| (Box::pin(sleep(BLOCKED_INTERVAL)), Duration::ZERO));
+        loop {
+            ready!(check.as_mut().poll(cx));
+            *waited += BLOCKED_INTERVAL;
+            if (self.has_blocked_too_long)(*waited) {
+                break;
+            }
+            check.set(sleep(BLOCKED_INTERVAL));
+        }
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client stopped reading")))
     }
 
@@ -175,7 +202,15 @@ impl Connection {
             _ => {}
         }
         let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let read = if self.read_limit.as_ref().is_some_and(|limit| limit.left() <= SHORT_READ_BYTES) {
+            let mut part = ReadBuf::new(buf.initialize_unfilled_to(SHORT_READ_BYTES.min(buf.remaining())));
+            let read = Pin::new(&mut self.stream).poll_read(cx, &mut part);
+            let bytes = part.filled().len();
+            buf.advance(bytes);
+            read
+        } else {
+            Pin::new(&mut self.stream).poll_read(cx, buf)
+        };
         let bytes = buf.filled().len() - before;
         match &self.read_limit {
             Some(limit) => limit.reset(limit.left().saturating_sub(bytes)),

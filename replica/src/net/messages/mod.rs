@@ -1,6 +1,6 @@
 //! Splits a request body into gRPC messages (Length-Prefixed-Message in "gRPC over HTTP2").
 //!
-//! A message is charged to its connection's account before it is buffered, and must arrive within a timeout. A
+//! A message waits for its connection's account before it is buffered, and must then arrive within a timeout. A
 //! compressed message is inflated in steps, so that the size limit and the account also bound the result.
 
 use std::future::poll_fn;
@@ -21,7 +21,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
-use crate::net::budget::{Account, Charge};
+use crate::net::budget::{Account, Charge, Pace, Pool};
 
 /// The size of the message prefix: a compression flag and a 32-bit length.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -79,12 +79,14 @@ pub(crate) struct Messages {
     is_timed: bool,
     /// The timeout, which starts when the body first has to wait.
     timer: Option<Pin<Box<Sleep>>>,
+    /// Set while memory is held for more input.
+    pace: Option<Box<Pace>>,
 }
 
 impl Messages {
     pub fn new(body: Body, encoding: Encoding, bytes_max: usize, account: &Account) -> Self {
         let account = account.clone();
-        Messages { body, rest: Bytes::new(), encoding, bytes_max, account, is_timed: false, timer: None }
+        Messages { body, rest: Bytes::new(), encoding, bytes_max, account, is_timed: false, timer: None, pace: None }
     }
 
     /// Returns the next message, or `None` at the end of the body. Do not call it again after an error or after its
@@ -101,18 +103,20 @@ impl Messages {
         let [flag, length @ ..] = prefix;
         let length = u32::from_be_bytes(length) as usize;
         self.check(flag, length)?;
-        let charge = self.account.charge(PREFIX_BYTES + length)?;
+        let charge = self.account.wait(Pool::Messages, PREFIX_BYTES + length).await?;
+        self.timer = None;
         let framed = if start.len() >= PREFIX_BYTES + length {
             self.rest = self.rest.slice(length..);
             start.slice(..PREFIX_BYTES + length)
         } else {
             drop(start);
+            self.pace = Some(Box::new(Pace::of(&charge)));
             let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
             framed.put_slice(&prefix);
             self.read(length, &mut framed).await?;
             framed.into()
         };
-        (self.is_timed, self.timer) = (false, None);
+        (self.is_timed, self.timer, self.pace) = (false, None, None);
         let message = Message { framed, charge };
         if flag == 0 { Ok(Some(message)) } else { Box::pin(self.inflate(message)).await.map(Some) }
     }
@@ -127,6 +131,7 @@ impl Messages {
                 let mut largest = largest.lock().unwrap_or_else(PoisonError::into_inner);
                 let charge = largest.take().filter(|held| held.bytes() > charge.bytes()).unwrap_or(charge);
                 messages.is_timed = largest.insert(charge).bytes() > LARGE_MESSAGE_BYTES;
+                messages.pace = largest.as_ref().filter(|_| messages.is_timed).map(Pace::of).map(Box::new);
             }
             Ok(Some((Frame::data(framed), (messages, largest))))
         };
@@ -151,13 +156,13 @@ impl Messages {
     async fn inflate(&mut self, compressed: Message) -> Result<Message, Status> {
         let (input, limit) = (compressed.bytes(), self.bytes_max);
         let mut inflater = MultiGzDecoder::new(&input[..]);
-        let (mut framed, mut charge) = (vec![0; PREFIX_BYTES], self.account.empty_charge());
+        let (mut framed, mut charge) = (vec![0; PREFIX_BYTES], self.account.empty_charge(Pool::Messages));
         // Most messages are small, so the steps start small. The inflater needs a charge only if it outlives a turn.
         let mut step = 1 << 10;
         loop {
             if framed.capacity() < framed.len() + step {
                 let capacity = (2 * framed.len()).min(PREFIX_BYTES + limit).max(framed.len() + step);
-                charge.resize(capacity + if step == INFLATE_STEP_BYTES { INFLATER_BYTES } else { 0 })?;
+                charge.grow(capacity + if step == INFLATE_STEP_BYTES { INFLATER_BYTES } else { 0 }).await?;
                 framed.reserve_exact(capacity - framed.len());
             }
             let read = inflater.by_ref().take(step as u64).read_to_end(&mut framed);
@@ -208,7 +213,12 @@ impl Messages {
                 let message = format!("the request did not arrive completely within {RECEIVE_TIMEOUT:?}");
                 Poll::Ready(Some(Err(Status::deadline_exceeded(message))))
             });
-            let Some(Ok(bytes)) = frame.await.transpose()?.map(Frame::into_data) else { return Ok(false) };
+            let frame = match &mut self.pace {
+                Some(pace) => Box::pin(pace.receive(frame)).await?,
+                None => frame.await,
+            };
+            let Some(Ok(bytes)) = frame.transpose()?.map(Frame::into_data) else { return Ok(false) };
+            self.pace.iter().for_each(|pace| pace.count(bytes.len()));
             self.rest = bytes;
         }
         Ok(true)

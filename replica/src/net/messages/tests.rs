@@ -33,7 +33,7 @@ fn messages(bytes: &[u8], size: usize, ends: bool, budget: &Arc<Budget>) -> Mess
 
 /// Returns all messages and the final status code, after checking that the budget is released.
 async fn read_all(bytes: &[u8], size: usize, budget: usize) -> (Vec<Bytes>, Code) {
-    let budget = Arc::new(Budget::new(budget));
+    let budget = Budget::new(|_| budget);
     let (mut messages, mut all) = (messages(bytes, size, true, &budget), Vec::new());
     let code = loop {
         match messages.next().await {
@@ -42,7 +42,7 @@ async fn read_all(bytes: &[u8], size: usize, budget: usize) -> (Vec<Bytes>, Code
             Err(status) => break status.code(),
         }
     };
-    assert_eq!(budget.used(), 0);
+    assert_eq!(budget.total_used(), 0);
     (all, code)
 }
 
@@ -74,21 +74,21 @@ async fn malformed_messages_are_refused() {
 }
 
 #[tokio::test]
-async fn size_limit_and_budget_apply_before_and_after_decompression() {
+async fn size_limit_applies_before_and_after_decompression() {
     let (most, more) = (vec![7; LIMIT], vec![7; LIMIT + 1]);
     for encode in [|bytes: &[u8]| framed(0, bytes), |bytes: &[u8]| framed(1, &gzip(bytes))] {
         assert!(read_all(&encode(&most), 1 << 13, 4 * LIMIT).await == (vec![most.clone().into()], Code::Ok));
         assert_eq!(code_of(&encode(&more)).await, Code::OutOfRange);
-        assert_eq!(read_all(&encode(&most), 1 << 13, LIMIT).await.1, Code::ResourceExhausted);
+        assert_eq!(read_all(&encode(&most), 1 << 13, LIMIT).await.1, Code::Ok, "a small pool refuses nothing");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_an_incomplete_message_times_out() {
-    let budget = Arc::new(Budget::new(4 * LIMIT));
+    let budget = Budget::new(|_| 4 * LIMIT);
     let bytes = framed(0, &vec![7; LIMIT]);
     let error = messages(&bytes[..100], 10, false, &budget).next().await.unwrap_err();
-    assert_eq!((error.code(), budget.used()), (Code::DeadlineExceeded, 0));
+    assert_eq!((error.code(), budget.total_used()), (Code::DeadlineExceeded, 0));
 
     let mut idle = messages(&bytes, 1 << 13, false, &budget);
     idle.next().await.unwrap();
@@ -97,11 +97,11 @@ async fn only_an_incomplete_message_times_out() {
 
 #[tokio::test(start_paused = true)]
 async fn body_for_tonic_holds_its_largest_charge_and_must_end() {
-    let budget = Arc::new(Budget::new(4 * LIMIT));
+    let budget = Budget::new(|_| 4 * LIMIT);
     let bytes = [framed(0, &vec![7; LIMIT]), framed(0, b"small")].concat();
     let (body, guard) = messages(&bytes, 1 << 13, false, &budget).into_body(|status| status);
     assert_eq!(body.collect().await.unwrap_err().code(), Code::DeadlineExceeded);
-    assert_eq!(budget.used(), PREFIX_BYTES + LIMIT);
+    assert_eq!(budget.total_used(), PREFIX_BYTES + LIMIT);
     drop(guard);
-    assert_eq!(budget.used(), 0);
+    assert_eq!(budget.total_used(), 0);
 }

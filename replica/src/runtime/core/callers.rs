@@ -4,31 +4,25 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_engine::{Answer, Operation, Refusal, Token};
-use tokio::sync::{mpsc, oneshot};
+use lockstep_types::{Failure, Outcome};
+use tokio::sync::mpsc;
 
-use super::{ReplyTo, ResponseBudget, Sink};
+use super::{CallSink, ReplyTo, Sink};
 use crate::metrics::{Metrics, RequestKind};
 use crate::runtime::trace::{self, Trace};
 
-/// The memory of a pending request, apart from its body.
-const REQUEST_OVERHEAD: usize = 512;
 /// Microseconds between two searches for reads whose client has gone.
 const SWEEP_INTERVAL: u64 = 100_000;
 
 /// The clients that are waiting for a response.
 pub(super) struct Callers {
     waiting: HashMap<Token, Caller>,
-    /// The size of the requests that the engine holds, and its limit.
-    pending_bytes: usize,
-    pending_bytes_max: usize,
-    /// The answers to requests that did not reach the engine.
-    refused: Vec<(Token, Answer)>,
     sweep_at: Moment,
     next_token: u64,
     calls: mpsc::UnboundedSender<CallResponses>,
-    response_budget: ResponseBudget,
     metrics: Arc<Metrics>,
 }
 
@@ -36,8 +30,6 @@ struct Caller {
     reply: ReplyTo,
     kind: RequestKind,
     since: Moment,
-    /// The request's part of [`Callers::pending_bytes`].
-    bytes: usize,
 }
 
 impl Caller {
@@ -49,7 +41,7 @@ impl Caller {
 }
 
 /// The responses to unary calls from one iteration.
-type CallResponses = Vec<(oneshot::Sender<Answer>, Answer)>;
+type CallResponses = Vec<(Box<CallSink>, Result<Answer, usize>)>;
 
 /// The responses for one client stream from one iteration.
 struct StreamResponses {
@@ -59,20 +51,10 @@ struct StreamResponses {
 
 impl Callers {
     /// Creates an empty table. Responses to unary calls are delivered on the caller's runtime.
-    pub fn new(pending_bytes_max: usize, response_budget: ResponseBudget, metrics: Arc<Metrics>) -> Self {
+    pub fn new(metrics: Arc<Metrics>) -> Self {
         let (calls, responses) = mpsc::unbounded_channel();
         tokio::spawn(deliver(responses));
-        Callers {
-            waiting: HashMap::new(),
-            pending_bytes: 0,
-            pending_bytes_max,
-            refused: Vec::new(),
-            sweep_at: Moment::default(),
-            next_token: 0,
-            calls,
-            response_budget,
-            metrics,
-        }
+        Callers { waiting: HashMap::new(), sweep_at: Moment::default(), next_token: 0, calls, metrics }
     }
 
     /// Returns a token that this process has not used yet.
@@ -82,24 +64,14 @@ impl Callers {
         token
     }
 
-    /// Registers a request and returns whether it should go to the engine. If not, it has been refused or dropped.
+    /// Registers a request and returns whether it should go to the engine.
     pub fn admit(&mut self, now: Moment, token: Token, operation: &Operation, reply: ReplyTo) -> bool {
-        let bytes = match operation {
-            Operation::Command(body) | Operation::Read(body) => REQUEST_OVERHEAD + body.len(),
-            Operation::Barrier => REQUEST_OVERHEAD,
-        };
-        let fits = self.pending_bytes + bytes <= self.pending_bytes_max;
-        let caller =
-            Caller { reply, kind: RequestKind::of(operation), since: now, bytes: if fits { bytes } else { 0 } };
-        if caller.is_abandoned() {
-            return false;
+        let caller = Caller { reply, kind: RequestKind::of(operation), since: now };
+        let is_wanted = !caller.is_abandoned();
+        if is_wanted {
+            self.waiting.insert(token, caller);
         }
-        if !fits {
-            self.refused.push((token, Answer::Refused(Refusal::Overloaded)));
-        }
-        self.pending_bytes += caller.bytes;
-        self.waiting.insert(token, caller);
-        fits
+        is_wanted
     }
 
     /// Returns the reads whose client has gone, if there are any and a search is due.
@@ -117,22 +89,29 @@ impl Callers {
         let traced = trace::is_on();
         let mut streams: HashMap<u64, StreamResponses> = HashMap::new();
         let mut calls = CallResponses::new();
-        for (token, answer) in replies.into_iter().chain(self.refused.drain(..)) {
+        for (token, answer) in replies {
             let caller = self.waiting.remove(&token).expect("the engine answers each request once");
-            self.pending_bytes -= caller.bytes;
             if matches!(answer, Answer::Refused(_)) && caller.is_abandoned() {
                 continue;
             }
-            let answer = match &caller.reply {
-                ReplyTo::Stream { sink, .. } => self.response_budget.admit(sink.response_budget.admit(answer)),
-                ReplyTo::Call { .. } => self.response_budget.admit(answer),
+            let answer = match (charge_answer(&caller, answer), caller.kind) {
+                (Ok(answer), _) => answer,
+                (Err(bytes), RequestKind::Read) => match caller.reply {
+                    ReplyTo::Call(call) => {
+                        calls.push((call, Err(bytes)));
+                        continue;
+                    }
+                    ReplyTo::Stream { .. } => Answer::Refused(Refusal::Overloaded),
+                },
+                // It was executed, so its outcome is unknown. A retry with a session or a key gets the result.
+                (Err(_), RequestKind::Command) => Answer::Refused(Refusal::Deadline { never_proposed: false }),
             };
             if traced {
                 trace.answered(token, &answer, now.since(caller.since));
             }
             self.metrics.observe_answer(caller.kind, &answer, Duration::from_micros(now.since(caller.since)));
             match caller.reply {
-                ReplyTo::Call { reply, .. } => calls.push((reply, answer)),
+                ReplyTo::Call(call) => calls.push((call, Ok(answer))),
                 ReplyTo::Stream { sink, id } => {
                     let answers =
                         streams.entry(sink.number).or_insert_with(|| StreamResponses { sink, list: Vec::new() });
@@ -151,15 +130,38 @@ impl Callers {
     }
 }
 
+/// Charges an answer to its client. Returns its size instead if it does not fit.
+fn charge_answer(caller: &Caller, answer: Answer) -> Result<Answer, usize> {
+    let is_read = caller.kind == RequestKind::Read;
+    let charge = |reply: Bytes| match &caller.reply {
+        ReplyTo::Call(call) if reply.len() <= 2 * call.room => Some(call.charge.account().hold(reply)),
+        ReplyTo::Call(call) if is_read => call.charge.account().hold_in_turn(reply),
+        ReplyTo::Call(call) => call.charge.account().hold_if_possible(reply),
+        ReplyTo::Stream { sink, .. } => sink.charge.account().hold_within_share(reply),
+    };
+    let hold = |reply: Bytes| {
+        let bytes = reply.len();
+        charge(reply).ok_or(bytes)
+    };
+    match answer {
+        Answer::Read(reply) => hold(reply).map(Answer::Read),
+        Answer::Outcome(Outcome::Replied { reply }) => hold(reply).map(|reply| Answer::Outcome(Ok(reply).into())),
+        Answer::Outcome(Outcome::Failed { failure: Failure { code, detail } }) => {
+            hold(detail).map(|detail| Answer::Outcome(Err(Failure { code, detail }).into()))
+        }
+        Answer::Outcome(_) | Answer::Refused(_) => Ok(answer),
+    }
+}
+
 /// Delivers responses to unary calls from the thread that serves those calls.
 ///
 /// Waking each call from the core thread would cost more than the response itself. Calls that are woken together also
 /// share a socket write.
 async fn deliver(mut responses: mpsc::UnboundedReceiver<CallResponses>) {
     while let Some(calls) = responses.recv().await {
-        for (reply, answer) in calls {
+        for (call, answer) in calls {
             // The caller may have gone away.
-            let _ = reply.send(answer);
+            let _ = call.reply.send(answer);
         }
     }
 }

@@ -11,8 +11,8 @@ use lockstep_proof::{Encoding, Frame, History, PublicKey, Receipt, Verified};
 use lockstep_wire::v1::submit_response::Hint;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-use super::{ResponseBudget, SMALL_REPLY_BYTES};
 use crate::metrics::Metrics;
+use crate::net::budget::{Account, SMALL_REPLY_BYTES};
 
 /// The memory of a pending frame, apart from its bytes.
 const FRAME_OVERHEAD: usize = 512;
@@ -42,8 +42,8 @@ pub(crate) struct FrameReplyTo {
 /// The response channel of one stream of frames.
 pub(crate) struct FrameSink {
     pub answers: mpsc::UnboundedSender<FrameAnswer>,
-    /// The stream's budget for unread responses.
-    pub response_budget: ResponseBudget,
+    /// The account that pays for unread responses.
+    pub account: Account,
     /// False for a client of release 0.1.1, which refuses a receipt with more than f+1 signatures.
     pub accepts_quorum: bool,
 }
@@ -63,7 +63,6 @@ pub(super) struct FrameCallers {
     pending_bytes_max: usize,
     /// The part of `pending_bytes` that each key has signed.
     key_bytes: HashMap<PublicKey, usize>,
-    response_budget: ResponseBudget,
     metrics: Arc<Metrics>,
 }
 
@@ -76,9 +75,9 @@ struct Caller {
 }
 
 impl FrameCallers {
-    pub fn new(pending_bytes_max: usize, response_budget: ResponseBudget, metrics: Arc<Metrics>) -> Self {
+    pub fn new(pending_bytes_max: usize, metrics: Arc<Metrics>) -> Self {
         let (waiting, key_bytes) = Default::default();
-        FrameCallers { waiting, pending_bytes: 0, pending_bytes_max, key_bytes, response_budget, metrics }
+        FrameCallers { waiting, pending_bytes: 0, pending_bytes_max, key_bytes, metrics }
     }
 
     /// Registers a frame and returns its event. Returns `None` if the frame has been refused.
@@ -120,19 +119,19 @@ impl FrameCallers {
                     receipts.iter_mut().for_each(|receipt| shorten(receipt, history));
                 }
                 self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
-                receipts.iter().map(|receipt| self.encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
+                receipts.iter().map(|receipt| Self::encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
             });
             self.send(reply, result);
         }
     }
 
     /// Encodes a receipt, unless it exceeds a budget for unread responses. The frame's slots cover a small one.
-    fn encode(&self, sink: &FrameSink, receipt: &Receipt) -> Option<Bytes> {
+    fn encode(sink: &FrameSink, receipt: &Receipt) -> Option<Bytes> {
         let encoded = receipt.encode();
         if encoded.len() <= (receipt.replies.len() + 1) * SMALL_REPLY_BYTES {
             return Some(encoded);
         }
-        self.response_budget.try_charge(sink.response_budget.try_charge(encoded)?)
+        sink.account.hold_within_share(encoded)
     }
 
     fn send(&self, FrameReplyTo { sink, id, slots, _share }: FrameReplyTo, result: Result<Vec<Bytes>, Hint>) {
@@ -167,13 +166,14 @@ mod tests {
     use tokio::sync::Semaphore;
 
     use super::*;
+    use crate::net::budget::Budget;
 
     #[test]
     fn one_key_cannot_fill_the_pending_budget() {
-        let (service, now, budget) = (ServiceId::from_bytes([1; 16]), Moment::default(), ResponseBudget::new(0));
-        let mut callers = FrameCallers::new(10_000, budget.clone(), Arc::new(Metrics::new()));
+        let (service, now, budget) = (ServiceId::from_bytes([1; 16]), Moment::default(), Budget::new(|_| 0));
+        let mut callers = FrameCallers::new(10_000, Arc::new(Metrics::new()));
         let (answers, mut answered) = mpsc::unbounded_channel();
-        let sink = Arc::new(FrameSink { answers, response_budget: budget, accepts_quorum: true });
+        let sink = Arc::new(FrameSink { answers, account: Account::new(&budget), accepts_quorum: true });
         let admit = |callers: &mut FrameCallers, id: u64, key: u8| {
             let frame = Frame::sign(service, &SecretKey::from_seed([key; 32]), [0; 16], 0, &[vec![0; 3000].into()]);
             let frame = Box::new(verify(service, &Ed25519::default(), frame.unwrap()).unwrap());

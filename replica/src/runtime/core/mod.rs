@@ -18,7 +18,6 @@ mod machine;
 mod queues;
 mod rate_limit;
 mod rejections;
-mod response_budget;
 mod usage;
 
 use std::io;
@@ -30,7 +29,7 @@ use std::time::Duration;
 
 use lockstep_consensus::Moment;
 use lockstep_engine::log::ReadError;
-use lockstep_engine::{DivergenceStatus, Engine, Event, Job, Output, PeerMessage, StateDoubt, Status, Task};
+use lockstep_engine::{DivergenceStatus, Engine, Event, Job, Output, PeerMessage, StateDoubt, Status};
 use lockstep_types::Epoch;
 use lockstep_wal::{Disk, FileDisk};
 use tokio::runtime::Handle;
@@ -44,19 +43,19 @@ pub(crate) use frames::{ClientFrame, FrameAnswer, FrameReplyTo, FrameSink};
 use inspector::Inspector;
 use machine::MachineMonitor;
 pub(crate) use queues::{
-    ClientInlet, ClientQueue, ClientRequest, Control, CoreHandle, CoreStopped, PeerProcess, ReplyTo, Sink,
+    CallSink, ClientInlet, ClientQueue, ClientRequest, Control, CoreHandle, CoreStopped, PeerProcess, ReplyTo, Sink,
 };
 use queues::{EventBatch, FromPeer, PeerBatch, Queues};
 use rejections::RejectionLog;
-pub(crate) use response_budget::{ResponseBudget, SMALL_REPLY_BYTES};
 
 use crate::clock::Clock;
 use crate::metrics::{Metrics, RequestKind};
+use crate::runtime::job_runner;
 use crate::runtime::log_writer::{self, Work};
 use crate::runtime::peers::Peers;
 use crate::runtime::resources::Monitor;
+use crate::runtime::task_runner::TaskRunners;
 use crate::runtime::trace::{self, Trace};
-use crate::runtime::{job_runner, task_runner};
 use crate::threads::ExitOnPanic;
 
 /// The longest interval between status updates, and therefore between iterations of the loop.
@@ -66,7 +65,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct CoreParts {
     pub engine: Engine<FileDisk>,
     pub conduct: Conduct,
-    /// Whether the state machine runs on the core thread, and so needs no execution thread.
+    /// Whether the state machine runs on the core thread, apart from its slowest blocks.
     pub runs_inline: bool,
     pub disk: Arc<FileDisk>,
     pub clock: Clock,
@@ -131,10 +130,10 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     let (batches, wal) = log_writer::start(writer, Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
     let resources = Monitor::start(Arc::clone(&disk), allocator, handle.control.clone(), publish.subscribe())?;
     let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
-    let tasks = (!runs_inline).then(|| task_runner::start(handle.control.clone(), Arc::clone(&metrics))).transpose()?;
+    let tasks = TaskRunners::start(runs_inline, &handle.control, &metrics)?;
     let core = Core {
-        frames: FrameCallers::new(clients.pending_bytes, clients.response_budget.clone(), Arc::clone(&metrics)),
-        callers: Callers::new(clients.pending_bytes, clients.response_budget, Arc::clone(&metrics)),
+        frames: FrameCallers::new(clients.pending_bytes, Arc::clone(&metrics)),
+        callers: Callers::new(Arc::clone(&metrics)),
         recovering: engine.is_recovering(),
         engine,
         conduct,
@@ -179,8 +178,7 @@ struct Core<D: Disk> {
     publish: watch::Sender<Status>,
     published: Moment,
     last_iteration: Arc<AtomicU64>,
-    /// The execution thread's queue, if the state machine needs that thread.
-    tasks: Option<std::sync::mpsc::Sender<Task>>,
+    tasks: TaskRunners,
     machine: MachineMonitor,
     inspector: Inspector,
     callers: Callers,
@@ -340,6 +338,7 @@ impl<D: Disk> Core<D> {
             write_commands,
             jobs,
             task,
+            reads,
             view,
             replies,
             receipts,
@@ -408,10 +407,7 @@ impl<D: Disk> Core<D> {
                 job => self.jobs.send(job).expect("the snapshots thread outlives the core loop"),
             }
         }
-        if let Some(task) = task {
-            let tasks = self.tasks.as_ref().expect("a machine that runs inline has no tasks");
-            tasks.send(task).expect("the execution thread outlives the core loop");
-        }
+        self.tasks.run(task, reads);
         self.machine.observe_blocks(now, &applied);
         // A caller may read the view as soon as it has its reply.
         if let Some(view) = view {
@@ -422,7 +418,9 @@ impl<D: Disk> Core<D> {
         if !self.engine.is_rebuilding() && self.publish.borrow().is_rebuilding {
             self.publish_status(now);
         }
-        self.inspector.serve(self.engine.state());
+        if !self.engine.is_executing() {
+            self.inspector.serve(self.engine.state());
+        }
         self.callers.answer(now, replies, &mut self.trace);
         self.frames.answer(now, receipts, self.engine.history());
     }

@@ -24,7 +24,7 @@ use tokio::time::Sleep;
 
 use super::byzantine::BlockPage;
 use super::frames::ClientFrame;
-use super::response_budget::ResponseBudget;
+use crate::net::budget::{Charge, Pool};
 use crate::net::client_limits::ClientLimits;
 
 /// The capacity of the peer queue and of the client queue, in frames.
@@ -149,11 +149,19 @@ pub(crate) enum ReplyTo {
     /// A client stream, with the id that the client chose for the request.
     Stream { sink: Arc<Sink>, id: u64 },
     /// A unary call.
-    Call {
-        reply: oneshot::Sender<Answer>,
-        /// The caller's request id. It is boxed twice so that this variant is no larger than `Stream`.
-        id: Option<Box<Box<str>>>,
-    },
+    Call(Box<CallSink>),
+}
+
+/// The response channel of a unary call.
+pub(crate) struct CallSink {
+    /// Takes the answer, or the size of a read's reply that has to wait for memory.
+    pub reply: oneshot::Sender<Result<Answer, usize>>,
+    /// The caller's request id.
+    pub id: Option<Box<str>>,
+    /// The charge for the request. Its account pays for the response.
+    pub charge: Charge,
+    /// The bytes that the caller has reserved for the response.
+    pub room: usize,
 }
 
 impl ReplyTo {
@@ -161,7 +169,7 @@ impl ReplyTo {
     pub fn is_closed(&self) -> bool {
         match self {
             ReplyTo::Stream { sink, .. } => sink.answers.is_closed(),
-            ReplyTo::Call { reply, .. } => reply.is_closed(),
+            ReplyTo::Call(call) => call.reply.is_closed(),
         }
     }
 }
@@ -170,8 +178,8 @@ impl ReplyTo {
 pub(crate) struct Sink {
     pub number: u64,
     pub answers: mpsc::UnboundedSender<Vec<(u64, Answer)>>,
-    /// The stream's budget for unread responses.
-    pub response_budget: ResponseBudget,
+    /// The charge for the requests that share this value. Its account pays for their responses.
+    pub charge: Charge,
 }
 
 /// A handle for sending events to the core thread. It is cheap to clone.
@@ -333,18 +341,17 @@ pub(crate) struct ClientQueue {
     limit: usize,
 }
 
-/// The core loop's end of the [`ClientQueue`], and the memory that it may hold for clients.
+/// The core loop's end of the [`ClientQueue`], and the memory that it may hold for signed frames.
 pub(crate) struct ClientInlet {
     pub(super) batches: mpsc::Receiver<ClientBatch>,
     pub(super) pending_bytes: usize,
-    pub(super) response_budget: ResponseBudget,
 }
 
 impl ClientQueue {
-    pub fn new(limits: &ClientLimits, response_budget: ResponseBudget) -> (Self, ClientInlet) {
+    pub fn new(limits: &ClientLimits) -> (Self, ClientInlet) {
         let ((sender, batches), limit) = (mpsc::channel(FRAMES_QUEUED), limits.queued_bytes);
         let queue = ClientQueue { batches: sender, bytes: Arc::new(Semaphore::new(limit)), limit };
-        (queue, ClientInlet { batches, pending_bytes: limits.pending_bytes, response_budget })
+        (queue, ClientInlet { batches, pending_bytes: limits.bytes(Pool::Pending) })
     }
 
     /// Queues client requests. Waits while the queue is full.

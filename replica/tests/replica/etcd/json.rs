@@ -21,7 +21,7 @@ async fn call(replica: &Replica, path: &str, request: Value) -> Value {
 }
 
 /// Returns the next chunk of a response. The last one is empty.
-async fn chunk(response: &mut Response) -> Vec<u8> {
+pub async fn chunk(response: &mut Response) -> Vec<u8> {
     let mut size = String::new();
     timeout(TIMEOUT, response.body.read_line(&mut size)).await.expect("in time").expect("a chunk");
     let mut chunk = vec![0; usize::from_str_radix(size.trim(), 16).expect("a size") + 2];
@@ -183,5 +183,22 @@ async fn other_machine_has_no_gateway() {
     let service = Service::bootstrapped(1).await;
     for request in ["POST /v3/kv/range", "GET /version", "GET /health", "GET /readyz"] {
         assert_eq!(send(&service.replicas[0], request, &[], b"").await.error().await, "404 not_found");
+    }
+}
+
+#[tokio::test]
+async fn probes_answer_at_the_connection_limit() {
+    let mut service = start(1).await;
+    service.replicas[0].kill();
+    service.replicas[0].option("--max-connections=4");
+    service.replicas[0].start();
+    service.leader().await;
+    let replica = &service.replicas[0];
+    let mut held = Vec::new();
+    while post(replica, "/v3/kv/range", &[], br#"{"key":"YQ=="}"#).await.status != 503 {
+        held.push(crate::http2::idle_connections(crate::http2::PREFACE, replica.client_address(), 4).await);
+    }
+    for path in ["/health", "/livez", "/readyz", "/version"] {
+        assert!(probe(replica, path).await.starts_with("200"), "{path}");
     }
 }

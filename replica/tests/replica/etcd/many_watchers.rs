@@ -27,10 +27,10 @@ const STREAMS: usize = 200;
 const WINDOW_BYTES: u32 = 4 << 10;
 const MIB: u64 = 1 << 20;
 
-async fn start(memory_limit: Option<u64>) -> Service {
+pub async fn start(memory_limit: u64) -> Service {
     let mut service = Service::stopped(1);
     let replica = &mut service.replicas[0];
-    replica.ulimit = memory_limit.map(|bytes| format!("-d {}", bytes >> 10));
+    replica.ulimit = Some(format!("-d {}", memory_limit >> 10));
     replica.option("--log-level=info");
     replica.start();
     service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
@@ -167,7 +167,7 @@ async fn idle_and_stalled_watchers_disturb_nobody_and_lose_nothing() {
     const STALLED_PER_STREAM: usize = 4;
     const IDLE_PER_STREAM: usize = 100;
     const WRITES: i64 = 200;
-    let service = start(None).await;
+    let service = start(2048 * MIB).await;
     let replica = &service.replicas[0];
     let idle_key = |stream: usize, index: usize| format!("idle/{stream}/{index}");
     let idle_watches = |stream| (0..IDLE_PER_STREAM).map(|index| watch(&idle_key(stream, index), 0)).collect();
@@ -208,13 +208,13 @@ async fn idle_and_stalled_watchers_disturb_nobody_and_lose_nothing() {
 #[tokio::test]
 async fn watchers_beyond_the_memory_are_refused_or_must_resume() {
     const LIMIT: u64 = 256 * MIB;
-    let service = start(Some(LIMIT)).await;
+    let service = start(LIMIT).await;
     let (replica, large) = (&service.replicas[0], "v".repeat(1_000_000));
     for number in 0..9 {
         put(replica, &format!("large/{number}"), &large).await;
     }
     let reader = Stream::open(&connect(replica).await, &[watch("small", 0)]).await;
-    let greedy = Stream::open(&connect(replica).await, &vec![watch("idle", 0); WATCHERS]).await.map(drop);
+    let greedy = Stream::open(&connect(replica).await, &vec![watch("idle", 0); 2 * WATCHERS]).await.map(drop);
     let reason = "lockstep: this replica has no memory for more watches";
     assert_eq!(greedy.expect_err("a watch is refused").message(), reason);
     until_watches(replica, 1).await;
@@ -232,13 +232,23 @@ async fn watchers_beyond_the_memory_are_refused_or_must_resume() {
     KvClient::new(replica.channel()).delete_range(delete).await.expect("the delete succeeds");
     let revision = put(replica, "small", "value").await;
     assert!(get(replica, "small").await.is_some());
-    let event = resume(replica, reader, watch("small", revision)).await;
-    assert_eq!(event.kv.map(|kv| kv.mod_revision), Some(revision));
-    until_watches(replica, 9).await;
-    for stream in stalled.into_iter().step_by(200) {
+    reader.expect("a watch").expect(1, revision..revision + 1).await;
+    for stream in stalled.into_iter().step_by(200).collect::<Vec<_>>() {
         let event = resume(replica, Ok(stream), with_previous(revision - 1)).await;
         assert!(event.prev_kv.is_some_and(|previous| previous.value == large));
     }
     eprintln!("memory peak {} MiB", replica.memory_peak() / MIB);
     assert!(replica.memory_peak() < LIMIT * 2 / 3);
+}
+
+#[tokio::test]
+async fn ten_thousand_watch_streams_leave_their_connection_usable() {
+    let service = start(2048 * MIB).await;
+    let replica = &service.replicas[0];
+    let calls = connect(replica).await;
+    let open = async |_| Stream::open(&calls, &[watch("key", 0)]).await.expect("a watch");
+    let mut streams: Vec<_> = stream::iter(0..WATCHERS).map(open).buffer_unordered(100).collect().await;
+    let call = begin(&calls, "/etcdserverpb.KV/Put", framed(&put_request("key", "")).into(), true).await.0;
+    timeout(TIMEOUT, call).await.expect("the connection has a free stream").expect("a response");
+    join_all(streams.iter_mut().map(|stream| stream.expect(1, 2..3))).await;
 }

@@ -4,6 +4,7 @@ mod concurrency;
 mod differential;
 mod json;
 mod kv;
+mod large_requests;
 mod many_watchers;
 mod range_stream;
 mod restart;

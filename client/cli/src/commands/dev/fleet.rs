@@ -169,6 +169,16 @@ impl Fleet {
             options.extend(service.spec.etcd.iter().flat_map(super::etcd::replica_options));
             let election = service.spec.consensus.as_ref().and_then(|settings| settings.election_timeout_ms);
             options.extend(election.map(|millis| format!("--election-ms={millis}")));
+            if let Some(limits) = &service.spec.client_limits {
+                let counts = [
+                    ("connections", limits.connections),
+                    ("streams", limits.streams_per_connection),
+                    ("watchers", limits.event_streams),
+                ];
+                options.extend(counts.into_iter().filter_map(|(name, count)| Some(format!("--max-{name}={}", count?))));
+                let memory = limits.memory_bytes().map_err(CliError::failed)?;
+                options.extend(memory.map(|bytes| format!("--client-memory-bytes={bytes}")));
+            }
             options.extend(tls.iter().flat_map(|tls| tls.replica_options.clone()));
             let address = ports.client(index).to_string();
             let admin = AdminClient::connect_by(&routes, &address, Some(&token)).map_err(CliError::failed)?;

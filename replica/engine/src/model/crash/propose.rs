@@ -108,6 +108,8 @@ impl Crash {
         let begins_import = state.import == ImportState::Possible && self.requests.has_queued(FeatureLevel::IMPORTS);
         let needed = if begins_import && needed == FeatureLevel::IMPORTS { common().max(needed) } else { needed };
         let level = if plan.capacity.is_some() { needed.max(FeatureLevel::QUOTAS) } else { needed };
+        let wanted = state.wanted_level;
+        let level = if cx.features.allows(wanted, current, &self.consensus) { level.max(wanted) } else { level };
         let mut commands = Vec::new();
         let mut add = |command: Command| commands.push(command.encode());
         if current >= FeatureLevel::MACHINES {

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use lockstep_engine::{EngineOptions, Operation};
-use lockstep_machine::{Code, Context, Instance, KeyValueWithFaults, StateMachine, Store, Transaction, Unavailable};
+use lockstep_machine::{
+    Code, Context, Inputs, Instance, KeyValue, KeyValueWithFaults, StateMachine, Store, Transaction, Unavailable,
+};
 use lockstep_types::{Command, Failure};
 
 use super::{Group, Running, slot};
@@ -43,6 +45,27 @@ impl StateMachine for Background {
             return Err(Unavailable("compiling".to_owned()));
         }
         Ok(Box::new(BackgroundInstance { machine: self.clone(), key_value: self.key_value.instantiate(None)? }))
+    }
+}
+
+/// A request that [`Inline`] considers slow.
+pub const SLOW: &[u8] = b"slow";
+
+/// The key-value machine, with one slow request.
+#[derive(Debug)]
+pub struct Inline;
+
+impl StateMachine for Inline {
+    fn instantiate(&self, _: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
+        KeyValue.instantiate(None)
+    }
+
+    fn runs_inline(&self) -> bool {
+        true
+    }
+
+    fn is_slow(&self, requests: Inputs<'_, '_>, _: Inputs<'_, '_>, _: &Store) -> bool {
+        requests.filter(|request| *request == SLOW).count() > 0
     }
 }
 
@@ -105,6 +128,10 @@ impl Group {
 
     pub fn pause_task(&mut self, number: u32, paused: bool) {
         self.hosts.get_mut(&slot(number)).unwrap().task_paused = paused;
+    }
+
+    pub fn pause_reads(&mut self, number: u32, paused: bool) {
+        self.hosts.get_mut(&slot(number)).unwrap().reads_paused = paused;
     }
 
     /// Lets a replica finish its next task, and no other.

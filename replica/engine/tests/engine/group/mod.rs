@@ -45,6 +45,8 @@ pub struct Host {
     pub jobs_paused: bool,
     /// Holds back the state machine's task, as a slow machine would.
     pub task_paused: bool,
+    /// The same for its reads.
+    pub reads_paused: bool,
     /// The number of turns per background job.
     pub job_interval: u64,
     /// Holds back log writes, as a hung disk would.
@@ -63,6 +65,7 @@ pub struct Running {
     pub writes: VecDeque<Prepared>,
     pub jobs: VecDeque<Job>,
     pub task: Option<Task>,
+    pub reads: Option<Task>,
     /// The last view that the engine has published.
     pub view: MachineView,
     /// The damage reported since the replica started.
@@ -144,6 +147,7 @@ impl Group {
                         condition: Arc::default(),
                         jobs_paused: false,
                         task_paused: false,
+                        reads_paused: false,
                         job_interval: 1,
                         stalled: false,
                         wall_offset_ms: 0,
@@ -197,7 +201,7 @@ impl Group {
             other.engine.admit_peer(self.now, me, report).unwrap();
         }
         let (writes, jobs, view) = (VecDeque::new(), VecDeque::new(), MachineView::default());
-        let up = Running { disk, engine, writer, writes, jobs, task: None, view, damage: Vec::new() };
+        let up = Running { disk, engine, writer, writes, jobs, task: None, reads: None, view, damage: Vec::new() };
         self.hosts.get_mut(&slot(number)).unwrap().up = Some(up);
         Ok(())
     }
@@ -287,7 +291,10 @@ impl Group {
                 up.view = *view;
             }
             up.task = up.task.take().or(output.task);
-            if let Some(task) = up.task.take_if(|_| !host.task_paused) {
+            up.reads = up.reads.take().or(output.reads);
+            for task in
+                up.task.take_if(|_| !host.task_paused).into_iter().chain(up.reads.take_if(|_| !host.reads_paused))
+            {
                 up.engine.handle(self.now, Event::Executed(task.run()));
             }
             up.jobs.extend(output.jobs);

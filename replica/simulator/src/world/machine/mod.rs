@@ -48,7 +48,7 @@ impl Workload {
 /// An event of the workload.
 pub(super) enum WorkloadEvent {
     /// A task finishes.
-    Executed { replica: usize, process: u64, task: Box<Task> },
+    Executed { replica: usize, process: u64, thread: usize, task: Box<Task> },
     /// A call arrives at a replica.
     Arrive { target: usize, call: Call },
     /// A client starts a keyed request or a query.
@@ -105,7 +105,9 @@ impl World {
 
     pub(super) fn take_workload_event(&mut self, event: WorkloadEvent) -> Result<(), Violation> {
         match event {
-            WorkloadEvent::Executed { replica, process, task } => return self.finish_task(replica, process, *task),
+            WorkloadEvent::Executed { replica, process, thread, task } => {
+                return self.finish_task(replica, process, thread, *task);
+            }
             WorkloadEvent::Arrive { target, call } => return self.deliver_call(target, call),
             WorkloadEvent::Upgrade { replica } => return self.upgrade(replica),
             WorkloadEvent::Measure { replica } => return self.measure(replica),

@@ -13,7 +13,8 @@ pub(in crate::world) struct Runtime {
     /// The calls that the replica has not answered yet, each with its floor.
     pub(super) calls: BTreeMap<Token, (Call, Height)>,
     pub(super) view: MachineView,
-    task_runs: bool,
+    /// Whether a task of blocks is running, and whether one of reads is.
+    task_runs: [bool; 2],
     /// Whether a task has finished since the last poll, and left the state unsuspected.
     trusts_task: bool,
 }
@@ -60,7 +61,8 @@ impl World {
         }
         self.check_view(replica, progress.applied)?;
         self.hosts[replica].runtime.trusts_task = false;
-        output.task.take().map_or(Ok(()), |task| self.start_task(replica, task))
+        let mut tasks = [output.task.take(), output.reads.take()].into_iter().enumerate();
+        tasks.try_for_each(|(thread, task)| task.map_or(Ok(()), |task| self.start_task(replica, thread, task)))
     }
 
     /// Counts the circumstances of a poll.
@@ -91,8 +93,8 @@ impl World {
 
     // Tasks.
 
-    fn start_task(&mut self, replica: usize, task: Task) -> Result<(), Violation> {
-        let was_running = std::mem::replace(&mut self.hosts[replica].runtime.task_runs, true);
+    fn start_task(&mut self, replica: usize, thread: usize, task: Task) -> Result<(), Violation> {
+        let was_running = std::mem::replace(&mut self.hosts[replica].runtime.task_runs[thread], true);
         require!(!was_running, "queues are bounded", "{} starts a task while another one runs", slot(replica));
         let plan = self.machine_plan();
         let mut duration = self.random.between(plan.task.0, plan.task.1);
@@ -102,7 +104,7 @@ impl World {
         let outlasts_election = duration > self.plan.consensus.election && self.hosts[replica].role == RoleName::Leader;
         self.count_if(outlasts_election && plan.is_calm, Kind::SlowTaskOnLeader);
         let process = self.hosts[replica].process;
-        self.schedule(duration, WorkloadEvent::Executed { replica, process, task: Box::new(task) });
+        self.schedule(duration, WorkloadEvent::Executed { replica, process, thread, task: Box::new(task) });
         Ok(())
     }
 
@@ -121,7 +123,13 @@ impl World {
         self.cut_until - self.now + 3 * SECOND
     }
 
-    pub(super) fn finish_task(&mut self, replica: usize, process: u64, task: Task) -> Result<(), Violation> {
+    pub(super) fn finish_task(
+        &mut self,
+        replica: usize,
+        process: u64,
+        thread: usize,
+        task: Task,
+    ) -> Result<(), Violation> {
         let (now, host) = (self.local(replica), &mut self.hosts[replica]);
         let (State::Up { engine, .. }, true) = (&mut host.state, host.process == process) else {
             self.counters.add(Kind::CrashInTask);
@@ -132,8 +140,8 @@ impl World {
         let installed = engine.progress().snapshots.installed;
         engine.handle(now, EngineEvent::Executed(task.run()));
         self.counters.add_many(Kind::InstalledAfterTask, engine.progress().snapshots.installed - installed);
-        host.runtime.task_runs = false;
-        host.runtime.trusts_task = engine.divergence().is_none_or(|found| found.state == StateDoubt::Over);
+        host.runtime.task_runs[thread] = false;
+        host.runtime.trusts_task |= engine.divergence().is_none_or(|found| found.state == StateDoubt::Over);
         self.poll_soon(replica)
     }
 

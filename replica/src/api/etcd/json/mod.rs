@@ -28,11 +28,12 @@ use tokio::task::yield_now;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::methods::Reply;
 use super::{Call, EtcdApi, is_stream};
 use crate::api::http_api::{self, HttpApi};
 use crate::ingress::access::{Denial, EXPLANATION};
 use crate::net::budget::Account;
-use probes::Probe;
+pub(super) use probes::Probe;
 use requests::Requests;
 use text::Text;
 
@@ -87,19 +88,24 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
     }
     // The message holds its charge until the call has its response.
     let (message, _charge) = requests.only().await?;
-    let response = call.api.ingress.response_budget.charge(call.unary(path, message).await?);
-    unary_response(Text::new(method.output(), response))
+    unary_response(call.unary(path, message).await?, &method, call.account.clone())
 }
 
 /// Converts a large response only as fast as the client reads it.
-fn unary_response(mut text: Text) -> Result<Response<Body>, Status> {
+fn unary_response(reply: Reply, method: &MethodDescriptor, account: Account) -> Result<Response<Body>, Status> {
+    let (missing, input) = reply.rest.unwrap_or_else(|| (0, stream::empty().boxed()));
+    let mut text = Text::new(method.output(), account.hold(reply.first)).expecting(missing);
     let first = text.next_piece()?;
     if text.is_done() {
         return Ok(http_api::response(StatusCode::OK, JSON, first));
     }
-    let rest = stream::try_unfold(text, |mut text| async move {
+    let input = input.map_ok(move |fields| account.hold(fields));
+    let rest = stream::try_unfold((text, input), |(mut text, mut input)| async move {
         yield_now().await;
-        if text.is_done() { Ok(None) } else { text.next_piece().map(|piece| Some((piece, text))) }
+        if text.wants_fields() {
+            text.feed(input.try_next().await?.ok_or_else(|| Status::internal("lockstep: the response ended early"))?);
+        }
+        if text.is_done() { Ok(None) } else { text.next_piece().map(|piece| Some((piece, (text, input)))) }
     });
     Ok(streamed(stream::iter([Ok(first)]).chain(rest)))
 }
@@ -115,9 +121,9 @@ async fn serve_stream(
     } else {
         stream::iter([Ok(requests.only().await?.0)]).boxed()
     };
-    let (output, budget) = (method.output(), call.api.ingress.response_budget.clone());
+    let (output, account) = (method.output(), call.account.clone());
     let responses = call.stream(path, requests).await.unwrap_or_else(|status| stream::iter([Err(status)]).boxed());
-    let mut lines = responses.and_then(move |message| line(Text::new(output.clone(), budget.charge(message)))).boxed();
+    let mut lines = responses.and_then(move |message| line(Text::new(output.clone(), account.hold(message)))).boxed();
     // As in etcd, an error before the first message decides the HTTP status.
     let first = match lines.next().await {
         Some(Ok(first)) => first,

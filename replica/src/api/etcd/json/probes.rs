@@ -1,10 +1,15 @@
 //! etcd's endpoints for its version and its health.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use axum::http::header::ALLOW;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Response, StatusCode};
 use lockstep_consensus::Standing;
+use lockstep_types::NotReadyCode;
 use serde_json::json;
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -14,6 +19,9 @@ use crate::api::http_api;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
+/// The time for which a check of liveness waits for the block in progress.
+const BLOCK_WAIT: Duration = Duration::from_millis(250);
+
 const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
@@ -22,7 +30,7 @@ const READYZ: &[&str] = &["data_corruption", SERIALIZABLE_READ, LINEARIZABLE_REA
 
 /// An endpoint.
 #[derive(Clone, Copy)]
-pub(super) enum Probe {
+pub(crate) enum Probe {
     Version,
     Health,
     /// `/livez`, `/readyz` or one of their checks, with the names of the checks.
@@ -47,7 +55,7 @@ impl Probe {
         }
     }
 
-    pub async fn answer(self, call: &Call, request: &Parts) -> Response<Body> {
+    pub(super) async fn answer(self, call: &Call, request: &Parts) -> Response<Body> {
         if request.method != Method::GET {
             let mut response = http_api::response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".into());
             response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
@@ -105,7 +113,14 @@ async fn run_checks(call: &Call, names: &[&str], parameters: &[&str]) -> Respons
 
 async fn check(call: &Call, name: &str) -> Result<(), Status> {
     // This fails if the replica's state may be wrong, so it is also the check for corruption.
-    call.api.inspect(|_| ()).await?;
+    let mut inspection = pin!(call.api.inspect(|_| ()));
+    // A slow block has the state on all replicas at once. They are alive as long as their core threads respond.
+    while timeout(BLOCK_WAIT, &mut inspection).await.ok().transpose()?.is_none() {
+        let status = call.api.running()?.core.fresh_status().await;
+        if name == SERIALIZABLE_READ && status.not_ready_code != Some(NotReadyCode::Unresponsive) {
+            break;
+        }
+    }
     match name {
         LINEARIZABLE_READ if !call.api.has_leader() => Err(lockstep_etcd::Error::NoLeader.into()),
         LINEARIZABLE_READ => call.barrier().await,

@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::api::etcd::{MESSAGE_BYTES_MAX, Messages};
-use crate::net::budget::{Account, Charge};
+use crate::net::budget::{Account, Charge, Pace, Pool};
 use crate::net::messages::RECEIVE_TIMEOUT;
 use crate::threads::blocking;
 
@@ -39,11 +39,19 @@ pub(super) struct Requests {
     rest: Bytes,
     descriptor: MessageDescriptor,
     account: Account,
+    declared_bytes: u64,
 }
 
 impl Requests {
     pub fn new(body: Body, descriptor: MessageDescriptor, account: &Account) -> Self {
-        Requests { chunks: Some(body.into_data_stream()), rest: Bytes::new(), descriptor, account: account.clone() }
+        let declared_bytes = http_body::Body::size_hint(&body).lower();
+        Requests {
+            declared_bytes,
+            chunks: Some(body.into_data_stream()),
+            rest: Bytes::new(),
+            descriptor,
+            account: account.clone(),
+        }
     }
 
     /// Returns the encoded message of a method that takes only one, and its charge. An empty body is an empty message.
@@ -72,7 +80,7 @@ impl Requests {
 
     async fn read_only(&mut self) -> Result<(Bytes, Charge), Status> {
         if !self.find_message().await? {
-            return Ok((Bytes::new(), self.account.empty_charge()));
+            return Ok((Bytes::new(), self.account.empty_charge(Pool::Messages)));
         }
         let message = self.read_message().await?;
         if self.find_message().await? {
@@ -105,9 +113,13 @@ impl Requests {
     }
 
     async fn read_message(&mut self) -> Result<(Bytes, Charge), Status> {
-        let (mut json, mut charge, mut scanner) = (Vec::new(), self.account.empty_charge(), Scanner::default());
+        // A gRPC message waits for its declared size. Here the body's size is the best guess, if it is known.
+        let declared = std::mem::take(&mut self.declared_bytes);
+        let expected = 2 * self.rest.len().max(declared.min(MESSAGE_BYTES_MAX as u64) as usize);
+        let mut charge = self.account.wait(Pool::Messages, expected).await?;
+        let (mut json, mut scanner, mut pace) = (Vec::new(), Scanner::default(), Pace::of(&charge));
         loop {
-            if !self.has_more().await? {
+            if !pace.receive(std::pin::pin!(self.has_more())).await?? {
                 return Err(malformed("the body ends in the middle of a JSON object"));
             }
             let end = self.rest.iter().position(|byte| scanner.ends_with(*byte));
@@ -116,13 +128,14 @@ impl Requests {
                 return Err(Error::RequestTooLarge.into());
             }
             json.extend_from_slice(&part);
-            charge.resize(json.capacity())?;
+            pace.count(2 * part.len());
+            charge.grow(json.capacity()).await?;
             if end.is_some() {
                 break;
             }
         }
         json.shrink_to_fit();
-        charge.resize(2 * json.len() + scanner.values * VALUE_BYTES)?;
+        charge.grow(2 * json.len() + scanner.values * VALUE_BYTES).await?;
         let (descriptor, is_small) = (self.descriptor.clone(), charge.bytes() <= INLINE_BYTES_MAX);
         let convert = move || {
             let message = parse(descriptor, json)?;
@@ -220,7 +233,7 @@ mod tests {
     async fn messages_are_split_wherever_chunks_end() {
         let json = concat!("\u{feff}", r#"{"x":["}\"\\",{}],"lease":1}{"lease":"2"}"#, "\r\n {}\n").as_bytes();
         for chunk_bytes in 1..=json.len() {
-            let mut messages = open_body(json, chunk_bytes, &Arc::new(Budget::new(0))).into_stream();
+            let mut messages = open_body(json, chunk_bytes, &Budget::new(|_| 0)).into_stream();
             for lease in [1, 2, 0] {
                 let message = messages.try_next().await.expect("no error").expect("a message");
                 assert_eq!(pb::PutRequest::decode(message).expect("a put").lease, lease);
@@ -231,11 +244,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_or_excess_message_is_refused_and_releases_its_share() {
-        let all = Arc::new(Budget::new(400_000));
+        let all = Budget::new(|_| 400_000);
         for (bytes, code) in [(100_000, Code::DeadlineExceeded), (400_000, Code::ResourceExhausted)] {
             let mut messages = open_body(&[&b"{"[..], &vec![b' '; bytes]].concat(), 8192, &all).into_stream();
             assert_eq!(messages.try_next().await.expect_err("the message is refused").code(), code);
-            assert_eq!(all.used(), 0);
+            assert_eq!(all.total_used(), 0);
         }
         let unended = open_body(b"{}", 1, &all).only().await;
         assert_eq!(unended.expect_err("the body must end").code(), Code::DeadlineExceeded);

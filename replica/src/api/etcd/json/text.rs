@@ -18,6 +18,8 @@ const PIECE_BYTES: usize = 32 << 10;
 pub(super) struct Text {
     /// The messages that enclose the next field, from the outermost to the innermost.
     objects: Vec<Object>,
+    /// The size of the outermost message's fields that have not been fed in yet.
+    missing: usize,
 }
 
 struct Object {
@@ -29,7 +31,22 @@ struct Object {
 
 impl Text {
     pub fn new(descriptor: MessageDescriptor, message: Bytes) -> Self {
-        Text { objects: vec![Object { descriptor, rest: message, previous: None }] }
+        Text { objects: vec![Object { descriptor, rest: message, previous: None }], missing: 0 }
+    }
+
+    /// Announces further fields of this size.
+    pub fn expecting(self, missing: usize) -> Self {
+        Text { missing, ..self }
+    }
+
+    /// Returns whether the next piece needs a call of [`Text::feed`].
+    pub fn wants_fields(&self) -> bool {
+        self.missing > 0 && matches!(&self.objects[..], [outermost] if outermost.rest.is_empty())
+    }
+
+    pub fn feed(&mut self, fields: Bytes) {
+        self.missing = self.missing.saturating_sub(fields.len());
+        self.objects[0].rest = fields;
     }
 
     pub fn is_done(&self) -> bool {
@@ -46,8 +63,12 @@ impl Text {
     /// Appends the next piece to `out`.
     pub fn write_piece(&mut self, out: &mut String) -> Result<(), Status> {
         let end = out.len() + PIECE_BYTES;
-        while !self.is_done() && out.len() < end {
+        while !self.is_done() && !self.wants_fields() && out.len() < end {
             self.step(out).ok_or_else(|| Status::internal("lockstep: failed to convert the response to JSON"))?;
+        }
+        if self.wants_fields() {
+            // An empty slice would keep its buffer charged during the wait for the next one.
+            self.objects[0].rest = Bytes::new();
         }
         Ok(())
     }

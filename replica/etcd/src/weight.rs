@@ -1,0 +1,84 @@
+//! Finds the blocks that would hold up heartbeats, before they run. It affects no result.
+//!
+//! Most work is in proportion to the size of a block. The exceptions are ranges in deletes and comparisons, the keys of
+//! a lease that ends, and values that a put keeps. This module counts them, and stops as soon as there are too many.
+
+use lockstep_machine::Inputs;
+
+use crate::limits::TXN_DEPTH_MAX;
+use crate::request::OPERATION;
+use crate::size::{COMPARE, NESTED, messages};
+use crate::{Budget, KeyRange, Position, Request, View, lease};
+
+/// The keys that a block may visit on the consensus thread. Deleting them takes about 20 ms.
+const INLINE_KEYS_MAX: u64 = 4096;
+/// The keys that a range counts for in addition, because earlier requests of its block may fill it.
+const RANGE_KEYS: u64 = 32;
+
+/// The bytes of a kept value that count as one key.
+const BYTES_PER_KEY: usize = 2048;
+
+/// The fields of `RequestOp` that hold a put and a delete.
+const PUT: u32 = 2;
+const DELETE: u32 = 3;
+/// The field `key` and the field `range_end` of two messages.
+const DELETE_FIELDS: [u32; 2] = [1, 2];
+const COMPARE_FIELDS: [u32; 2] = [3, 64];
+
+pub(crate) fn is_slow(mut requests: Inputs<'_, '_>, timers: Inputs<'_, '_>, view: View<'_>) -> bool {
+    let mut count = Count { view, left: Budget { entries: INLINE_KEYS_MAX, bytes: 0 } };
+    (&mut requests).try_for_each(|request| count.request(request)).is_none()
+        || timers.filter_map(lease::of_timer).try_for_each(|id| count.lease(id)).is_none()
+}
+
+/// Each method returns `None` once there are too many keys.
+struct Count<'a> {
+    view: View<'a>,
+    left: Budget,
+}
+
+impl Count<'_> {
+    fn request(&mut self, request: &[u8]) -> Option<()> {
+        if let Some(operation) = request.strip_prefix(&[OPERATION]) {
+            return self.operation(operation, 0);
+        }
+        if let Some(Request::Revoke { id }) = Request::decode(request) { self.lease(id) } else { Some(()) }
+    }
+
+    fn operation(&mut self, operation: &[u8], depth: usize) -> Option<()> {
+        messages(operation).try_for_each(|(kind, message)| match kind {
+            PUT => self.put(message),
+            DELETE => self.range(message, DELETE_FIELDS),
+            NESTED if depth <= TXN_DEPTH_MAX => messages(message).try_for_each(|(field, part)| match field {
+                COMPARE => self.range(part, COMPARE_FIELDS),
+                _ => self.operation(part, depth + 1),
+            }),
+            _ => Some(()),
+        })
+    }
+
+    fn range(&mut self, message: &[u8], [key, end]: [u32; 2]) -> Option<()> {
+        let field = |wanted| messages(message).filter(|(field, _)| *field == wanted).last().map(|(_, bytes)| bytes);
+        let Some(end) = field(end) else { return Some(()) };
+        self.add(RANGE_KEYS)?;
+        let range = KeyRange { key: field(key).unwrap_or_default(), end };
+        self.view.keys(range, Position::first(i64::MAX), &mut self.left).try_for_each(|key| key.ok().map(drop))
+    }
+
+    /// A put without a value may have `ignore_value`, and then copies the stored one.
+    fn put(&mut self, message: &[u8]) -> Option<()> {
+        let mut fields = messages(message).filter(|(_, bytes)| !bytes.is_empty());
+        let (Some((_, key)), None) = (fields.next(), fields.next()) else { return Some(()) };
+        let kept = self.view.newest(key).and_then(|meta| self.view.load(&meta));
+        self.add(kept.map_or(0, |kept| kept.value.len() / BYTES_PER_KEY) as u64)
+    }
+
+    fn lease(&mut self, id: i64) -> Option<()> {
+        self.add(self.view.lease(id).map_or(0, |lease| lease.keys))
+    }
+
+    fn add(&mut self, keys: u64) -> Option<()> {
+        self.left.entries = self.left.entries.checked_sub(keys)?;
+        Some(())
+    }
+}

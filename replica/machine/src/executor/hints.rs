@@ -1,0 +1,42 @@
+//! Advice for the engine. No outcome depends on it, and replicas need not agree on it.
+
+use lockstep_types::{Command, FeatureLevel};
+
+use super::run::Tally;
+use super::{Executor, TIMERS_PER_BLOCK};
+use crate::machine::Instance;
+use crate::system::TICK_MAX;
+
+impl Executor {
+    /// Returns whether the next block, which has these commands, is too much work for the consensus thread.
+    pub fn is_slow(&self, commands: &[impl AsRef<[u8]>]) -> bool {
+        // Both iterators are lazy, so they cost nothing for a machine without slow requests.
+        let decoded = commands.iter().filter_map(|command| Command::decode(command.as_ref()).ok());
+        let mut requests = decoded.clone().filter_map(|command| match command {
+            Command::Execute { body, .. } | Command::Plain { body } | Command::Idempotent { body, .. } => Some(body),
+            _ => None,
+        });
+        let tick = decoded.take(1).filter_map(|command| match command {
+            Command::Tick { elapsed } => Some(elapsed.min(TICK_MAX)),
+            _ => None,
+        });
+        let mut timers = tick.flat_map(|elapsed| self.system.timers_due_within(elapsed)).take(TIMERS_PER_BLOCK);
+        self.machine.is_slow(&mut requests, &mut timers, &self.store)
+    }
+
+    /// Returns the feature level that the service's workload calls for.
+    pub fn wanted_level(&self) -> FeatureLevel {
+        if self.system.keys_need_space() { self.missed_level.max(FeatureLevel::CLOCKS) } else { self.missed_level }
+    }
+
+    /// Forgets what the calls so far have missed. A failure that is only replayed is no reason to rule out a rollback.
+    pub fn forget_missed_level(&mut self) {
+        self.missed_level = FeatureLevel::BASE;
+    }
+
+    pub(super) fn note_missed_level(&mut self, instance: Option<&dyn Instance>, tally: &Tally) {
+        let for_timers = (!tally.failed_timers.is_empty()).then_some(FeatureLevel::CLOCKS);
+        let missed = instance.map(Instance::wanted_level).max(for_timers);
+        self.missed_level = self.missed_level.max(missed.unwrap_or_default());
+    }
+}

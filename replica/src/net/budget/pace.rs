@@ -1,0 +1,48 @@
+//! A message has its memory before it arrives, so a slow sender could keep others waiting at no cost. While its
+//! connection is in the way, it must send about fast enough to finish the message within the timeout for receiving.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::{Account, Charge, Exhausted, Pool, STALL_TIMEOUT};
+
+/// The part of the message's size that must arrive in each [`STALL_TIMEOUT`]. Any message of the connection counts,
+/// because the client chooses their order.
+const PARTS: usize = 16;
+
+/// The progress of a connection while one of its messages arrives.
+pub(crate) struct Pace {
+    account: Account,
+    bytes_min: usize,
+    /// The time of the next check, and the connection's bytes at the previous one.
+    next: (Instant, usize),
+}
+
+impl Pace {
+    pub fn of(message: &Charge) -> Self {
+        let account = message.account.clone();
+        Pace { next: next_check(&account), account, bytes_min: (message.bytes() / PARTS).max(1) }
+    }
+
+    pub fn count(&self, bytes: usize) {
+        self.account.0.arrivals.fetch_add(bytes, Relaxed);
+    }
+
+    /// Waits for the next part of the message, unless the connection is too slow and in the way.
+    pub async fn receive<T>(&mut self, mut part: impl Future<Output = T> + Unpin) -> Result<T, Exhausted> {
+        loop {
+            if let Ok(part) = timeout_at(self.next.0, &mut part).await {
+                return Ok(part);
+            }
+            let (_, before) = std::mem::replace(&mut self.next, next_check(&self.account));
+            if self.next.1.wrapping_sub(before) < self.bytes_min && self.account.is_in_the_way_of(Pool::Messages) {
+                return Err(Exhausted);
+            }
+        }
+    }
+}
+
+fn next_check(account: &Account) -> (Instant, usize) {
+    (Instant::now() + STALL_TIMEOUT, account.0.arrivals.load(Relaxed))
+}
