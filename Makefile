@@ -5,7 +5,7 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long test-kind test-status image dist kind kind-down crds reference scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-network bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help test test-fast test-long test-kind test-status image dist kind kind-down crds reference scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-network bench-neighbours bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -104,6 +104,9 @@ bench-etcd: ## sends the same calls to Lockstep's Etcd machine and to etcd
 
 bench-network: ## compares Lockstep with etcd on links with a delay and a rate; needs root
 	@tests/bench/network
+
+bench-neighbours: ## measures small writes beside a slow download, heavy queries and failing timers
+	@tests/bench/neighbours
 
 bench-scaling: ## varies keys, value size, clients and replicas, and measures restarts and a catch-up (40 minutes)
 	@QUICK=$(QUICK) tests/bench/scaling
