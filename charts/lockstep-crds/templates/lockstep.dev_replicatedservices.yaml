@@ -236,22 +236,77 @@ spec:
                   rule: >-
                     has(self.schedule) || (!has(self.keep) && !has(self.keepFor) &&
                     (!has(self.archive) || !self.archive))
+              clientLimits:
+                description: |-
+                  Limits on what the clients of each replica can use. Unset limits scale with the pod's memory limit. A change
+                  restarts the replicas one at a time.
+                nullable: true
+                properties:
+                  connections:
+                    description: The number of client connections that a replica accepts.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: connections must be from 1 to 1000000; omit it for the automatic limit
+                      rule: self >= 1 && self <= 1000000
+                  eventStreams:
+                    description: The number of event streams that a replica serves.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: eventStreams must be from 1 to 65535; omit it for the automatic limit
+                      rule: self >= 1 && self <= 65535
+                  memory:
+                    description: |-
+                      The memory that a replica sets aside for requests, responses and watches, such as 512Mi. Defaults to a third
+                      of the pod's memory limit, at most 2Gi. The replica caps it at half of that limit.
+                    maxLength: 32
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: >-
+                        memory must be a quantity from 64Mi to 1Pi; omit it for a third of the pod's
+                        memory limit
+                      rule: "(self != string(self) || isQuantity(self)) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isLessThan(quantity('64Mi')) && !(self == string(self) ? quantity(self) : quantity('0').add(self)).isGreaterThan(quantity('1Pi'))"
+                  streamsPerConnection:
+                    description: The number of calls that one connection can have in flight.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: streamsPerConnection must be from 1 to 1000000; omit it for the automatic limit
+                      rule: self >= 1 && self <= 1000000
+                type: object
               consensus:
-                description: >-
-                  Settings for the protocol between the replicas. A change restarts the replicas
-                  one at a time.
+                description: Settings for the protocol between the replicas.
                 nullable: true
                 properties:
                   electionTimeoutMs:
                     description: |-
                       The shortest time in milliseconds for which the replicas wait for a silent leader. They extend it on a slow
-                      network by themselves. Raise it if pauses of nodes or lost packets cause elections. Defaults to 500.
+                      network by themselves. Raise it if pauses of nodes or lost packets cause elections. Defaults to 500. A change
+                      restarts the replicas one at a time.
                     format: int32
                     nullable: true
                     type: integer
                     x-kubernetes-validations:
                     - message: electionTimeoutMs must be between 200 and 8000 milliseconds; the default is 500
                       rule: self >= 200 && self <= 8000
+                  preferredLeaderZone:
+                    description: |-
+                      The zone in which the leader should run, as in the node label topology.kubernetes.io/zone. While the service is
+                      steady, the operator transfers leadership to a healthy voter there. It needs the Crash fault model, and an
+                      operator that may read nodes. A change restarts no replica. By default, any voter leads.
+                    maxLength: 63
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        preferredLeaderZone must be a value of the node label
+                        topology.kubernetes.io/zone, such as eu-west-1a; omit it to let any voter lead
+                      rule: self.matches('^[a-zA-Z0-9]([-._a-zA-Z0-9]*[a-zA-Z0-9])?$')
                 type: object
               etcd:
                 description: >-
@@ -585,7 +640,9 @@ spec:
                 nullable: true
                 properties:
                   affinity:
-                    description: The pods' affinity and anti-affinity rules.
+                    description: |-
+                      The pods' affinity and anti-affinity rules. Any rule other than a required node affinity replaces the default
+                      preference for separate zones.
                     nullable: true
                     properties:
                       nodeAffinity:
@@ -1604,7 +1661,7 @@ spec:
                     type: array
                   topologySpreadConstraints:
                     description: |-
-                      The spread of the pods over zones and nodes. Replaces the default, a best-effort spread over nodes. A constraint
+                      The spread of the pods over zones and nodes. Replaces the default, a best-effort spread over both. A constraint
                       without a label selector selects this service's pods.
                     items:
                       description: >-
@@ -2543,7 +2600,8 @@ spec:
                   fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
                   do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
                   for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
-                  backup is recent and verified.
+                  backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
+                  LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -2851,6 +2909,11 @@ spec:
         - fieldPath: .spec.etcd
           message: "spec.etcd applies only to the machine Etcd: remove it, or create a service with stateMachine.builtin Etcd"
           rule: "!has(self.spec.etcd) || self.spec.stateMachine.builtin == 'Etcd'"
+        - fieldPath: .spec.consensus.preferredLeaderZone
+          message: "preferredLeaderZone needs faultModel Crash: the voters of a Byzantine service lead in a fixed order; remove it"
+          rule: >-
+            self.spec.faultModel != 'Byzantine' || !has(self.spec.consensus) ||
+            !has(self.spec.consensus.preferredLeaderZone)
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
           rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
         - fieldPath: .spec.storage
