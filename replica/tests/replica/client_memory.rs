@@ -6,7 +6,7 @@ use lockstep_types::kv::KvRequest;
 use lockstep_wire::{ConnectionLimitSource, Operation, v1};
 
 use crate::admin::metric;
-use crate::http2::{DATA, END_HEADERS, Frames, HEADERS, begin, connect, frame, framed, headers, unary};
+use crate::http2::{DATA, END_HEADERS, END_STREAM, Frames, HEADERS, begin, connect, frame, framed, headers, unary};
 use crate::service::{Replica, Service, eventually};
 use crate::serving::request;
 
@@ -97,7 +97,7 @@ async fn calls_that_exceed_the_memory_wait_their_turn() {
         request.set_timeout(std::time::Duration::from_secs(60));
         request
     }
-    for (connections, calls, bytes) in [(1, 60, 1_000_000), (20, 60, 1_000_000), (1, 4000, 10), (10, 10_000, 10)] {
+    for (connections, calls, bytes) in [(1, 60, 1_000_000), (20, 60, 1_000_000), (1, 4000, 10)] {
         let (clients, value) =
             ((0..connections).map(|_| replica.kv()).collect::<Vec<_>>(), Bytes::from(vec![7; bytes]));
         let client = |number: usize| clients[number % connections].clone();
@@ -113,4 +113,24 @@ async fn calls_that_exceed_the_memory_wait_their_turn() {
         join_all((0..calls).map(get)).await;
     }
     assert!(replica.memory_peak() < LIMIT * 2 / 3, "{} MiB", replica.memory_peak() >> 20);
+}
+
+#[tokio::test]
+async fn burst_of_complete_calls_waits_in_the_sockets() {
+    const CALLS: u32 = 1000;
+    let service = start().await;
+    let put = v1::PutRequest { key: "key".into(), value: "value".into() };
+    let calls: Vec<u8> = (0..CALLS).flat_map(|call| unary(2 * call + 1, "/lockstep.v1.KeyValue/Put", &put)).collect();
+    let burst = async |_| {
+        let mut connection = Frames::open(&service.replicas[0].client_address(), 65_535).await;
+        connection.send(&calls).await;
+        let (mut replies, mut ends) = (0, 0);
+        while ends < CALLS {
+            let ([_, _, _, kind, flags, ..], _) = connection.next().await.expect("the connection stays open");
+            replies += u32::from(kind == DATA);
+            ends += u32::from(kind == HEADERS && flags & END_STREAM != 0);
+        }
+        replies
+    };
+    assert_eq!(join_all((0..10).map(burst)).await, [CALLS; 10]);
 }

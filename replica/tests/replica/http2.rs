@@ -108,7 +108,7 @@ impl Frames {
     }
 
     /// Returns the header and the payload of the next frame.
-    async fn next(&mut self) -> std::io::Result<([u8; 9], Vec<u8>)> {
+    pub async fn next(&mut self) -> std::io::Result<([u8; 9], Vec<u8>)> {
         let mut head = [0; 9];
         timeout(TIMEOUT, self.0.read_exact(&mut head)).await.expect("a frame arrives")?;
         let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];

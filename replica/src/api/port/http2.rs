@@ -242,7 +242,8 @@ impl Server {
     /// Reading stops only while the engine has a request of this connection, because all else may depend on more input.
     fn step_bytes(&self) -> usize {
         let Ingress { budget, limits, .. } = &*self.router.ingress;
-        if budget.used(Pool::Buffers) < limits.bytes(Pool::Buffers) / 4 || budget.waiters(Pool::Calls) == 0 {
+        let is_below = |pool, quarters| budget.used(pool) < limits.bytes(pool) / 4 * quarters;
+        if is_below(Pool::Buffers, 1) || (is_below(Pool::Calls, 2) && budget.waiters(Pool::Calls) == 0) {
             STEP_BYTES
         } else if self.account.is_waiting(Pool::Calls) && self.account.uses(Pool::Pending) {
             0
