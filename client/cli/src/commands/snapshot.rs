@@ -48,14 +48,19 @@ pub async fn run(args: SnapshotArgs) -> Result<(), CliError> {
     };
 
     let bar = progress::bar("replicas that have the snapshot", rows.len() as u64);
+    // A distant service needs more time to answer at all.
+    let poll = async || match survey::survey(&args.service, STATUS_TIMEOUT).await {
+        Ok(rows) if 3 * rows.iter().filter(|row| row.status().is_some()).count() >= 2 * rows.len() => Ok(rows),
+        _ => survey::survey(&args.service, survey::STATUS_TIMEOUT).await,
+    };
     let mut printed = !bar.is_hidden();
     loop {
-        let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
+        let rows = poll().await?;
         bar.set_position(rows.iter().filter(|row| has_snapshot(row, height)).count() as u64);
         if agreement::reports(&rows).confirm(|row| is_agreed(row, height)) {
             drop(bar);
             // Poll again, because some replicas may have finished since they responded.
-            let rows = survey::survey(&args.service, STATUS_TIMEOUT).await?;
+            let rows = poll().await?;
             let having: Vec<String> = rows.iter().filter(|row| has_snapshot(row, height)).map(Row::name).collect();
             let text = format!("snapshot at height {height}: a quorum has it ({})", having.join(", "));
             return args.output.output.print(text.as_bytes(), &describe(&rows, height));
