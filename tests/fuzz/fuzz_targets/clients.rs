@@ -5,7 +5,7 @@
 //! the input and end cleanly only on a frame boundary.
 #![no_main]
 
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -13,9 +13,10 @@ use lockstep_fuzz::{assert_round_trips, framed, fuzz_target, in_chunks};
 use lockstep_types::kv::KvRequest;
 use lockstep_wire::{ReplicaStatus, convert, limits, v1};
 use prost::Message;
+use tokio::runtime::{Builder, Runtime};
 
-#[expect(dead_code, reason = "only the framing is fuzzed")]
-#[path = "../../../replica/src/net/budget.rs"]
+#[expect(dead_code, unused_imports, reason = "only the framing is fuzzed")]
+#[path = "../../../replica/src/net/budget/mod.rs"]
 mod budget;
 #[allow(dead_code, reason = "only message decoding is fuzzed")]
 #[path = "../../../replica/wire/src/codec.rs"]
@@ -67,9 +68,14 @@ fuzz_target!(|data: &[u8]| {
     }
 });
 
+/// The framing sets timers, which never fire here.
+static RUNTIME: LazyLock<Runtime> =
+    LazyLock::new(|| Builder::new_current_thread().enable_time().build().expect("a runtime starts"));
+
 /// Decodes a stream with the replica's framing. Returns the frames and whether the stream ended cleanly.
 fn decode_in_chunks(stream: &[u8], size: usize) -> (Vec<v1::ClientFrame>, bool) {
-    let account = Account::new(&Arc::new(Budget::new(2 * limits::FRAME_BYTES_MAX)));
+    let _runtime = RUNTIME.enter();
+    let account = Account::new(&Budget::new(|_| 2 * limits::FRAME_BYTES_MAX));
     let mut messages = Messages::new(in_chunks(stream, size), Encoding::Identity, limits::FRAME_BYTES_MAX, &account);
     let mut frames = Vec::new();
     loop {

@@ -4,7 +4,7 @@
 //! The result must not depend on the chunk size, every message must decode, and all charged memory must be released.
 #![no_main]
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
@@ -12,8 +12,8 @@ use lockstep_fuzz::{fuzz_target, in_chunks};
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use tokio::runtime::{Builder, Runtime};
 
-#[allow(dead_code, reason = "only the parser is fuzzed")]
-#[path = "../../../replica/src/net/budget.rs"]
+#[allow(dead_code, unused_imports, reason = "only the parser is fuzzed")]
+#[path = "../../../replica/src/net/budget/mod.rs"]
 mod budget;
 #[allow(dead_code, reason = "only the parser is fuzzed")]
 #[path = "../../../replica/src/net/messages/mod.rs"]
@@ -66,9 +66,9 @@ fuzz_target!(|data: &[u8]| {
 
 /// Returns the messages of a body. `None` stands for the error that ends them.
 fn parse(input: &MessageDescriptor, body: &[u8], chunk_bytes: usize) -> Vec<Option<Bytes>> {
-    let (_runtime, budget) = (RUNTIME.enter(), Arc::new(Budget::new(16 << 20)));
+    let (_runtime, budget) = (RUNTIME.enter(), Budget::new(|_| 16 << 20));
     let messages = Requests::new(in_chunks(body, chunk_bytes), input.clone(), &Account::new(&budget)).into_stream();
     let messages = messages.map(Result::ok).collect().now_or_never().expect("the input is ready");
-    assert_eq!(budget.used(), 0, "memory is still charged");
+    assert_eq!(budget.total_used(), 0, "memory is still charged");
     messages
 }
