@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::{StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
 use lockstep_engine::Outgoing;
 use lockstep_wire::v1;
@@ -17,7 +18,7 @@ use tonic::codegen::http::Request;
 use tonic::{Status, Streaming};
 
 use super::convert;
-use super::serve::Receiver;
+use super::serve::{BATCH_FRAMES_MAX, Receiver};
 
 /// The number of express messages that may wait for one peer.
 pub(super) const QUEUED_MAX: usize = 256;
@@ -78,27 +79,26 @@ impl Arrivals {
 pub(super) async fn receive(receiver: &Receiver, responses: &mut Streaming<v1::PeerHello>) -> Status {
     let Receiver { peer, core, peers } = receiver;
     let (mut arrivals, mut moved_at) = (None, Instant::now());
-    loop {
-        let messages = match responses.message().await {
-            Ok(Some(response)) => response.express,
-            Ok(None) => return Status::unavailable("the peer closed the stream"),
-            Err(status) => return status,
-        };
+    let mut batches = responses.map_ok(|response| response.express).ready_chunks(BATCH_FRAMES_MAX);
+    while let Some(mut batch) = batches.next().await {
         if std::mem::replace(&mut arrivals, peers.arrivals(peer.slot)) != arrivals {
             moved_at = Instant::now();
         }
         let stall = Duration::from_micros(STALL_TIMEOUTS * core.status.borrow().election_timeout_us);
         if arrivals.is_none() || moved_at.elapsed() > stall {
-            continue;
+            batch.retain(Result::is_err);
         }
-        if let Err(status) = receiver.take(messages).await {
-            return status;
-        }
+        let (has_messages, taken) = (batch.iter().any(Result::is_ok), receiver.take(batch).await);
         // The peer's disconnect may have overtaken the messages, which would undo it.
-        if peers.arrivals(peer.slot).is_none()
+        if has_messages
+            && peers.arrivals(peer.slot).is_none()
             && let Err(stopped) = core.peer_disconnected(peer.slot).await
         {
             return stopped.into();
         }
+        if let Err(status) = taken {
+            return status;
+        }
     }
+    Status::unavailable("the peer closed the stream")
 }

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::Stream;
+use futures::{Stream, StreamExt, TryStreamExt};
 use lockstep_wire::{WireError, v1};
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -20,6 +20,14 @@ use crate::runtime::process::{Process, Running};
 
 /// The timeout for the caller's Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// The frames that are taken together if they have arrived. A batch costs a replica about as much as one small frame, so
+/// one that is short of processor time catches up instead of falling ever further behind.
+pub(super) const BATCH_FRAMES_MAX: usize = 32;
+/// The size up to which frames form one batch.
+const BATCH_BYTES_MAX: usize = 16 << 10;
+
+/// The messages of one frame, or the error that has ended the stream.
+type Received = Result<Vec<v1::PeerMessage>, Status>;
 
 /// The implementation of `lockstep.v1.Peer`.
 pub(crate) struct PeerService {
@@ -124,33 +132,42 @@ impl Receiver {
         frames: &mut Streaming<v1::PeerFrame>,
         answers: &Responses,
     ) -> Status {
-        let mut messages = first;
+        let mut batches = frames.map_ok(|frame| frame.messages).ready_chunks(BATCH_FRAMES_MAX);
+        let mut batch = vec![Ok(first)];
         let mut lane = self.peer.has_express_lane.then(|| Express::new(self.peer.report.boot, answers));
         loop {
-            if let Err(status) = self.take(messages).await {
+            if let Err(status) = self.take(batch).await {
+                tracing::debug!(peer = %self.peer.slot, %status, "incoming peer stream ended");
                 return status;
             }
-            let frame = tokio::select! {
-                frame = frames.message() => frame,
+            batch = tokio::select! {
+                batch = batches.next() => batch.unwrap_or_else(|| vec![Err(Status::ok("the stream ended"))]),
                 () = answers.closed() => return Status::cancelled("the stream was closed"),
             };
-            messages = match frame {
-                Ok(Some(frame)) => frame.messages,
-                Ok(None) => return Status::ok("the stream ended"),
-                Err(status) => {
-                    tracing::debug!(peer = %self.peer.slot, %status, "incoming peer stream ended");
-                    return status;
-                }
-            };
             // The Hello is not enough: a peer that reaches this replica at two addresses closes the second stream.
-            if let Some(lane) = lane.take() {
+            if let Some(lane) = lane.take_if(|_| batch.iter().all(Result::is_ok)) {
                 self.peers.outbox(self.peer.slot).set_express(lane);
             }
         }
     }
 
+    /// Passes frames to the core thread, up to the first error.
+    pub async fn take(&self, frames: Vec<Received>) -> Result<(), Status> {
+        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        for frame in frames {
+            let bytes: usize = frame.iter().flatten().map(v1::PeerMessage::encoded_len).sum();
+            let room = self.peers.admission.frame_messages_max().saturating_sub(batch.len());
+            if batch_bytes + bytes > BATCH_BYTES_MAX || !frame.as_ref().is_ok_and(|messages| messages.len() <= room) {
+                self.deliver(std::mem::take(&mut batch), std::mem::take(&mut batch_bytes)).await?;
+            }
+            batch.extend(frame?);
+            batch_bytes += bytes;
+        }
+        self.deliver(batch, batch_bytes).await
+    }
+
     /// Checks messages and passes them to the core thread.
-    pub async fn take(&self, messages: Vec<v1::PeerMessage>) -> Result<(), Status> {
+    async fn deliver(&self, messages: Vec<v1::PeerMessage>, bytes: usize) -> Result<(), Status> {
         if messages.is_empty() {
             return Ok(());
         }
@@ -162,7 +179,6 @@ impl Receiver {
         if actual > limit {
             return Err(WireError::TooMany { field: "messages", limit, actual }.into());
         }
-        let bytes = messages.iter().map(v1::PeerMessage::encoded_len).sum();
         let decoded = messages.into_iter().map(convert::decode).collect::<Result<Vec<_>, _>>().map_err(|error| {
             let replica = self.peer.replica;
             tracing::warn!(peer = %self.peer.slot, %replica, %error, "closing a peer stream after a malformed message");
