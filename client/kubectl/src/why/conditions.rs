@@ -15,7 +15,7 @@ pub fn degraded<'a>(state: &'a ClusterState, reason: &str) -> Option<&'a str> {
     (condition.status == "True" && condition.reason == reason).then_some(condition.message.as_str())
 }
 
-/// Returns findings for Degraded, BackedUp and Progressing. `has_problem` is set if a specific cause is known.
+/// Returns findings for the conditions. `has_problem` is set if a specific cause is known.
 pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> Vec<Finding> {
     let Some(status) = &state.resource.status else { return Vec::new() };
     let holds = |type_| status.condition(type_).filter(|condition| condition.status == "True");
@@ -34,7 +34,13 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
         };
         Finding::new(Severity::Wrong, Reason::Warned, &name, it.message.clone(), next).with_command(command)
     });
-    degraded.into_iter().chain(backups).chain(progressing).collect()
+    let placement = ["Spread", "LeaderInPreferredZone"].into_iter().filter_map(|type_| status.condition(type_));
+    // These are notes, because a service on a test cluster with one node is healthy.
+    let placement = placement.filter(|it| it.status == "False" && it.reason != "WaitingToMoveLeader").map(|it| {
+        let next = "see docs/reference/troubleshooting.md#nodes-and-zones";
+        Finding::new(Severity::Note, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
+    });
+    degraded.into_iter().chain(backups).chain(placement).chain(progressing).collect()
 }
 
 fn of_degraded(

@@ -104,3 +104,12 @@ fn stale_archive_is_named_with_the_archivers_log() {
     assert_eq!(first(&diagnosis, Severity::Wrong, Reason::Warned).message, "the archive is stale");
     assert_eq!(commands(&diagnosis), ["kubectl logs -n apps deployment/kv-archiver"]);
 }
+
+#[test]
+fn poor_placement_is_a_note() {
+    let spread = condition("Spread", "False", "VotersShareZone", "zone a holds two voters");
+    let leader = condition("LeaderInPreferredZone", "False", "WaitingToMoveLeader", "soon");
+    let diagnosis = on_cluster(&state(&[], &[spread, leader]), &healthy());
+    assert_eq!(reasons(&diagnosis), [Reason::Warned]);
+    assert_eq!(first(&diagnosis, Severity::Note, Reason::Warned).message, "zone a holds two voters");
+}
