@@ -3,10 +3,14 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use lockstep_types::kv::KvRequest;
+use lockstep_wire::v1::key_value_client::KeyValueClient;
 use lockstep_wire::{ConnectionLimitSource, Operation, v1};
+use tonic::transport::Endpoint;
 
 use crate::admin::metric;
-use crate::http2::{DATA, END_HEADERS, END_STREAM, Frames, HEADERS, begin, connect, frame, framed, headers, unary};
+use crate::http2::{
+    DATA, END_HEADERS, END_STREAM, Frames, GO_AWAY, HEADERS, RESET, begin, connect, frame, framed, headers, unary,
+};
 use crate::service::{Replica, Service, eventually};
 use crate::serving::request;
 
@@ -88,18 +92,21 @@ async fn unread_responses_are_cancelled_when_others_need_the_memory() {
     assert_eq!(ended.expect("an error").expect_err("the window is closed").reason(), Some(h2::Reason::CANCEL));
 }
 
+fn patient<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.set_timeout(std::time::Duration::from_secs(180));
+    request
+}
+
 #[tokio::test]
 async fn calls_that_exceed_the_memory_wait_their_turn() {
     let service = start().await;
     let replica = &service.replicas[0];
-    fn patient<T>(message: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(message);
-        request.set_timeout(std::time::Duration::from_secs(60));
-        request
-    }
-    for (connections, calls, bytes) in [(1, 60, 1_000_000), (20, 60, 1_000_000), (1, 4000, 10)] {
-        let (clients, value) =
-            ((0..connections).map(|_| replica.kv()).collect::<Vec<_>>(), Bytes::from(vec![7; bytes]));
+    // The usual timeout is too short for the last call of a burst.
+    let endpoint = Endpoint::from_shared(format!("http://{}", replica.client_address())).expect("an address");
+    let connect = |_| KeyValueClient::new(endpoint.connect_lazy());
+    for (connections, calls, bytes) in [(1, 60, 1_000_000), (20, 60, 1_000_000), (1, 3000, 10), (10, 12_000, 10)] {
+        let (clients, value) = ((0..connections).map(connect).collect::<Vec<_>>(), Bytes::from(vec![7; bytes]));
         let client = |number: usize| clients[number % connections].clone();
         let put = async |number| {
             let request = patient(v1::PutRequest { key: "key".into(), value: value.clone() });
@@ -133,4 +140,26 @@ async fn burst_of_complete_calls_waits_in_the_sockets() {
         replies
     };
     assert_eq!(join_all((0..10).map(burst)).await, [CALLS; 10]);
+}
+
+#[tokio::test]
+async fn connections_must_leave_if_their_past_bursts_fill_the_memory() {
+    let service = start().await;
+    let replica = &service.replicas[0];
+    let streams = || (1..2000).step_by(2);
+    let calls: Vec<u8> = streams().flat_map(|id| open_stream(id, GET, &[])).collect();
+    let cancel = u32::from(h2::Reason::CANCEL).to_be_bytes();
+    let resets: Vec<u8> = streams().flat_map(|id| frame(RESET, 0, id, &cancel)).collect();
+    let mut idle = Vec::new();
+    for _ in 0..6 {
+        let mut connection = Frames::open(&replica.client_address(), 65_535).await;
+        for frames in [&calls, &resets] {
+            connection.send(frames).await;
+            connection.round_trip().await;
+        }
+        idle.push(connection);
+    }
+    replica.put("key", "value").await.expect("another client is served");
+    let (reason, ..) = futures::future::select_all(idle.iter_mut().map(|it| Box::pin(it.receive(GO_AWAY, 0)))).await;
+    assert_eq!(reason[4..], u32::from(h2::Reason::NO_ERROR).to_be_bytes());
 }

@@ -2,14 +2,18 @@
 //!
 //! h2 flushes after every data frame of 256 bytes or more, so each such response would cost a system call and a packet
 //! on both ends. While the connection is *corked*, its writes collect in a buffer and flushes do nothing.
+//!
+//! The buffer also takes the frames that announce the [stream limit](super::stream_limit).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::stream_limit::amend_settings;
 
 /// The size of the buffer. It exists only while it has data, and a write that is half as large bypasses it.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -19,6 +23,8 @@ const BUFFER_BYTES: usize = 32 << 10;
 pub(super) struct Cork {
     is_closed: AtomicBool,
     owes_flush: AtomicBool,
+    /// The stream limit that waits for a SETTINGS frame, or zero.
+    stream_limit: AtomicU32,
 }
 
 impl Cork {
@@ -31,6 +37,16 @@ impl Cork {
         self.is_closed.store(false, Relaxed);
         self.owes_flush.swap(false, Relaxed)
     }
+
+    /// Adds a stream limit to a later SETTINGS frame.
+    pub fn announce(&self, stream_limit: u32) {
+        self.stream_limit.store(stream_limit, Relaxed);
+    }
+
+    /// Returns the stream limit that no frame has carried yet.
+    pub fn unannounced(&self) -> Option<u32> {
+        Some(self.stream_limit.load(Relaxed)).filter(|limit| *limit > 0)
+    }
 }
 
 pub(super) struct Corked<S> {
@@ -39,12 +55,14 @@ pub(super) struct Corked<S> {
     buffer: Vec<u8>,
     /// The part of the buffer that the stream has accepted.
     sent: usize,
+    /// Whether the next write starts a frame. h2 flushes only when it has written whole frames.
+    is_between_frames: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
     pub fn new(stream: S) -> (Self, Arc<Cork>) {
         let cork = Arc::<Cork>::default();
-        (Corked { stream, cork: Arc::clone(&cork), buffer: Vec::new(), sent: 0 }, cork)
+        (Corked { stream, cork: Arc::clone(&cork), buffer: Vec::new(), sent: 0, is_between_frames: true }, cork)
     }
 
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -75,14 +93,25 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if let Some(limit) = self.cork.unannounced().filter(|_| self.is_between_frames)
+            && let Some((bytes, amended)) = slices.first().and_then(|frames| amend_settings(frames, limit))
+        {
+            ready!(self.poll_drain(cx))?;
+            self.buffer = amended;
+            self.cork.stream_limit.store(0, Relaxed);
+            return Poll::Ready(Ok(bytes));
+        }
         let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
         let is_held = self.cork.is_closed.load(Relaxed) && bytes < BUFFER_BYTES / 2;
         if !is_held || self.buffer.len() + bytes > BUFFER_BYTES {
             ready!(self.poll_drain(cx))?;
         }
         if !is_held {
-            return Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+            let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+            self.is_between_frames &= written.is_pending();
+            return written;
         }
+        self.is_between_frames = false;
         let room = BUFFER_BYTES - self.buffer.len();
         self.buffer.reserve_exact(room);
         slices.iter().for_each(|slice| self.buffer.extend_from_slice(slice));
@@ -95,6 +124,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_between_frames = true;
         if self.cork.is_closed.load(Relaxed) && !self.buffer.is_empty() {
             self.cork.owes_flush.store(true, Relaxed);
             return Poll::Ready(Ok(()));

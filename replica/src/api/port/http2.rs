@@ -16,7 +16,7 @@ use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use lockstep_tls::Identity;
 use tokio::task::yield_now;
-use tokio::time::{MissedTickBehavior, Sleep, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until, timeout};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -27,6 +27,7 @@ use super::inbox::Inboxes;
 use super::interrupt;
 use super::respond::{Chunk, respond};
 use super::router::{Router, Target};
+use super::stream_limit::{Room, StreamLimit};
 use super::windows::Windows;
 use crate::api::http_api::HttpApi;
 use crate::ingress::Ingress;
@@ -63,6 +64,8 @@ const TABLE_BYTES_FREE: usize = 16 << 10;
 
 /// The memory of a call that waits for its turn, apart from its headers.
 const WAITING_CALL_BYTES: usize = 2 << 10;
+/// The same with usual headers and its table entries.
+const USUAL_WAITING_CALL_BYTES: usize = WAITING_CALL_BYTES + (1 << 10) + TABLE_BYTES_PER_CALL;
 
 /// Serves a connection until it closes.
 pub(super) async fn serve(
@@ -76,13 +79,15 @@ pub(super) async fn serve(
     let read_limit = connection.limit_reads(2 * STEP_BYTES);
     let (connection, cork) = Corked::new(connection);
     let windows = Windows::wide(&ingress, &account);
+    let tables = account.empty_charge(Pool::Buffers);
+    let stream_limit = StreamLimit::new(Instant::now(), ingress.limits.streams, room(&ingress, &tables));
+    cork.announce(stream_limit.get());
     let handshake = timeout(PREFACE_TIMEOUT, settings(&ingress, windows).handshake(connection));
     let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut draining = pin!(first(ingress.process.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
     let mut stopped = pin!(first(ingress.process.stopped(), lease.as_ref(), LeaseState::Closed));
     let pings = h2.ping_pong();
-    let tables = account.empty_charge(Pool::Buffers);
-    let (inboxes, open_calls) = Default::default();
+    let (inboxes, open_calls, waiting_calls) = Default::default();
     let mut server = Server {
         h2,
         cork,
@@ -95,9 +100,11 @@ pub(super) async fn serve(
         tables,
         inboxes,
         windows,
+        stream_limit,
         open_calls,
+        waiting_calls,
         pings,
-        pause: None,
+        timer: None,
         silence: 0,
         is_evicted: false,
     };
@@ -154,6 +161,17 @@ fn settings(ingress: &Ingress, windows: Windows) -> Builder {
     builder
 }
 
+/// Returns the room for the calls of the connection that has these tables.
+fn room(ingress: &Ingress, tables: &Charge) -> Room {
+    let Ingress { limits, budget, connections, .. } = ingress;
+    let (quarter, used) = (limits.bytes(Pool::Buffers) / 4, budget.used(Pool::Buffers));
+    Room {
+        waiting: quarter / USUAL_WAITING_CALL_BYTES / connections.open().max(1),
+        entries: tables.bytes().max((3 * quarter).saturating_sub(used) / 2) / TABLE_BYTES_PER_CALL,
+        is_ample: used < 2 * quarter && budget.used(Pool::Calls) < limits.bytes(Pool::Calls) / 3,
+    }
+}
+
 struct Server {
     h2: h2::server::Connection<Corked<Secured<Connection>>, Chunk>,
     cork: Arc<Cork>,
@@ -167,10 +185,13 @@ struct Server {
     tables: Charge,
     inboxes: Inboxes,
     windows: Windows,
+    stream_limit: StreamLimit,
     /// Every open call holds a reference.
     open_calls: Arc<()>,
+    /// The same for those that wait for their turn.
+    waiting_calls: Arc<()>,
     pings: Option<PingPong>,
-    pause: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
     /// The ticks since the client last sent anything.
     silence: u32,
     /// Whether the client has been told to leave, so that its tables are freed.
@@ -180,7 +201,7 @@ struct Server {
 impl Server {
     /// Reads and writes until the socket blocks or the turn is over. Completes when the connection has closed.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
-        self.adjust_windows();
+        self.adjust_settings();
         let mut has_read = false;
         for _ in 0..STEPS {
             let step = self.step_bytes();
@@ -209,21 +230,27 @@ impl Server {
                 self.router.ingress.count_overload();
                 return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
             }
-            if step == 0 {
-                self.silence = 0;
-                if self.pause.insert(Box::pin(sleep(PAUSE_INTERVAL))).as_mut().poll(cx).is_ready() {
-                    break;
-                }
-                return Poll::Pending;
-            }
             let left = self.read_limit.left();
             if left < step {
                 (self.silence, has_read) = (0, true);
             }
+            if self.adjust_stream_limit() {
+                break;
+            }
+            if step == 0 {
+                self.silence = 0;
+                self.wake_at(Instant::now() + PAUSE_INTERVAL, cx);
+                return Poll::Pending;
+            }
             if left > 0 {
                 // The client may have used up its window. The next turn sees what the calls leave unread.
-                if has_read && self.inboxes.unread_bytes() >= self.windows.connection as usize / 2 {
+                let is_full = self.inboxes.unread_bytes() >= self.windows.connection as usize / 2;
+                // The input may have acknowledged the previous settings.
+                if has_read && (is_full || self.cork.unannounced().is_some()) {
                     break;
+                }
+                if let Some(deadline) = self.stream_limit.deadline() {
+                    self.wake_at(deadline, cx);
                 }
                 return Poll::Pending;
             }
@@ -238,7 +265,7 @@ impl Server {
 
     /// Returns the bytes that the next step may read.
     ///
-    /// Flow control does not hold back new calls. While many calls wait, further ones are therefore left in the socket.
+    /// A client may send calls before it knows the stream limit. While many wait, further ones are left in the socket.
     /// Reading stops only while the engine has a request of this connection, because all else may depend on more input.
     fn step_bytes(&self) -> usize {
         let Ingress { budget, limits, .. } = &*self.router.ingress;
@@ -252,13 +279,32 @@ impl Server {
         }
     }
 
-    fn adjust_windows(&mut self) {
+    fn wake_at(&mut self, deadline: Instant, cx: &mut Context<'_>) {
+        self.timer.take_if(|timer| timer.deadline() != deadline);
+        if self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline))).as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    /// Returns true if the limit has changed, which the next turn announces.
+    fn adjust_stream_limit(&mut self) -> bool {
+        let running = Arc::strong_count(&self.open_calls).saturating_sub(Arc::strong_count(&self.waiting_calls));
+        let has_changed = self.stream_limit.update(Instant::now(), running, room(&self.router.ingress, &self.tables));
+        if has_changed {
+            self.cork.announce(self.stream_limit.get());
+        }
+        has_changed
+    }
+
+    fn adjust_settings(&mut self) {
         let wide = Windows::wide(&self.router.ingress, &self.account);
         let next = self.windows.next(wide, self.inboxes.unread_bytes(), self.inboxes.filled(), || {
             Windows::backlog_max(&self.router.ingress)
         });
+        let is_resized = next.stream != self.windows.stream;
+        let needs_frame = is_resized || self.cork.unannounced().is_some();
         // This fails until the client has acknowledged the previous change.
-        if next.stream != self.windows.stream && self.h2.set_initial_window_size(next.stream).is_err() {
+        if needs_frame && self.h2.set_initial_window_size(next.stream).is_err() && is_resized {
             return;
         }
         if std::mem::replace(&mut self.windows, next).connection != next.connection {
@@ -272,6 +318,7 @@ impl Server {
             return;
         }
         let target = Target::of(&request);
+        self.stream_limit.count_arrival(!matches!(target, Target::Http { .. }));
         let limit = &self.router.ingress.connections;
         if !target.is_for_operators() && !limit.promote(&self.seat) {
             refuse(sender, target, Status::unavailable(limit.refusal()));
@@ -290,7 +337,7 @@ impl Server {
         if let Ok(charge) = self.account.admit(Pool::Calls, bytes) {
             call.start(charge);
         } else if let Ok(waiting) = self.account.charge(Pool::Buffers, WAITING_CALL_BYTES + headers) {
-            tokio::spawn(Box::new(call).start_in_turn(waiting, bytes));
+            tokio::spawn(Box::new(call).start_in_turn(waiting, Arc::clone(&self.waiting_calls), bytes));
         } else {
             call.refuse();
         }
@@ -329,7 +376,7 @@ struct Accepted {
 }
 
 impl Accepted {
-    async fn start_in_turn(mut self: Box<Self>, waiting: Charge, bytes: usize) {
+    async fn start_in_turn(mut self: Box<Self>, waiting: Charge, _counted: Arc<()>, bytes: usize) {
         tokio::select! {
             _ = poll_fn(|cx| self.sender.poll_reset(cx)) => {}
             charge = waiting.account().wait(Pool::Calls, bytes) => match charge {

@@ -8,6 +8,7 @@
 //! | [`interrupt`] | Ending streams when the client's certificate is not valid any more |
 //! | [`respond`] | Sending a response, and ending calls whose client does not read |
 //! | [`router`] | The services, and the choice between them |
+//! | [`stream_limit`] | How many streams a client may open |
 //! | [`windows`] | How much a client may send ahead of its turn |
 
 mod cork;
@@ -16,6 +17,7 @@ mod inbox;
 mod interrupt;
 mod respond;
 mod router;
+mod stream_limit;
 mod windows;
 
 use std::convert::Infallible;

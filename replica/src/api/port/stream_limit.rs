@@ -1,0 +1,179 @@
+//! The number of streams that one HTTP/2 client may have open.
+//!
+//! Flow control does not hold back new calls, and a call costs memory as soon as its headers have arrived. No fixed limit
+//! suits both ten thousand watches on one connection and a burst of calls on hundreds. The limit therefore stays a
+//! little ahead of the calls that have started, and the others wait in the client at no cost.
+//!
+//! The limit is advice. h2 enforces only the configured maximum, so a change never fails a call that is on its way.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The period over which the demand is measured.
+const PERIOD: Duration = Duration::from_millis(250);
+/// The bounds of the streams that a client may open beyond those in use.
+const SPARE_MIN: usize = 8;
+const SPARE_MAX: usize = 256;
+/// The lowest limit that RFC 9113 recommends. General HTTP libraries cope badly with less.
+const USUAL_LIMIT: usize = 100;
+
+/// The calls for which the replica has memory.
+#[derive(Clone, Copy)]
+pub(super) struct Room {
+    /// This connection's share of the calls that can wait for their turn.
+    pub waiting: usize,
+    /// The calls for which this connection may have table entries.
+    pub entries: usize,
+    /// Whether many more calls could start.
+    pub is_ample: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    /// The fewest and the most calls that ran at a time.
+    fewest: usize,
+    most: usize,
+    /// A distant client has most of its calls on the wire, so only their rate shows its demand.
+    arrivals: usize,
+}
+
+pub(super) struct StreamLimit {
+    limit: usize,
+    lowest: usize,
+    highest: usize,
+    previous: Demand,
+    current: Demand,
+    period_end: Instant,
+    is_settled: bool,
+}
+
+impl StreamLimit {
+    pub fn new(now: Instant, highest: u32, room: Room) -> Self {
+        let (highest, (previous, current)) = (highest as usize, Default::default());
+        let limit = room.waiting.clamp(SPARE_MIN, SPARE_MAX).min(highest);
+        StreamLimit { limit, lowest: 0, highest, previous, current, period_end: now + PERIOD, is_settled: true }
+    }
+
+    pub fn get(&self) -> u32 {
+        self.limit as u32
+    }
+
+    pub fn count_arrival(&mut self, is_grpc: bool) {
+        self.current.arrivals += 1;
+        if !is_grpc {
+            self.lowest = USUAL_LIMIT;
+        }
+    }
+
+    /// Returns the time of the next update, if the limit may change while nothing happens on the connection.
+    pub fn deadline(&self) -> Option<Instant> {
+        (!self.is_settled).then_some(self.period_end)
+    }
+
+    /// Notes the calls that have started and not ended. Returns true if the limit has changed.
+    pub fn update(&mut self, now: Instant, running: usize, room: Room) -> bool {
+        let Demand { fewest, most, .. } = &mut self.current;
+        (*fewest, *most) = (running.min(*fewest), running.max(*most));
+        if now >= self.period_end {
+            self.previous =
+                std::mem::replace(&mut self.current, Demand { fewest: running, most: running, arrivals: 0 });
+            self.period_end = now + PERIOD;
+        }
+        let (previous, current, spare) = (self.previous, self.current, room.waiting.clamp(SPARE_MIN, SPARE_MAX));
+        let (lasting, most) = (previous.fewest.min(current.fewest), previous.most.max(current.most));
+        let arrivals = previous.arrivals.max(current.arrivals).min(SPARE_MAX);
+        let ahead = if room.is_ample { spare.max(most - lasting).max(arrivals) } else { spare };
+        // Streams that last must never take all places, because the client would wait for ever.
+        let bounded = |limit: usize| limit.max(self.lowest).min(self.highest);
+        let wanted = bounded((most + ahead).min(room.entries).max(lasting + spare));
+        // Changes must be rare, because each one visits all streams on both ends.
+        let is_low =
+            self.limit < wanted && (self.limit + ahead / 2 <= wanted || self.limit < bounded(running + spare / 2));
+        let has_changed = is_low || self.limit > wanted + 2 * ahead;
+        if has_changed {
+            self.limit = wanted;
+        }
+        self.is_settled = (bounded(running + spare / 2)..=bounded(running + spare) + 2 * spare).contains(&self.limit);
+        has_changed
+    }
+}
+
+/// Sets the stream limit in the first SETTINGS frame of `frames`. Returns the number of bytes up to that frame's end, and
+/// their replacement. h2 can change other settings of an open connection, but not this one.
+pub(super) fn amend_settings(frames: &[u8], limit: u32) -> Option<(usize, Vec<u8>)> {
+    /// The type, the flags and the stream of a SETTINGS frame that is not an acknowledgement.
+    const SETTINGS: [u8; 6] = [4, 0, 0, 0, 0, 0];
+    const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+    const SETTING_BYTES: usize = 6;
+    let mut start = 0;
+    loop {
+        let (head @ [high, middle, low, kind @ ..], rest) = frames[start..].split_first_chunk::<9>()?;
+        let payload = rest.get(..u32::from_be_bytes([0, *high, *middle, *low]) as usize)?;
+        let end = start + head.len() + payload.len();
+        if *kind == SETTINGS {
+            let others = payload.chunks(SETTING_BYTES).filter(|setting| !setting.starts_with(&MAX_CONCURRENT_STREAMS));
+            let payload: Vec<u8> =
+                others.flatten().copied().chain(MAX_CONCURRENT_STREAMS).chain(limit.to_be_bytes()).collect();
+            let length = (payload.len() as u32).to_be_bytes();
+            return Some((end, [&frames[..start], &length[1..], &SETTINGS, &payload].concat()));
+        }
+        start = end;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AMPLE: Room = Room { waiting: 20, entries: 10_000, is_ample: true };
+
+    /// Returns the limits of a client that takes every place, with one update in each `step`.
+    fn limits(room: Room, step: Duration) -> Vec<u32> {
+        let start = Instant::now();
+        let mut limit = StreamLimit::new(start, 500, room);
+        let next = |number| {
+            limit.update(start + step * number, limit.limit, room);
+            limit.get()
+        };
+        (1..=6).map(next).collect()
+    }
+
+    #[test]
+    fn limit_doubles_only_while_memory_is_ample() {
+        assert_eq!(limits(AMPLE, Duration::ZERO), [40, 80, 160, 320, 500, 500]);
+        assert_eq!(limits(Room { is_ample: false, ..AMPLE }, Duration::ZERO), [40, 60, 80, 100, 120, 140]);
+    }
+
+    #[test]
+    fn only_lasting_streams_exceed_the_room_in_the_tables() {
+        let full = Room { entries: 0, ..AMPLE };
+        assert_eq!(limits(full, Duration::ZERO), [20; 6]);
+        assert_eq!(limits(full, PERIOD), [20, 40, 40, 60, 60, 80]);
+    }
+
+    #[test]
+    fn idle_connection_returns_its_places_and_needs_no_timer() {
+        for (is_grpc, expected) in [(true, 20), (false, 100)] {
+            let now = Instant::now();
+            let mut limit = StreamLimit::new(now, 5000, AMPLE);
+            limit.count_arrival(is_grpc);
+            assert!(limit.update(now, 1000, AMPLE) && !limit.update(now, 0, AMPLE));
+            for _ in 0..2 {
+                limit.update(limit.deadline().unwrap(), 0, AMPLE);
+            }
+            assert_eq!((limit.get(), limit.deadline()), (expected, None));
+        }
+    }
+
+    #[test]
+    fn only_a_whole_settings_frame_is_amended() {
+        let ack: &[u8] = b"\0\0\0\x04\x01\0\0\0\0";
+        let window: &[u8] = b"\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\x09";
+        let both = |limit: u8| [b"\0\0\x0c", &window[3..], b"\0\x03\0\0\0", &[limit]].concat();
+        assert_eq!(amend_settings(&[ack, window, ack].concat(), 7), Some((24, [ack, &both(7)].concat())));
+        assert_eq!(amend_settings(&both(7), 8), Some((21, both(8))));
+        let data = [b"\0\0\x0f\0\0\0\0\0\x01", window].concat();
+        assert_eq!([ack, &window[..14], &data].map(|frames| amend_settings(frames, 7)), [None, None, None]);
+    }
+}
