@@ -105,7 +105,7 @@ async fn calls_that_exceed_the_memory_wait_their_turn() {
     // The usual timeout is too short for the last call of a burst.
     let endpoint = Endpoint::from_shared(format!("http://{}", replica.client_address())).expect("an address");
     let connect = |_| KeyValueClient::new(endpoint.connect_lazy());
-    for (connections, calls, bytes) in [(1, 60, 1_000_000), (20, 60, 1_000_000), (1, 3000, 10), (10, 12_000, 10)] {
+    for (connections, calls, bytes) in [(1, 60, 1_000_000), (20, 60, 1_000_000), (5, 2000, 50_000), (10, 12_000, 10)] {
         let (clients, value) = ((0..connections).map(connect).collect::<Vec<_>>(), Bytes::from(vec![7; bytes]));
         let client = |number: usize| clients[number % connections].clone();
         let put = async |number| {

@@ -169,6 +169,7 @@ fn room(ingress: &Ingress, tables: &Charge) -> Room {
         waiting: quarter / USUAL_WAITING_CALL_BYTES / connections.open().max(1),
         entries: tables.bytes().max((3 * quarter).saturating_sub(used) / 2) / TABLE_BYTES_PER_CALL,
         is_ample: used < 2 * quarter && budget.used(Pool::Calls) < limits.bytes(Pool::Calls) / 3,
+        is_backlogged: used >= quarter && tables.account().is_waiting(Pool::Messages),
     }
 }
 

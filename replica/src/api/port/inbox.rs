@@ -146,7 +146,7 @@ impl State {
     fn make_room(&mut self, more: usize) -> Result<(), Exhausted> {
         let needed = self.bytes.len() + more;
         if needed > self.bytes.capacity() {
-            let capacity = if self.bytes.is_empty() { needed } else { needed.next_power_of_two() };
+            let capacity = needed.max(self.bytes.capacity() / 4 * 5);
             self.charge.resize(capacity)?;
             self.totals.filled.fetch_add((self.bytes.capacity() == 0).into(), Relaxed);
             self.bytes.reserve_exact(capacity - self.bytes.len());

@@ -27,6 +27,8 @@ pub(super) struct Room {
     pub entries: usize,
     /// Whether many more calls could start.
     pub is_ample: bool,
+    /// Whether the connection's messages wait for memory. Further calls would only add to them.
+    pub is_backlogged: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -90,7 +92,7 @@ impl StreamLimit {
         // Changes must be rare, because each one visits all streams on both ends.
         let is_low =
             self.limit < wanted && (self.limit + ahead / 2 <= wanted || self.limit < bounded(running + spare / 2));
-        let has_changed = is_low || self.limit > wanted + 2 * ahead;
+        let has_changed = (is_low && !room.is_backlogged) || self.limit > wanted + 2 * ahead;
         if has_changed {
             self.limit = wanted;
         }
@@ -126,7 +128,7 @@ pub(super) fn amend_settings(frames: &[u8], limit: u32) -> Option<(usize, Vec<u8
 mod tests {
     use super::*;
 
-    const AMPLE: Room = Room { waiting: 20, entries: 10_000, is_ample: true };
+    const AMPLE: Room = Room { waiting: 20, entries: 10_000, is_ample: true, is_backlogged: false };
 
     /// Returns the limits of a client that takes every place, with one update in each `step`.
     fn limits(room: Room, step: Duration) -> Vec<u32> {
@@ -143,6 +145,7 @@ mod tests {
     fn limit_doubles_only_while_memory_is_ample() {
         assert_eq!(limits(AMPLE, Duration::ZERO), [40, 80, 160, 320, 500, 500]);
         assert_eq!(limits(Room { is_ample: false, ..AMPLE }, Duration::ZERO), [40, 60, 80, 100, 120, 140]);
+        assert_eq!(limits(Room { is_backlogged: true, ..AMPLE }, PERIOD), [20; 6]);
     }
 
     #[test]

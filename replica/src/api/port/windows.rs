@@ -29,13 +29,14 @@ impl Windows {
         let (all, is_spare) = (limits.bytes(Pool::Buffers) / 8, |pool| budget.used(pool) < limits.bytes(pool) / 4);
         let sends_much = account.held(Pool::Messages) + account.held(Pool::Pending) >= CONNECTION_BYTES_MIN / 2;
         let is_favoured = sends_much && is_spare(Pool::Messages) && is_spare(Pool::Buffers);
-        let share = if is_favoured { all } else { all / connections.open().max(1) };
+        let share = all / if is_favoured { budget.holders(Pool::Messages).max(1) } else { connections.open().max(4) };
         Windows::of(all.min(CONNECTION_BYTES_MAX) / 4, share.clamp(CONNECTION_BYTES_MIN, CONNECTION_BYTES_MAX))
     }
 
     /// Returns the bytes that may wait on a connection whose streams are narrow.
     pub fn backlog_max(ingress: &Ingress) -> usize {
-        ingress.limits.bytes(Pool::Buffers) / 8 / ingress.budget.waiters(Pool::Messages).max(1)
+        let free = ingress.limits.bytes(Pool::Buffers).saturating_sub(ingress.budget.used(Pool::Buffers));
+        free / 8 / ingress.budget.holders(Pool::Buffers).max(1)
     }
 
     /// Returns the windows that follow these, while `unread` bytes wait on this many `streams`.
@@ -45,7 +46,8 @@ impl Windows {
             return wide;
         }
         let base = backlog_max().clamp(base, CONNECTION_BYTES_MAX);
-        let share = (base / streams.max(1)).next_power_of_two().clamp(STREAM_BYTES_MIN, wide.stream as usize / 2);
+        let share =
+            (1_usize << (base / streams.max(1)).max(1).ilog2()).clamp(STREAM_BYTES_MIN, wide.stream as usize / 2);
         // Changes must be rare, because each one visits all streams on both ends.
         let grows = share >= 4 * current && unread < base;
         Windows::of(if grows { share / 2 } else { share.min(current) }, base + unread)

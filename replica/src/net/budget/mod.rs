@@ -107,6 +107,11 @@ impl Budget {
         self.ledger(pool).is_short()
     }
 
+    /// Returns the number of connections that hold some of a pool.
+    pub fn holders(&self, pool: Pool) -> usize {
+        self.ledger(pool).holders
+    }
+
     /// Returns about the number of connections that wait for a pool.
     pub fn waiters(&self, pool: Pool) -> usize {
         self.ledger(pool).waiters()
