@@ -9,7 +9,8 @@ use tonic::transport::Endpoint;
 
 use crate::admin::metric;
 use crate::http2::{
-    DATA, END_HEADERS, END_STREAM, Frames, GO_AWAY, HEADERS, RESET, begin, connect, frame, framed, headers, unary,
+    DATA, END_HEADERS, END_STREAM, Frames, GO_AWAY, HEADERS, PREFACE, RESET, SETTINGS, begin, connect, frame, framed,
+    headers, unary,
 };
 use crate::service::{Replica, Service, eventually};
 use crate::serving::request;
@@ -162,4 +163,16 @@ async fn connections_must_leave_if_their_past_bursts_fill_the_memory() {
     replica.put("key", "value").await.expect("another client is served");
     let (reason, ..) = futures::future::select_all(idle.iter_mut().map(|it| Box::pin(it.receive(GO_AWAY, 0)))).await;
     assert_eq!(reason[4..], u32::from(h2::Reason::NO_ERROR).to_be_bytes());
+}
+
+#[tokio::test]
+async fn clients_that_may_ignore_a_raise_start_with_all_streams() {
+    let service = start().await;
+    let [go, c_core, proxy]: [&[u8]; 3] = [b"", b"\0\x02\0\0\0\0\xfe\x03\0\0\0\x01", b"\0\x03\0\0\x04\0"];
+    for (settings, limit) in [(go, 256_u32), (c_core, 2076), (proxy, 2076)] {
+        let mut connection = Frames::connect(&service.replicas[0].client_address()).await;
+        connection.send(&[&PREFACE[..24], &frame(SETTINGS, 0, 0, settings)].concat()).await;
+        let announced = connection.receive(SETTINGS, 0).await;
+        assert!(announced.ends_with(&[&[0, 3], &limit.to_be_bytes()[..]].concat()), "{announced:?}");
+    }
 }

@@ -84,10 +84,14 @@ pub async fn begin(calls: &SendRequest<Bytes>, path: &str, bytes: Bytes, ends: b
 pub struct Frames(BufReader<TcpStream>);
 
 impl Frames {
+    pub async fn connect(address: &str) -> Self {
+        Frames(BufReader::new(TcpStream::connect(address).await.expect("the port is open")))
+    }
+
     /// Completes the handshake, with a flow-control window of `window` bytes per response.
     pub async fn open(address: &str, window: u32) -> Self {
         const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
-        let mut frames = Frames(BufReader::new(TcpStream::connect(address).await.expect("the port is open")));
+        let mut frames = Frames::connect(address).await;
         let settings = frame(SETTINGS, 0, 0, &[&INITIAL_WINDOW_SIZE[..], &window.to_be_bytes()].concat());
         frames.send(&[PREFACE, &settings].concat()).await;
         frames.receive(SETTINGS, 0).await;

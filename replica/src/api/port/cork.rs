@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::stream_limit::amend_settings;
@@ -51,6 +52,8 @@ impl Cork {
 
 pub(super) struct Corked<S> {
     stream: S,
+    /// Input that was read before h2 got the stream.
+    peeked: Bytes,
     cork: Arc<Cork>,
     buffer: Vec<u8>,
     /// The part of the buffer that the stream has accepted.
@@ -60,9 +63,9 @@ pub(super) struct Corked<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
-    pub fn new(stream: S) -> (Self, Arc<Cork>) {
+    pub fn new(stream: S, peeked: Bytes) -> (Self, Arc<Cork>) {
         let cork = Arc::<Cork>::default();
-        (Corked { stream, cork: Arc::clone(&cork), buffer: Vec::new(), sent: 0, is_between_frames: true }, cork)
+        (Corked { stream, peeked, cork: Arc::clone(&cork), buffer: Vec::new(), sent: 0, is_between_frames: true }, cork)
     }
 
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -79,7 +82,12 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Corked<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        if self.peeked.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        }
+        let bytes = self.peeked.len().min(buf.remaining());
+        buf.put_slice(&self.peeked.split_to(bytes));
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -149,7 +157,7 @@ mod tests {
     #[tokio::test]
     async fn small_writes_wait_until_the_cork_opens() {
         let (near, mut far) = duplex(BUFFER_BYTES);
-        let ((mut corked, cork), mut received) = (Corked::new(near), [0; 8]);
+        let ((mut corked, cork), mut received) = (Corked::new(near, Bytes::new()), [0; 8]);
         cork.close();
         for part in [b"ab", b"cd"] {
             corked.write_all(part).await.unwrap();
@@ -165,7 +173,7 @@ mod tests {
     #[tokio::test]
     async fn slow_reader_gets_writes_of_all_sizes_in_order() {
         let (near, mut far) = duplex(1000);
-        let (mut corked, cork) = Corked::new(near);
+        let (mut corked, cork) = Corked::new(near, Bytes::new());
         let parts = [10, 9000, 9000, 9000, 9000, 50_000, 3].map(|bytes| vec![(bytes % 251) as u8; bytes]);
         cork.close();
         let write = async {

@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use lockstep_tls::Identity;
+use tokio::io::AsyncReadExt;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until, timeout};
 use tonic::Status;
@@ -27,14 +29,14 @@ use super::inbox::Inboxes;
 use super::interrupt;
 use super::respond::{Chunk, respond};
 use super::router::{Router, Target};
-use super::stream_limit::{Room, StreamLimit};
+use super::stream_limit::{FRAME_HEADER_BYTES, Room, StreamLimit};
 use super::windows::Windows;
 use crate::api::http_api::HttpApi;
 use crate::ingress::Ingress;
 use crate::ingress::access::Access;
 use crate::ingress::errors::not_executed;
 use crate::net::budget::{Account, Charge, Exhausted, Pool};
-use crate::net::listen::{Caller, Connection, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat};
+use crate::net::listen::{Caller, Connection, PREFACE_BYTES, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat};
 use crate::net::transport::{Lease, LeaseState, Secured};
 use crate::runtime::process::Stage;
 
@@ -77,10 +79,14 @@ pub(super) async fn serve(
     let (Caller { seat, identity, .. }, lease) = (connection.connect_info(), connection.lease().cloned());
     // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
     let read_limit = connection.limit_reads(2 * STEP_BYTES);
-    let (connection, cork) = Corked::new(connection);
+    let preface = timeout(PREFACE_TIMEOUT, read_preface(&mut connection)).await;
+    let (preface, client_settings) =
+        preface.map_err(|_| Reason::SETTINGS_TIMEOUT)?.map_err(|_| Reason::PROTOCOL_ERROR)?;
+    let (connection, cork) = Corked::new(connection, preface);
     let windows = Windows::wide(&ingress, &account);
     let tables = account.empty_charge(Pool::Buffers);
-    let stream_limit = StreamLimit::new(Instant::now(), ingress.limits.streams, room(&ingress, &tables));
+    let stream_limit =
+        StreamLimit::new(Instant::now(), ingress.limits.streams, room(&ingress, &tables), &client_settings);
     cork.announce(stream_limit.get());
     let handshake = timeout(PREFACE_TIMEOUT, settings(&ingress, windows).handshake(connection));
     let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
@@ -130,6 +136,18 @@ pub(super) async fn serve(
     // An idle client may not have read the first GOAWAY. This one tells it that later calls are safe to retry.
     server.h2.abrupt_shutdown(Reason::NO_ERROR);
     poll_fn(|cx| server.h2.poll_closed(cx)).await
+}
+
+/// Reads the start of a connection. Returns those bytes, and the client's settings among them. h2 validates both.
+async fn read_preface(connection: &mut Secured<Connection>) -> std::io::Result<(Bytes, Bytes)> {
+    const SETTINGS_START: usize = PREFACE_BYTES + FRAME_HEADER_BYTES;
+    let mut bytes = vec![0; SETTINGS_START];
+    connection.read_exact(&mut bytes).await?;
+    // The lowest byte of the frame's length is enough for 42 settings.
+    bytes.resize(SETTINGS_START + usize::from(bytes[PREFACE_BYTES + 2]), 0);
+    connection.read_exact(&mut bytes[SETTINGS_START..]).await?;
+    let bytes = Bytes::from(bytes);
+    Ok((bytes.clone(), bytes.slice(SETTINGS_START..)))
 }
 
 /// Returns a future that completes when shutdown reaches a stage, or when the lease reaches `state`.
@@ -289,8 +307,9 @@ impl Server {
 
     /// Returns true if the limit has changed, which the next turn announces.
     fn adjust_stream_limit(&mut self) -> bool {
-        let running = Arc::strong_count(&self.open_calls).saturating_sub(Arc::strong_count(&self.waiting_calls));
-        let has_changed = self.stream_limit.update(Instant::now(), running, room(&self.router.ingress, &self.tables));
+        let [open, waiting] = [&self.open_calls, &self.waiting_calls].map(|calls| Arc::strong_count(calls) - 1);
+        let (running, room) = (open.saturating_sub(waiting), room(&self.router.ingress, &self.tables));
+        let has_changed = self.stream_limit.update(Instant::now(), running, waiting, room);
         if has_changed {
             self.cork.announce(self.stream_limit.get());
         }

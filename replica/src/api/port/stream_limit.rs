@@ -18,6 +18,12 @@ const SPARE_MAX: usize = 256;
 /// The lowest limit that RFC 9113 recommends. General HTTP libraries cope badly with less.
 const USUAL_LIMIT: usize = 100;
 
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
+const SETTING_BYTES: usize = 6;
+/// The identifiers of two settings. Only gRPC's C core sends the second.
+const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+const TRUE_BINARY_METADATA: [u8; 2] = [0xfe, 3];
+
 /// The calls for which the replica has memory.
 #[derive(Clone, Copy)]
 pub(super) struct Room {
@@ -51,10 +57,12 @@ pub(super) struct StreamLimit {
 }
 
 impl StreamLimit {
-    pub fn new(now: Instant, highest: u32, room: Room) -> Self {
+    /// Returns the limit for a client whose first SETTINGS frame has this payload.
+    pub fn new(now: Instant, highest: u32, room: Room, settings: &[u8]) -> Self {
         let (highest, (previous, current)) = (highest as usize, Default::default());
-        let limit = room.waiting.clamp(SPARE_MIN, SPARE_MAX).min(highest);
-        StreamLimit { limit, lowest: 0, highest, previous, current, period_end: now + PERIOD, is_settled: true }
+        let lowest = if may_ignore_raises(settings) { highest } else { 0 };
+        let limit = room.waiting.clamp(SPARE_MIN, SPARE_MAX).max(lowest).min(highest);
+        StreamLimit { limit, lowest, highest, previous, current, period_end: now + PERIOD, is_settled: true }
     }
 
     pub fn get(&self) -> u32 {
@@ -64,7 +72,7 @@ impl StreamLimit {
     pub fn count_arrival(&mut self, is_grpc: bool) {
         self.current.arrivals += 1;
         if !is_grpc {
-            self.lowest = USUAL_LIMIT;
+            self.lowest = self.lowest.max(USUAL_LIMIT);
         }
     }
 
@@ -73,8 +81,8 @@ impl StreamLimit {
         (!self.is_settled).then_some(self.period_end)
     }
 
-    /// Notes the calls that have started and not ended. Returns true if the limit has changed.
-    pub fn update(&mut self, now: Instant, running: usize, room: Room) -> bool {
+    /// Notes the calls that run and those that wait for their turn. Returns true if the limit has changed.
+    pub fn update(&mut self, now: Instant, running: usize, waiting: usize, room: Room) -> bool {
         let Demand { fewest, most, .. } = &mut self.current;
         (*fewest, *most) = (running.min(*fewest), running.max(*most));
         if now >= self.period_end {
@@ -92,13 +100,25 @@ impl StreamLimit {
         // Changes must be rare, because each one visits all streams on both ends.
         let is_low =
             self.limit < wanted && (self.limit + ahead / 2 <= wanted || self.limit < bounded(running + spare / 2));
-        let has_changed = (is_low && !room.is_backlogged) || self.limit > wanted + 2 * ahead;
-        if has_changed {
+        let before = self.limit;
+        if (is_low && !room.is_backlogged) || self.limit > wanted + 2 * ahead {
             self.limit = wanted;
         }
-        self.is_settled = (bounded(running + spare / 2)..=bounded(running + spare) + 2 * spare).contains(&self.limit);
-        has_changed
+        self.limit = bounded(self.limit.max(lasting + 1));
+        self.is_settled =
+            waiting == 0 && (bounded(running + spare / 2)..=bounded(running + spare) + 2 * spare).contains(&self.limit);
+        self.limit != before
     }
+}
+
+/// Returns whether a client needs the highest limit from the start. gRPC's C core, which Python, Ruby and C++ use,
+/// leaves its queued calls waiting after a raise. A client that states a stream limit of its own may be a proxy that
+/// never follows one. Headers would name the client, but they arrive too late for its first burst.
+fn may_ignore_raises(settings: &[u8]) -> bool {
+    settings.as_chunks::<SETTING_BYTES>().0.iter().any(|[high, low, value @ ..]| match [*high, *low] {
+        MAX_CONCURRENT_STREAMS => *value != [0; 4],
+        id => id == TRUE_BINARY_METADATA,
+    })
 }
 
 /// Sets the stream limit in the first SETTINGS frame of `frames`. Returns the number of bytes up to that frame's end, and
@@ -106,11 +126,10 @@ impl StreamLimit {
 pub(super) fn amend_settings(frames: &[u8], limit: u32) -> Option<(usize, Vec<u8>)> {
     /// The type, the flags and the stream of a SETTINGS frame that is not an acknowledgement.
     const SETTINGS: [u8; 6] = [4, 0, 0, 0, 0, 0];
-    const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
-    const SETTING_BYTES: usize = 6;
     let mut start = 0;
     loop {
-        let (head @ [high, middle, low, kind @ ..], rest) = frames[start..].split_first_chunk::<9>()?;
+        let (head @ [high, middle, low, kind @ ..], rest) =
+            frames[start..].split_first_chunk::<FRAME_HEADER_BYTES>()?;
         let payload = rest.get(..u32::from_be_bytes([0, *high, *middle, *low]) as usize)?;
         let end = start + head.len() + payload.len();
         if *kind == SETTINGS {
@@ -133,9 +152,9 @@ mod tests {
     /// Returns the limits of a client that takes every place, with one update in each `step`.
     fn limits(room: Room, step: Duration) -> Vec<u32> {
         let start = Instant::now();
-        let mut limit = StreamLimit::new(start, 500, room);
+        let mut limit = StreamLimit::new(start, 500, room, &[]);
         let next = |number| {
-            limit.update(start + step * number, limit.limit, room);
+            limit.update(start + step * number, limit.limit, 0, room);
             limit.get()
         };
         (1..=6).map(next).collect()
@@ -145,7 +164,7 @@ mod tests {
     fn limit_doubles_only_while_memory_is_ample() {
         assert_eq!(limits(AMPLE, Duration::ZERO), [40, 80, 160, 320, 500, 500]);
         assert_eq!(limits(Room { is_ample: false, ..AMPLE }, Duration::ZERO), [40, 60, 80, 100, 120, 140]);
-        assert_eq!(limits(Room { is_backlogged: true, ..AMPLE }, PERIOD), [20; 6]);
+        assert_eq!(limits(Room { is_backlogged: true, ..AMPLE }, PERIOD), [20, 21, 21, 22, 22, 23]);
     }
 
     #[test]
@@ -159,14 +178,20 @@ mod tests {
     fn idle_connection_returns_its_places_and_needs_no_timer() {
         for (is_grpc, expected) in [(true, 20), (false, 100)] {
             let now = Instant::now();
-            let mut limit = StreamLimit::new(now, 5000, AMPLE);
+            let mut limit = StreamLimit::new(now, 5000, AMPLE, &[]);
             limit.count_arrival(is_grpc);
-            assert!(limit.update(now, 1000, AMPLE) && !limit.update(now, 0, AMPLE));
+            assert!(limit.update(now, 1000, 0, AMPLE) && !limit.update(now, 0, 0, AMPLE));
             for _ in 0..2 {
-                limit.update(limit.deadline().unwrap(), 0, AMPLE);
+                limit.update(limit.deadline().unwrap(), 0, 0, AMPLE);
             }
             assert_eq!((limit.get(), limit.deadline()), (expected, None));
         }
+    }
+
+    #[test]
+    fn waiting_calls_keep_the_timer_running() {
+        let mut limit = StreamLimit::new(Instant::now(), 5000, AMPLE, &[]);
+        assert!(!limit.update(Instant::now(), 0, 20, AMPLE) && limit.deadline().is_some());
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::error::RunError;
 /// The time within which a new connection must send [`PREFACE_BYTES`] bytes.
 pub(crate) const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 client preface. After the preface, keepalive pings detect dead connections.
-const PREFACE_BYTES: usize = 24;
+pub(crate) const PREFACE_BYTES: usize = 24;
 /// The longest time for which a write may block, unless the owner [decides](Connection::judge_blocked_writes).
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a blocked write is judged.
