@@ -176,3 +176,11 @@ async fn clients_that_may_ignore_a_raise_start_with_all_streams() {
         assert!(announced.ends_with(&[&[0, 3], &limit.to_be_bytes()[..]].concat()), "{announced:?}");
     }
 }
+
+#[tokio::test]
+async fn server_does_not_wait_for_the_settings_of_a_client() {
+    let service = start().await;
+    let mut connection = Frames::connect(&service.replicas[0].client_address()).await;
+    connection.send(&PREFACE[..24]).await;
+    assert!(connection.receive(SETTINGS, 0).await.ends_with(&[0, 3, 0, 0, 1, 0]));
+}

@@ -17,7 +17,7 @@ use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
 use lockstep_tls::Identity;
 use tokio::io::AsyncReadExt;
-use tokio::task::yield_now;
+use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until, timeout};
 use tonic::Status;
 use tonic::body::Body;
@@ -138,16 +138,24 @@ pub(super) async fn serve(
     poll_fn(|cx| server.h2.poll_closed(cx)).await
 }
 
-/// Reads the start of a connection. Returns those bytes, and the client's settings among them. h2 validates both.
+/// Reads the start of a connection. Returns those bytes, and the client's settings if they came with the preface. h2
+/// validates both.
+///
+/// This must not wait for the settings. Over TLS, `lockstep-client` sends them only after the server's first bytes.
 async fn read_preface(connection: &mut Secured<Connection>) -> std::io::Result<(Bytes, Bytes)> {
     const SETTINGS_START: usize = PREFACE_BYTES + FRAME_HEADER_BYTES;
-    let mut bytes = vec![0; SETTINGS_START];
-    connection.read_exact(&mut bytes).await?;
     // The lowest byte of the frame's length is enough for 42 settings.
-    bytes.resize(SETTINGS_START + usize::from(bytes[PREFACE_BYTES + 2]), 0);
-    connection.read_exact(&mut bytes[SETTINGS_START..]).await?;
-    let bytes = Bytes::from(bytes);
-    Ok((bytes.clone(), bytes.slice(SETTINGS_START..)))
+    let end = |bytes: &[u8]| SETTINGS_START + usize::from(bytes[PREFACE_BYTES + 2]);
+    let mut bytes = [0; SETTINGS_START + u8::MAX as usize];
+    let mut length = connection.read_exact(&mut bytes[..PREFACE_BYTES]).await?;
+    while length < end(&bytes) {
+        match unconstrained(connection.read(&mut bytes[length..])).now_or_never().transpose()? {
+            None | Some(0) => break,
+            Some(count) => length += count,
+        }
+    }
+    let settings = bytes[..length].get(SETTINGS_START..end(&bytes)).unwrap_or_default();
+    Ok((Bytes::copy_from_slice(&bytes[..length]), Bytes::copy_from_slice(settings)))
 }
 
 /// Returns a future that completes when shutdown reaches a stage, or when the lease reaches `state`.

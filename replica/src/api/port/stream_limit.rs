@@ -111,9 +111,9 @@ impl StreamLimit {
     }
 }
 
-/// Returns whether a client needs the highest limit from the start. gRPC's C core, which Python, Ruby and C++ use,
-/// leaves its queued calls waiting after a raise. A client that states a stream limit of its own may be a proxy that
-/// never follows one. Headers would name the client, but they arrive too late for its first burst.
+/// Returns whether a client needs the highest limit from the start. Older releases of gRPC's C core, which Python, Ruby
+/// and C++ use, leave queued calls waiting after a raise. A client that states a stream limit of its own may be a proxy
+/// that never follows one. Headers would name the client, but they arrive too late for its first burst.
 fn may_ignore_raises(settings: &[u8]) -> bool {
     settings.as_chunks::<SETTING_BYTES>().0.iter().any(|[high, low, value @ ..]| match [*high, *low] {
         MAX_CONCURRENT_STREAMS => *value != [0; 4],
