@@ -27,7 +27,7 @@ use crate::net::budget::{Account, Charge, Pace, Pool};
 pub(crate) const PREFIX_BYTES: usize = 5;
 /// The header that names the compression of a call's messages.
 pub(crate) const ENCODING: &str = "grpc-encoding";
-/// The time within which a message must arrive completely.
+/// The time within which a message must arrive completely, unless it is [extended](Pace::extend).
 pub(crate) const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// tonic buffers a message until the request ends. After a larger message than this, the timeout keeps running.
 const LARGE_MESSAGE_BYTES: usize = 64 << 10;
@@ -207,15 +207,26 @@ impl Messages {
             let frame = poll_fn(|cx| {
                 let frame = Pin::new(&mut self.body).poll_frame(cx);
                 if frame.is_ready() || !self.is_timed {
-                    return frame;
+                    return frame.map(Ok);
                 }
                 ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(RECEIVE_TIMEOUT))).as_mut().poll(cx));
-                let message = format!("the request did not arrive completely within {RECEIVE_TIMEOUT:?}");
-                Poll::Ready(Some(Err(Status::deadline_exceeded(message))))
+                Poll::Ready(Err(RECEIVE_TIMEOUT))
             });
             let frame = match &mut self.pace {
                 Some(pace) => Box::pin(pace.receive(frame)).await?,
                 None => frame.await,
+            };
+            let frame = match frame {
+                Ok(frame) => frame,
+                Err(_) if self.pace.as_mut().is_some_and(|pace| pace.extend()) => {
+                    self.timer = None;
+                    continue;
+                }
+                Err(limit) => {
+                    return Err(Status::deadline_exceeded(format!(
+                        "the request did not arrive completely within {limit:?}"
+                    )));
+                }
             };
             let Some(Ok(bytes)) = frame.transpose()?.map(Frame::into_data) else { return Ok(false) };
             self.pace.iter().for_each(|pace| pace.count(bytes.len()));

@@ -105,3 +105,22 @@ async fn body_for_tonic_holds_its_largest_charge_and_must_end() {
     drop(guard);
     assert_eq!(budget.total_used(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn messages_that_share_a_slow_connection_get_more_time() {
+    for (count, seconds, code) in [(8, 80, Code::Ok), (8, 160, Code::DeadlineExceeded), (1, 40, Code::DeadlineExceeded)]
+    {
+        let (account, bytes) = (Account::new(&Budget::new(|_| 64 * LIMIT)), framed(0, &vec![7; LIMIT]));
+        let receive = async |_| {
+            let chunks: Vec<_> = bytes.chunks(LIMIT / seconds).map(Bytes::copy_from_slice).collect();
+            let chunks = stream::iter(chunks).then(async |chunk| {
+                sleep(Duration::from_secs(1)).await;
+                Ok::<_, Status>(chunk)
+            });
+            let body = Body::new(axum::body::Body::from_stream(chunks));
+            let received = Messages::new(body, Encoding::Identity, LIMIT, &account).next().await;
+            received.map_or_else(|status| status.code(), |_| Code::Ok)
+        };
+        assert_eq!(futures::future::join_all((0..count).map(receive)).await, vec![code; count]);
+    }
+}
