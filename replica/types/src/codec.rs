@@ -4,6 +4,7 @@
 //! Each value has exactly one encoding, so its digest is the same on every replica. A [`Reader`] does not panic on
 //! malformed input and never allocates based on a length that the input claims.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Deref;
 
@@ -64,6 +65,13 @@ impl Writer {
     /// Creates a writer with a preallocated buffer.
     pub fn with_capacity(capacity: usize) -> Self {
         Writer(Vec::with_capacity(capacity))
+    }
+
+    /// Returns what `write` appends to an empty writer.
+    pub fn encode(write: impl FnOnce(&mut Self) -> &mut Self) -> Bytes {
+        let mut out = Writer::default();
+        write(&mut out);
+        out.0.into()
     }
 
     /// Returns the bytes written.
@@ -172,6 +180,13 @@ impl<B: ByteString> Reader<B> {
         Reader(bytes)
     }
 
+    /// Reads a value that must take up all of `bytes`.
+    pub fn decode<T>(bytes: B, read: impl FnOnce(&mut Self) -> Result<T, DecodeError>) -> Result<T, DecodeError> {
+        let mut reader = Reader(bytes);
+        let value = read(&mut reader)?;
+        reader.finish("the last field").map(|()| value)
+    }
+
     /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.0.len()
@@ -216,6 +231,13 @@ impl<B: ByteString> Reader<B> {
     pub fn bytes(&mut self, what: &'static str) -> Result<B, DecodeError> {
         let count = self.u32(what)?;
         self.raw(count as usize, what)
+    }
+
+    /// Reads a byte string of at most `max` bytes, which must be UTF-8.
+    pub fn text(&mut self, max: usize, what: &'static str) -> Result<String, DecodeError> {
+        let bytes = self.bytes(what)?;
+        let text = str::from_utf8(&bytes).ok().filter(|text| text.len() <= max);
+        text.map(String::from).ok_or(DecodeError::OutOfRange { what })
     }
 
     /// Reads a byte that must be 0 or 1.

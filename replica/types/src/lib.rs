@@ -13,6 +13,8 @@
 //! | [`failure`] | [`Failure`], the result of a request that was rolled back |
 //! | [`feature`] | [`FeatureLevel`], which switches on new commands and formats |
 //! | [`code`], [`machine`] | The code of a user's state machine, and a machine's events and status |
+//! | [`caller`] | [`Caller`], the verified sender of a request |
+//! | [`outbox`], [`control`] | A machine's messages to the outside, and the requests that deliver and manage them |
 //! | [`quota`] | [`Quota`] and [`Capacity`], which bound the size of the state |
 //! | [`import`] | [`ImportStep`], which restores the state of another service through the log |
 //! | [`snapshot`] | [`SnapshotRef`], which identifies a snapshot |
@@ -24,10 +26,12 @@
 extern crate alloc;
 
 pub mod block;
+pub mod caller;
 pub mod code;
 pub mod codec;
 pub mod command;
 pub mod config;
+pub mod control;
 pub mod failure;
 pub mod feature;
 pub mod ids;
@@ -36,6 +40,7 @@ pub mod kv;
 pub mod limits;
 pub mod machine;
 pub mod membership;
+pub mod outbox;
 #[cfg(planted)]
 pub mod planted;
 pub mod quota;
@@ -43,6 +48,7 @@ pub mod readiness;
 pub mod snapshot;
 
 pub use block::{Block, BlockHeader, BlockRef};
+pub use caller::{Caller, CallerRole};
 pub use code::{CodeId, CodeLimits, CodeUpload, Deployment, FailedMigration, StagedCode};
 pub use codec::DecodeError;
 pub use command::{Command, Invalid, Outcome, RequestId, SessionId};

@@ -46,3 +46,6 @@ pub use module::Module;
 
 /// The text of the world that every state machine implements.
 pub const WIT: &str = include_str!("../../../sdk/wit/machine.wit");
+
+/// Version 0.1.0 of that interface, for projects with an older copy of an SDK.
+pub const WIT_0_1: &str = include_str!("../../../sdk/wit/0.1.0/machine.wit");

@@ -42,7 +42,7 @@
 use wit_component::{ComponentEncoder, StringEncoding};
 use wit_parser::Resolve;
 
-const WIT: &str = include_str!("../../../sdk/wit/machine.wit");
+const WIT: &str = include_str!("../../../sdk/wit/0.1.0/machine.wit");
 const PROBE: &str = include_str!("probe.wat");
 
 /// Returns the probe. Variants differ only in their hash and in their reply to `variant`. The migration does nothing.

@@ -10,12 +10,14 @@ use bytes::Bytes;
 
 pub use outcome::{Invalid, Outcome};
 
+use crate::caller::without_caller;
 use crate::code::{CodeId, CodeLimits, CodeUpload};
 use crate::codec::{ByteString, DecodeError, Reader, Writer};
 use crate::feature::FeatureLevel;
 use crate::ids::{Digest, Height};
 use crate::import::ImportStep;
 use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::outbox::DeliveryKey;
 use crate::quota::Capacity;
 
 /// Identifies a session by the position of its [`Command::OpenSession`] in the log.
@@ -57,6 +59,8 @@ const PLAIN: u8 = 5;
 const SET_FEATURE_LEVEL: u8 = 7;
 /// The first byte of [`Command::Tick`].
 const TICK: u8 = 8;
+/// The first byte of [`Command::Idempotent`].
+const IDEMPOTENT: u8 = 9;
 /// The first byte of [`Command::ActivateCode`].
 const ACTIVATE_CODE: u8 = 11;
 /// The first bytes of the commands that [`FeatureLevel::MACHINES`] adds.
@@ -71,6 +75,13 @@ const REFUSE_IDEMPOTENT: u8 = 15;
 const QUOTA_COMMANDS: core::ops::RangeInclusive<u8> = 12..=15;
 /// The first byte of [`Command::Import`].
 const IMPORT: u8 = 16;
+
+/// The first byte of a command that [names its caller](crate::caller).
+pub(crate) const WITH_CALLER: u8 = 17;
+/// The first byte of a [`Control`](crate::control::Control).
+pub(crate) const CONTROL: u8 = 18;
+/// The first byte of an [`Inquiry`](crate::control::Inquiry).
+pub(crate) const INQUIRY: u8 = 19;
 
 /// The maximum size of an encoded command.
 pub const COMMAND_BYTES_MAX: usize = LARGE_REQUEST_BYTES_MAX + 128;
@@ -213,7 +224,7 @@ impl Command {
             Command::Snapshot => out.u8(6),
             Command::SetFeatureLevel { level } => out.u8(SET_FEATURE_LEVEL).u16(level.get()),
             Command::Tick { elapsed } => out.u8(TICK).u64(*elapsed),
-            Command::Idempotent { key, body } => out.u8(9).bytes(key).bytes(body),
+            Command::Idempotent { key, body } => out.u8(IDEMPOTENT).bytes(key).bytes(body),
             Command::UploadCode { upload, offset, bytes } => upload.write(out.u8(10)).u32(*offset).bytes(bytes),
             Command::ActivateCode { id, limits, expected_version } => {
                 limits.write(out.u8(ACTIVATE_CODE).raw(&id.0)).u64(*expected_version)
@@ -232,7 +243,7 @@ impl Command {
 
 /// Returns true if the encoded command is safe to submit again. Only [`Command::Plain`] is not.
 pub fn is_repeatable(command: &[u8]) -> bool {
-    command.first() != Some(&PLAIN)
+    without_caller(command).first() != Some(&PLAIN)
 }
 
 /// Returns true if the encoded command can change how later commands are executed.
@@ -251,7 +262,19 @@ pub fn required_level(command: &[u8]) -> FeatureLevel {
         Some(tag) if MACHINE_COMMANDS.contains(tag) => FeatureLevel::MACHINES,
         Some(tag) if QUOTA_COMMANDS.contains(tag) => FeatureLevel::QUOTAS,
         Some(&IMPORT) => FeatureLevel::IMPORTS,
+        Some(&(WITH_CALLER | CONTROL)) => FeatureLevel::CLOCKS,
         _ => FeatureLevel::BASE,
+    }
+}
+
+/// Returns the feature level to which a leader raises the service for the encoded command, if it can. A caller is no
+/// reason to, because the leader can leave it out.
+pub fn wanted_level(command: &[u8]) -> FeatureLevel {
+    let command = without_caller(command);
+    let has_lane = |key| DeliveryKey::parse(key).is_some_and(|key| key.lane.is_some());
+    match command {
+        [IDEMPOTENT, fields @ ..] if read_key(&mut Reader::new(fields)).is_ok_and(has_lane) => FeatureLevel::CLOCKS,
+        _ => required_level(command),
     }
 }
 
@@ -281,7 +304,7 @@ impl<B: ByteString> Command<B> {
             6 => Command::Snapshot,
             SET_FEATURE_LEVEL => Command::SetFeatureLevel { level: FeatureLevel::new(reader.u16("feature level")?) },
             TICK => Command::Tick { elapsed: reader.u64("elapsed time")? },
-            9 => Command::Idempotent { key: read_key(&mut reader)?, body: read_body(&mut reader)? },
+            IDEMPOTENT => Command::Idempotent { key: read_key(&mut reader)?, body: read_body(&mut reader)? },
             10 => Command::UploadCode {
                 upload: CodeUpload::read(&mut reader)?,
                 offset: reader.u32("chunk offset")?,

@@ -1,0 +1,209 @@
+//! Requests to the state that Lockstep keeps around a user's machine (`docs/internals/protocol.md#outbox`).
+//!
+//! Both fault models use these encodings: the crash model in `Machine.Control` and in the log, and the Byzantine model
+//! in frames. They are not variants of [`Command`](crate::Command), because released programs match that exhaustively.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::command::{CONTROL, INQUIRY};
+use crate::limits::REQUEST_BYTES_MAX;
+use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState, Stream, read_name};
+
+/// The maximum number of answers in one request, and of messages in one [`Page`].
+pub const BATCH_MAX: usize = 1024;
+
+/// Who may make a request. Each kind includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Authority {
+    /// Any client.
+    Client,
+    /// One of the [declared workers](Declaration::workers).
+    Worker,
+    /// An admin.
+    Admin,
+}
+
+/// A change. Each one is safe to repeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Control {
+    /// Passes answers to the machine. The reply has a byte for each: 1 if it is settled, and 0 if the block or the state
+    /// was full, so that the worker must report it again.
+    Answer(Vec<Answer>),
+    /// Replaces the destinations and the workers. The messages to a removed destination stay.
+    Declare(Declaration),
+    /// Stops or resumes delivery.
+    Pause(bool),
+    /// Gives up the delivery of a message, and tells the machine. The reply is the byte 1, or 0 if no such message
+    /// lacks an answer.
+    Cancel(String, u64),
+    /// Removes a message without telling the machine. The reply is the byte 1, or 0 if there is no such message.
+    Discard(String, u64),
+    /// Drops the results that are kept for a sender. The reply is the byte 1, or 0 if there are none.
+    ForgetSender(Stream),
+    /// Ends a backfill without telling the machine. The reply is the byte 1, or 0 if it is not running.
+    CancelBackfill(String),
+}
+
+impl Control {
+    /// Returns whether an encoded request is of this type.
+    #[inline]
+    pub fn matches(request: &[u8]) -> bool {
+        request.first() == Some(&CONTROL)
+    }
+
+    /// Returns who may make this request.
+    pub fn authority(&self) -> Authority {
+        if matches!(self, Control::Answer(_)) { Authority::Worker } else { Authority::Admin }
+    }
+
+    /// Returns the canonical encoding.
+    pub fn encode(&self) -> Bytes {
+        Writer::encode(|out| match (out.u8(CONTROL), self) {
+            (out, Control::Answer(answers)) => out.u8(1).list(answers, Answer::write),
+            (out, Control::Declare(declaration)) => declaration.write(out.u8(2)),
+            (out, Control::Pause(is_paused)) => out.u8(3).u8((*is_paused).into()),
+            (out, Control::Cancel(destination, id)) => out.u8(4).bytes(destination.as_bytes()).u64(*id),
+            (out, Control::Discard(destination, id)) => out.u8(5).bytes(destination.as_bytes()).u64(*id),
+            (out, Control::ForgetSender(stream)) => out.u8(6).raw(stream.as_bytes()),
+            (out, Control::CancelBackfill(name)) => out.u8(7).bytes(name.as_bytes()),
+        })
+    }
+
+    /// Decodes a request.
+    pub fn decode(request: &[u8]) -> Result<Self, DecodeError> {
+        Reader::decode(fields(CONTROL, request)?, |reader| match reader.u8("control request")? {
+            1 => reader.list(BATCH_MAX, "the number of answers", Answer::read).map(Control::Answer),
+            2 => Declaration::read(reader).map(Control::Declare),
+            3 => reader.flag("pause").map(Control::Pause),
+            4 => Ok(Control::Cancel(read_name(reader)?, reader.u64("message id")?)),
+            5 => Ok(Control::Discard(read_name(reader)?, reader.u64("message id")?)),
+            6 => reader.array("stream").map(Stream::from_bytes).map(Control::ForgetSender),
+            7 => read_name(reader).map(Control::CancelBackfill),
+            tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
+        })
+    }
+}
+
+/// A linearizable read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Inquiry {
+    /// The reply is what the active code's `describe` returned. It is empty for a machine that has none.
+    Description,
+    /// The reply is an [`OutboxStatus`](crate::outbox::OutboxStatus).
+    Status,
+    /// The reply is a [`Page`] of the messages to deliver, by ticket. The destinations take turns in it. It has none
+    /// while delivery is paused, or for a destination that is not declared.
+    Fetch(Vec<Cursor>),
+    /// The reply is a [`Page`] of all messages to a destination, by id.
+    List(Cursor),
+}
+
+impl Inquiry {
+    /// Returns whether an encoded request is of this type.
+    #[inline]
+    pub fn matches(request: &[u8]) -> bool {
+        request.first() == Some(&INQUIRY)
+    }
+
+    /// Returns who may make this request.
+    pub fn authority(&self) -> Authority {
+        match self {
+            Inquiry::Description | Inquiry::Status => Authority::Client,
+            Inquiry::Fetch(_) => Authority::Worker,
+            Inquiry::List(_) => Authority::Admin,
+        }
+    }
+
+    /// Returns the canonical encoding.
+    pub fn encode(&self) -> Bytes {
+        Writer::encode(|out| match (out.u8(INQUIRY), self) {
+            (out, Inquiry::Description) => out.u8(1),
+            (out, Inquiry::Status) => out.u8(2),
+            (out, Inquiry::Fetch(cursors)) => out.u8(3).list(cursors, Cursor::write),
+            (out, Inquiry::List(cursor)) => cursor.write(out.u8(4)),
+        })
+    }
+
+    /// Decodes a request.
+    pub fn decode(request: &[u8]) -> Result<Self, DecodeError> {
+        Reader::decode(fields(INQUIRY, request)?, |reader| match reader.u8("inquiry")? {
+            1 => Ok(Inquiry::Description),
+            2 => Ok(Inquiry::Status),
+            3 => reader.list(DESTINATIONS_MAX, "the number of cursors", Cursor::read).map(Inquiry::Fetch),
+            4 => Cursor::read(reader).map(Inquiry::List),
+            tag => Err(DecodeError::UnknownTag { what: "inquiry", tag }),
+        })
+    }
+}
+
+fn fields(tag: u8, request: &[u8]) -> Result<Bytes, DecodeError> {
+    let fields = request.strip_prefix(&[tag]).filter(|_| request.len() <= REQUEST_BYTES_MAX);
+    fields.map(Bytes::copy_from_slice).ok_or(DecodeError::OutOfRange { what: "control request" })
+}
+
+/// A position in the messages to a destination.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cursor {
+    /// The name of the destination.
+    pub destination: String,
+    /// The ticket or id after which to start. 0 is before the first.
+    pub after: u64,
+    /// The most messages to return.
+    pub limit: u32,
+}
+
+impl Cursor {
+    /// Returns a cursor.
+    pub fn new(destination: impl Into<String>, after: u64, limit: u32) -> Self {
+        Cursor { destination: destination.into(), after, limit }
+    }
+
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.bytes(self.destination.as_bytes()).u64(self.after).u32(self.limit)
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Cursor { destination: read_name(reader)?, after: reader.u64("position")?, limit: reader.u32("limit")? })
+    }
+}
+
+/// Some messages of the outbox.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page {
+    /// A number that rises whenever a message becomes ready, and with every change by an admin.
+    pub revision: u64,
+    /// The revision of the last change by an admin. When it rises, messages that a worker holds may have been
+    /// cancelled or paused, so the worker must fetch them again.
+    pub generation: u64,
+    /// Whether delivery is paused.
+    pub is_paused: bool,
+    /// Whether the page ended for its size, so that a cursor may have more messages within its limit.
+    pub is_full: bool,
+    /// The messages.
+    pub messages: Vec<(Message, MessageState)>,
+}
+
+impl Page {
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.u64(self.revision).u64(self.generation).u8(self.is_paused.into()).u8(self.is_full.into());
+        out.list(&self.messages, |(message, state), out| state.write(message.write(out)))
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Page {
+            revision: reader.u64("revision")?,
+            generation: reader.u64("generation")?,
+            is_paused: reader.flag("pause")?,
+            is_full: reader.flag("end of the page")?,
+            messages: reader.list(BATCH_MAX, "messages", |it| Ok((Message::read(it)?, MessageState::read(it)?)))?,
+        })
+    }
+}

@@ -1,0 +1,175 @@
+//! The messages that a machine sends to the outside, and their answers (`docs/reference/delivery.md`).
+
+mod http;
+mod key;
+mod status;
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+pub use http::{HEADER_BYTES_MAX, HEADERS_MAX, Headers, HttpRequest, HttpResponse, PATH_BYTES_MAX};
+pub use key::{DeliveryKey, LANES, Stream};
+pub use status::{Backfill, Backlog, MessageState, OutboxStatus, Sender};
+
+use crate::caller::Caller;
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::ids::LogTime;
+
+/// The maximum number of destinations of a service.
+pub const DESTINATIONS_MAX: usize = 32;
+/// The maximum number of identities that may deliver, apart from admins.
+pub const WORKERS_MAX: usize = 8;
+/// The maximum size of the name of a destination or a backfill.
+pub const NAME_BYTES_MAX: usize = 63;
+/// The maximum size of the body of a message or an answer.
+pub const BODY_BYTES_MAX: usize = 256 << 10;
+/// The maximum size of a message's tag, and of its order key.
+pub const TAG_BYTES_MAX: usize = 4 << 10;
+/// The maximum size of the reason why a delivery was given up.
+pub const REASON_BYTES_MAX: usize = 1024;
+
+/// Returns whether a text can name a destination or a backfill: letters, digits, `-`, `_` and `.`.
+pub fn is_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+pub(crate) fn read_name(reader: &mut Reader) -> Result<String, DecodeError> {
+    let what = "name";
+    Some(reader.text(NAME_BYTES_MAX, what)?).filter(|name| is_name(name)).ok_or(DecodeError::OutOfRange { what })
+}
+
+/// What the replicas know about a destination. Only the delivery worker has its URL and its secrets.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Destination {
+    /// The name that the machine uses.
+    pub name: String,
+    /// Whether it is another Lockstep service, whose messages travel in [lanes](DeliveryKey::lane).
+    pub is_lockstep: bool,
+}
+
+impl Destination {
+    /// Returns a destination.
+    pub fn new(name: impl Into<String>, is_lockstep: bool) -> Self {
+        Destination { name: name.into(), is_lockstep }
+    }
+}
+
+/// Where a machine may send messages, and who delivers them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Declaration {
+    /// The destinations.
+    pub destinations: Vec<Destination>,
+    /// The [names](Caller::name) of the callers with the role write that may read messages and report answers.
+    pub workers: Vec<String>,
+}
+
+impl Declaration {
+    /// Returns a declaration with both lists sorted, so that it can be compared.
+    pub fn new(mut destinations: Vec<Destination>, mut workers: Vec<String>) -> Self {
+        destinations.sort();
+        workers.sort();
+        Declaration { destinations, workers }
+    }
+
+    /// Returns the destination with this name.
+    pub fn destination(&self, name: &str) -> Option<&Destination> {
+        self.destinations.iter().find(|destination| destination.name == name)
+    }
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.list(&self.destinations, |it, out| out.bytes(it.name.as_bytes()).u8(it.is_lockstep.into()));
+        out.list(&self.workers, |worker, out| out.bytes(worker.as_bytes()))
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let destination = |reader: &mut Reader| Ok(Destination::new(read_name(reader)?, reader.flag("type")?));
+        Ok(Declaration {
+            destinations: reader.list(DESTINATIONS_MAX, "the number of destinations", destination)?,
+            workers: reader.list(WORKERS_MAX, "the number of workers", |it| it.text(Caller::NAME_BYTES_MAX, "worker"))?,
+        })
+    }
+}
+
+/// A message in the outbox.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Message {
+    /// The name of the destination.
+    pub destination: String,
+    /// The `Idempotency-Key` of every attempt, which includes the message's id.
+    pub key: DeliveryKey,
+    /// The time of the call that sent the message.
+    pub sent_at: LogTime,
+    /// The request.
+    pub request: HttpRequest,
+}
+
+impl Message {
+    /// Returns a message.
+    pub fn new(destination: String, key: DeliveryKey, sent_at: LogTime, request: HttpRequest) -> Self {
+        Message { destination, key, sent_at, request }
+    }
+
+    /// Returns the report of this message's response, or of the reason why its delivery was given up.
+    pub fn answer(&self, result: Result<HttpResponse, String>) -> Answer {
+        let shorten = |mut reason: String| {
+            reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+            reason
+        };
+        Answer { destination: self.destination.clone(), key: self.key, result: result.map_err(shorten) }
+    }
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        self.request.write(self.key.write(out.bytes(self.destination.as_bytes())).u64(self.sent_at.as_millis()))
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (destination, key, sent_at) = (read_name(reader)?, DeliveryKey::read(reader)?, reader.log_time("time")?);
+        Ok(Message { destination, key, sent_at, request: HttpRequest::read(reader)? })
+    }
+}
+
+/// The end of a message's delivery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Answer {
+    /// The name of the destination.
+    pub destination: String,
+    /// The key of the message. A restored service reuses ids, but not keys.
+    pub key: DeliveryKey,
+    /// The response, or the reason why the delivery was given up.
+    pub result: Result<HttpResponse, String>,
+}
+
+impl Answer {
+    /// Returns an upper bound for the size of the encoding.
+    pub fn bytes(&self) -> usize {
+        128 + self.result.as_ref().map_or_else(String::len, HttpResponse::bytes)
+    }
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        self.key.write(out.bytes(self.destination.as_bytes()));
+        match &self.result {
+            Ok(response) => response.write(out.u8(1)),
+            Err(reason) => out.u8(0).bytes(reason.as_bytes()),
+        }
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (destination, key) = (read_name(reader)?, DeliveryKey::read(reader)?);
+        let result = match reader.flag("kind of answer")? {
+            true => Ok(HttpResponse::read(reader)?),
+            false => Err(reader.text(REASON_BYTES_MAX, "reason")?),
+        };
+        Ok(Answer { destination, key, result })
+    }
+}

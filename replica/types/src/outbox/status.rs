@@ -1,0 +1,131 @@
+//! What a service reports about its messages and backfills.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::{Answer, Declaration, Stream, read_name};
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::ids::LogTime;
+
+/// Where a message stands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MessageState {
+    /// It waits for the answer to an earlier message with its order key or in its lane.
+    Waiting,
+    /// A worker may deliver it. Messages get increasing tickets as they become ready.
+    Ready(u64),
+    /// The machine's handler has failed on this answer, and will get it again.
+    Answered(Answer),
+}
+
+impl MessageState {
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        match self {
+            MessageState::Waiting => out.u8(0),
+            MessageState::Ready(ticket) => out.u8(1).u64(*ticket),
+            MessageState::Answered(answer) => answer.write(out.u8(2)),
+        }
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        match reader.u8("state of a message")? {
+            0 => Ok(MessageState::Waiting),
+            1 => reader.u64("ticket").map(MessageState::Ready),
+            2 => Answer::read(reader).map(MessageState::Answered),
+            tag => Err(DecodeError::UnknownTag { what: "state of a message", tag }),
+        }
+    }
+}
+
+/// The messages to one destination.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// The name of the destination, which may no longer be declared.
+    pub destination: String,
+    /// The number of messages.
+    pub messages: u64,
+    /// The number of those whose answer the handler has failed on.
+    pub unhandled: u64,
+    /// Their size, as the quota counts it.
+    pub bytes: u64,
+    /// The time at which the oldest one was sent.
+    pub oldest: LogTime,
+}
+
+/// Another service whose last results this one keeps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sender {
+    /// The stream in the keys of its messages.
+    pub stream: Stream,
+    /// The size of the results, as the quota counts it.
+    pub bytes: u64,
+    /// The time of its last message.
+    pub last: LogTime,
+}
+
+/// A backfill that has not ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backfill {
+    /// The name that the machine gave it.
+    pub name: String,
+    /// The number of keys that it has converted.
+    pub keys: u64,
+    /// Whether its last call failed.
+    pub is_failing: bool,
+}
+
+/// The work that a machine has left outside of its calls.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OutboxStatus {
+    /// The destinations and the workers.
+    pub declaration: Declaration,
+    /// Whether workers get no messages. A restored service starts like that.
+    pub is_paused: bool,
+    /// The destinations that have messages.
+    pub backlogs: Vec<Backlog>,
+    /// The running backfills.
+    pub backfills: Vec<Backfill>,
+    /// The services that have sent messages to this one.
+    pub senders: Vec<Sender>,
+}
+
+impl OutboxStatus {
+    /// The length at which each list ends.
+    pub const LISTED_MAX: usize = 256;
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        self.declaration.write(out).u8(self.is_paused.into());
+        out.list(&self.backlogs, |Backlog { destination, messages, unhandled, bytes, oldest }, out| {
+            out.bytes(destination.as_bytes()).u64(*messages).u64(*unhandled).u64(*bytes).u64(oldest.as_millis())
+        });
+        out.list(&self.backfills, |it, out| out.bytes(it.name.as_bytes()).u64(it.keys).u8(it.is_failing.into()));
+        out.list(&self.senders, |it, out| out.raw(it.stream.as_bytes()).u64(it.bytes).u64(it.last.as_millis()))
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(OutboxStatus {
+            declaration: Declaration::read(reader)?,
+            is_paused: reader.flag("pause")?,
+            backlogs: reader.list(Self::LISTED_MAX, "backlogs", |it| {
+                let (destination, messages, unhandled) = (read_name(it)?, it.u64("messages")?, it.u64("answers")?);
+                Ok(Backlog { destination, messages, unhandled, bytes: it.u64("size")?, oldest: it.log_time("time")? })
+            })?,
+            backfills: reader.list(Self::LISTED_MAX, "backfills", |it| {
+                Ok(Backfill { name: read_name(it)?, keys: it.u64("keys")?, is_failing: it.flag("failure")? })
+            })?,
+            senders: reader.list(Self::LISTED_MAX, "senders", |it| {
+                let stream = Stream::from_bytes(it.array("stream")?);
+                Ok(Sender { stream, bytes: it.u64("size")?, last: it.log_time("time")? })
+            })?,
+        })
+    }
+}
