@@ -1,20 +1,25 @@
 //! Embeds a Python project in CPython with componentize-py.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{Requirement, cached, read, write};
 use crate::Error;
 
 const COMPONENTIZE_VERSION: &str = "0.25.1";
+/// The time zones of a project that does not install its own.
+const TZDATA_VERSION: &str = "2026.6";
 const PYTHON: Requirement =
     Requirement { what: "Python", remedy: "install version 3.10 or later from https://www.python.org/downloads" };
 const PIP: Requirement =
     Requirement { what: "pip", remedy: "run `python3 -m ensurepip`, or `apt install python3-pip` on Debian or Ubuntu" };
 
 pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
-    let tools = cached(&format!("componentize-py-{COMPONENTIZE_VERSION}"), install)?;
-    let wit = write(scratch, "machine.wit", lockstep_wasm::WIT)?;
+    let tools = package("componentize-py", COMPONENTIZE_VERSION, "")?;
+    let sdk = project.join("lockstep");
+    // Only an SDK for world 0.2.0 has this module.
+    let is_current = sdk.join("_messages.py").is_file();
+    let wit = write(scratch, "machine.wit", if is_current { lockstep_wasm::WIT } else { lockstep_wasm::WIT_0_1 })?;
     write(scratch, "lockstep_entry.py", "from lockstep._component import WitWorld\n")?;
     let component = scratch.join("component.wasm");
     let mut command = Command::new("python3");
@@ -25,21 +30,29 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     command.args(["--quiet", "--world", "machine", "--wit-path"]).arg(wit);
     command.args(["componentize", "--stub-wasi", "--python-path", ".", "--python-path"]).arg(scratch);
     // componentize-py does not follow a symbolic link that leaves its directory, as the SDK does in the examples.
-    let sdk = project.join("lockstep");
     if sdk.is_symlink() {
         command.arg("--python-path").arg(sdk.canonicalize().map_err(Error::io("open", &sdk))?.join(".."));
+    }
+    if is_current {
+        // The SDK puts this subdirectory at the end of the search path, after the project's packages.
+        command.arg("--python-path").arg(package("tzdata", TZDATA_VERSION, "lockstep_defaults")?);
     }
     PYTHON.run("componentize-py", command.arg("--output").arg(&component).arg("lockstep_entry"))?;
     read(&component)
 }
 
-fn install(directory: &Path) -> Result<(), Error> {
+/// Returns a directory in the cache that has a package from PyPI in `subdirectory`.
+fn package(name: &str, version: &str, subdirectory: &str) -> Result<PathBuf, Error> {
+    cached(&format!("{name}-{version}"), |cache| install(&format!("{name}=={version}"), &cache.join(subdirectory)))
+}
+
+fn install(requirement: &str, directory: &Path) -> Result<(), Error> {
     match PYTHON.output("pip", Command::new("python3").args(["-m", "pip", "--version"])) {
         Err(Error::Tool { .. }) => return Err(PIP.missing()),
         result => result?,
     };
     let mut pip = Command::new("python3");
     pip.env("PIP_ROOT_USER_ACTION", "ignore").args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
-    pip.args(["--only-binary=:all:", &format!("componentize-py=={COMPONENTIZE_VERSION}"), "--target"]).arg(directory);
+    pip.args(["--only-binary=:all:", requirement, "--target"]).arg(directory);
     PYTHON.run("pip install", &mut pip)
 }
