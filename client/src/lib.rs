@@ -39,6 +39,7 @@ mod error;
 mod import;
 mod kv;
 mod machine;
+pub mod outbox;
 mod pool;
 mod report_set;
 mod rotation;

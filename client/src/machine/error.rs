@@ -27,6 +27,15 @@ pub enum MachineError {
         /// Each replica and its last response or error.
         tried: String,
     },
+    /// A change to the [outbox](crate::outbox) may or may not have been made. It is safe to repeat.
+    #[error("no replica confirmed the change within {waited:.1?}; tried {tried}; it is safe to repeat it")]
+    #[non_exhaustive]
+    ChangeUnconfirmed {
+        /// How long the call waited.
+        waited: Duration,
+        /// Each replica and its last response or error.
+        tried: String,
+    },
     /// The client obtained no result from the state machine.
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -37,7 +46,7 @@ impl MachineError {
     pub fn is_certain(&self) -> bool {
         match self {
             MachineError::Failed(_) => true,
-            MachineError::Unconfirmed { .. } => false,
+            MachineError::Unconfirmed { .. } | MachineError::ChangeUnconfirmed { .. } => false,
             MachineError::Client(error) => error.is_certain(),
         }
     }

@@ -12,7 +12,7 @@ use lockstep_types::{Failure, FailureCode};
 use lockstep_wire::v1::machine_client::MachineClient;
 use lockstep_wire::{limits, v1};
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::{MachineError, Retry};
 use crate::client::{check_size, outcome_of};
@@ -21,7 +21,7 @@ use crate::rotation::{Replica, Rotation};
 use crate::{Client, ClientError, denial};
 
 /// The timeout of the first attempt. It doubles with each attempt that exceeds it.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age at which an attempt at the leader starts to watch for a new leader.
 const LATE: Duration = Duration::from_millis(250);
 
@@ -90,7 +90,7 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
 }
 
 /// Returns true once `replica` is late and no longer the leader, and false if that cannot become known.
-async fn is_deposed(client: &Client, replica: &Replica) -> bool {
+pub(super) async fn is_deposed(client: &Client, replica: &Replica) -> bool {
     let Some(leader) = replica.leader else { return false };
     tokio::time::sleep(LATE).await;
     client.await_replacement(leader).await
@@ -153,8 +153,16 @@ async fn attempt(
     request.metadata_mut().insert("idempotency-key", key.clone());
     request.set_timeout(timeout);
     let mut client = MachineClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX);
+    result_within(timeout, client.call(request)).await
+}
+
+/// Waits for a unary call, and returns the result in its response.
+pub(super) async fn result_within(
+    timeout: Duration,
+    call: impl Future<Output = Result<Response<v1::MachineResponse>, Status>>,
+) -> Result<Result<Bytes, Failure>, Status> {
     let late = |_| Status::deadline_exceeded(format!("no answer within {timeout:.1?}"));
-    match tokio::time::timeout(timeout, client.call(request)).await.map_err(late)??.into_inner().result {
+    match tokio::time::timeout(timeout, call).await.map_err(late)??.into_inner().result {
         Some(v1::machine_response::Result::Reply(reply)) => Ok(Ok(reply)),
         Some(v1::machine_response::Result::Failure(failure)) => Ok(Err(failure.into())),
         None => Err(Status::internal("the response has no result")),

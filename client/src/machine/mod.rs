@@ -1,5 +1,6 @@
 //! Calls to any state machine, with typed failures.
 
+pub(crate) mod control;
 mod error;
 mod keyed;
 mod polling;
@@ -10,12 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use lockstep_session::{Outcome, Rejection, Ticket};
 use lockstep_types::FailureCode;
+use lockstep_types::control::Inquiry;
 use tokio::time::Instant;
 
 pub use self::error::MachineError;
 pub use self::watch::{Watch, WatchError, WatchOptions};
 use crate::client::{check_size, outcome_of};
 use crate::driver::{Call, Reply};
+use crate::outbox::Outbox;
 use crate::{Client, Resolution};
 
 /// A client of a service's state machine, obtained from [`Client::machine`]. Requests and replies are bytes in the
@@ -64,6 +67,19 @@ impl Machine {
     /// See [`WatchError`].
     pub async fn watch(&self, options: WatchOptions) -> Result<Watch, WatchError> {
         Watch::start(self.0.clone(), options).await
+    }
+
+    /// Returns the JSON with which the active code describes its routes. It is empty if the code has no description.
+    ///
+    /// # Errors
+    /// See [`MachineError`].
+    pub async fn description(&self) -> Result<Bytes, MachineError> {
+        control::inquire(&self.0, None, &Inquiry::Description).await
+    }
+
+    /// Returns the calls that deliver and manage the machine's messages.
+    pub fn outbox(&self) -> Outbox {
+        Outbox::new(self.0.clone())
     }
 
     /// Like [`Client::resolve`], but reports a request that the machine failed as [`MachineError::Failed`] instead of

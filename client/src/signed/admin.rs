@@ -1,7 +1,7 @@
 //! The admin calls of a Byzantine service, which are signed requests with receipts.
 
 use std::num::NonZeroU64;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use lockstep_proof::{History, PublicKey, Request, decode_client_keys, decode_machine_status};
@@ -9,8 +9,8 @@ use lockstep_session::signed::{Proof, Submission};
 use lockstep_session::{Outcome, Rejection};
 use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
 use lockstep_types::{
-    Change, CodeId, CodeLimits, Command, Epoch, Failure, FailureCode, Genesis, Height, ImportReply, ImportStep,
-    MachineStatus, Slot,
+    Change, CodeId, CodeLimits, Command, Epoch, FailedMigration, Failure, FailureCode, Genesis, Height, ImportReply,
+    ImportStep, MachineStatus, Slot,
 };
 use lockstep_wire::Membership;
 use thiserror::Error;
@@ -21,6 +21,9 @@ use crate::{ACTIVATE_CODE_TIMEOUT, Activation, Client, ClientError};
 
 /// How long a membership change waits for the first receipt of its new epoch.
 const NEW_EPOCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An application is also turned away until all members have the feature level that it needs.
+const BUSY: &str = "the service is busy, or a member runs a release that is too old for this code; repeat the call";
 
 /// The reason why a call of [`SignedAdmin`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -256,13 +259,9 @@ impl SignedAdmin {
         };
         match failure.code {
             FailureCode::NoCode => Ok(Activation::NotStored { message }),
-            FailureCode::Busy => {
-                Ok(Activation::Compiling { message: "the service is busy; repeat the call".to_owned() })
-            }
+            FailureCode::Busy => Ok(Activation::Compiling { message: BUSY.to_owned() }),
             FailureCode::Conflict | FailureCode::Unsupported => Err(SignedAdminError::Failed(failure)),
-            _ => Ok(Activation::MigrationFailed {
-                message: format!("the migration failed and was rolled back: {failure}"),
-            }),
+            _ => Ok(Activation::MigrationFailed { message: FailedMigration::explain(&failure) }),
         }
     }
 
@@ -278,8 +277,7 @@ impl SignedAdmin {
         request: Request,
         timeout: Duration,
     ) -> Result<(Result<(), Failure>, Box<Proof>), SignedAdminError> {
-        let micros = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
-        let submission = Submission::Admin { request, sequence: u64::try_from(micros).unwrap_or(0) };
+        let submission = Submission::Admin { request, sequence: super::admin_sequence() };
         let (ticket, mut reply) = self.client.submit(submission, Instant::now() + timeout, true).await?;
         match (&reply.outcome, reply.proof.take()) {
             (Outcome::Rejected { reason: Rejection::Failed { failure } }, Some(proof)) => {

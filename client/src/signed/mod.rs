@@ -90,6 +90,11 @@ impl Signing {
     }
 }
 
+/// Returns the lowest sequence number for an admin request, which is the wall clock in microseconds.
+pub(crate) fn admin_sequence() -> u64 {
+    u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros()).unwrap_or(0)
+}
+
 impl Client {
     /// Creates a client of a service with the Byzantine fault model. It signs its requests with the key in
     /// `credentials`, and accepts only answers that it can verify from their genesis. Must be called within a Tokio

@@ -1,6 +1,7 @@
 //! Client requests and their answers, as the host and the engine exchange them.
 
 use bytes::Bytes;
+use lockstep_types::Caller;
 use lockstep_types::Outcome;
 
 /// The host's identifier of a request. It must be below 2⁴⁰, and a process must never use it twice.
@@ -30,16 +31,28 @@ pub enum Operation {
     Command(Bytes),
     /// A linearizable read of the state machine.
     Read(Bytes),
+    /// The same for a caller that is not anonymous. A command has its caller in its encoding.
+    ReadAs(Box<(Caller, Bytes)>),
     /// A read without a query. Once it is answered, the last [`Output::view`](crate::Output::view) includes everything
     /// that was committed when it arrived.
     Barrier,
 }
 
 impl Operation {
+    /// Returns the query of a read.
+    pub(crate) fn query(&self) -> Option<&[u8]> {
+        match self {
+            Operation::Read(query) => Some(query),
+            Operation::ReadAs(read) => Some(&read.1),
+            Operation::Command(_) | Operation::Barrier => None,
+        }
+    }
+
     /// The size of the payload in bytes.
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         match self {
             Operation::Command(bytes) | Operation::Read(bytes) => bytes.len(),
+            Operation::ReadAs(read) => read.1.len(),
             Operation::Barrier => 0,
         }
     }

@@ -22,8 +22,8 @@
 //! | [`executor`] | [`Executor`], which applies blocks |
 //! | [`machine`] | The [`StateMachine`] contract and the lookup of built-in machines |
 //! | `kind` | [`MachineKind`], the parsed name of a machine |
-//! | [`transaction`] | [`Transaction`], through which a call writes, emits events and sets timers |
-//! | `system` | The replicated state beside the store: code, events, timers and idempotency keys |
+//! | [`transaction`] | [`Transaction`], through which a call writes, emits events, sets timers and sends |
+//! | `system` | The replicated state beside the store: code, events, timers, messages and idempotency keys |
 //! | [`sandbox`] | [`Sandbox`], which runs a machine without consensus for tests and tools |
 //! | [`key_value`] | [`KeyValue`], the built-in key-value machine |
 //! | [`faults`] | [`KeyValueWithFaults`], which diverges on request for drills and tests |
@@ -76,7 +76,7 @@ pub use sandbox::Sandbox;
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
 pub use store::{FrozenStore, Store, Value, first_difference};
 pub use system::{
-    CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Retention, TICK_MAX,
-    TIMER_RETRY_MS, TIMERS_MAX,
+    BACKFILLS_MAX, CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Retention,
+    TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX,
 };
-pub use transaction::Transaction;
+pub use transaction::{Outgoing, Transaction};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
-use lockstep_types::{CodeId, CodeLimits, Digest, Failure, FeatureLevel, Height, LogTime};
+use lockstep_types::outbox::Answer;
+use lockstep_types::{Caller, CodeId, CodeLimits, Digest, Failure, FeatureLevel, Height, LogTime};
 use thiserror::Error;
 
 use crate::faults::KeyValueWithFaults;
@@ -113,6 +114,12 @@ pub trait StateMachine: Debug + Send + Sync {
 /// The bodies of requests, or the names of timers.
 pub type Inputs<'i, 'a> = &'i mut dyn Iterator<Item = &'a [u8]>;
 
+/// A key and its value.
+pub type Entry<'a> = (&'a [u8], &'a [u8]);
+
+/// The error of code that inherits work from an application, as after a rollback.
+pub const NO_HANDLER: &str = "the active code cannot handle answers and backfills";
+
 /// A running state machine. No instance outlives its block, so all lasting state must be in the store.
 ///
 /// Each call is atomic. If it returns a [`Failure`], its writes, events and timers are discarded.
@@ -143,6 +150,39 @@ pub trait Instance {
     /// The migration failed, and the previous code stays active.
     fn migrate(&mut self, _context: &Context, _transaction: &mut Transaction) -> Result<(), Failure> {
         Ok(())
+    }
+
+    /// Returns whether the code can see its callers, send messages and run backfills. Such code needs feature level 5,
+    /// and each of its stored replies belongs to one caller.
+    fn is_application(&self) -> bool {
+        false
+    }
+
+    /// Names the caller of the requests and queries that follow. It is anonymous at first.
+    fn set_caller(&mut self, _caller: &Caller) {}
+
+    /// Handles the answer to a message that was sent with this tag.
+    ///
+    /// # Errors
+    /// The handler failed, and is retried like a timer.
+    fn on_answer(&mut self, _: &Context, _: &Answer, _tag: &[u8], _: &mut Transaction) -> Result<(), Failure> {
+        Err(Failure::rejected(NO_HANDLER))
+    }
+
+    /// Converts one key and its value for the named backfill. A last call has no entry.
+    ///
+    /// # Errors
+    /// The handler failed, and is retried like a timer.
+    fn backfill(&mut self, _: &Context, _name: &str, _: Option<Entry<'_>>, _: &mut Transaction) -> Result<(), Failure> {
+        Err(Failure::rejected(NO_HANDLER))
+    }
+
+    /// Describes the routes of an application, after its migration.
+    ///
+    /// # Errors
+    /// The call failed. The code is activated anyway.
+    fn describe(&mut self, _context: &Context, _store: &Store) -> Result<Bytes, Failure> {
+        Ok(Bytes::new())
     }
 
     /// Announces up to [`Store::PREFETCH_BATCH`] upcoming requests, so that the machine can call [`Store::prefetch`].

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::block::encode_body;
+use lockstep_types::control::{Control, Cursor};
 use lockstep_types::limits::CODE_CHUNK_BYTES;
+use lockstep_types::outbox::{Message, MessageState};
 use lockstep_types::{
-    Block, BlockHeader, CodeId, CodeLimits, Command, Digest, Epoch, Failure, FaultModel, Genesis, LogTime, Outcome,
-    ReplicaId, ServiceId, Slot, View,
+    Block, BlockHeader, Caller, CodeId, CodeLimits, Command, Digest, Epoch, Failure, FaultModel, FeatureLevel, Genesis,
+    LogTime, Outcome, ReplicaId, ServiceId, Slot, View,
 };
 
 use crate::executor::{Applied, Executor};
@@ -67,7 +69,11 @@ impl Sandbox {
 
     /// Applies a block of these commands.
     pub fn block(&mut self, commands: &[Command]) -> Applied {
-        let commands: Vec<Bytes> = commands.iter().map(Command::encode).collect();
+        self.encoded_block(&commands.iter().map(Command::encode).collect::<Vec<_>>())
+    }
+
+    /// Applies a block of encoded commands, which may have callers or be control requests.
+    pub fn encoded_block(&mut self, commands: &[Bytes]) -> Applied {
         let header = BlockHeader {
             service: SERVICE,
             epoch: Epoch::FIRST,
@@ -78,8 +84,8 @@ impl Sandbox {
             log_time: LogTime::from_millis(self.time_ms),
             change: None,
         };
-        let block = Block::new(header, encode_body(&commands));
-        self.executor.apply(block.header(), self.fixed_hash.unwrap_or(block.hash()), &commands)
+        let block = Block::new(header, encode_body(commands));
+        self.executor.apply(block.header(), self.fixed_hash.unwrap_or(block.hash()), commands)
     }
 
     /// Applies a block with one command, and returns its reply.
@@ -90,7 +96,11 @@ impl Sandbox {
     /// # Panics
     /// If the command is invalid, or is of a kind that has no reply.
     pub fn command(&mut self, command: Command) -> Result<Bytes, Failure> {
-        match self.block(&[command]).outcomes.remove(0) {
+        self.encoded_command(command.encode())
+    }
+
+    fn encoded_command(&mut self, command: Bytes) -> Result<Bytes, Failure> {
+        match self.encoded_block(&[command]).outcomes.remove(0) {
             Outcome::Replied { reply } => Ok(reply),
             Outcome::Failed { failure } => Err(failure),
             outcome => panic!("unexpected outcome: {outcome}"),
@@ -113,6 +123,59 @@ impl Sandbox {
         self.executor.query(request.as_ref())
     }
 
+    /// Like [`Sandbox::call`], for a caller.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub fn call_as(&mut self, caller: &Caller, request: impl Into<Bytes>) -> Result<Bytes, Failure> {
+        let command = Command::Plain { body: request.into() }.encode();
+        // Below that level, a leader leaves the caller out too.
+        let has_callers = self.executor.feature_level() >= FeatureLevel::CLOCKS;
+        self.encoded_command(if has_callers { caller.wrap(command) } else { command })
+    }
+
+    /// Like [`Sandbox::query`], for a caller.
+    ///
+    /// # Errors
+    /// The query failed.
+    pub fn query_as(&self, caller: &Caller, request: impl AsRef<[u8]>) -> Result<Bytes, Failure> {
+        let mut reader = self.executor.reader().expect("the machine is available");
+        reader.set_caller(caller);
+        reader.query(request.as_ref())
+    }
+
+    /// Executes a valid control request as an admin, in a block of its own.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub fn control(&mut self, control: &Control) -> Result<Bytes, Failure> {
+        self.allow_applications();
+        self.encoded_command(Caller::ADMIN.wrap(control.encode()))
+    }
+
+    /// Returns all messages that a worker may deliver, by id.
+    pub fn ready_messages(&self) -> Vec<Message> {
+        let (view, mut messages) = (self.executor.view(), Vec::new());
+        for backlog in view.outbox_status().backlogs {
+            let mut cursor = [Cursor::new(backlog.destination, 0, u32::MAX)];
+            while let page = view.fetch(&cursor).messages
+                && let Some((_, MessageState::Ready(last))) = page.last()
+            {
+                cursor[0].after = *last;
+                messages.extend(page.into_iter().map(|(message, _)| message));
+            }
+        }
+        messages.sort_by_key(|message| message.key.id);
+        messages
+    }
+
+    /// Raises the feature level to the one that applications need, unless the service has it.
+    pub fn allow_applications(&mut self) {
+        if self.executor.feature_level() < FeatureLevel::CLOCKS {
+            self.block(&[Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }]);
+        }
+    }
+
     /// Uploads packed code and activates it.
     ///
     /// # Errors
@@ -120,6 +183,10 @@ impl Sandbox {
     pub fn deploy(&mut self, id: CodeId, packed: &Bytes, limits: CodeLimits) -> Result<(), Failure> {
         for chunk in Command::upload(id, packed, CODE_CHUNK_BYTES) {
             self.command(chunk)?;
+        }
+        let code = self.executor.view().code(id);
+        if self.executor.machine().instantiate(code.as_ref()).is_ok_and(|instance| instance.is_application()) {
+            self.allow_applications();
         }
         let expected_version = self.executor.machine_status().deployment.version;
         self.command(Command::ActivateCode { id, limits, expected_version }).map(drop)

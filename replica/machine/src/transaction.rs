@@ -1,5 +1,8 @@
 //! The effects of one call to a state machine, which are committed or rolled back together.
 
+use std::sync::Arc;
+
+use lockstep_types::outbox::{Declaration, HttpRequest, NAME_BYTES_MAX, TAG_BYTES_MAX, is_name};
 use lockstep_types::{Failure, FailureCode};
 
 use crate::store::{Store, Value};
@@ -17,20 +20,40 @@ pub struct Transaction {
     bytes_max: usize,
     /// Whether the call may grow a state that has reached its quota.
     is_exempt: bool,
+    /// Where the machine may send messages.
+    declaration: Option<Arc<Declaration>>,
+    /// The id of the last message before this call.
+    last_message: u64,
 }
 
-/// The events and timer changes of a call, in order. They take effect only if the call succeeds.
+/// A message that a call sends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outgoing {
+    /// The name of the destination.
+    pub destination: String,
+    /// The request.
+    pub request: HttpRequest,
+    /// Messages to a destination that share this key are delivered one after the other, unless it is empty.
+    pub order_key: Vec<u8>,
+    /// The machine gets this back with the answer.
+    pub tag: Vec<u8>,
+}
+
+/// What a call changes outside the store, in order. It takes effect only if the call succeeds.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     /// Topics and payloads.
     pub events: Vec<(String, Vec<u8>)>,
     /// Timer names, each with a delay in milliseconds, or `None` to cancel it.
     pub timers: Vec<(Vec<u8>, Option<u64>)>,
+    pub messages: Vec<Outgoing>,
+    /// The names and prefixes of the backfills to start.
+    pub backfills: Vec<(String, Vec<u8>)>,
 }
 
 impl Effects {
     pub fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.timers.is_empty()
+        self.events.is_empty() && self.timers.is_empty() && self.messages.is_empty() && self.backfills.is_empty()
     }
 }
 
@@ -104,6 +127,40 @@ impl Transaction {
         self.change_timer(name, None)
     }
 
+    /// Queues a message, and returns its id.
+    ///
+    /// # Errors
+    /// The destination is not declared, the request is invalid, or a limit is exceeded.
+    pub fn send(&mut self, message: Outgoing) -> Result<u64, Failure> {
+        let Outgoing { destination, request, order_key, tag } = &message;
+        let invalid = |problem: &str| misuse("cannot send", problem);
+        if self.declaration.as_ref().is_none_or(|declaration| declaration.destination(destination).is_none()) {
+            let name = &destination[..destination.floor_char_boundary(NAME_BYTES_MAX + 1)];
+            return Err(invalid(&format!("unknown destination \"{name}\"")));
+        }
+        request.check().map_err(invalid)?;
+        if tag.len().max(order_key.len()) > TAG_BYTES_MAX {
+            return Err(invalid("the tag or the order key is larger than 4 KiB"));
+        }
+        self.charge(3 * CHANGE_OVERHEAD + request.bytes() + order_key.len() + tag.len())?;
+        self.effects.messages.push(message);
+        Ok(self.last_message + self.effects.messages.len() as u64)
+    }
+
+    /// Starts to pass each key with the prefix to [`Instance::backfill`](crate::Instance::backfill), in later blocks.
+    ///
+    /// # Errors
+    /// The name is invalid, or a limit is exceeded.
+    pub fn start_backfill(&mut self, name: String, prefix: Vec<u8>) -> Result<(), Failure> {
+        if !is_name(&name) {
+            return Err(misuse(CANNOT_BACKFILL, "its name must be 1 to 63 letters, digits, -, _ or ."));
+        }
+        require(prefix.len() <= Store::KEY_BYTES_MAX, FailureCode::KeyTooLarge)?;
+        self.charge(name.len() + prefix.len())?;
+        self.effects.backfills.push((name, prefix));
+        Ok(())
+    }
+
     /// Lifts the limit on the size of this call's writes. A built-in machine that does so must bound them itself.
     pub fn lift_write_limit(&mut self) {
         self.bytes_max = usize::MAX;
@@ -134,6 +191,16 @@ impl Transaction {
         &self.effects.timers
     }
 
+    /// Returns the call's messages so far, in order.
+    pub fn messages(&self) -> &[Outgoing] {
+        &self.effects.messages
+    }
+
+    /// Returns the names and prefixes of the backfills that the call has started so far, in order.
+    pub fn backfills(&self) -> &[(String, Vec<u8>)] {
+        &self.effects.backfills
+    }
+
     fn change_timer(&mut self, name: Vec<u8>, delay_ms: Option<u64>) -> Result<(), Failure> {
         require(name.len() <= Self::TIMER_NAME_BYTES_MAX, FailureCode::KeyTooLarge)?;
         self.charge(name.len())?;
@@ -150,7 +217,20 @@ impl Transaction {
 
     /// Takes over the store for one block.
     pub(crate) fn open(store: Store) -> Self {
-        Transaction { store, effects: Effects::default(), bytes: 0, bytes_max: 0, is_exempt: false }
+        Transaction {
+            store,
+            effects: Effects::default(),
+            bytes: 0,
+            bytes_max: 0,
+            is_exempt: false,
+            declaration: None,
+            last_message: 0,
+        }
+    }
+
+    /// Sets the destinations, and the id after which those of new messages start.
+    pub(crate) fn set_outbox(&mut self, declaration: Option<Arc<Declaration>>, last_message: u64) {
+        (self.declaration, self.last_message) = (declaration, last_message);
     }
 
     /// Returns the store at the end of a block.
@@ -180,8 +260,13 @@ impl Transaction {
     /// Keeps the call's writes. The caller must have applied its [`Effects`].
     pub(crate) fn commit(&mut self) {
         self.store.commit();
-        self.effects.events.clear();
-        self.effects.timers.clear();
+        if !self.effects.is_empty() {
+            self.last_message += self.effects.messages.len() as u64;
+            self.effects.events.clear();
+            self.effects.timers.clear();
+            self.effects.messages.clear();
+            self.effects.backfills.clear();
+        }
     }
 
     /// Undoes the call.
@@ -194,6 +279,14 @@ impl Transaction {
 /// Returns whether the bytes are a valid topic. Topics appear in HTTP streams and terminals without escaping.
 pub(crate) fn is_topic(topic: &[u8]) -> bool {
     (1..=Transaction::TOPIC_BYTES_MAX).contains(&topic.len()) && topic.iter().all(u8::is_ascii_graphic)
+}
+
+pub(crate) const CANNOT_BACKFILL: &str = "cannot start the backfill";
+
+/// Returns the failure for a wrong use of the host. The text is part of the execution digest, so it must never change.
+/// A failure code of its own would keep released clients of a Byzantine service from reading the receipt.
+pub(crate) fn misuse(action: &str, problem: &str) -> Failure {
+    Failure { code: FailureCode::Trapped, detail: format!("{action}: {problem}").into() }
 }
 
 fn require(condition: bool, code: FailureCode) -> Result<(), Failure> {

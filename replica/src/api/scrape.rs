@@ -41,5 +41,8 @@ async fn page(ingress: &Ingress, etcd: &EtcdApi) -> String {
     metrics.client_connections_limit.set(signed(connections.limit));
     metrics.client_memory.set(signed(ingress.budget.total_used() as u64));
     metrics.usage.observe_warnings(&crate::api::warnings::current(ingress));
+    if let Some(view) = ingress.process.running().and_then(|running| running.core.view()) {
+        metrics.outbox.observe(&view.outbox_status());
+    }
     metrics.page()
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use lockstep_consensus::Reject;
 use lockstep_engine::Operation;
 use lockstep_machine::MachineView;
-use lockstep_types::{Change, Command, Epoch, Height, Outcome};
+use lockstep_types::control::Control;
+use lockstep_types::{Caller, Change, Command, Epoch, Height, Outcome};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -39,6 +40,13 @@ impl<'a> Admin<'a> {
     /// Proposes a membership change, and returns the height of its block.
     pub async fn change(self, change: Change, expected: Epoch) -> Result<Result<Height, Reject>, Status> {
         Ok(self.0.queue.change(&self.0.for_admin()?.core, change, expected).await?)
+    }
+
+    /// Makes the leader raise the feature level for an application, and returns whether it could.
+    pub async fn allow_applications(self, timeout: Duration) -> Result<bool, Status> {
+        let without_effect = Operation::Command(Caller::ADMIN.wrap(Control::Answer(Vec::new()).encode()));
+        let outcome = self.0.submit(&self.0.account, without_effect, timeout, None).await.map_err(status)?;
+        Ok(!matches!(outcome, Outcome::Invalid { .. }))
     }
 
     /// Commits a command. It is resent if the leader changes, so it must be safe to repeat.

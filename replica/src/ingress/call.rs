@@ -95,7 +95,8 @@ impl Call<'_> {
             Verdict::Decided(outcome) => return Ok(outcome),
             Verdict::Refused(refusal) => return Err(status(refusal)),
         };
-        let submitted = self.ingress.submit(self.account, canonical(operation), self.timeout, self.request_id);
+        let operation = self.access.attribute(canonical(operation));
+        let submitted = self.ingress.submit(self.account, operation, self.timeout, self.request_id);
         match (submitted.await.map_err(status)?, denial) {
             (Outcome::Cancelled, Some(denial)) => Err(denial.into()),
             (outcome, _) => Ok(outcome),
@@ -134,7 +135,7 @@ impl Call<'_> {
     async fn submit(&self, operation: Operation, timeout: Duration) -> Result<Bytes, CallError> {
         match self
             .ingress
-            .submit(self.account, operation, timeout, self.request_id)
+            .submit(self.account, self.access.attribute(operation), timeout, self.request_id)
             .await
             .map_err(CallError::Refused)?
         {

@@ -11,6 +11,7 @@
 //! | [`frames`] | A stream of signed frames | Their signatures, and then consensus |
 //! | [`etcd`] | The reads and writes of etcd's API | The certificate's role and prefixes |
 //! | [`admin`] | The commands of admin calls | An admin certificate or the [`token`] |
+//! | [`control`] | Requests to the outbox | The same, or a declared worker's certificate |
 //! | [`watch`] | A stream of events | The certificate's role |
 //!
 //! A call that submits nothing checks its caller in its front end: bootstrap, leadership transfer, backups, and etcd's
@@ -19,6 +20,7 @@
 pub mod access;
 pub mod admin;
 pub mod call;
+pub mod control;
 pub mod errors;
 pub mod etcd;
 pub mod failures;
@@ -328,10 +330,7 @@ pub(crate) fn timeout_of(millis: u32) -> Duration {
 }
 
 fn bytes_of(operation: &Operation) -> usize {
-    match operation {
-        Operation::Command(bytes) | Operation::Read(bytes) => REQUEST_OVERHEAD + bytes.len(),
-        Operation::Barrier => REQUEST_OVERHEAD,
-    }
+    REQUEST_OVERHEAD + operation.size()
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ pub(crate) fn serve(
         number,
         answers,
         account: account.clone(),
+        access: access.clone(),
         refusals,
         slots: Arc::clone(&slots),
         screen: screen.zip(cancellations.clone()),
@@ -89,6 +90,7 @@ struct Reader {
     number: u64,
     answers: mpsc::UnboundedSender<Vec<(u64, Answer)>>,
     account: Account,
+    access: Access,
     /// Responses to requests that never reach the engine.
     refusals: mpsc::UnboundedSender<v1::Response>,
     slots: Arc<Slots>,
@@ -159,6 +161,7 @@ impl Reader {
             match self.ingress.prepare(request) {
                 Ok((operation, timeout)) => {
                     let Some(operation) = self.screen(id, operation).await.map(ingress::canonical) else { continue };
+                    let operation = self.access.attribute(operation);
                     bytes += ingress::bytes_of(&operation);
                     let deadline = self.ingress.process.clock.after(timeout);
                     requests.push((id, operation, deadline));

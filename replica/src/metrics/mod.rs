@@ -9,6 +9,7 @@ mod declare;
 mod etcd;
 mod links;
 mod machine;
+mod outbox;
 mod tls;
 mod usage;
 
@@ -168,6 +169,7 @@ metrics! {
     }
     with {
         pub machine: MachineMetrics = MachineMetrics::new,
+        pub outbox: outbox::OutboxMetrics = outbox::OutboxMetrics::register,
         pub usage: UsageMetrics = UsageMetrics::register,
         pub etcd: EtcdMetrics = EtcdMetrics::register,
         pub tls: TlsMetrics = TlsMetrics::new,
@@ -259,7 +261,7 @@ impl RequestKind {
     pub fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Command(_) => RequestKind::Command,
-            Operation::Read(_) | Operation::Barrier => RequestKind::Read,
+            Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier => RequestKind::Read,
         }
     }
 }

@@ -45,7 +45,7 @@ impl Trace {
     pub fn arrived(&mut self, token: Token, operation: &Operation, reply: &ReplyTo) {
         let (kind, id) = match operation {
             Operation::Command(bytes) => ("command", session_id(bytes)),
-            Operation::Read(_) | Operation::Barrier => ("read", None),
+            Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier => ("read", None),
         };
         let id: Arc<str> = id.unwrap_or_else(|| caller_id(reply, token)).into();
         tracing::debug!(target: TARGET, request = %id, kind, "request received");
@@ -115,7 +115,7 @@ impl fmt::Display for Id<'_> {
 
 /// Returns the id of a session command, or `None` for other commands.
 fn session_id(command: &Bytes) -> Option<String> {
-    match Command::decode(command.clone()).ok()? {
+    match Command::decode(lockstep_types::caller::without_caller(command)).ok()? {
         Command::Execute { session, sequence, .. } | Command::Resolve { session, sequence } => {
             Some(lockstep_types::RequestId { session, sequence }.to_string())
         }

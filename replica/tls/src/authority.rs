@@ -104,9 +104,23 @@ impl Authority {
     /// # Errors
     /// A host name is invalid.
     pub fn issue(&self, identity: &Identity, hosts: &[String], validity: Validity) -> Result<Issued, TlsError> {
+        self.issue_named(identity.service.name(), identity, hosts, validity)
+    }
+
+    /// Like [`Self::issue`], with a common name other than the service's. A state machine sees it as its caller's name.
+    ///
+    /// # Errors
+    /// A host name is invalid.
+    pub fn issue_named(
+        &self,
+        common_name: &str,
+        identity: &Identity,
+        hosts: &[String],
+        validity: Validity,
+    ) -> Result<Issued, TlsError> {
         let mut params = CertificateParams::new(hosts).map_err(failed)?;
         params.subject_alt_names.push(SanType::URI(identity.to_string().try_into().map_err(failed)?));
-        params.distinguished_name = name(identity.service.name());
+        params.distinguished_name = name(common_name);
         params.not_before = validity.not_before.into();
         params.not_after = validity.not_after.min(self.info.not_after).into();
         params.is_ca = IsCa::ExplicitNoCa;

@@ -25,6 +25,8 @@ pub struct CertificateInfo {
     pub not_after: SystemTime,
     /// The DNS names and IP addresses for which it is valid.
     pub hosts: Vec<String>,
+    /// The common name of the subject, which a state machine sees as the name of its caller. It may be empty.
+    pub common_name: String,
     uris: Vec<String>,
 }
 
@@ -48,6 +50,7 @@ impl CertificateInfo {
             not_before: fields.validity().not_before.to_system_time(),
             not_after: fields.validity().not_after.to_system_time(),
             hosts: names.iter().filter_map(host).collect(),
+            common_name: fields.subject().common_name().ok().flatten().map(|it| it.value().into()).unwrap_or_default(),
             uris: names.iter().filter_map(uri).collect(),
         })
     }

@@ -1,5 +1,7 @@
 //! The code of a user's state machine, which travels through the log (`docs/internals/protocol.md#code`).
 
+use alloc::format;
+use alloc::string::String;
 use core::fmt;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
@@ -7,7 +9,7 @@ use core::str::FromStr;
 use thiserror::Error;
 
 use crate::codec::{ByteString, DecodeError, Reader, Writer};
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureCode};
 use crate::ids::Digest;
 use crate::limits::PACKED_CODE_BYTES_MAX;
 
@@ -223,6 +225,15 @@ pub struct FailedMigration {
     pub limits: CodeLimits,
     /// The failure, with at most 1 KiB of its detail.
     pub failure: Failure,
+}
+
+impl FailedMigration {
+    /// Returns the message for a migration that has failed in this way.
+    pub fn explain(failure: &Failure) -> String {
+        let is_too_large = matches!(failure.code, FailureCode::OutOfSteps | FailureCode::WritesTooLarge);
+        let advice = if is_too_large { "; convert a large state with a backfill, which runs in batches" } else { "" };
+        format!("the migration failed and was rolled back: {failure}{advice}")
+    }
 }
 
 #[cfg(test)]

@@ -178,7 +178,7 @@ impl Cursor {
 pub struct Page {
     /// A number that rises whenever a message becomes ready, and with every change by an admin.
     pub revision: u64,
-    /// The revision of the last change by an admin. When it rises, messages that a worker holds may have been
+    /// The number of changes by an admin. When it rises, messages that a worker holds may have been
     /// cancelled or paused, so the worker must fetch them again.
     pub generation: u64,
     /// Whether delivery is paused.

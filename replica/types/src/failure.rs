@@ -53,7 +53,7 @@ macro_rules! failure_codes {
 failure_codes! {
     Rejected = 1, "rejected", "the state machine rejected the request";
     Trapped = 2, "trapped", "the state machine panicked or trapped";
-    OutOfSteps = 3, "out_of_steps", "the state machine exceeded its limit of steps for one request";
+    OutOfSteps = 3, "out_of_steps", "the state machine exceeded its limit of steps for one call";
     OutOfMemory = 4, "out_of_memory", "the state machine exceeded its memory limit";
     StackOverflow = 5, "stack_overflow", "the state machine exceeded its call depth limit";
     KeyTooLarge = 6, "key_too_large", "the state machine wrote a key above 4 KiB or a timer name above 1 KiB";

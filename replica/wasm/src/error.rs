@@ -44,7 +44,9 @@ pub enum CodeError {
     #[error("the component is invalid or uses a WebAssembly feature that Lockstep does not allow: {0}")]
     Invalid(String),
     /// The component was built for another version of the world.
-    #[error("the component was built for version {0} of the world lockstep:machine; this release supports {VERSION}")]
+    #[error(
+        "the component was built for version {0} of the world lockstep:machine; this release supports 0.1.0 and {VERSION}"
+    )]
     WrongWorldVersion(String),
     /// The component imports something that the host does not provide.
     #[error("the component imports {0}, but may import only lockstep:machine/host@{VERSION}{hint}", hint = hint(.0))]

@@ -5,19 +5,22 @@
 
 use std::ops::Bound;
 
-use lockstep_machine::{FrozenStore, Transaction};
-use lockstep_types::{Failure, FailureCode};
+use lockstep_machine::{FrozenStore, Outgoing, Transaction};
+use lockstep_types::outbox::{HEADERS_MAX, HttpRequest};
+use lockstep_types::{Caller, Failure, FailureCode};
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, ResourceLimiter, Result, StoreContextMut};
 
 use crate::instance::LocalFault;
 use crate::log::{LogKind, LogLine, Sink};
 use crate::rules::{self, CALL_STEPS, WRITE_STEPS};
-use crate::world;
+use crate::world::World;
 
 /// The size to which an argument is cut before it is copied. It is above the limits of a [`Transaction`], which
 /// therefore still refuses the argument.
 const COPIED_BYTES_MAX: usize = 2 << 20;
+/// The same for a string.
+const TEXT_BYTES_MAX: usize = 32 << 10;
 
 /// The state that a guest can reach at the moment.
 pub(crate) enum Access {
@@ -36,6 +39,10 @@ pub(crate) struct Host {
     pub transaction: Transaction,
     /// The sequence number of the current call.
     pub sequence: u64,
+    /// The caller of requests and queries.
+    pub caller: Caller,
+    /// Whether the current call is one of those.
+    pub has_client: bool,
     /// The steps that the host has charged in the current call. The guest's own are added when the call returns.
     pub steps: u64,
     pub steps_max: u64,
@@ -47,7 +54,17 @@ pub(crate) struct Host {
 impl Host {
     pub fn new(memory_bytes: u64, log: Sink) -> Self {
         let transaction = Transaction::default();
-        Host { access: Access::None, transaction, sequence: 0, steps: 0, steps_max: 0, memory_left: memory_bytes, log }
+        Host {
+            access: Access::None,
+            transaction,
+            sequence: 0,
+            caller: Caller::ANONYMOUS,
+            has_client: false,
+            steps: 0,
+            steps_max: 0,
+            memory_left: memory_bytes,
+            log,
+        }
     }
 
     /// Charges fixed steps, and more for the bytes that pass between the guest and the host.
@@ -123,10 +140,11 @@ type Guest<'a> = StoreContextMut<'a, Host>;
 type List = WasmList<u8>;
 type Entry = (Vec<u8>, Vec<u8>);
 
-/// Returns a linker that provides the host interface.
-pub(crate) fn linker(engine: &Engine) -> Result<Linker<Host>> {
+/// Returns a linker that provides the host interface. The check of the world has kept a component from importing
+/// functions of a later version.
+pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     let mut linker = Linker::new(engine);
-    let mut host = linker.instance(world::HOST)?;
+    let mut host = linker.instance(world.host)?;
     host.func_wrap("get", get)?;
     host.func_wrap("put", put)?;
     host.func_wrap("delete", delete)?;
@@ -136,6 +154,9 @@ pub(crate) fn linker(engine: &Engine) -> Result<Linker<Host>> {
     host.func_wrap("cancel-timer", cancel_timer)?;
     host.func_wrap("log", log)?;
     host.func_wrap("abort", abort)?;
+    host.func_wrap("caller", caller)?;
+    host.func_wrap("send", send)?;
+    host.func_wrap("start-backfill", start_backfill)?;
     Ok(linker)
 }
 
@@ -183,6 +204,39 @@ fn cancel_timer(mut guest: Guest<'_>, (name,): (List,)) -> Result<()> {
     Ok(guest.data_mut().change(name.len())?.cancel_timer(name)?)
 }
 
+fn caller(mut guest: Guest<'_>, (): ()) -> Result<((String, String),)> {
+    let host = guest.data_mut();
+    let caller = if host.has_client { host.caller.clone() } else { Caller::SYSTEM };
+    host.charge(CALL_STEPS, caller.name().len())?;
+    Ok(((caller.name().to_owned(), caller.role().name().to_owned()),))
+}
+
+type Sent = (WasmStr, WasmStr, WasmStr, WasmList<(WasmStr, WasmStr)>, List, List, List);
+
+fn send(mut guest: Guest<'_>, (destination, method, path, pairs, body, order_key, tag): Sent) -> Result<(u64,)> {
+    guest.data_mut().change(0)?;
+    let mut headers = Vec::new();
+    // One header too many is enough for the transaction to refuse the message.
+    for index in 0..=HEADERS_MAX {
+        let Some((name, value)) = pairs.get(&mut guest, index).transpose()? else { break };
+        headers.push((text(&mut guest, &name)?, text(&mut guest, &value)?));
+    }
+    let (method, path) = (text(&mut guest, &method)?, text(&mut guest, &path)?);
+    let message = Outgoing {
+        destination: text(&mut guest, &destination)?,
+        request: HttpRequest::new(method, path, headers, copy(&guest, &body)),
+        order_key: copy(&guest, &order_key),
+        tag: copy(&guest, &tag),
+    };
+    let bytes = message.request.body.len() + message.order_key.len() + message.tag.len();
+    Ok((guest.data_mut().change(bytes)?.send(message)?,))
+}
+
+fn start_backfill(mut guest: Guest<'_>, (name, prefix): (WasmStr, List)) -> Result<()> {
+    let (name, prefix) = (text(&mut guest, &name)?, copy(&guest, &prefix));
+    Ok(guest.data_mut().change(prefix.len())?.start_backfill(name, prefix)?)
+}
+
 fn log(mut guest: Guest<'_>, (text,): (List,)) -> Result<()> {
     guest.data_mut().charge(CALL_STEPS, text.len())?;
     guest.data().log(LogKind::Message, text.as_le_slice(&guest));
@@ -205,6 +259,13 @@ fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a lockstep_machine::Value)>
         }
     }
     entries
+}
+
+/// Copies a string and pays for it. One that is not valid Unicode is a trap.
+fn text(guest: &mut Guest<'_>, string: &WasmStr) -> Result<String> {
+    let text = string.to_str(&*guest)?;
+    let (bytes, text) = (text.len(), text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned());
+    guest.data_mut().charge(0, bytes).map(|()| text)
 }
 
 fn copy(guest: &Guest<'_>, list: &List) -> Vec<u8> {

@@ -5,8 +5,10 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_machine::machine::{Entry, NO_HANDLER};
 use lockstep_machine::{Context, Instance, Transaction};
-use lockstep_types::{CodeLimits, Failure, FailureCode};
+use lockstep_types::outbox::Answer;
+use lockstep_types::{Caller, CodeLimits, Failure, FailureCode};
 use thiserror::Error;
 use wasmtime::component::{Component, ComponentExportIndex, ComponentType, InstancePre, Lower, TypedFunc};
 use wasmtime::{OutOfMemory, Store, Trap, WasmBacktrace};
@@ -16,6 +18,7 @@ use crate::host::{self, Access, Host};
 use crate::log::{LogKind, Sink};
 use crate::meter::counters;
 use crate::rules::{CALL_STEPS, START_STEPS};
+use crate::world;
 
 /// A problem of this replica, which other replicas may not have. It must never become the result of a request.
 #[derive(Clone, Debug, Error)]
@@ -28,6 +31,7 @@ pub(crate) struct Program {
     /// The functions of [`Exports`], in order.
     exports: [ComponentExportIndex; 5],
     instantiation_steps: u64,
+    pub is_application: bool,
 }
 
 impl Program {
@@ -36,8 +40,12 @@ impl Program {
         component.initialize_copy_on_write_image()?;
         let find =
             |name| component.get_export_index(None, name).ok_or_else(|| wasmtime::format_err!("no export {name}"));
+        let is_application =
+            component.component_type().imports(component.engine()).any(|(name, _)| name == world::LATEST.host);
+        let world = if is_application { &world::LATEST } else { &world::FIRST };
         Ok(Program {
-            linked: host::linker(component.engine())?.instantiate_pre(component)?,
+            is_application,
+            linked: host::linker(component.engine(), world)?.instantiate_pre(component)?,
             exports: [
                 find("apply")?,
                 find("query")?,
@@ -65,6 +73,8 @@ struct GuestContext {
 type Returned<T> = (Result<T, Vec<u8>>,);
 
 struct Exports {
+    /// The exports of an application are looked up for each call, so that a block without such calls pays nothing.
+    instance: wasmtime::component::Instance,
     apply: TypedFunc<(GuestContext, Vec<u8>), Returned<Vec<u8>>>,
     query: TypedFunc<(GuestContext, Vec<u8>), Returned<Vec<u8>>>,
     on_timer: TypedFunc<(GuestContext, Vec<u8>), Returned<()>>,
@@ -78,6 +88,10 @@ enum Call<'a> {
     Query(&'a [u8]),
     Timer(&'a [u8]),
     Migrate,
+    /// The answer and the message's tag.
+    Answer(&'a Answer, &'a [u8]),
+    Backfill(&'a str, Option<Entry<'a>>),
+    Describe,
 }
 
 /// The reason why a call did not return. The instance cannot be used again.
@@ -106,6 +120,7 @@ impl Guest {
             let instance = program.linked.instantiate(&mut *store)?;
             let [apply, query, on_timer, migrate, swap_steps] = &program.exports;
             let exports = Exports {
+                instance,
                 apply: instance.get_typed_func(&mut *store, apply)?,
                 query: instance.get_typed_func(&mut *store, query)?,
                 on_timer: instance.get_typed_func(&mut *store, on_timer)?,
@@ -136,18 +151,37 @@ impl Guest {
         }
         let host = store.data_mut();
         (host.sequence, host.steps, host.steps_max) = (context.sequence, 0, budget);
+        host.has_client = matches!(call, Call::Apply(_) | Call::Query(_));
         let (sequence, version) = (context.sequence, context.version);
         let context = GuestContext { sequence, time_ms: context.log_time.as_millis(), seed: context.seed(), version };
         let no_reply = |(result,): Returned<()>| result.map(|()| Vec::new());
         let (result, input) = match call {
-            Call::Apply(request) => (exports.apply.call(&mut *store, (context, request.to_vec()))?.0, request),
-            Call::Query(request) => (exports.query.call(&mut *store, (context, request.to_vec()))?.0, request),
-            Call::Timer(name) => (no_reply(exports.on_timer.call(&mut *store, (context, name.to_vec()))?), name),
-            Call::Migrate => (no_reply(exports.migrate.call(&mut *store, (context,))?), &[][..]),
+            Call::Apply(request) => (exports.apply.call(&mut *store, (context, request.to_vec()))?.0, request.len()),
+            Call::Query(request) => (exports.query.call(&mut *store, (context, request.to_vec()))?.0, request.len()),
+            Call::Timer(name) => (no_reply(exports.on_timer.call(&mut *store, (context, name.to_vec()))?), name.len()),
+            Call::Migrate => (no_reply(exports.migrate.call(&mut *store, (context,))?), 0),
+            Call::Answer(answer, tag) => {
+                let (status, headers, body, failure) = match &answer.result {
+                    Ok(response) => (response.status, &response.headers[..], &response.body[..], ""),
+                    Err(reason) => (0, &[][..], &[][..], &**reason),
+                };
+                let arguments = (context, answer.key.id, &*answer.destination, tag, status, headers, body, failure);
+                let function = exports.instance.get_typed_func(&mut *store, "on-answer")?;
+                (no_reply(function.call(&mut *store, arguments)?), answer.bytes() + tag.len())
+            }
+            Call::Backfill(name, entry) => {
+                let function = exports.instance.get_typed_func(&mut *store, "backfill")?;
+                let bytes = entry.map_or(0, |(key, value)| key.len() + value.len());
+                (no_reply(function.call(&mut *store, (context, name, entry))?), bytes)
+            }
+            Call::Describe => {
+                let function = exports.instance.get_typed_func::<_, Returned<Vec<u8>>>(&mut *store, "describe")?;
+                (function.call(&mut *store, (context,))?.0, 0)
+            }
         };
         let (left,) = exports.swap_steps.call(&mut *store, (budget as i64,))?;
         let (Ok(output) | Err(output)) = &result;
-        store.data_mut().charge(CALL_STEPS + budget.saturating_sub_signed(left), input.len() + output.len())?;
+        store.data_mut().charge(CALL_STEPS + budget.saturating_sub_signed(left), input + output.len())?;
         Ok(((result,), store.data().steps))
     }
 }
@@ -187,25 +221,32 @@ pub(crate) struct WasmInstance {
     limits: CodeLimits,
     log: Sink,
     guest: Option<Guest>,
+    caller: Caller,
     steps: u64,
 }
 
 impl WasmInstance {
     pub fn new(program: Arc<Program>, limits: CodeLimits, log: Sink) -> Self {
-        WasmInstance { program, limits, log, guest: None, steps: 0 }
+        WasmInstance { program, limits, log, guest: None, caller: Caller::ANONYMOUS, steps: 0 }
     }
 
     /// Creates the guest. Its cost counts for the block, but not for the call that happens to come first.
     fn start(&mut self, context: &Context) -> Result<Guest, Stop> {
         let mut host = Host::new(self.limits.memory_bytes, Arc::clone(&self.log));
-        host.sequence = context.sequence;
+        (host.sequence, host.caller) = (context.sequence, self.caller.clone());
         let started = Guest::start(&self.program, self.limits, host);
         self.steps += self.program.instantiation_steps + started.as_ref().map_or(START_STEPS, |(_, steps)| *steps);
         started.map(|(guest, _)| guest)
     }
 
     fn try_call(&mut self, context: &Context, call: Call<'_>, mut state: State<'_>) -> Result<Bytes, Stop> {
-        let budget = if matches!(call, Call::Migrate) { CodeLimits::MIGRATION_STEPS } else { self.limits.steps };
+        let budget = match call {
+            Call::Answer(..) | Call::Backfill(..) | Call::Describe if !self.program.is_application => {
+                return Err(Stop::Failed(Failure::rejected(NO_HANDLER)));
+            }
+            Call::Migrate | Call::Describe => CodeLimits::MIGRATION_STEPS,
+            _ => self.limits.steps,
+        };
         let guest = match &mut self.guest {
             Some(guest) => guest,
             None => {
@@ -242,8 +283,8 @@ impl WasmInstance {
         }
     }
 
-    fn execute(&mut self, context: &Context, call: Call<'_>, transaction: &mut Transaction) -> Result<Bytes, Failure> {
-        self.try_call(context, call, State::Write(transaction)).map_err(|stop| match stop {
+    fn execute(&mut self, context: &Context, call: Call<'_>, state: State<'_>) -> Result<Bytes, Failure> {
+        self.try_call(context, call, state).map_err(|stop| match stop {
             Stop::Failed(failure) => failure,
             Stop::Fault(fault) => panic!(
                 "this replica cannot run the state machine, and stops because another replica might get a different \
@@ -255,7 +296,7 @@ impl WasmInstance {
 
 impl Instance for WasmInstance {
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
-        self.execute(context, Call::Apply(request), transaction)
+        self.execute(context, Call::Apply(request), State::Write(transaction))
     }
 
     fn query(&mut self, context: &Context, request: &[u8], store: &lockstep_machine::Store) -> Result<Bytes, Failure> {
@@ -269,11 +310,46 @@ impl Instance for WasmInstance {
     }
 
     fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
-        self.execute(context, Call::Timer(name), transaction).map(drop)
+        self.execute(context, Call::Timer(name), State::Write(transaction)).map(drop)
     }
 
     fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
-        self.execute(context, Call::Migrate, transaction).map(drop)
+        self.execute(context, Call::Migrate, State::Write(transaction)).map(drop)
+    }
+
+    fn is_application(&self) -> bool {
+        self.program.is_application
+    }
+
+    fn set_caller(&mut self, caller: &Caller) {
+        self.caller = caller.clone();
+        if let Some(guest) = &mut self.guest {
+            guest.store.data_mut().caller = caller.clone();
+        }
+    }
+
+    fn on_answer(
+        &mut self,
+        context: &Context,
+        answer: &Answer,
+        tag: &[u8],
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        self.execute(context, Call::Answer(answer, tag), State::Write(transaction)).map(drop)
+    }
+
+    fn backfill(
+        &mut self,
+        context: &Context,
+        name: &str,
+        entry: Option<Entry<'_>>,
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        self.execute(context, Call::Backfill(name, entry), State::Write(transaction)).map(drop)
+    }
+
+    fn describe(&mut self, context: &Context, store: &lockstep_machine::Store) -> Result<Bytes, Failure> {
+        self.execute(context, Call::Describe, State::Read(store))
     }
 
     fn steps(&self) -> u64 {

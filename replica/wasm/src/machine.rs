@@ -119,6 +119,11 @@ impl WasmMachine {
         Ok(())
     }
 
+    /// Returns whether compiled code is an [application](Instance::is_application).
+    pub fn is_application(&self, id: CodeId) -> bool {
+        matches!(self.lock().cache.get(id), Some(Entry::Ready(program)) if program.is_application)
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

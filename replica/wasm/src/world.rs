@@ -7,12 +7,22 @@ use wasmparser::types::TypesRef;
 
 use crate::error::{CodeError, printable};
 
-/// The version of the world.
-pub(crate) const VERSION: &str = "0.1.0";
-/// The name of the one interface that a component may import.
-pub(crate) const HOST: &str = "lockstep:machine/host@0.1.0";
+/// A version of the world. Each one adds functions to the one before.
+pub(crate) struct World {
+    version: &'static str,
+    /// The name of the one interface that a component may import.
+    pub host: &'static str,
+    /// How many of [`HOST_FUNCTIONS`] and of [`EXPORTS`] it has.
+    sizes: (usize, usize),
+}
 
-const HOST_FUNCTIONS: [(&str, &str); 9] = [
+/// The newest version.
+pub(crate) const VERSION: &str = "0.2.0";
+pub(crate) const FIRST: World = World { version: "0.1.0", host: "lockstep:machine/host@0.1.0", sizes: (9, 4) };
+/// The world of an [application](lockstep_machine::Instance::is_application).
+pub(crate) const LATEST: World = World { version: VERSION, host: "lockstep:machine/host@0.2.0", sizes: (12, 7) };
+
+const HOST_FUNCTIONS: [(&str, &str); 12] = [
     ("get", "func(list<u8>) -> option<list<u8>>"),
     ("put", "func(list<u8>, list<u8>)"),
     ("delete", "func(list<u8>)"),
@@ -22,13 +32,23 @@ const HOST_FUNCTIONS: [(&str, &str); 9] = [
     ("cancel-timer", "func(list<u8>)"),
     ("log", "func(list<u8>)"),
     ("abort", "func(list<u8>)"),
+    ("caller", "func() -> tuple<string, string>"),
+    ("send", "func(string, string, string, list<tuple<string, string>>, list<u8>, list<u8>, list<u8>) -> u64"),
+    ("start-backfill", "func(string, list<u8>)"),
 ];
 
-const EXPORTS: [(&str, &str); 4] = [
+const EXPORTS: [(&str, &str); 7] = [
     ("apply", "func(context, list<u8>) -> result<list<u8>, list<u8>>"),
     ("query", "func(context, list<u8>) -> result<list<u8>, list<u8>>"),
     ("on-timer", "func(context, list<u8>) -> result<_, list<u8>>"),
     ("migrate", "func(context) -> result<_, list<u8>>"),
+    (
+        "on-answer",
+        "func(context, u64, string, list<u8>, u16, list<tuple<string, string>>, list<u8>, string) \
+         -> result<_, list<u8>>",
+    ),
+    ("backfill", "func(context, string, option<tuple<list<u8>, list<u8>>>) -> result<_, list<u8>>"),
+    ("describe", "func(context) -> result<list<u8>, list<u8>>"),
 ];
 
 const CONTEXT: &str = "record { sequence: u64, time-ms: u64, seed: u64, version: u64 }";
@@ -40,8 +60,10 @@ const DESCRIPTION_BYTES_MAX: usize = 400;
 pub(crate) fn check(types: TypesRef<'_>, imports: &[&str]) -> Result<(), CodeError> {
     // Another version of the world explains all other differences, so it is reported first.
     imports.iter().try_for_each(|name| check_version(name))?;
-    imports.iter().try_for_each(|name| check_import(types, name))?;
-    EXPORTS.into_iter().try_for_each(|(name, expected)| {
+    // Only the import tells the version, because a component of the first may export anything.
+    let world = if imports.contains(&LATEST.host) { &LATEST } else { &FIRST };
+    imports.iter().try_for_each(|name| check_import(types, name, world))?;
+    EXPORTS.into_iter().take(world.sizes.1).try_for_each(|(name, expected)| {
         let item = types.component_item_for_export(name).ok_or(CodeError::MissingExport(name))?;
         check_function(types, name, &item.ty, expected)
     })
@@ -49,19 +71,20 @@ pub(crate) fn check(types: TypesRef<'_>, imports: &[&str]) -> Result<(), CodeErr
 
 fn check_version(import: &str) -> Result<(), CodeError> {
     match import.strip_prefix("lockstep:machine/").map(|rest| rest.split_once('@')) {
-        None | Some(Some((_, VERSION))) => Ok(()),
+        None => Ok(()),
+        Some(Some((_, version))) if [FIRST.version, LATEST.version].contains(&version) => Ok(()),
         Some(Some((_, version))) => Err(CodeError::WrongWorldVersion(printable(version))),
         Some(None) => Err(CodeError::WrongWorldVersion("(none)".into())),
     }
 }
 
-fn check_import(types: TypesRef<'_>, import: &str) -> Result<(), CodeError> {
+fn check_import(types: TypesRef<'_>, import: &str, world: &World) -> Result<(), CodeError> {
     match types.component_item_for_import(import).map(|item| &item.ty) {
         // The types that a world defines, such as `context`, appear as imports.
         Some(ComponentEntityType::Type { referenced: ComponentAnyTypeId::Defined(_), .. }) => Ok(()),
-        Some(ComponentEntityType::Instance(host)) if import == HOST => {
+        Some(ComponentEntityType::Instance(host)) if import == world.host => {
             types[*host].exports.iter().try_for_each(|(name, item)| {
-                let known = HOST_FUNCTIONS.into_iter().find(|(known, _)| known == name);
+                let known = HOST_FUNCTIONS.into_iter().take(world.sizes.0).find(|(known, _)| known == name);
                 let forbidden = || CodeError::ForbiddenImport(format!("the unknown host function {}", printable(name)));
                 let (name, expected) = known.ok_or_else(forbidden)?;
                 check_function(types, name, &item.ty, expected)

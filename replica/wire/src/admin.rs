@@ -357,6 +357,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             connections: None,
             corruption: None,
             timer_failure: None,
+            outbox: Default::default(),
             divergence: status.divergence.map(v1::Divergence::from),
         }
     }

@@ -1,5 +1,7 @@
 //! A replica's status together with the machine-readable reason why it is not ready.
 
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::outbox::OutboxStatus;
 use lockstep_types::{LogTime, MachineStatus, NotReadyCode};
 
 use crate::admin::ReplicaStatus;
@@ -33,6 +35,8 @@ pub struct StatusReport {
     pub corruption: Option<Corruption>,
     /// The most recent failure of a timer handler, if one has failed since the replica started.
     pub timer_failure: Option<TimerFailure>,
+    /// The destinations, backlogs and backfills of a user's machine, if it has any.
+    pub outbox: Option<OutboxStatus>,
     /// Set if the replica was started for the Byzantine fault model.
     pub byzantine: Option<v1::ByzantineStatus>,
     /// Set if the replica has certificates.
@@ -56,6 +60,7 @@ impl StatusReport {
             connections: None,
             corruption: None,
             timer_failure: None,
+            outbox: None,
             byzantine: None,
             tls: None,
             restore: None,
@@ -76,6 +81,7 @@ impl From<StatusReport> for v1::StatusResponse {
             connections: report.connections.map(Into::into),
             corruption: report.corruption.map(Into::into),
             timer_failure: report.timer_failure.map(Into::into),
+            outbox: report.outbox.map(|outbox| Writer::encode(|out| outbox.write(out))).unwrap_or_default(),
             byzantine: report.byzantine,
             tls: report.tls,
             restore: report.restore,
@@ -95,6 +101,7 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
         let connections = response.connections.take().map(Into::into);
         let corruption = response.corruption.take().map(Into::into);
         let timer_failure = response.timer_failure.take().map(Into::into);
+        let outbox = OutboxStatus::read(&mut Reader::new(std::mem::take(&mut response.outbox))).ok();
         let machine = response.machine.take().map(MachineStatus::try_from).transpose()?;
         let usage = response.usage.take().map(Usage::from);
         Ok(StatusReport {
@@ -110,6 +117,7 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
             connections,
             corruption,
             timer_failure,
+            outbox,
         })
     }
 }

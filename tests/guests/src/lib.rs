@@ -65,6 +65,27 @@ pub fn global_counter() -> Vec<u8> {
     component(&probe_text(0, "", true))
 }
 
+/// Returns a probe for version 0.2.0 of the world, which has these further requests:
+///
+/// | Request | Effect | Reply |
+/// |---|---|---|
+/// | `caller` | | `NAME ROLE` |
+/// | `send DESTINATION PATH KEY BODY` | Posts the body with this order key; `-` is an empty path or key | The id |
+/// | `header NAME VALUE DESTINATION PATH KEY BODY` | The same, with a header | The id |
+/// | `backfill NAME PREFIX` | Starts a backfill | `ok` |
+///
+/// An answer increments the counter, and emits `ID STATUS BODY` or `ID 0 FAILURE` under the topic `answer`. A backfill
+/// appends a space and its name to each value, and at its end emits its name under the topic `backfill`. Both fail
+/// while the key `broken` exists. The description has one call, `add`, which the probe does not serve.
+pub fn application() -> Vec<u8> {
+    let (memory, verb) = ("(memory (export", "(if `echo`");
+    let text = PROBE
+        .replace("@0.1.0", "@0.2.0")
+        .replace(memory, &[include_str!("application.wat"), memory].concat())
+        .replace(verb, &["(if (call $application (local.get $verb)) (then (return (i32.const 0))))", verb].concat());
+    component_of_world(include_str!("../../../sdk/wit/machine.wit"), &fill_in(&text, 0, "", false))
+}
+
 /// Returns a core module, which is not a component.
 pub fn core_module() -> Vec<u8> {
     assemble(&probe_text(0, "", false))
@@ -105,9 +126,13 @@ fn assemble(text: &str) -> Vec<u8> {
     wat::parse_str(text).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Fills in the placeholders of `probe.wat`.
 fn probe_text(variant: u32, migration: &str, counts_in_global: bool) -> String {
-    let text = PROBE
+    fill_in(PROBE, variant, migration, counts_in_global)
+}
+
+/// Fills in the placeholders of `probe.wat`.
+fn fill_in(template: &str, variant: u32, migration: &str, counts_in_global: bool) -> String {
+    let text = template
         .replace("{variant}", &variant.to_string())
         .replace("{migration}", migration)
         .replace("{counts-in-global}", &u8::from(counts_in_global).to_string());

@@ -126,6 +126,13 @@ pub enum Submission {
         /// The lowest admin sequence number to use: the wall clock in microseconds.
         sequence: u64,
     },
+    /// An encoded [control request or inquiry](lockstep_types::control), which is safe to repeat.
+    Control {
+        /// The request.
+        request: Bytes,
+        /// The lowest admin sequence number to use, if the request needs one.
+        sequence: Option<u64>,
+    },
 }
 
 /// A message from a replica. Nothing in it is trusted.
@@ -402,9 +409,12 @@ impl SignedSession {
             }
             Submission::Read(request) => Input::SubmitRead { ticket, body: request.encode(), deadline },
             // The inner session retries a read without a sequence number, which is what an admin request needs.
+            Submission::Control { request, sequence } => {
+                extra.admin_sequence = sequence.map_or(0, |sequence| self.next_admin_sequence(sequence));
+                Input::SubmitRead { ticket, body: request, deadline }
+            }
             Submission::Admin { request, sequence } => {
-                self.admin_sequence = sequence.max(self.admin_sequence.saturating_add(1));
-                extra.admin_sequence = self.admin_sequence;
+                extra.admin_sequence = self.next_admin_sequence(sequence);
                 Input::SubmitRead { ticket, body: request.encode(), deadline }
             }
         };
@@ -426,6 +436,11 @@ impl SignedSession {
         std::mem::take(&mut self.out)
     }
 
+    fn next_admin_sequence(&mut self, lowest: u64) -> u64 {
+        self.admin_sequence = lowest.max(self.admin_sequence.saturating_add(1));
+        self.admin_sequence
+    }
+
     /// Refuses what would not fit into a frame, and what the key may not do.
     fn check(&self, submission: &Submission) -> Result<(), Rejection> {
         let invalid = |reason| Err(Rejection::Invalid { reason });
@@ -433,8 +448,11 @@ impl SignedSession {
             Submission::Write { key: Some(key), .. } if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) => {
                 return invalid(format!("an idempotency key has 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"));
             }
-            Submission::Admin { .. } if !self.is_admin => return Err(not_authorized()),
+            Submission::Admin { .. } | Submission::Control { sequence: Some(_), .. } if !self.is_admin => {
+                return Err(not_authorized());
+            }
             Submission::Write { body, .. } | Submission::Read(Request::Query(body)) => body.len(),
+            Submission::Control { request, .. } => request.len(),
             Submission::Read(request) | Submission::Admin { request, .. } => request.encode().len(),
         };
         match bytes {

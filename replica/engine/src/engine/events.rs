@@ -96,9 +96,9 @@ impl<D: Disk> Engine<D> {
                 (Model::Byzantine(byzantine), mut cx) => byzantine.on_frame(now, token, *frame, deadline, &mut cx),
                 (Model::Crash(_), cx) => cx.outbox.answer_frame(token, Err(FrameRefusal::Unavailable)),
             },
-            Event::Request { token, operation: Operation::Read(_) | Operation::Barrier, .. }
-                if let Some(refusal) = self.read_refusal() =>
-            {
+            Event::Request {
+                token, operation: Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier, ..
+            } if let Some(refusal) = self.read_refusal() => {
                 self.outbox.reply(token, Answer::Refused(refusal));
             }
             Event::Request { token, operation, deadline } => match &mut self.model {
@@ -127,8 +127,9 @@ impl<D: Disk> Engine<D> {
             Event::PeerConnected(peer, supported) => {
                 self.features.on_peer_connected(peer, supported);
                 self.clock.report_now();
-                if let Model::Byzantine(byzantine) = &mut self.model {
-                    byzantine.on_connected(now, peer, supported);
+                match &mut self.model {
+                    Model::Crash(crash) => crash.requests.on_peer_connected(peer, supported),
+                    Model::Byzantine(byzantine) => byzantine.on_connected(now, peer, supported),
                 }
             }
             Event::ExpressOpened(peer) => self.links.open(now, peer),

@@ -59,7 +59,7 @@ pub(crate) struct Execution {
     /// Whether the last task that started has blocks. If tasks take turns, reads then go first.
     reads_next: bool,
     /// The status in the last [`MachineView`] that the host received.
-    published: Option<(MachineStatus, ImportState)>,
+    published: Option<(MachineStatus, ImportState, Option<Height>)>,
     /// Whether the state has changed since it was last compared with `published`.
     is_dirty: bool,
     /// Job results that wait for the running task, in order.
@@ -289,13 +289,17 @@ impl Execution {
         self.reading.iter_mut().for_each(|reading| reading.is_stale = true);
     }
 
-    /// Returns a new view for the host, if the machine's status has changed since the last one.
+    /// Returns a new view for the host, if the machine's status or outbox may have changed since the last one.
     pub fn take_view(&mut self) -> Option<MachineView> {
         let executor = self.executor.as_ref()?;
         if !std::mem::take(&mut self.is_dirty) {
             return None;
         }
-        let status = Some((executor.machine_status(), executor.import_state()));
+        let status = Some((
+            executor.machine_status(),
+            executor.import_state(),
+            executor.has_traffic().then(|| executor.applied()),
+        ));
         (status != self.published).then(|| {
             self.published = status;
             executor.view()

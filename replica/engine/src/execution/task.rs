@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use lockstep_machine::{Applied, Executor, Frozen, QueryState, Store, Unavailable};
 use lockstep_proof::{Body, Replies};
-use lockstep_types::{Block, Digest, LogTime, Outcome, block};
+use lockstep_types::{Block, Caller, Digest, LogTime, Outcome, block};
 
-use crate::client::{Answer, Token};
+use crate::client::{Answer, Operation, Token};
 use crate::divergence::KEPT_WRITE_BYTES;
 
 /// A task ends early once the machine has taken this many steps, because its first result waits for its last.
@@ -14,7 +14,7 @@ const TASK_STEPS: u64 = 20_000_000;
 const REPLY_BYTES: usize = 1 << 20;
 
 /// A read whose read index is applied. It has no query if it is a [barrier](crate::Operation::Barrier).
-pub(crate) type ReadyRead = (Token, Option<Bytes>);
+pub(crate) type ReadyRead = (Token, Operation);
 
 /// Work for the state machine. The host runs it and returns the result in
 /// [`Event::Executed`](crate::Event::Executed).
@@ -133,10 +133,11 @@ fn answer(
     while bytes <= REPLY_BYTES && reader.steps() < TASK_STEPS {
         if reads.len() > 1 && answers.len().is_multiple_of(Store::PREFETCH_BATCH) {
             let upcoming = reads.as_slice().iter().take(Store::PREFETCH_BATCH);
-            reader.prefetch(&upcoming.filter_map(|(_, query)| query.as_deref()).collect::<Vec<_>>());
+            reader.prefetch(&upcoming.filter_map(|(_, read)| read.query()).collect::<Vec<_>>());
         }
-        let Some((token, query)) = reads.next() else { break };
-        let answer = match query.map_or(Ok(Bytes::new()), |query| reader.query(&query)) {
+        let Some((token, read)) = reads.next() else { break };
+        reader.set_caller(if let Operation::ReadAs(read) = &read { &read.0 } else { &Caller::ANONYMOUS });
+        let answer = match read.query().map_or(Ok(Bytes::new()), |query| reader.query(query)) {
             Ok(reply) => {
                 bytes += reply.len();
                 Answer::Read(reply)

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use lockstep_types::command::{COMMAND_BYTES_MAX, is_leader_only, required_level};
+use lockstep_types::caller::without_caller;
+use lockstep_types::command::{COMMAND_BYTES_MAX, is_leader_only, wanted_level};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
 use lockstep_types::{BlockRef, FailureCode, FeatureLevel, Height, Invalid, Outcome, Slot, View, block, planted};
 
@@ -89,7 +90,11 @@ impl Commands {
 
     /// Iterates over the feature levels that the commands for the next block need.
     pub fn required_levels(&self) -> impl Iterator<Item = FeatureLevel> {
-        self.queue.iter().take(BLOCK_COMMANDS_MAX).map(|(_, command)| required_level(command))
+        self.queue.iter().take(BLOCK_COMMANDS_MAX).map(|(_, command)| wanted_level(command))
+    }
+
+    pub fn has_callers(&self) -> bool {
+        self.queue.iter().any(|(_, command)| without_caller(command).len() < command.len())
     }
 
     pub fn next_block_bytes(&self) -> usize {
@@ -115,8 +120,13 @@ impl Commands {
     }
 
     /// Returns the body of a block with the leader's own `commands` and, if it `takes_queued`, as many queued commands as
-    /// fit.
-    pub fn next_proposal(&mut self, mut commands: Vec<Bytes>, takes_queued: bool) -> (Bytes, Proposal) {
+    /// fit. They lose their callers unless it `keeps_callers`.
+    pub fn next_proposal(
+        &mut self,
+        mut commands: Vec<Bytes>,
+        takes_queued: bool,
+        keeps_callers: bool,
+    ) -> (Bytes, Proposal) {
         let (mut submitters, own) = (vec![Submitter::Internal; commands.len()], commands.len());
         let mut size = PREFIX_BYTES + commands.iter().map(|command| PREFIX_BYTES + command.len()).sum::<usize>();
         while takes_queued && let Some((_, command)) = self.queue.front() {
@@ -126,7 +136,7 @@ impl Commands {
             }
             let (submitter, command) = self.queue.pop_front().expect("the queue is not empty");
             self.queue_bytes -= command.len();
-            commands.push(command);
+            commands.push(if keeps_callers { command } else { command.slice_ref(without_caller(&command)) });
             submitters.push(submitter);
         }
         (block::encode_body(&commands), Proposal(submitters))

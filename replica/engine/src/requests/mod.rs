@@ -20,10 +20,11 @@ mod commands;
 mod pending;
 mod reads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lockstep_consensus::{Moment, ReadId, ReadOutcome};
+use lockstep_types::caller::without_caller;
 use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot};
 
 use crate::client::{Answer, Operation, Refusal, Token};
@@ -58,6 +59,8 @@ pub(crate) struct Requests {
     /// The time of each peer's last message.
     heard_at: BTreeMap<Slot, Moment>,
     timing: RequestTiming,
+    /// The peers whose release cannot read a command with a caller.
+    older_peers: BTreeSet<Slot>,
 }
 
 impl Requests {
@@ -70,6 +73,7 @@ impl Requests {
             leader_since: Moment::default(),
             scan_at: Moment::default(),
             heard_at: BTreeMap::new(),
+            older_peers: BTreeSet::new(),
             timing: RequestTiming { election: election_timeout, ..RequestTiming::default() },
         }
     }
@@ -84,6 +88,14 @@ impl Requests {
 
     pub fn deadline(&self) -> Moment {
         if self.pending.is_empty() { NEVER } else { self.scan_at.min(self.reads.deadline()) }
+    }
+
+    pub fn on_peer_connected(&mut self, peer: Slot, supported: FeatureLevel) {
+        _ = if supported < FeatureLevel::CLOCKS {
+            self.older_peers.insert(peer)
+        } else {
+            self.older_peers.remove(&peer)
+        };
     }
 
     /// Notes that a peer has sent a message.
@@ -151,13 +163,14 @@ impl Requests {
         let forward_to = (!is_leader).then_some(leader);
         match self.pending.start_attempt(now, token, forward_to) {
             Some(Operation::Command(command)) => {
-                let command = command.clone();
+                let is_for_older = !is_leader && self.older_peers.contains(&leader);
+                let command = if is_for_older { command.slice_ref(without_caller(command)) } else { command.clone() };
                 match forward_to {
                     Some(to) => out.send(to, PeerMessage::Forward { id: self.pending.wire_id(token), command }),
                     None => self.commands.enqueue(Submitter::Client(token), command),
                 }
             }
-            Some(Operation::Read(_) | Operation::Barrier) => {
+            Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier) => {
                 self.reads.add(token);
                 if !is_leader {
                     self.reads.request_index(now, leader, out);
@@ -212,14 +225,19 @@ impl Requests {
         self.commands.enqueue(Submitter::Internal, Command::Snapshot.encode());
     }
 
-    /// Returns the highest feature level that a queued command needs and that the members have in `common`, or
-    /// `current` if that is higher.
-    pub fn level_to_raise(&self, current: FeatureLevel, common: impl FnOnce() -> FeatureLevel) -> FeatureLevel {
-        if current == FeatureLevel::LATEST || self.commands.required_levels().all(|level| level <= current) {
+    /// Returns the highest feature level that a queued command needs and that `is_allowed`, or `current` if that is
+    /// higher.
+    pub fn level_to_raise(&self, current: FeatureLevel, is_allowed: impl Fn(FeatureLevel) -> bool) -> FeatureLevel {
+        if current == FeatureLevel::LATEST {
             return current;
         }
-        let common = common();
-        self.commands.required_levels().filter(|level| *level <= common).fold(current, FeatureLevel::max)
+        let higher = |best, level| if level > best && is_allowed(level) { level } else { best };
+        self.commands.required_levels().fold(current, higher)
+    }
+
+    /// Returns whether a queued command names its caller.
+    pub fn has_queued_callers(&self) -> bool {
+        self.commands.has_callers()
     }
 
     /// Returns the approximate size of the queued commands that fit into the next block.
@@ -234,8 +252,8 @@ impl Requests {
 
     /// Returns the body of a block with the leader's `own` commands and, if it `takes_queued`, as many queued commands as
     /// fit. The caller proposes the body and then calls [`Self::on_proposed`].
-    pub fn next_proposal(&mut self, own: Vec<Bytes>, takes_queued: bool) -> (Bytes, Proposal) {
-        self.commands.next_proposal(own, takes_queued)
+    pub fn next_proposal(&mut self, own: Vec<Bytes>, takes_queued: bool, keeps_callers: bool) -> (Bytes, Proposal) {
+        self.commands.next_proposal(own, takes_queued, keeps_callers)
     }
 
     /// Records the block that a proposal became.
@@ -312,7 +330,10 @@ impl Requests {
     /// Ends reads whose clients have disconnected, as if they had expired.
     pub fn on_abandoned(&mut self, reads: &[Token], out: &mut Outbox) {
         for &token in reads {
-            if matches!(self.pending.operation(token), Some(Operation::Read(_) | Operation::Barrier)) {
+            if matches!(
+                self.pending.operation(token),
+                Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier)
+            ) {
                 self.pending.answer(token, Answer::Refused(Refusal::Deadline { never_proposed: true }), out);
             }
         }

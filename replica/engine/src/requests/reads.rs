@@ -216,11 +216,9 @@ impl Reads {
             && let Some(mut lowest) = self.by_height.first_entry()
         {
             let count = lowest.get().len().min(TASK_READS);
-            reads.extend(lowest.get_mut().drain(..count).filter_map(|token| match pending.operation(token)? {
-                Operation::Read(query) => Some((token, Some(query.clone()))),
-                Operation::Barrier => Some((token, None)),
-                Operation::Command(_) => unreachable!("only reads wait for a height"),
-            }));
+            reads.extend(
+                lowest.get_mut().drain(..count).filter_map(|token| Some((token, pending.operation(token)?.clone()))),
+            );
             if lowest.get().is_empty() {
                 lowest.remove();
             }
@@ -271,6 +269,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::client::Operation;
 
     const EXPIRED: Token = Token(1);
     const WAITING: Token = Token(2);

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use lockstep_bft::{Classifier, FrameClass};
 use lockstep_machine::StateMachine;
 use lockstep_proof::{Frame, Request};
-use lockstep_types::{Command, Digest};
+use lockstep_types::control::Control;
+use lockstep_types::{Caller, Command, Digest, caller};
 
 use super::Refusals;
 
@@ -28,7 +29,8 @@ pub(crate) enum Screened {
 }
 
 pub(crate) fn screen(command: &Bytes, machine: &dyn StateMachine, refusals: Refusals) -> Screened {
-    let refusal = match Command::decode(command.clone()) {
+    let (name, role, anonymous) = caller::split(command);
+    let refusal = match Command::decode(command.slice_ref(anonymous)) {
         Ok(Command::Plain { body } | Command::Execute { body, .. } | Command::Idempotent { body, .. })
             if machine.may_free_space(&body) =>
         {
@@ -45,7 +47,11 @@ pub(crate) fn screen(command: &Bytes, machine: &dyn StateMachine, refusals: Refu
         }
         _ => return Screened::Admit,
     };
-    if refusals == Refusals::Logged { Screened::Replace(refusal.encode()) } else { Screened::Decline }
+    if refusals == Refusals::Logged {
+        Screened::Replace(Caller::new(name, role).wrap(refusal.encode()))
+    } else {
+        Screened::Decline
+    }
 }
 
 /// The counterpart of [`screen`] for signed frames, which a replica can only take or refuse as a whole.
@@ -58,7 +64,9 @@ impl Classifier for FrameScreen {
             Ok(Request::Command(Command::Execute { body, .. }) | Request::Keyed { body, .. }) => {
                 self.0.may_free_space(body)
             }
-            Ok(Request::Command(Command::UploadCode { .. } | Command::Import(_))) | Err(_) => false,
+            Ok(Request::Command(Command::UploadCode { .. } | Command::Import(_))) => false,
+            // An answer removes its message.
+            Err(_) => Control::matches(request),
             Ok(Request::Command(Command::OpenSession { .. }) | Request::ReportCapacity(_)) => true,
             Ok(request) => request.needs_admin(),
         };

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use lockstep_types::command::required_level;
+use lockstep_types::control::Control;
 use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
-use lockstep_types::{Command, Digest, Invalid, Outcome, SessionId};
+use lockstep_types::{Command, Digest, Invalid, Outcome, SessionId, caller};
 
 use super::Executor;
+use super::callers::Callers;
 use super::run::{Activation, Work};
 use crate::sessions::{Position, Verdict};
 
@@ -34,7 +36,15 @@ impl Executor {
         if required_level(command) > self.system.level() {
             return MALFORMED;
         }
-        Command::decode(command).map_or(MALFORMED, |command| self.filter_decoded(at, command, batch))
+        let (name, role, encoded) = caller::split(command);
+        batch.set_caller(name, role);
+        match Command::decode(encoded) {
+            Ok(command) if batch.callers.own_sessions || self.system.has_owners() => {
+                self.filter_owned(at, command, batch)
+            }
+            Ok(command) => self.filter_decoded(at, command, batch),
+            Err(_) => Control::decode(encoded).map_or(MALFORMED, |it| batch.push(Work::Control(Box::new(it)), None)),
+        }
     }
 
     #[inline]
@@ -99,11 +109,17 @@ pub(super) struct Batch<'a> {
     pub first_index: u32,
     pub work: Vec<Work<'a>>,
     pub owners: Vec<Option<(SessionId, u64)>>,
+    pub callers: Callers,
 }
 
 impl<'a> Batch<'a> {
     pub fn new(first_index: u32, capacity: usize) -> Self {
-        Batch { first_index, work: Vec::with_capacity(capacity), owners: Vec::with_capacity(capacity) }
+        Batch {
+            first_index,
+            work: Vec::with_capacity(capacity),
+            owners: Vec::with_capacity(capacity),
+            callers: Callers::default(),
+        }
     }
 
     pub fn push(&mut self, work: Work<'a>, owner: Option<(SessionId, u64)>) -> Verdict {

@@ -21,7 +21,7 @@ use crate::transaction::Transaction;
 type Record = (u8, Bytes, Bytes);
 
 /// Returns where a state stands. `executed` is the number of calls to its machine.
-fn import_state(system: &System, executed: u64) -> ImportState {
+pub(super) fn import_state(system: &System, executed: u64) -> ImportState {
     match system.import() {
         Some(progress) => ImportState::Begun(progress),
         None if executed == 0 && system.is_unused() => ImportState::Possible,

@@ -1,9 +1,12 @@
 //! The executor, which applies committed blocks to the state machine, the store, the sessions and the execution digest.
 
+mod callers;
+mod control;
 mod digest;
 mod filter;
 mod hints;
 mod import;
+mod keyed;
 mod ordered_reads;
 mod reader;
 mod run;
@@ -20,8 +23,8 @@ use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::command::changes_execution;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{
-    BlockHeader, Command, Digest, Failure, FailureCode, FaultModel, FeatureLevel, Genesis, Height, MachineStatus,
-    Outcome, Quota, SessionId, planted,
+    BlockHeader, Caller, Command, Digest, Failure, FailureCode, FaultModel, FeatureLevel, Genesis, Height,
+    MachineStatus, Outcome, Quota, SessionId, planted,
 };
 
 use filter::{Batch, merge_outcomes};
@@ -99,7 +102,7 @@ pub struct Applied {
 /// A timer whose handler failed. No client waits for it, so the replica reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedTimer {
-    /// The name of the timer.
+    /// The name of the timer, or `answer DESTINATION/ID` or `backfill NAME` for those handlers.
     pub name: Bytes,
     /// The reason.
     pub failure: Failure,
@@ -120,7 +123,7 @@ pub struct Stats {
     pub answered_from_table: u64,
     /// The total number of evicted sessions.
     pub evictions: u64,
-    /// The size of the store and the timers, which the quota bounds.
+    /// The size of the store, the timers and the messages, which the quota bounds.
     pub state_bytes: u64,
     /// The size of the remembered idempotency keys and their replies.
     pub key_bytes: u64,
@@ -237,6 +240,7 @@ impl Executor {
 
         // Filter the commands through the session table.
         let mut batch = Batch::new(self.first_index(), commands.len());
+        batch.callers.own_sessions = instances.has_application();
         let verdicts: Vec<Verdict> = (batch.first_index..)
             .zip(commands)
             .map(|(index, command)| {
@@ -256,7 +260,7 @@ impl Executor {
         mut verdicts: Vec<Verdict>,
         commands: &[impl AsRef<[u8]>],
     ) -> Applied {
-        let (results, tally) = self.execute(header, hash, instances, &batch.work);
+        let (results, tally) = self.execute(header, hash, instances, &batch.work, batch.callers.changes);
 
         // Cache the results, then evict. Evicting earlier would change how later commands of this block are filtered.
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
@@ -269,6 +273,10 @@ impl Executor {
             self.sessions.evict(self.quota().table_bytes())
         };
 
+        if self.system.has_owners() {
+            evicted.iter().for_each(|session| self.system.forget_owner(*session));
+            self.system.store.commit();
+        }
         if self.is_byzantine() {
             signed::limit_duplicates(&mut verdicts, &results);
         }
@@ -338,6 +346,7 @@ impl Executor {
         hash: Digest,
         instances: Instances,
         work: &[Work<'_>],
+        callers: Vec<(usize, Caller)>,
     ) -> (Vec<Outcome>, Tally) {
         let block_seed = Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]);
         let context = Context { height: header.height, log_time: header.log_time, block_seed, ..self.context() };
@@ -346,14 +355,16 @@ impl Executor {
             instances,
             machine: &*self.machine,
             machine_name: &self.origin.machine,
+            service: self.origin.service,
             runs_code: self.machine.runs_code(),
+            caller: Caller::ANONYMOUS,
             is_importing: self.system.is_importing(),
             context,
             transaction: Transaction::open(std::mem::take(&mut self.store)),
             system: &mut self.system,
             tally: Tally::default(),
         };
-        let results = run.execute(work);
+        let results = run.execute(work, callers);
         let Run { context, transaction, tally, instances, .. } = run;
         self.note_missed_level(instances.active.as_deref(), &tally);
         self.store = transaction.close();
@@ -417,6 +428,11 @@ impl Executor {
         self.system.view(self.import_state())
     }
 
+    /// Returns whether the view can change with every block, although the machine's status stays the same.
+    pub fn has_traffic(&self) -> bool {
+        self.system.has_traffic()
+    }
+
     /// Returns the nonce with which a live session was opened.
     pub fn session_nonce(&self, session: SessionId) -> Option<[u8; 16]> {
         self.sessions.nonce(session).copied()
@@ -458,7 +474,7 @@ impl Executor {
             executed: self.counters.executed,
             answered_from_table: self.counters.answered_from_table,
             evictions: self.counters.evictions,
-            state_bytes: self.store.bytes() + self.system.timer_bytes(),
+            state_bytes: self.store.bytes() + self.system.counted_bytes(),
             key_bytes: self.system.key_bytes(),
             snapshot_bytes: self.store.encoded_bytes()
                 + self.system.store.encoded_bytes()

@@ -8,8 +8,10 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use lockstep_proof::{Encoding, encode_machine_status};
-use lockstep_types::{Failure, FailureCode, FeatureLevel, Height, Outcome};
+use lockstep_types::control::Inquiry;
+use lockstep_types::{Caller, Failure, FailureCode, FeatureLevel, Height, Outcome};
 
+use super::import::import_state;
 use super::run::{Run, outcome_bytes};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, bounded};
 
@@ -20,6 +22,8 @@ pub(super) enum Read<'a> {
     Events(u64),
     MachineStatus,
     ClientKeys,
+    /// A valid encoding of an [`Inquiry`].
+    Inquiry(&'a [u8]),
 }
 
 impl Read<'_> {
@@ -34,7 +38,7 @@ impl Read<'_> {
 pub(super) struct Reads<'a> {
     used: Cost,
     /// The reads that wait for the end of the block, each with its freshness and the index of its outcome.
-    postponed: Vec<(Height, usize, Read<'a>)>,
+    postponed: Vec<(Height, usize, Read<'a>, Caller)>,
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +66,7 @@ impl Run<'_> {
             if !reads.used.is_half_of_a_block() {
                 return self.serve(read, &mut reads.used);
             }
-            reads.postponed.push((freshness, index, read));
+            reads.postponed.push((freshness, index, read, self.caller.clone()));
         } else if !self.is_full() {
             let mut shared = Cost { steps: self.tally.steps, bytes: self.tally.bytes };
             let outcome = self.serve(read, &mut shared);
@@ -74,13 +78,14 @@ impl Run<'_> {
 
     /// Serves postponed reads, and adds the steps of all reads to those of the block.
     pub(super) fn finish_reads(&mut self, Reads { used, mut postponed }: Reads<'_>, outcomes: &mut [Outcome]) {
-        postponed.retain(|(_, _, read)| !(self.is_importing && read.uses_machine()));
+        postponed.retain(|(_, _, read, _)| !(self.is_importing && read.uses_machine()));
         postponed.sort_by_key(|(freshness, ..)| Reverse(*freshness));
         let mut cost = Cost::default();
-        for (_, index, read) in postponed {
+        for (_, index, read, caller) in postponed {
             if cost.is_half_of_a_block() {
                 break;
             }
+            self.set_caller(caller);
             outcomes[index] = self.serve(read, &mut cost);
         }
         self.tally.steps = self.tally.steps.saturating_add(used.steps).saturating_add(cost.steps);
@@ -90,12 +95,20 @@ impl Run<'_> {
         let result = match read {
             Read::Query(request) => self.query(request, cost),
             Read::Events(after) => Ok(self.system.event_page(after).encode()),
+            Read::Inquiry(request) => self.inquire(&Inquiry::decode(request).expect("the filter has decoded it")),
             Read::MachineStatus => Ok(encode_machine_status(&self.system.status())),
             Read::ClientKeys => Ok(self.system.client_keys().flat_map(|key| key.0).collect()),
         };
         let outcome = bounded(result).into();
         cost.bytes += outcome_bytes(&outcome);
         outcome
+    }
+
+    fn inquire(&self, inquiry: &Inquiry) -> Result<Bytes, Failure> {
+        if self.system.authority(&self.caller) < inquiry.authority() {
+            return Err(FailureCode::NotAuthorized.into());
+        }
+        self.system.view(import_state(self.system, self.context.sequence)).inquire(inquiry)
     }
 
     fn query(&mut self, request: &[u8], cost: &mut Cost) -> Result<Bytes, Failure> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_types::{Failure, FailureCode, LogTime};
+use lockstep_types::{Caller, Failure, FailureCode, LogTime};
 
 use super::{Executor, bounded};
 use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
@@ -77,6 +77,13 @@ impl StateReader {
     pub fn at(mut self, time: LogTime) -> Self {
         self.context.log_time = self.context.log_time.max(time);
         self
+    }
+
+    /// Names the caller of the queries that follow. It is anonymous at first.
+    pub fn set_caller(&mut self, caller: &Caller) {
+        if let Ok(instance) = &mut self.instance {
+            instance.set_caller(caller);
+        }
     }
 
     /// Serves a query.

@@ -3,8 +3,10 @@
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
+use lockstep_types::control::Control;
 use lockstep_types::{
-    Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Height, ImportStep, Outcome, planted,
+    Caller, Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Height, ImportStep, Outcome,
+    ServiceId, planted,
 };
 use smallvec::SmallVec;
 
@@ -12,7 +14,7 @@ use super::ordered_reads::{Read, Reads};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
 use crate::machine::{Context, Instance, StateMachine};
 use crate::store::Store;
-use crate::system::{Recall, System};
+use crate::system::System;
 use crate::transaction::Transaction;
 
 /// The size by which a migration may take the state above its quota. Code that can delete data must be deployable on a
@@ -43,6 +45,7 @@ pub(super) enum Work<'a> {
     SetQuota(Option<NonZeroU64>),
     SetCapacity(Box<Capacity>),
     Import(Box<ImportStep<&'a [u8]>>),
+    Control(Box<Control>),
     /// A request that the leader has refused for lack of disk space.
     Refused,
     /// The same for a request with an idempotency key.
@@ -67,6 +70,7 @@ impl<'a> Work<'a> {
         match self {
             Work::SetQuota(_) | Work::SetCapacity(_) => false,
             Work::Read(read, _) => read.uses_machine(),
+            Work::Control(control) => !matches!(**control, Control::Declare(_)),
             _ => true,
         }
     }
@@ -89,17 +93,27 @@ pub(super) struct Instances {
     pub incoming: Vec<(Activation, Box<dyn Instance>)>,
 }
 
+impl Instances {
+    /// Returns whether the block may call an [application](Instance::is_application).
+    pub fn has_application(&self) -> bool {
+        self.active.iter().chain(self.incoming.iter().map(|(_, instance)| instance)).any(|it| it.is_application())
+    }
+}
+
 /// The execution of one block.
 pub(super) struct Run<'a> {
     pub instances: Instances,
     pub machine: &'a dyn StateMachine,
     pub machine_name: &'a str,
+    pub service: ServiceId,
     pub runs_code: bool,
     /// Whether an import was running at any point of this block. The block has no instance of the imported code, so
     /// calls resume only in the next one.
     pub is_importing: bool,
     /// The context of the previous call.
     pub context: Context,
+    /// The caller of the current work.
+    pub caller: Caller,
     pub transaction: Transaction,
     pub system: &'a mut System,
     pub tally: Tally,
@@ -118,9 +132,21 @@ pub(super) struct Tally {
 }
 
 impl Run<'_> {
-    /// Executes the work in order and returns one outcome for each item.
-    pub fn execute(&mut self, work: &[Work<'_>]) -> Vec<Outcome> {
+    /// Executes the work in order and returns one outcome for each item. `callers` has the index at which each
+    /// caller's work starts.
+    pub fn execute(&mut self, work: &[Work<'_>], callers: Vec<(usize, Caller)>) -> Vec<Outcome> {
         let (mut outcomes, mut reads) = (Vec::with_capacity(work.len()), Reads::default());
+        self.share_outbox();
+        for (start, caller) in callers {
+            self.execute_for_caller(&work[outcomes.len()..start], &mut outcomes, &mut reads);
+            self.set_caller(caller);
+        }
+        self.execute_for_caller(&work[outcomes.len()..], &mut outcomes, &mut reads);
+        self.finish_reads(reads, &mut outcomes);
+        outcomes
+    }
+
+    fn execute_for_caller<'w>(&mut self, work: &[Work<'w>], outcomes: &mut Vec<Outcome>, reads: &mut Reads<'w>) {
         for work in work.chunks(Store::PREFETCH_BATCH) {
             if let Some(instance) = &self.instances.active {
                 let requests: SmallVec<[_; Store::PREFETCH_BATCH]> = work.iter().filter_map(Work::request).collect();
@@ -143,46 +169,32 @@ impl Run<'_> {
                     done(Ok(()))
                 }
                 Work::Tick { elapsed } => self.tick(*elapsed),
-                Work::Read(read, freshness) => self.read(**read, *freshness, index, &mut reads),
-                Work::Upload { .. } | Work::Activate(_) if !self.runs_code => {
+                Work::Read(read, freshness) => self.read(**read, *freshness, index, reads),
+                Work::Upload { .. } | Work::Activate(_) | Work::Control(_) if !self.runs_code => {
                     done(Err(FailureCode::Unsupported.into()))
                 }
                 Work::Upload { upload, offset, bytes } => done(self.system.upload(**upload, *offset, bytes)),
                 Work::Activate(activation) => done(self.activate(**activation)),
+                Work::Control(control) => self.control(control).into(),
             }));
         }
-        self.finish_reads(reads, &mut outcomes);
-        outcomes
     }
 
-    fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
+    pub(super) fn set_caller(&mut self, caller: Caller) {
+        if let Some(instance) = &mut self.instances.active {
+            instance.set_caller(&caller);
+        }
+        self.caller = caller;
+    }
+
+    pub(super) fn is_application(&self) -> bool {
+        self.instances.active.as_ref().is_some_and(|instance| instance.is_application())
+    }
+
+    pub(super) fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
         self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
             instance.apply(context, request, transaction)
         })
-    }
-
-    /// Executes a request at most once for its key. `request` is `None` if the leader has refused it.
-    fn idempotent_request(&mut self, key: &[u8], digest: Digest, request: Option<&[u8]>) -> Outcome {
-        match self.system.recall(key, digest) {
-            // A recalled reply is hashed and sent like any other, so it counts against the block's budget.
-            Recall::Executed(_) if self.is_full() => Outcome::Failed { failure: FailureCode::Busy.into() },
-            Recall::Executed(outcome) => {
-                self.tally.recalled += 1;
-                self.tally.bytes += outcome_bytes(&outcome);
-                outcome
-            }
-            Recall::Refused(failure) => Outcome::Failed { failure },
-            Recall::New => {
-                let before = self.context.sequence;
-                let outcome = request.map_or(Err(FailureCode::DiskFull.into()), |request| self.request(request)).into();
-                // A request that never reached the machine may be sent again with the same key. A refusal is final,
-                // because the client is told that no copy of its request will be executed.
-                if self.context.sequence != before || request.is_none() {
-                    self.system.remember(key, digest, &outcome);
-                }
-                outcome
-            }
-        }
     }
 
     /// Advances the clock and fires the timers that are due. They may use half of the block's budget, so that they
@@ -196,20 +208,24 @@ impl Run<'_> {
         self.system.expire_keys();
         let mut failed_steps = 0;
         for _ in 0..TIMERS_PER_BLOCK {
-            if self.tally.steps >= BLOCK_STEPS_MAX / 2 || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX / 2 {
+            if self.is_half_full() {
                 break;
             }
             // The size includes the timer, so that a handler on a full service can set it again.
             let size = self.state_bytes();
             let due = self.system.take_due_timer().map(|name| (name, 0));
             let Some((name, failures)) = due.or_else(|| self.system.take_due_retry(before)) else { break };
-            let steps = self.tally.steps;
-            let fired = self.call(Transaction::WRITE_BYTES_MAX, size, |instance, context, transaction| {
-                instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
-            });
+            let (steps, job) = (self.tally.steps, self.system.job(&name));
+            let fired = match job {
+                Some(job) => self.run_job(job).map(|()| Bytes::new()),
+                None => self.call(Transaction::WRITE_BYTES_MAX, size, |instance, context, transaction| {
+                    instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
+                }),
+            };
             if let Err(failure) = fired {
                 // Dropping the timer could leave a lock held forever. An upgrade can fix the handler.
                 self.system.retry_timer(&name, failures);
+                let name = job.map(|job| job.to_string().into_bytes()).unwrap_or(name);
                 self.tally.failed_timers.push(FailedTimer { name: name.into(), failure });
                 failed_steps += self.tally.steps - steps;
                 if self.system.backs_off()
@@ -237,11 +253,12 @@ impl Run<'_> {
         let (Some(prepared), Some(code)) = (prepared, deployment.stored(id)) else {
             return Err(FailureCode::NoCode.into());
         };
-        if self.is_full() {
+        let is_too_new = self.instances.incoming[prepared].1.is_application() && !self.system.runs_applications();
+        if self.is_full() || is_too_new {
             return Err(FailureCode::Busy.into());
         }
-
-        let (_, incoming) = self.instances.incoming.swap_remove(prepared);
+        let (_, mut incoming) = self.instances.incoming.swap_remove(prepared);
+        incoming.set_caller(&self.caller);
         let outgoing = self.instances.active.replace(incoming);
         self.context.version += 1;
         if !is_active {
@@ -258,13 +275,24 @@ impl Run<'_> {
             }
         }
         self.system.activate(code, limits);
+        self.describe();
         Ok(())
+    }
+
+    fn describe(&mut self) {
+        let description = self.instances.active.as_mut().filter(|it| it.is_application()).map(|instance| {
+            let steps = instance.steps();
+            let description = bounded(instance.describe(&self.context, self.transaction.store()));
+            self.tally.steps = self.tally.steps.saturating_add(instance.steps().saturating_sub(steps));
+            description.into()
+        });
+        self.system.set_description(description);
     }
 
     /// Makes one call to the active instance, and commits or rolls back its effects. The call may leave a state of
     /// `allowed_size` whatever the quota is.
     #[inline]
-    fn call(
+    pub(super) fn call(
         &mut self,
         bytes_max: usize,
         allowed_size: u64,
@@ -289,7 +317,7 @@ impl Run<'_> {
         }
         if result.is_ok()
             && !self.transaction.effects().is_empty()
-            && let Err(failure) = self.system.commit(self.transaction.effects())
+            && let Err(failure) = self.commit_effects()
         {
             result = Err(failure);
         }
@@ -301,9 +329,22 @@ impl Run<'_> {
         result
     }
 
+    fn commit_effects(&mut self) -> Result<(), Failure> {
+        self.system.commit(self.transaction.effects())?;
+        for message in self.transaction.messages() {
+            self.system.enqueue(self.service, self.context.log_time, message);
+        }
+        Ok(())
+    }
+
+    /// Returns the size by which the quota lets the state grow.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.system.registers.quota.bytes().map_or(u64::MAX, |quota| quota.saturating_sub(self.state_bytes()))
+    }
+
     #[inline]
     pub(super) fn state_bytes(&self) -> u64 {
-        self.transaction.store().bytes() + self.system.timer_bytes()
+        self.transaction.store().bytes() + self.system.counted_bytes()
     }
 
     /// Checks the size that the state will have if the current call commits.
@@ -311,9 +352,9 @@ impl Run<'_> {
     fn check_quota(&self, allowed_size: u64) -> Result<(), FailureCode> {
         let quota = &self.system.registers.quota;
         let Some(quota_bytes) = quota.bytes() else { return Ok(()) };
-        let size = match &*self.transaction.effects().timers {
-            [] => self.state_bytes(),
-            changes => self.transaction.store().bytes() + self.system.timer_bytes_after(changes),
+        let size = match self.transaction.effects() {
+            effects if effects.timers.is_empty() && effects.messages.is_empty() => self.state_bytes(),
+            effects => self.transaction.store().bytes() + self.system.counted_bytes_after(effects),
         };
         if (size <= allowed_size || self.transaction.is_exempt_from_quota()) && !planted!("shrinking-refused") {
             Ok(())
@@ -324,6 +365,11 @@ impl Run<'_> {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns whether timers and answers must leave the rest of the block's budget to its requests.
+    pub(super) fn is_half_full(&self) -> bool {
+        self.tally.steps >= BLOCK_STEPS_MAX / 2 || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX / 2
     }
 
     /// Returns whether the block has used up its budget, so that no further call may start.

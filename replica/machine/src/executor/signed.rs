@@ -13,10 +13,11 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use lockstep_proof::{AdminPin, Frame, FrameParts, PublicKey, Request};
+use lockstep_types::control::{self, Control, Inquiry};
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{
-    BlockHeader, Capacity, Command, Configuration, Digest, Failure, FailureCode, FeatureLevel, Height, Outcome,
-    ReplicaId, SessionId, planted,
+    BlockHeader, CallerRole, Capacity, Command, Configuration, Digest, Failure, FailureCode, FeatureLevel, Height,
+    Outcome, ReplicaId, SessionId, planted,
 };
 
 use super::filter::{Batch, MALFORMED};
@@ -92,6 +93,10 @@ impl Executor {
         let (mut recalled_bytes, mut retries) = (0, Vec::new());
         for (frame, freshness) in frames.iter().zip(freshness) {
             let authority = self.authorize(admin, frame);
+            if self.machine.runs_code() {
+                let role = if authority.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
+                batch.set_caller(&frame.signature.signer.to_string(), role);
+            }
             for request in &frame.requests {
                 let at = Position { height: header.height, index: batch.first_index + verdicts.len() as u32 };
                 let verdict = match Request::decode(*request) {
@@ -104,6 +109,9 @@ impl Executor {
                         decided(is_member.then_some(()).ok_or(FailureCode::NotAuthorized))
                     }
                     Ok(request) => self.filter_signed(at, request, &authority, freshness, header, &mut batch),
+                    Err(_) if self.system.runs_applications() => {
+                        filter_control(request, &authority, freshness, &mut batch)
+                    }
                     Err(_) => MALFORMED,
                 };
                 match &verdict {
@@ -216,6 +224,24 @@ impl Executor {
             Request::ChangeMembers { .. } => decided(Err(FailureCode::ChangeRefused)),
         }
     }
+}
+
+/// Adds a control request or an inquiry to the batch. Its execution checks the signer's role.
+fn filter_control<'a>(
+    request: &'a [u8],
+    authority: &Authority,
+    seen: Option<Height>,
+    batch: &mut Batch<'a>,
+) -> Verdict {
+    let work = match (Control::decode(request), &authority.admin) {
+        (Ok(control), Err(failure)) if control.authority() == control::Authority::Admin => {
+            return Verdict::Decided(Outcome::Failed { failure: failure.clone() });
+        }
+        (Ok(control), _) => Work::Control(Box::new(control)),
+        _ if Inquiry::decode(request).is_ok() => Work::Read(Box::new(Read::Inquiry(request)), seen.unwrap_or_default()),
+        _ => return MALFORMED,
+    };
+    if authority.client.is_some() { batch.push(work, None) } else { decided(Err(FailureCode::NotAuthorized)) }
 }
 
 /// Returns the last block that the signer of a frame had seen. An impossible height stems from a random nonce.

@@ -6,13 +6,17 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lockstep_types::{CodeId, CodeLimits, CodeUpload, Digest, FailedMigration, Failure, FailureCode, StagedCode};
+use lockstep_types::{
+    CodeId, CodeLimits, CodeUpload, Digest, FailedMigration, Failure, FailureCode, Outcome, StagedCode,
+};
 
+use super::idempotency::is_result;
 use super::{System, key};
 use crate::machine::Code;
 use crate::store::{FrozenStore, Value};
 
 pub(super) const CHUNKS: u8 = b'c';
+pub(super) const DESCRIPTION: u8 = b'g';
 
 /// The bytes of a failed migration's detail that are kept for status reports.
 const FAILURE_DETAIL_BYTES: usize = 1024;
@@ -76,6 +80,15 @@ impl System {
         }
     }
 
+    /// Stores what the active code says about itself, so that a replica can serve it without a call.
+    pub fn set_description(&mut self, description: Option<Outcome>) {
+        match description {
+            Some(description) => self.store.put_unbounded(&[DESCRIPTION], &description.encode()),
+            None if self.store.get(&[DESCRIPTION]).is_some() => _ = self.store.delete(&[DESCRIPTION]),
+            None => {}
+        }
+    }
+
     pub fn record_failed_migration(&mut self, id: CodeId, limits: CodeLimits, Failure { code, detail }: &Failure) {
         let detail = Bytes::copy_from_slice(&detail[..detail.len().min(FAILURE_DETAIL_BYTES)]);
         self.registers.deployment.failed =
@@ -102,6 +115,10 @@ pub(super) fn read(store: &FrozenStore, id: CodeId, limits: CodeLimits) -> Code 
 
 pub(super) fn check(key: &[u8]) -> Result<(), &'static str> {
     if key.len() == size_of::<CodeId>() + size_of::<u32>() { Ok(()) } else { Err("malformed chunk of code") }
+}
+
+pub(super) fn check_description(value: &Bytes) -> Result<(), &'static str> {
+    Outcome::decode(value.clone()).ok().filter(is_result).map(drop).ok_or("malformed description")
 }
 
 fn chunks(store: &FrozenStore, id: CodeId) -> impl Iterator<Item = (&[u8], &Value)> {

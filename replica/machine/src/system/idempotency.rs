@@ -26,7 +26,7 @@ pub const KEY_GROWTH_MAX: u64 = 12;
 /// What the table knows about a request with an idempotency key.
 #[derive(Debug)]
 pub(crate) enum Recall {
-    /// The key is new, and there is space to remember it.
+    /// The key is new.
     New,
     /// The request was executed earlier, with this outcome.
     Executed(Outcome),
@@ -35,22 +35,25 @@ pub(crate) enum Recall {
 }
 
 impl System {
-    /// Looks up a key. If it is new, this makes space for it.
-    pub fn recall(&mut self, name: &[u8], request: Digest) -> Recall {
-        if let Some(Ok((first, outcome))) = self.store.get(&key(BY_KEY, &[name])).map(|value| decode(&value.to_bytes()))
-        {
-            return if first == request || planted!("key-reuse-ignored") {
+    /// Looks up a key. A stored outcome is for this request if it has one of these digests.
+    pub fn recall(&self, name: &[u8], request: [Digest; 2]) -> Recall {
+        match self.store.get(&key(BY_KEY, &[name])).map(|value| decode(&value.to_bytes())) {
+            Some(Ok((first, outcome))) if request.contains(&first) || planted!("key-reuse-ignored") => {
                 Recall::Executed(outcome)
-            } else {
-                Recall::Refused(FailureCode::KeyReused.into())
-            };
+            }
+            Some(Ok(_)) => Recall::Refused(FailureCode::KeyReused.into()),
+            _ => Recall::New,
         }
+    }
+
+    /// Returns whether there is space for a new key, after dropping old ones.
+    pub fn make_space_for_key(&mut self) -> bool {
         while self.totals.key_bytes >= self.key_bytes_max() {
             if !self.forget_oldest_key(self.retention.key_age_min) {
-                return Recall::Refused(FailureCode::Busy.into());
+                return false;
             }
         }
-        Recall::New
+        true
     }
 
     pub fn key_bytes_max(&self) -> u64 {
@@ -117,12 +120,7 @@ impl System {
     }
 
     pub(super) fn restore_key(&mut self, name: &[u8], value: &Bytes) -> Result<(), &'static str> {
-        // A session caches a recalled outcome, so it must be one that a request can have.
-        match decode(value) {
-            Ok((_, Outcome::Replied { reply } | Outcome::Failed { failure: Failure { detail: reply, .. } }))
-                if reply.len() <= REPLY_BYTES_MAX => {}
-            _ => return Err("malformed idempotency key"),
-        }
+        decode(value).ok().filter(|(_, outcome)| is_result(outcome)).ok_or("malformed idempotency key")?;
         self.count_key(name, value);
         Ok(())
     }
@@ -145,7 +143,13 @@ fn key_bytes(name: &[u8], value: &[u8]) -> u64 {
     KEY_OVERHEAD + (2 * name.len() + value.len()) as u64
 }
 
-fn decode(value: &Bytes) -> Result<(Digest, Outcome), DecodeError> {
+/// Returns whether a request can have this outcome. A session caches a recalled outcome, and takes no other.
+pub(super) fn is_result(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Replied { reply } | Outcome::Failed { failure: Failure { detail: reply, .. } }
+        if reply.len() <= REPLY_BYTES_MAX)
+}
+
+pub(super) fn decode(value: &Bytes) -> Result<(Digest, Outcome), DecodeError> {
     let mut reader = Reader::new(value.clone());
     let request = reader.digest("request digest")?;
     Ok((request, Outcome::decode(reader.raw(reader.remaining(), "outcome")?)?))

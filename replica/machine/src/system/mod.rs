@@ -1,4 +1,4 @@
-//! The replicated state that Lockstep keeps for a machine: its code, events, timers and idempotency keys.
+//! The replicated state that Lockstep keeps for a machine: its code, events, timers, messages and stored replies.
 //!
 //! Bulk data lives in a second [`Store`], so it shares the snapshot format, the write set and the constant-time copies
 //! of the machine's own store. The first byte of a key names its table. Numbers in keys are big-endian, so that key
@@ -11,11 +11,22 @@
 //! | `client_keys` | `a`, public key | The key's number |
 //! | `client_keys` | `b` | The last admin sequence number, and the last key number |
 //! | `code` | `c`, code id, offset | A chunk of packed code |
+//! | `code` | `g` | The outcome of the active code's `describe` |
 //! | `events` | `e`, sequence number | Topic and payload |
 //! | `idempotency` | `k`, key | Digest of the request, and its outcome |
 //! | `idempotency` | `l`, number | Clock at the first use, and key |
 //! | `import` | `i` | Source digest, parts done, parts, and whether the import has finished |
 //! | `import` | `i`, field | What a running import keeps between its steps |
+//! | `inbox` | `x`, stream | The time of its last message |
+//! | `inbox` | `x`, stream, lane, caller | Id of the last message, digest of its request, and its outcome |
+//! | `jobs` | `f`, name | Prefix, last key and number of keys of a backfill |
+//! | `outbox` | `d` | Destinations, workers, pause and generation |
+//! | `outbox` | `n` | The last id and the last ticket |
+//! | `outbox` | `o`, destination, 0, id | Message, tag and queue |
+//! | `outbox` | `p`, queue, id | Empty |
+//! | `outbox` | `q`, destination, 0, ticket | Id |
+//! | `outbox` | `s`, destination, 0, id | The ticket or the kept answer, unless the message waits |
+//! | `owners` | `w`, session | Digest of the caller |
 //! | `retries` | `v`, code version, doublings, deadline, name | Empty |
 //! | `timers` | `t`, name | What precedes the name in `u` or `v` |
 //! | `timers` | `u`, deadline, name | Empty |
@@ -29,6 +40,11 @@ mod code;
 mod events;
 mod idempotency;
 mod import;
+mod inbox;
+mod inquiries;
+mod jobs;
+mod outbox;
+mod owners;
 mod registers;
 mod retries;
 mod timers;
@@ -36,12 +52,20 @@ mod timers;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lockstep_types::{Failure, FeatureLevel, ImportProgress, ImportState, MachineEvent, MachineStatus};
+use imbl::OrdMap;
+use lockstep_types::codec::Reader;
+use lockstep_types::outbox::Stream;
+use lockstep_types::{DecodeError, Failure, FeatureLevel, ImportProgress, ImportState, MachineEvent, MachineStatus};
 
 pub use client_keys::CLIENT_KEYS_MAX;
 pub use idempotency::KEY_GROWTH_MAX;
 pub(crate) use idempotency::Recall;
 pub(crate) use import::{ImportField, is_exported};
+pub(crate) use inbox::Arrival;
+pub use jobs::BACKFILLS_MAX;
+pub(crate) use jobs::{Job, Progress};
+pub(crate) use outbox::Record;
+use outbox::{Outbox, message_bytes};
 pub(crate) use registers::Registers;
 pub use retries::{RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, TIMER_RETRY_MS};
 pub use timers::{TICK_MAX, TIMERS_MAX};
@@ -79,6 +103,9 @@ pub(crate) struct System {
     totals: Totals,
     /// A copy of the entry that holds the progress of the import.
     import: Option<ImportProgress>,
+    outbox: Outbox,
+    /// The size of the results that the inbox keeps for each stream.
+    senders: OrdMap<Stream, u64>,
 }
 
 /// Sums over the tables. A snapshot does not store them.
@@ -92,11 +119,23 @@ struct Totals {
     key_bytes: u64,
     timers: u64,
     timer_bytes: u64,
+    /// The size of the outbox and the inbox.
+    message_bytes: u64,
+    backfills: u64,
+    owners: u64,
 }
 
 impl System {
     pub fn new(registers: Registers, retention: Retention) -> Self {
-        System { registers, store: Store::default(), retention, totals: Totals::default(), import: None }
+        System {
+            registers,
+            store: Store::default(),
+            retention,
+            totals: Totals::default(),
+            import: None,
+            outbox: Outbox::default(),
+            senders: OrdMap::new(),
+        }
     }
 
     pub fn level(&self) -> FeatureLevel {
@@ -108,13 +147,34 @@ impl System {
         self.totals.key_bytes
     }
 
-    /// Applies the events and timer changes of a call.
+    /// Returns whether the feature level has callers, the outbox, the inbox and backfills.
+    pub fn runs_applications(&self) -> bool {
+        self.level() >= FeatureLevel::CLOCKS
+    }
+
+    /// Returns the size of the timers, the outbox and the inbox, which count against the quota.
+    #[inline]
+    pub fn counted_bytes(&self) -> u64 {
+        self.totals.timer_bytes + self.totals.message_bytes
+    }
+
+    /// Returns the same size after a call's effects.
+    pub fn counted_bytes_after(&self, effects: &Effects) -> u64 {
+        let sent: u64 = effects.messages.iter().map(|message| message_bytes(&message.request, &message.tag)).sum();
+        self.timer_bytes_after(&effects.timers) + self.totals.message_bytes + sent
+    }
+
+    /// Applies the effects of a call, apart from its messages.
     ///
     /// # Errors
-    /// There would be too many timers. Nothing has changed.
+    /// There would be too many timers or backfills. Nothing has changed.
     pub fn commit(&mut self, effects: &Effects) -> Result<(), Failure> {
         assert!(self.level() >= FeatureLevel::MACHINES, "a machine used events or timers at the base feature level");
+        self.check_backfills(&effects.backfills)?;
         self.change_timers(&effects.timers)?;
+        for (name, prefix) in &effects.backfills {
+            self.continue_backfill(name, &Progress { prefix: prefix.clone().into(), ..Progress::default() });
+        }
         for (topic, payload) in &effects.events {
             self.append_event(topic, payload);
         }
@@ -143,6 +203,14 @@ impl System {
             Some((&timers::BY_NAME, name)) => self.restore_timer(name, value)?,
             Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
             Some((&retries::RETRIES, rest)) if self.backs_off() => retries::check(rest)?,
+            _ if !self.runs_applications() => return Err("unknown system table"),
+            Some((&code::DESCRIPTION, [])) => code::check_description(value)?,
+            Some((&inbox::RESULTS, rest)) => self.restore_result(rest, value)?,
+            Some((&jobs::BACKFILLS, name)) => self.restore_backfill(name, value)?,
+            Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
+            Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {
+                self.restore_outbox(key, value)?;
+            }
             _ => return Err("unknown system table"),
         }
         Ok(())
@@ -164,7 +232,17 @@ impl System {
 
     pub fn view(&self, import: ImportState) -> MachineView {
         let store = if self.is_importing() { FrozenStore::default() } else { self.store.freeze() };
-        MachineView { status: self.status(), import, store }
+        MachineView { status: self.status(), import, store, outbox: self.outbox.clone(), senders: self.senders.clone() }
+    }
+
+    /// Iterates over the entries with a prefix, without the prefix in their keys.
+    fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Value)> {
+        let entries = self.store.range(Bound::Included(prefix), Bound::Unbounded);
+        entries.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value)))
+    }
+
+    fn decoded<T>(&self, key: &[u8], read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>) -> Option<T> {
+        Reader::decode(self.store.get(key)?.to_bytes(), read).ok()
     }
 
     /// Returns the first entry of a table, without the table's byte in the key.
@@ -187,13 +265,15 @@ fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     bytes.split_first_chunk().map(|(number, rest)| (u64::from_be_bytes(*number), rest))
 }
 
-/// The events, code and status of a machine at one height. Any thread can read it while execution continues, and a
-/// clone takes constant time.
+/// The events, messages, code and status of a machine at one height. Any thread can read it while execution continues,
+/// and a clone takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct MachineView {
     status: MachineStatus,
     import: ImportState,
     store: FrozenStore,
+    outbox: Outbox,
+    senders: OrdMap<Stream, u64>,
 }
 
 impl MachineView {

@@ -62,7 +62,7 @@ fn read_deployment(reader: &mut Reader) -> Result<Deployment, DecodeError> {
     (deployment.version <= COUNT_MAX).then_some(deployment).ok_or(DecodeError::OutOfRange { what: "code version" })
 }
 
-fn count(reader: &mut Reader, what: &'static str) -> Result<u64, DecodeError> {
+pub(super) fn count(reader: &mut Reader, what: &'static str) -> Result<u64, DecodeError> {
     match reader.u64(what)? {
         count @ 0..=COUNT_MAX => Ok(count),
         _ => Err(DecodeError::OutOfRange { what }),

@@ -62,14 +62,12 @@ impl System {
         self.totals.timers
     }
 
-    /// Returns the size of the timers as the quota counts it.
-    #[inline]
-    pub fn timer_bytes(&self) -> u64 {
-        self.totals.timer_bytes
+    pub fn has_timer(&self, name: &[u8]) -> bool {
+        self.store.get(&key(BY_NAME, &[name])).is_some()
     }
 
     /// Returns the size that the timers would have after a call's changes.
-    pub fn timer_bytes_after(&self, changes: &[(Vec<u8>, Option<u64>)]) -> u64 {
+    pub(super) fn timer_bytes_after(&self, changes: &[(Vec<u8>, Option<u64>)]) -> u64 {
         last_changes(changes).into_iter().fold(self.totals.timer_bytes, |total, (name, delay)| {
             match (self.store.get(&key(BY_NAME, &[name])), delay) {
                 (None, Some(_)) => total + timer_bytes(name),
@@ -83,8 +81,9 @@ impl System {
     pub(super) fn change_timers(&mut self, changes: &[(Vec<u8>, Option<u64>)]) -> Result<(), Failure> {
         let last = last_changes(changes);
         let set = last.values().flatten().count() as u64;
-        let replaced = last.keys().filter(|name| self.store.get(&key(BY_NAME, &[name])).is_some()).count() as u64;
-        if self.totals.timers + set - replaced > TIMERS_MAX {
+        let replaced = last.keys().filter(|name| self.has_timer(name)).count() as u64;
+        let count = self.totals.timers + set - replaced;
+        if count > TIMERS_MAX && count > TIMERS_MAX + self.job_count() {
             return Err(FailureCode::TooManyTimers.into());
         }
         for (name, delay_ms) in last {

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lockstep_types::{CodeId, CodeLimits, Command, FailureCode, Outcome, Slot};
+use lockstep_types::{CodeId, CodeLimits, Command, FailedMigration, FailureCode, FeatureLevel, Outcome, Slot};
 use lockstep_wire::machine::code_id;
 use lockstep_wire::v1::{self, activate_code_response::State};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::ingress::admin::Admin;
+use crate::ingress::control::LEVEL_TOO_LOW;
 use crate::runtime::peers::{Readiness, ask_to_prepare, prepare_here};
 use crate::runtime::process::Running;
 
@@ -45,6 +46,12 @@ pub(super) async fn activate(
         return Ok(obstacle);
     }
 
+    if view.status().feature_level < FeatureLevel::CLOCKS
+        && running.wasm.as_ref().is_some_and(|machine| machine.is_application(id))
+        && !admin.allow_applications(READ_TIMEOUT).await?
+    {
+        return Ok(response(State::Compiling, LEVEL_TOO_LOW.to_owned()));
+    }
     let command = Command::ActivateCode { id, limits, expected_version: deployment.version };
     let outcome = admin.commit(&command, COMMIT_TIMEOUT).await?;
     // Without a snapshot, every restart would compile the replaced code again to replay the log. A failure only costs
@@ -58,7 +65,7 @@ pub(super) async fn activate(
             FailureCode::NoCode => Ok(not_stored(id)),
             FailureCode::Busy => Ok(response(State::Compiling, "the service is busy; repeat the call".to_owned())),
             FailureCode::Conflict => Err(Status::aborted("other code was activated in the meantime; check the status")),
-            _ => Ok(response(State::MigrationFailed, format!("the migration failed and was rolled back: {failure}"))),
+            _ => Ok(response(State::MigrationFailed, FailedMigration::explain(&failure))),
         },
         outcome => Err(Status::internal(format!("unexpected outcome: {outcome}"))),
     }

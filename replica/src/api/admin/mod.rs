@@ -175,6 +175,7 @@ impl AdminService {
         report.usage = usage;
         report.byzantine = byzantine;
         report.timer_failure = running.core.timer_failure.get();
+        report.outbox = running.core.view().map(|view| view.outbox_status()).filter(|it| *it != Default::default());
         report.machine = running.core.view().map(|view| view.status().clone());
         access.redact_machine(&mut report);
         report

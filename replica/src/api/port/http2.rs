@@ -15,7 +15,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
-use lockstep_tls::Identity;
 use tokio::io::AsyncReadExt;
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until, timeout};
@@ -37,6 +36,7 @@ use crate::ingress::access::Access;
 use crate::ingress::errors::not_executed;
 use crate::net::budget::{Account, Charge, Exhausted, Pool};
 use crate::net::listen::{Caller, Connection, PREFACE_BYTES, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat};
+use crate::net::transport::Certified;
 use crate::net::transport::{Lease, LeaseState, Secured};
 use crate::runtime::process::Stage;
 
@@ -204,7 +204,7 @@ struct Server {
     cork: Arc<Cork>,
     router: Arc<Router>,
     seat: Arc<Seat>,
-    identity: Option<Arc<Identity>>,
+    identity: Option<Arc<Certified>>,
     lease: Option<Lease>,
     read_limit: ReadLimit,
     account: Account,

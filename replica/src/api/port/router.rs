@@ -12,6 +12,7 @@ use lockstep_wire::v1::admin_server::AdminServer;
 use lockstep_wire::v1::backup_server::BackupServer;
 use lockstep_wire::v1::byzantine_server::ByzantineServer;
 use lockstep_wire::v1::client_server::ClientServer;
+use lockstep_wire::v1::control_server::ControlServer;
 use lockstep_wire::v1::key_value_server::KeyValueServer;
 use lockstep_wire::v1::machine_server::MachineServer;
 use tonic::Status;
@@ -27,6 +28,7 @@ use crate::api::backup::{BACKUP_REQUEST_BYTES_MAX, BackupService};
 use crate::api::call_timeout::CallTimeout;
 use crate::api::etcd::{self, EtcdApi};
 use crate::api::grpc::client::ClientService;
+use crate::api::grpc::control::ControlService;
 use crate::api::grpc::key_value::KeyValueService;
 use crate::api::grpc::machine::MachineService;
 use crate::api::health::{self, HealthService};
@@ -50,6 +52,7 @@ const SUBMIT_FIELDS_BYTES: usize = 1 << 10;
 pub(crate) enum Target {
     KeyValue,
     Machine,
+    Control,
     Watch,
     Client,
     Exchange,
@@ -81,6 +84,7 @@ impl Target {
             ("lockstep.v1.KeyValue", _) => Target::KeyValue,
             ("lockstep.v1.Machine", "Watch") => Target::Watch,
             ("lockstep.v1.Machine", _) => Target::Machine,
+            ("lockstep.v1.Control", _) => Target::Control,
             ("lockstep.v1.Client", "Exchange") => Target::Exchange,
             ("lockstep.v1.Client", "Locate") => Target::Locate,
             ("lockstep.v1.Client", _) => Target::Client,
@@ -107,9 +111,13 @@ impl Target {
             | Target::Backup
             | Target::Health
             | Target::Other => true,
-            Target::KeyValue | Target::Machine | Target::Watch | Target::Client | Target::Exchange | Target::Submit => {
-                false
-            }
+            Target::KeyValue
+            | Target::Control
+            | Target::Machine
+            | Target::Watch
+            | Target::Client
+            | Target::Exchange
+            | Target::Submit => false,
             Target::Etcd { is_status, .. } | Target::Http { is_status } => is_status,
         }
     }
@@ -118,7 +126,7 @@ impl Target {
     pub fn overhead(self) -> usize {
         match self {
             Target::KeyValue | Target::Machine | Target::Client | Target::Locate => 6 << 10,
-            Target::Admin | Target::Byzantine | Target::Etcd { .. } => 8 << 10,
+            Target::Control | Target::Admin | Target::Byzantine | Target::Etcd { .. } => 8 << 10,
             Target::Watch | Target::Exchange | Target::Submit | Target::Upload | Target::Http { .. } => 16 << 10,
             Target::Backup | Target::Health => 24 << 10,
             Target::Other => 96 << 10,
@@ -148,6 +156,7 @@ pub(super) struct Router {
     client: ClientServer<ClientService>,
     key_value: KeyValueServer<KeyValueService>,
     machine: MachineServer<MachineService>,
+    control: ControlServer<ControlService>,
     frames: ByzantineService,
     byzantine: ByzantineServer<ByzantineService>,
     admin: AdminServer<AdminService>,
@@ -173,6 +182,7 @@ impl Router {
             client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
             key_value: KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most),
             machine: MachineServer::new(MachineService { backend: backend() }).max_decoding_message_size(most),
+            control: ControlServer::new(ControlService { ingress: ingress() }).max_decoding_message_size(most),
             frames: ByzantineService { ingress: ingress() },
             byzantine: ByzantineServer::new(ByzantineService { ingress: ingress() }),
             admin: AdminServer::new(AdminService { ingress: ingress() }),
@@ -251,6 +261,7 @@ impl Router {
         let answer = match target {
             Target::KeyValue => self.key_value.clone().call(request),
             Target::Machine => self.machine.clone().call(request),
+            Target::Control => self.control.clone().call(request),
             Target::Client | Target::Locate => self.client.clone().call(request),
             Target::Byzantine => self.byzantine.clone().call(request),
             Target::Admin | Target::Upload => self.admin.clone().call(request),

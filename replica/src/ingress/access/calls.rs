@@ -43,6 +43,8 @@ fn row(path: &str) -> Option<Need> {
         // An event can contain any data.
         ("lockstep.v1.Machine", "Watch") | ("v1", "events") => Need::AllKeys(Read),
 
+        // A control request is also checked against the declared workers.
+        ("lockstep.v1.Control", "Execute" | "AwaitOutbox") | ("v1", "openapi.json") => Need::AllKeys(Read),
         // A faulty replica would ignore finer rules, so none are offered.
         ("lockstep.v1.Byzantine", "Submit" | "PrepareCode") => Need::AllKeys(Write),
 

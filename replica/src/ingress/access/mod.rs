@@ -21,8 +21,9 @@ mod status;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_tls::{Grant, Identity, Principal, Role};
-use lockstep_types::Digest;
+use lockstep_engine::Operation;
+use lockstep_tls::{Grant, Principal, Role};
+use lockstep_types::{Caller, Digest};
 use tonic::codegen::http::{Extensions, HeaderName, HeaderValue, Request};
 use tonic::metadata::MetadataMap;
 
@@ -32,6 +33,7 @@ pub(super) use sessions::{Cancellations, Screen, Verdict};
 
 use crate::ingress::Ingress;
 use crate::metrics::DENIED;
+use crate::net::transport::Certified;
 use calls::Need;
 
 /// The metadata entry that tells the check of the admin token that the caller's certificate has the role admin.
@@ -45,7 +47,7 @@ pub(crate) struct Access(Option<Holder>);
 /// A caller that has presented a certificate.
 #[derive(Clone)]
 struct Holder {
-    identity: Arc<Identity>,
+    certified: Arc<Certified>,
     ingress: Arc<Ingress>,
 }
 
@@ -54,10 +56,10 @@ impl Access {
     pub const UNRESTRICTED: &Access = &Access(None);
 
     /// Records the caller's certificate, or the lack of one, in a request.
-    pub fn attach<B>(ingress: &Arc<Ingress>, identity: Option<&Arc<Identity>>, request: &mut Request<B>) {
+    pub fn attach<B>(ingress: &Arc<Ingress>, identity: Option<&Arc<Certified>>, request: &mut Request<B>) {
         request.headers_mut().remove(&IS_ADMIN);
         let Some(identity) = identity else { return };
-        let holder = Holder { identity: Arc::clone(identity), ingress: Arc::clone(ingress) };
+        let holder = Holder { certified: Arc::clone(identity), ingress: Arc::clone(ingress) };
         if holder.grant().is_some_and(|grant| grant.role() == Role::Admin) {
             request.headers_mut().insert(&IS_ADMIN, HeaderValue::from_static("true"));
         }
@@ -106,6 +108,23 @@ impl Access {
         self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check(need)))
     }
 
+    /// Returns the holder of the certificate, if there is one.
+    pub(super) fn caller(&self) -> Option<&Caller> {
+        self.0.as_ref().map(|holder| &holder.certified.caller)
+    }
+
+    /// Adds the caller to an operation for a user's machine. The built-in ones have no use for it.
+    #[inline]
+    pub(super) fn attribute(&self, operation: Operation) -> Operation {
+        let runs_code = |holder: &&Holder| holder.ingress.process.running().is_some_and(|it| it.wasm.is_some());
+        let Some(Holder { certified, .. }) = self.0.as_ref().filter(runs_code) else { return operation };
+        match operation {
+            Operation::Command(command) => Operation::Command(certified.caller.wrap(command)),
+            Operation::Read(query) => Operation::ReadAs(Box::new((certified.caller.clone(), query))),
+            operation => operation,
+        }
+    }
+
     /// Returns the name under which the service remembers the caller's idempotency key.
     ///
     /// Each set of prefixes has names of its own, so a limited client can neither detect nor occupy the keys of others.
@@ -124,7 +143,7 @@ impl Access {
 
 impl Holder {
     fn grant(&self) -> Option<&Grant> {
-        match &self.identity.principal {
+        match &self.certified.identity.principal {
             Principal::Client(grant) => Some(grant),
             _ => None,
         }
@@ -165,7 +184,7 @@ impl Holder {
     /// Counts and logs a denial.
     fn count(&self, denial: Denial) -> Denial {
         self.ingress.process.metrics.observe_refusal(DENIED);
-        tracing::debug!(certificate = %self.identity, cause = denial.without_key(), "permission denied");
+        tracing::debug!(certificate = %self.certified, cause = denial.without_key(), "permission denied");
         denial
     }
 

@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use lockstep_proof::PublicKey;
-use lockstep_tls::Identity;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::yield_now;
@@ -24,6 +23,7 @@ use tonic::transport::server::Connected;
 pub(crate) use seats::{Seat, Seats};
 
 use crate::error::RunError;
+use crate::net::transport::Certified;
 
 /// The time within which a new connection must send [`PREFACE_BYTES`] bytes.
 pub(crate) const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +100,7 @@ pub(crate) struct Caller {
     /// The key that the caller has proved to the [transport](crate::net::transport).
     pub key: Option<PublicKey>,
     /// The identity in the caller's certificate. `None` if the caller presented none, as in plaintext.
-    pub identity: Option<Arc<Identity>>,
+    pub identity: Option<Arc<Certified>>,
 }
 
 /// The bytes that a connection may still read. Its last read may exceed them. At zero, reads are pending without

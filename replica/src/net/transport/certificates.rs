@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use lockstep_tls::{CertificateInfo, Certificates, HANDSHAKE_BYTE, Material, Port};
+use lockstep_tls::{Certificates, HANDSHAKE_BYTE, Material, Port};
 use lockstep_wire::{Warning, v1};
 use rustls::CertificateError;
 use tokio::io::{AsyncWriteExt, BufReader};
@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use super::Certified;
 use super::lease::{Holder, Leases};
 use super::stream::{Proof, Secured};
 use super::{HANDSHAKE_TIMEOUT, READ_BUFFER_BYTES, expiry, refuse, reload};
@@ -165,7 +166,7 @@ impl Tls {
     ) -> io::Result<Secured<S>> {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let leaf = chain.first().ok_or_else(|| io::Error::other("the other end presented no certificate"))?;
-        let identity = CertificateInfo::from_der(leaf).and_then(|info| info.identity()).map_err(io::Error::other)?;
+        let identity = Certified::from_der(leaf).map_err(io::Error::other)?;
         let proof = Proof::Certificate(Arc::new(identity), self.leases.grant(holder, chain, material));
         Ok(Secured::Tls(Box::new(stream), proof))
     }

@@ -15,6 +15,7 @@
 //! | [`stream`] | A connection after its handshake |
 
 mod certificates;
+mod certified;
 mod expiry;
 mod lease;
 mod raw_keys;
@@ -43,6 +44,7 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use certificates::Tls;
+pub(crate) use certified::Certified;
 pub(crate) use lease::{Lease, LeaseState};
 pub(crate) use stream::Secured;
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use lockstep_proof::PublicKey;
-use lockstep_tls::Identity;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::lease::{Lease, LeaseState};
 use crate::net::listen::{Connection, ReadLimit};
+use crate::net::transport::Certified;
 
 /// A connection whose handshake, if it has one, is complete.
 pub(crate) enum Secured<S> {
@@ -22,7 +22,7 @@ pub(crate) enum Secured<S> {
 /// What the other end has proved in a TLS handshake.
 pub(crate) enum Proof {
     Key(PublicKey),
-    Certificate(Arc<Identity>, Lease),
+    Certificate(Arc<Certified>, Lease),
 }
 
 impl<S> Secured<S> {
@@ -35,7 +35,7 @@ impl<S> Secured<S> {
     }
 
     /// Returns the identity in the other end's certificate.
-    pub fn identity(&self) -> Option<&Arc<Identity>> {
+    pub fn identity(&self) -> Option<&Arc<Certified>> {
         match self {
             Secured::Tls(_, Proof::Certificate(identity, _)) => Some(identity),
             _ => None,

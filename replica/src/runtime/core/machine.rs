@@ -67,14 +67,15 @@ impl MachineMonitor {
         )
     }
 
-    /// Replaces the published view. Receivers are woken only for new events, because the other fields can change with
-    /// every block.
+    /// Replaces the published view. Receivers are woken only for new events and messages, because the other fields can
+    /// change with every block.
     pub fn publish(&self, view: MachineView) {
         let status = view.status().clone();
-        let mut replaced = None;
+        let news = |view: &MachineView| (view.status().last_event, view.outbox_revision());
+        let (latest, mut replaced) = (news(&view), None);
         self.views.send_if_modified(|published| {
             replaced = published.replace(view);
-            replaced.as_ref().is_none_or(|replaced| replaced.status().last_event != status.last_event)
+            replaced.as_ref().is_none_or(|replaced| news(replaced) != latest)
         });
         log_changes(replaced.as_ref().map(MachineView::status), &status);
         self.metrics.machine.observe_status(&status);

@@ -253,7 +253,10 @@ pub fn changes_execution(command: &[u8]) -> bool {
 
 /// Returns true if only a leader may create the encoded command.
 pub fn is_leader_only(command: &[u8]) -> bool {
-    matches!(command.first(), Some(&(SET_FEATURE_LEVEL | TICK | SET_CAPACITY | REFUSE_EXECUTE | REFUSE_IDEMPOTENT)))
+    matches!(
+        without_caller(command).first(),
+        Some(&(SET_FEATURE_LEVEL | TICK | SET_CAPACITY | REFUSE_EXECUTE | REFUSE_IDEMPOTENT))
+    )
 }
 
 /// Returns the feature level that a service needs in order to execute the encoded command.

@@ -158,7 +158,7 @@ fn a_trap_is_logged_with_its_cause_and_functions() {
     for (request, expected) in [
         ("trap", "`unreachable` instruction executed; in serve < "),
         ("abort oh no", "panicked or trapped: oh no; in "),
-        ("spin 99999999", "limit of steps for one request; in spin < serve < "),
+        ("spin 99999999", "limit of steps for one call; in spin < serve < "),
     ] {
         service.call(request).unwrap_err();
         let log = service.take_log();

@@ -13,7 +13,7 @@ mod propose;
 mod step;
 
 use lockstep_consensus::{Input, Moment, Reject, Timing};
-use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot};
+use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot, View};
 use lockstep_wal::Disk;
 
 use super::Context;
@@ -37,6 +37,8 @@ pub(crate) struct Crash {
     held: HeldMessages,
     /// The last committed height that this replica has announced as the leader, if it announces commits.
     announced: Option<Height>,
+    /// The view that this replica last led, and the last block of its log that may raise the feature level.
+    last_raise: (View, Height),
 }
 
 impl Crash {
@@ -49,7 +51,7 @@ impl Crash {
     ) -> Self {
         let announced = announces_commits.then_some(consensus.chain().head().height);
         let (ticker, pacer, held) = (Ticker::default(), Pacer::new(window), HeldMessages::default());
-        Crash { consensus, requests, rollback, ticker, pacer, held, announced }
+        Crash { consensus, requests, rollback, ticker, pacer, held, announced, last_raise: Default::default() }
     }
 
     pub fn set_timing(&mut self, consensus: Timing, requests: RequestTiming) {

@@ -27,11 +27,15 @@ impl Crash {
         if !self.consensus.is_leader() {
             return cx.space.on_not_leader();
         }
+        if self.last_raise.0 != self.consensus.view() {
+            self.last_raise = (self.consensus.view(), head);
+        }
         if cx.snapshots.take_due(cx.execution.summary().stats.snapshot_bytes) {
             self.requests.queue_snapshot_command();
         }
         while (self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_news())
             && self.may_propose(cx)
+            && !self.awaits_level(cx)
             && self.pacer.admits(now)
         {
             let plan = self.plan(now, cx);
@@ -43,14 +47,19 @@ impl Crash {
             if !(takes_queued || plan.snapshot || plan.capacity.is_some() || self.is_tick_due(now, cx)) {
                 return;
             }
-            let own = self.leader_commands(now, &plan, cx);
-            let (body, proposal) = self.requests.next_proposal(own, takes_queued);
+            let level = self.next_level(&plan, cx);
+            let own = self.leader_commands(now, &plan, level, cx);
+            let keeps_callers = level >= FeatureLevel::CLOCKS || !cx.snapshots.spec().machine.runs_code();
+            let (body, proposal) = self.requests.next_proposal(own, takes_queued, keeps_callers);
             let body_bytes = body.len();
             let Reading { time: wall, is_confirmed, .. } = cx.clock.read(now);
             let block = self
                 .step(now, Input::Propose { body, wall, is_confirmed }, cx)
                 .proposed
                 .expect("consensus can propose");
+            if level > cx.execution.summary().level {
+                self.last_raise.1 = block.height;
+            }
             self.pacer.on_proposed(now, block.height, body_bytes);
             self.announced = self.announced.map(|announced| announced.max(committed));
             cx.space.on_proposed(now, block.height, body_bytes, &plan);
@@ -92,24 +101,43 @@ impl Crash {
                 || self.consensus.committed().height.above(cx.execution.applied()) < BACKLOG_MAX)
     }
 
-    /// Returns the encoded commands that start the next block: a tick, a new feature level if a command needs it, and
+    /// Returns the feature level that the next block should have.
+    fn next_level(&self, plan: &Plan, cx: &Context<'_, impl Disk>) -> FeatureLevel {
+        let state = cx.execution.summary();
+        let allows = |level| cx.features.allows(level, state.level, &self.consensus);
+        // An import that must fail does not justify its level.
+        let is_useful = |level| level != FeatureLevel::IMPORTS || state.import != ImportState::RuledOut;
+        let mut level = self.requests.level_to_raise(state.level, |level| is_useful(level) && allows(level));
+        // A restored service is new, so it has no earlier release to go back to.
+        if level == FeatureLevel::IMPORTS && state.import == ImportState::Possible && self.requests.has_queued(level) {
+            level = level.max(cx.features.common_level(state.level, &self.consensus));
+        }
+        if plan.capacity.is_some() {
+            level = level.max(FeatureLevel::QUOTAS);
+        }
+        if allows(state.wanted_level) { level.max(state.wanted_level) } else { level }
+    }
+
+    /// Returns whether commands with callers must wait. Below feature level 5 the leader leaves callers out, so it
+    /// must be sure that no block which it has yet to apply raises the level.
+    fn awaits_level(&self, cx: &Context<'_, impl Disk>) -> bool {
+        let state = cx.execution.summary();
+        state.level < FeatureLevel::CLOCKS && state.applied < self.last_raise.1 && self.requests.has_queued_callers()
+    }
+
+    /// Returns the encoded commands that start the next block: a tick, the feature level if it is a new one, and
     /// the commands of the plan.
-    fn leader_commands(&mut self, now: Moment, plan: &Plan, cx: &Context<'_, impl Disk>) -> Vec<Bytes> {
+    fn leader_commands(
+        &mut self,
+        now: Moment,
+        plan: &Plan,
+        level: FeatureLevel,
+        cx: &Context<'_, impl Disk>,
+    ) -> Vec<Bytes> {
         // The interval restarts even if no tick is sent. This replica may not have applied a new level yet, and a later
         // tick must not count time from before a block that already uses the clock.
         let elapsed = self.ticker.take_elapsed(now);
-        let state = cx.execution.summary();
-        // An import that must fail does not justify its level.
-        let highest = if state.import == ImportState::RuledOut { FeatureLevel::QUOTAS } else { FeatureLevel::LATEST };
-        let current = state.level;
-        let common = || cx.features.common_level(current, &self.consensus).min(highest);
-        let needed = self.requests.level_to_raise(current, common);
-        // A restored service is new, so it has no earlier release to go back to.
-        let begins_import = state.import == ImportState::Possible && self.requests.has_queued(FeatureLevel::IMPORTS);
-        let needed = if begins_import && needed == FeatureLevel::IMPORTS { common().max(needed) } else { needed };
-        let level = if plan.capacity.is_some() { needed.max(FeatureLevel::QUOTAS) } else { needed };
-        let wanted = state.wanted_level;
-        let level = if cx.features.allows(wanted, current, &self.consensus) { level.max(wanted) } else { level };
+        let current = cx.execution.summary().level;
         let mut commands = Vec::new();
         let mut add = |command: Command| commands.push(command.encode());
         if current >= FeatureLevel::MACHINES {

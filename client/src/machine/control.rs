@@ -1,0 +1,140 @@
+//! Sends control requests and inquiries in either fault model. All of them are safe to repeat.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use lockstep_session::signed::Submission;
+use lockstep_session::{Outcome, Rejection};
+use lockstep_types::FailureCode;
+use lockstep_types::control::{Authority, Control, Inquiry};
+use lockstep_wire::v1::control_client::ControlClient;
+use lockstep_wire::{limits, v1};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Code, Request, Status};
+
+use super::keyed::{ATTEMPT_TIMEOUT, is_deposed, result_within};
+use super::{MachineError, Retry};
+use crate::client::outcome_of;
+use crate::connection::describe_status;
+use crate::rotation::{Replica, Rotation};
+use crate::signed::admin_sequence;
+use crate::{Client, ClientError, denial};
+
+/// The longest wait for news of the outbox.
+const AWAIT_MAX: Duration = Duration::from_secs(5);
+/// The wait if no replica can give any.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) async fn inquire(client: &Client, token: Option<&str>, inquiry: &Inquiry) -> Result<Bytes, MachineError> {
+    let request = inquiry.encode();
+    Inquiry::decode(&request).map_err(rejected)?;
+    send(client, token, request, false).await
+}
+
+pub(crate) async fn change(client: &Client, token: Option<&str>, control: &Control) -> Result<Bytes, MachineError> {
+    let request = control.encode();
+    Control::decode(&request).map_err(rejected)?;
+    send(client, token, request, control.authority() == Authority::Admin).await.map_err(|error| match error {
+        MachineError::Client(ClientError::Unanswered { waited, tried }) => {
+            MachineError::ChangeUnconfirmed { waited, tried }
+        }
+        error => error,
+    })
+}
+
+async fn send(client: &Client, token: Option<&str>, request: Bytes, is_admin: bool) -> Result<Bytes, MachineError> {
+    let mut retry = Retry::within(client.timeout());
+    loop {
+        let result = match client.signing {
+            Some(_) => send_signed(client, request.clone(), is_admin, &retry).await,
+            None => send_unsigned(client, token, &request, &mut retry).await,
+        };
+        let is_busy = matches!(&result, Err(MachineError::Failed(failure)) if failure.code == FailureCode::Busy);
+        if !is_busy || !retry.pause().await {
+            return result;
+        }
+    }
+}
+
+async fn send_signed(client: &Client, request: Bytes, is_admin: bool, retry: &Retry) -> Result<Bytes, MachineError> {
+    let submission = Submission::Control { request, sequence: is_admin.then(admin_sequence) };
+    let (ticket, reply) = client.submit(submission, retry.deadline.into_std(), false).await?;
+    match reply.outcome {
+        Outcome::Rejected { reason: Rejection::Failed { failure } } => Err(MachineError::Failed(failure)),
+        Outcome::Unknown { .. } => Err(ClientError::Unanswered { waited: client.timeout(), tried: reply.tried }.into()),
+        _ => Ok(outcome_of(ticket, reply, client.timeout())?),
+    }
+}
+
+async fn send_unsigned(
+    client: &Client,
+    token: Option<&str>,
+    body: &Bytes,
+    retry: &mut Retry,
+) -> Result<Bytes, MachineError> {
+    let bearer = token.map(|token| format!("Bearer {token}").parse::<AsciiMetadataValue>()).transpose();
+    let bearer = bearer.map_err(|_| rejected("the admin token has characters that a header cannot hold"))?;
+    let (mut rotation, mut attempt_timeout) = (Rotation::default(), ATTEMPT_TIMEOUT);
+    loop {
+        if let Some(replica) = rotation.next(client.replicas().await.ok_or(ClientError::Closed)?) {
+            let (mut request, mut stub) = (Request::new(v1::MachineRequest { body: body.clone() }), stub(&replica));
+            let timeout = attempt_timeout.min(retry.remaining());
+            request.set_timeout(timeout);
+            if let Some(bearer) = &bearer {
+                request.metadata_mut().insert("authorization", bearer.clone());
+            }
+            let status = tokio::select! {
+                result = result_within(timeout, stub.execute(request)) => match result {
+                    Ok(result) => return result.map_err(MachineError::Failed),
+                    Err(status) => status,
+                },
+                true = is_deposed(client, &replica) => Status::unavailable("another replica leads now"),
+            };
+            match status.code() {
+                Code::DeadlineExceeded | Code::Cancelled => attempt_timeout = attempt_timeout.saturating_mul(2),
+                _ if status.source().is_some() => {}
+                Code::PermissionDenied | Code::Unauthenticated => {
+                    return Err(MachineError::Failed(denial::from_status(&status)));
+                }
+                Code::InvalidArgument | Code::FailedPrecondition => return Err(rejected(status.message())),
+                Code::Unimplemented => return Err(rejected("the replica's release has no outbox; upgrade it")),
+                _ => {}
+            }
+            rotation.failed(&replica, describe_status(&status));
+        }
+        if rotation.is_denied() || !retry.pause().await {
+            let waited = client.timeout().saturating_sub(retry.remaining());
+            return Err(ClientError::Unanswered { waited, tried: rotation.tried() }.into());
+        }
+    }
+}
+
+/// Waits until the outbox has probably passed a revision. It asks all replicas, so that a frozen one delays nothing.
+/// In the Byzantine model it believes only f+1 of them, or a faulty one could make the worker fill the log with reads.
+pub(crate) async fn await_outbox(client: &Client, revision: u64) {
+    let replicas = client.replicas().await.map(|replicas| replicas.connected).unwrap_or_default();
+    let liars = if client.signing.is_some() { replicas.len().saturating_sub(1) / 3 } else { 0 };
+    let mut calls = FuturesUnordered::new();
+    for mut stub in replicas.iter().map(stub) {
+        calls.push(async move { stub.await_outbox(v1::OutboxRevision { revision }).await });
+    }
+    let wait = async {
+        let mut claims = 0;
+        while claims <= liars {
+            let Some(response) = calls.next().await else { return tokio::time::sleep(POLL_INTERVAL).await };
+            claims += usize::from(response.is_ok_and(|response| response.get_ref().revision > revision));
+        }
+    };
+    let _ = tokio::time::timeout(AWAIT_MAX, wait).await;
+}
+
+fn stub(replica: &Replica) -> ControlClient<tonic::transport::Channel> {
+    ControlClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX)
+}
+
+fn rejected(reason: impl ToString) -> MachineError {
+    ClientError::Rejected { reason: reason.to_string() }.into()
+}

@@ -1,0 +1,111 @@
+//! The messages that a user's state machine sends to the outside (`docs/reference/delivery.md`).
+
+use std::fmt;
+use std::sync::Arc;
+
+use lockstep_types::DecodeError;
+use lockstep_types::codec::Reader;
+pub use lockstep_types::control::{BATCH_MAX, Cursor, Page};
+use lockstep_types::control::{Control, Inquiry};
+pub use lockstep_types::outbox::*;
+
+use crate::machine::control;
+use crate::{Client, ClientError, MachineError};
+
+/// The calls of delivery workers and admins, obtained from [`Machine::outbox`](crate::Machine::outbox).
+///
+/// Every call is safe to repeat, and fails with a [`MachineError`]. Any client may read the status. A declared worker
+/// may also fetch and answer, and the other calls need an admin.
+#[derive(Clone)]
+pub struct Outbox {
+    client: Client,
+    token: Option<Arc<str>>,
+}
+
+impl Outbox {
+    pub(crate) fn new(client: Client) -> Self {
+        Outbox { client, token: None }
+    }
+
+    /// Sets the token that a client without a certificate or a signing key needs.
+    #[must_use]
+    pub fn with_admin_token(self, token: &str) -> Self {
+        Outbox { token: Some(token.trim().into()), ..self }
+    }
+
+    /// Returns the destinations, their backlogs, the backfills and the senders.
+    pub async fn status(&self) -> Result<OutboxStatus, MachineError> {
+        self.inquire(Inquiry::Status, OutboxStatus::read).await
+    }
+
+    /// Returns messages to deliver. The cursors are tickets, and the destinations take turns in the page.
+    pub async fn fetch(&self, cursors: Vec<Cursor>) -> Result<Page, MachineError> {
+        self.inquire(Inquiry::Fetch(cursors), Page::read).await
+    }
+
+    /// Returns a destination's messages in any state. The cursor is an id.
+    pub async fn list(&self, cursor: Cursor) -> Result<Page, MachineError> {
+        self.inquire(Inquiry::List(cursor), Page::read).await
+    }
+
+    /// Waits until the outbox has probably passed the [revision](Page::revision) of a page, and five seconds at most.
+    pub async fn changed(&self, revision: u64) {
+        control::await_outbox(&self.client, revision).await;
+    }
+
+    /// Reports up to [`BATCH_MAX`] answers of 1 MiB in total. Returns for each whether it is settled. The others must be
+    /// reported again later.
+    pub async fn answer(&self, answers: Vec<Answer>) -> Result<Vec<bool>, MachineError> {
+        let flags = control::change(&self.client, self.token.as_deref(), &Control::Answer(answers)).await?;
+        Ok(flags.iter().map(|flag| *flag == 1).collect())
+    }
+
+    /// Replaces the destinations and the workers. This raises the service to feature level 5.
+    pub async fn declare(&self, declaration: Declaration) -> Result<(), MachineError> {
+        self.change(Control::Declare(declaration)).await.map(drop)
+    }
+
+    /// Stops or resumes delivery.
+    pub async fn set_paused(&self, is_paused: bool) -> Result<(), MachineError> {
+        self.change(Control::Pause(is_paused)).await.map(drop)
+    }
+
+    /// Gives up a message, and passes that failure to the machine. Returns false if no such message lacks an answer.
+    pub async fn cancel(&self, destination: &str, id: u64) -> Result<bool, MachineError> {
+        self.change(Control::Cancel(destination.to_owned(), id)).await
+    }
+
+    /// Removes a message without telling the machine. Returns false if there is no such message.
+    pub async fn discard(&self, destination: &str, id: u64) -> Result<bool, MachineError> {
+        self.change(Control::Discard(destination.to_owned(), id)).await
+    }
+
+    /// Drops the results that are kept for a service which will send no more. Returns false if there are none.
+    pub async fn forget_sender(&self, stream: Stream) -> Result<bool, MachineError> {
+        self.change(Control::ForgetSender(stream)).await
+    }
+
+    /// Ends a backfill without telling the machine. Returns false if it is not running.
+    pub async fn cancel_backfill(&self, name: &str) -> Result<bool, MachineError> {
+        self.change(Control::CancelBackfill(name.to_owned())).await
+    }
+
+    async fn change(&self, control: Control) -> Result<bool, MachineError> {
+        control::change(&self.client, self.token.as_deref(), &control).await.map(|flag| *flag == [1])
+    }
+
+    async fn inquire<T>(
+        &self,
+        inquiry: Inquiry,
+        read: fn(&mut Reader) -> Result<T, DecodeError>,
+    ) -> Result<T, MachineError> {
+        let reply = control::inquire(&self.client, self.token.as_deref(), &inquiry).await?;
+        Reader::decode(reply, read).map_err(|error| ClientError::Reply { reason: error.to_string() }.into())
+    }
+}
+
+impl fmt::Debug for Outbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Outbox").field("client", &self.client).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,86 @@
+//! Executes the requests that have an idempotency key.
+//!
+//! An application's reply may be meant for one caller, so another caller with the same key gets `key_reused`. Separate
+//! keys for each caller would hide the reply too. But a retry would then execute twice if it came through another
+//! gateway or with a renamed certificate, and a refusal is the lesser harm.
+
+use lockstep_types::{Digest, FailureCode, Outcome};
+
+use super::run::{Run, outcome_bytes};
+use crate::system::{Arrival, Recall};
+use crate::transaction::Transaction;
+
+impl Run<'_> {
+    /// Executes a request at most once for its key. `request` is `None` if the leader has refused it.
+    pub(super) fn idempotent_request(&mut self, key: &[u8], digest: Digest, request: Option<&[u8]>) -> Outcome {
+        // Both forms count, because the code may have changed since the first attempt.
+        let owned = if self.runs_code { with_owner(digest, self.caller.digest()) } else { digest };
+        let arrival = Arrival::of(key, &self.caller).filter(|_| self.system.runs_applications());
+        let recall = match (self.system.recall(key, [digest, owned]), &arrival) {
+            (Recall::New, Some(arrival)) => self.system.recall_arrival(arrival, digest),
+            (recall, _) => recall,
+        };
+        match (recall, arrival) {
+            // A recalled reply is hashed and sent like any other, so it counts against the block's budget.
+            (Recall::Executed(_), _) if self.is_full() => failed(FailureCode::Busy),
+            (Recall::Executed(outcome), _) => {
+                self.tally.recalled += 1;
+                self.tally.bytes += outcome_bytes(&outcome);
+                outcome
+            }
+            (Recall::Refused(failure), _) => Outcome::Failed { failure },
+            (Recall::New, Some(arrival)) => {
+                request.map_or(failed(FailureCode::DiskFull), |request| self.receive(&arrival, digest, request))
+            }
+            (Recall::New, None) => self.first_attempt(key, if self.is_application() { owned } else { digest }, request),
+        }
+    }
+
+    fn first_attempt(&mut self, key: &[u8], digest: Digest, request: Option<&[u8]>) -> Outcome {
+        if !self.system.make_space_for_key() {
+            return failed(FailureCode::Busy);
+        }
+        let before = self.context.sequence;
+        let outcome = request.map_or(Err(FailureCode::DiskFull.into()), |request| self.request(request)).into();
+        // A request that never reached the machine may be sent again with the same key. A refusal is final, because
+        // the client is told that no copy of its request will be executed.
+        if self.context.sequence != before || request.is_none() {
+            self.system.remember(key, digest, &outcome);
+        }
+        outcome
+    }
+
+    /// Executes a message from another service. Its result counts against the quota. A lack of space is not a final
+    /// result, because the sender's worker tries again.
+    fn receive(&mut self, arrival: &Arrival, digest: Digest, request: &[u8]) -> Outcome {
+        use FailureCode::{Busy, DiskFull, NoCode, QuotaExceeded};
+        let room = self.free_bytes().saturating_add(self.system.replaced_bytes(arrival));
+        let (store_bytes, needed) = (self.transaction.store().bytes(), |reply: usize| Arrival::OVERHEAD + reply as u64);
+        let result = self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
+            let reply = instance.apply(context, request, transaction)?;
+            let growth = (transaction.store().bytes() + needed(reply.len())).saturating_sub(store_bytes);
+            if growth <= room { Ok(reply) } else { Err(QuotaExceeded.into()) }
+        });
+        match result {
+            Err(failure) if matches!(failure.code, Busy | NoCode | QuotaExceeded | DiskFull) => {
+                Outcome::Failed { failure }
+            }
+            Err(failure) if needed(failure.detail.len()) > room => failed(QuotaExceeded),
+            result => {
+                let outcome = result.into();
+                self.system.remember_arrival(arrival, digest, &outcome, self.context.log_time);
+                outcome
+            }
+        }
+    }
+}
+
+/// Binds the digest of a request to its caller. A hash of both would also be the digest of a request that anybody can
+/// write.
+fn with_owner(request: Digest, caller: Digest) -> Digest {
+    Digest::from_bytes(std::array::from_fn(|index| request.as_bytes()[index] ^ caller.as_bytes()[index]))
+}
+
+fn failed(code: FailureCode) -> Outcome {
+    Outcome::Failed { failure: code.into() }
+}

@@ -1,0 +1,111 @@
+//! The results of the messages from other Lockstep services, which make their effect exactly once.
+//!
+//! An idempotency key expires, but an outage can last any time. The sender therefore uses a fixed number of
+//! [lanes](DeliveryKey::lane), and this table keeps the last result of each. It needs no clock, and neither a backlog
+//! nor a stuck message makes it grow. Each caller has its own entries, so nobody can advance the lanes of another.
+
+use bytes::Bytes;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::outbox::{DeliveryKey, Stream};
+use lockstep_types::quota::ENTRY_OVERHEAD;
+use lockstep_types::{Caller, Digest, FailureCode, LogTime, Outcome, planted};
+
+use super::idempotency::{decode, is_result};
+use super::{Recall, System, key, split_number};
+
+pub(super) const RESULTS: u8 = b'x';
+
+/// The number of callers whose entries for a lane a lookup examines.
+const CALLERS_SEEN: usize = 16;
+/// The size of an entry's key after the stream: the lane and the caller.
+const LANE_AND_CALLER_BYTES: usize = 1 + size_of::<Digest>();
+
+/// A message that has arrived in a lane.
+pub(crate) struct Arrival {
+    stream: Stream,
+    id: u64,
+    entry: Vec<u8>,
+}
+
+impl Arrival {
+    /// An upper bound for what a result adds to the state, apart from its reply.
+    pub const OVERHEAD: u64 = 2 * ENTRY_OVERHEAD + 64;
+
+    /// Returns `None` for an ordinary idempotency key.
+    pub fn of(idempotency_key: &[u8], caller: &Caller) -> Option<Self> {
+        let DeliveryKey { stream, id, lane, .. } = DeliveryKey::parse(idempotency_key)?;
+        Some(Arrival { stream, id, entry: key(RESULTS, &[stream.as_bytes(), &[lane?], caller.digest().as_bytes()]) })
+    }
+}
+
+impl System {
+    pub fn recall_arrival(&self, arrival: &Arrival, request: Digest) -> Recall {
+        let reused = Recall::Refused(FailureCode::KeyReused.into());
+        match self.store.get(&arrival.entry).and_then(|value| decode_result(&value.to_bytes())) {
+            Some((id, first, outcome)) if (id, first) == (arrival.id, request) => return Recall::Executed(outcome),
+            Some((id, ..)) if id >= arrival.id && !planted!("late-message-executed") => return reused,
+            _ => {}
+        }
+        // The worker may have changed its identity between two attempts.
+        let same_message = [&arrival.id.to_be_bytes()[..], request.as_bytes()].concat();
+        let mut lane = self.under(&arrival.entry[..arrival.entry.len() - size_of::<Digest>()]).take(CALLERS_SEEN);
+        if lane.any(|(_, value)| value.starts_with(&same_message)) { reused } else { Recall::New }
+    }
+
+    /// Returns the size of the result that this arrival's will replace.
+    pub fn replaced_bytes(&self, arrival: &Arrival) -> u64 {
+        self.store.get(&arrival.entry).map_or(0, |value| entry_bytes(value))
+    }
+
+    pub fn remember_arrival(&mut self, arrival: &Arrival, request: Digest, outcome: &Outcome, time: LogTime) {
+        let mut result = Writer::default();
+        outcome.write(result.raw(&arrival.id.to_be_bytes()).raw(request.as_bytes()));
+        let last_arrival = (&key(RESULTS, &[arrival.stream.as_bytes()]), time.as_millis().to_le_bytes().to_vec());
+        for (key, value) in [last_arrival, (&arrival.entry, result.finish())] {
+            self.count_result(
+                arrival.stream,
+                entry_bytes(&value),
+                self.store.get(key).map_or(0, |old| entry_bytes(old)),
+            );
+            self.store.put_unbounded(key, &value);
+        }
+    }
+
+    /// Drops the results of a stream, and returns whether it had any.
+    pub fn forget_sender(&mut self, stream: Stream) -> bool {
+        let Some(bytes) = self.senders.remove(&stream) else { return false };
+        self.totals.message_bytes -= bytes;
+        let prefix = key(RESULTS, &[stream.as_bytes()]);
+        for key in self.under(&prefix).map(|(_, value)| value.key().to_vec()).collect::<Vec<_>>() {
+            self.store.delete(&key);
+        }
+        true
+    }
+
+    pub(super) fn restore_result(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
+        let is_valid = |rest: &[u8]| match rest.len() {
+            0 => Reader::decode(&**value, |reader| reader.log_time("time")).is_ok(),
+            LANE_AND_CALLER_BYTES => decode_result(value).is_some_and(|(_, _, outcome)| is_result(&outcome)),
+            _ => false,
+        };
+        let (stream, _) =
+            key.split_first_chunk().filter(|(_, rest)| is_valid(rest)).ok_or("malformed result of a message")?;
+        self.count_result(Stream::from_bytes(*stream), entry_bytes(value), 0);
+        Ok(())
+    }
+
+    fn count_result(&mut self, stream: Stream, added: u64, removed: u64) {
+        for sum in [self.senders.entry(stream).or_default(), &mut self.totals.message_bytes] {
+            *sum = *sum + added - removed;
+        }
+    }
+}
+
+fn entry_bytes(value: &[u8]) -> u64 {
+    ENTRY_OVERHEAD + value.len() as u64
+}
+
+fn decode_result(value: &Bytes) -> Option<(u64, Digest, Outcome)> {
+    let (id, rest) = split_number(value)?;
+    decode(&value.slice_ref(rest)).ok().map(|(request, outcome)| (id, request, outcome))
+}

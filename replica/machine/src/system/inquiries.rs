@@ -1,0 +1,169 @@
+//! Answers [inquiries](Inquiry) from a view. The Byzantine model orders them through the log, so the replies must be the
+//! same on every replica and in every release.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::control::{Authority, BATCH_MAX, Cursor, Inquiry, Page};
+use lockstep_types::outbox::{Backfill, Backlog, Message, MessageState, OutboxStatus, Sender, Stream};
+use lockstep_types::{Caller, CallerRole, DecodeError, Failure, ImportState, Outcome};
+
+use super::jobs::{BACKFILLS, Job, Progress};
+use super::outbox::{MESSAGES, Outbox, Record, STATES, TICKETS, numbered};
+use super::{MachineView, System, code, inbox, key, retries, split_number, timers};
+use crate::store::Value;
+
+/// The size at which a page is full. The largest message with its answer then still fits into a reply.
+const PAGE_BYTES: u64 = 384 << 10;
+
+impl Outbox {
+    fn authority(&self, caller: &Caller) -> Authority {
+        let mut workers = self.settings.declaration.iter().flat_map(|declaration| &declaration.workers);
+        match caller.role() {
+            CallerRole::Admin => Authority::Admin,
+            CallerRole::Write if workers.any(|worker| !worker.is_empty() && worker == caller.name()) => {
+                Authority::Worker
+            }
+            _ => Authority::Client,
+        }
+    }
+}
+
+impl System {
+    pub fn authority(&self, caller: &Caller) -> Authority {
+        self.outbox.authority(caller)
+    }
+
+    /// Returns whether a block can change the reply to an inquiry without changing the machine's status.
+    pub fn has_traffic(&self) -> bool {
+        self.outbox.settings.generation > 0 || self.totals.message_bytes > 0 || self.totals.backfills > 0
+    }
+}
+
+impl MachineView {
+    /// Returns what a caller may do with the outbox.
+    pub fn authority(&self, caller: &Caller) -> Authority {
+        self.outbox.authority(caller)
+    }
+
+    /// Returns the [revision](Page::revision) of the outbox.
+    pub fn outbox_revision(&self) -> u64 {
+        self.outbox.last_ticket.saturating_add(self.outbox.settings.generation)
+    }
+
+    /// Returns the encoded reply to an inquiry, whoever asks.
+    ///
+    /// # Errors
+    /// The inquiry is for the description, and the machine failed to give one.
+    pub fn inquire(&self, inquiry: &Inquiry) -> Result<Bytes, Failure> {
+        Ok(match inquiry {
+            Inquiry::Description => match self.store.get(&[code::DESCRIPTION]).map(|it| Outcome::decode(it.to_bytes()))
+            {
+                Some(Ok(Outcome::Replied { reply })) => reply,
+                Some(Ok(Outcome::Failed { failure })) => return Err(failure),
+                _ => Bytes::new(),
+            },
+            Inquiry::Status => Writer::encode(|out| self.outbox_status().write(out)),
+            Inquiry::Fetch(cursors) => Writer::encode(|out| self.fetch(cursors).write(out)),
+            Inquiry::List(Cursor { destination, after, limit, .. }) => {
+                let ids = self.entries(MESSAGES, destination, *after).filter_map(|it| it.key().last_chunk().copied());
+                let ids = ids.take(*limit as usize).map(|id| (&**destination, u64::from_be_bytes(id)));
+                Writer::encode(|out| self.page(ids).write(out))
+            }
+        })
+    }
+
+    /// Returns the destinations, their backlogs, the backfills and the senders.
+    pub fn outbox_status(&self) -> OutboxStatus {
+        let (mut status, most) = (OutboxStatus::default(), OutboxStatus::LISTED_MAX);
+        status.declaration = self.outbox.settings.declaration.as_deref().cloned().unwrap_or_default();
+        status.is_paused = self.is_paused();
+        if !self.import.is_running() {
+            let backfills = self.store.range(Bound::Included(&[BACKFILLS]), Bound::Excluded(&[BACKFILLS + 1]));
+            status.backfills = backfills.take(most).filter_map(|(key, _)| self.backfill(key)).collect();
+            status.backlogs =
+                self.outbox.backlogs.iter().take(most).map(|(name, sums)| self.backlog(name, sums)).collect();
+            status.senders =
+                self.senders.iter().take(most).map(|(stream, bytes)| self.sender(*stream, *bytes)).collect();
+        }
+        status
+    }
+
+    /// Returns the messages that a worker may deliver, as [`Inquiry::Fetch`] does.
+    pub fn fetch(&self, cursors: &[Cursor]) -> Page {
+        let declaration = self.outbox.settings.declaration.as_ref().filter(|_| !self.is_paused());
+        let open =
+            cursors.iter().filter(|it| declaration.is_some_and(|all| all.destination(&it.destination).is_some()));
+        let mut turns: VecDeque<_> = open
+            .map(|it| (&*it.destination, self.entries(TICKETS, &it.destination, it.after).take(it.limit as usize)))
+            .collect();
+        self.page(std::iter::from_fn(|| {
+            loop {
+                let (destination, mut tickets) = turns.pop_front()?;
+                if let Some((id, _)) = tickets.next().and_then(|id| split_number(id)) {
+                    turns.push_back((destination, tickets));
+                    return Some((destination, id));
+                }
+            }
+        }))
+    }
+
+    fn page<'a>(&self, ids: impl Iterator<Item = (&'a str, u64)>) -> Page {
+        let (mut page, mut bytes) = (Page::default(), 0);
+        (page.revision, page.generation) = (self.outbox_revision(), self.outbox.settings.generation);
+        page.is_paused = self.is_paused();
+        for (destination, id) in ids {
+            if bytes >= PAGE_BYTES || page.messages.len() == BATCH_MAX {
+                page.is_full = true;
+                break;
+            }
+            let Some(record) = self.decoded(&numbered(MESSAGES, destination, id), Record::read) else { continue };
+            let state = self.decoded(&numbered(STATES, destination, id), MessageState::read);
+            bytes += record.bytes() + if let Some(MessageState::Answered(it)) = &state { it.bytes() as u64 } else { 0 };
+            page.messages.push((record.message, state.unwrap_or(MessageState::Waiting)));
+        }
+        page
+    }
+
+    /// The original of a restored service may be alive, or may have delivered the same messages long ago.
+    fn is_paused(&self) -> bool {
+        let is_restored = matches!(self.import, ImportState::Begun(_)) && self.status.deployment.active.is_some();
+        self.outbox.settings.is_paused || (is_restored && !self.outbox.settings.has_resumed_restore)
+    }
+
+    fn backlog(&self, destination: &str, sums: &Backlog) -> Backlog {
+        let oldest = self.entries(MESSAGES, destination, 0).next();
+        let oldest = oldest.and_then(|it| Message::read(&mut Reader::new(it.to_bytes())).ok());
+        let mut backlog = sums.clone();
+        (backlog.destination, backlog.oldest) =
+            (destination.to_owned(), oldest.map(|it| it.sent_at).unwrap_or_default());
+        backlog
+    }
+
+    fn backfill(&self, entry: &[u8]) -> Option<Backfill> {
+        let (mut backfill, name) = (Backfill::default(), str::from_utf8(&entry[1..]).ok()?);
+        let timer = self.store.get(&key(timers::BY_NAME, &[&Job::Backfill(name).timer()]));
+        backfill.is_failing = timer.is_some_and(|position| position.len() == retries::POSITION_BYTES);
+        (backfill.name, backfill.keys) = (name.to_owned(), self.decoded(entry, Progress::read)?.keys);
+        Some(backfill)
+    }
+
+    fn sender(&self, stream: Stream, bytes: u64) -> Sender {
+        let last = self.decoded(&key(inbox::RESULTS, &[stream.as_bytes()]), |reader| reader.log_time("time"));
+        let mut sender = Sender::default();
+        (sender.stream, sender.bytes, sender.last) = (stream, bytes, last.unwrap_or_default());
+        sender
+    }
+
+    /// Iterates over a destination's entries in a table whose numbers are above `after`.
+    fn entries(&self, table: u8, destination: &str, after: u64) -> impl Iterator<Item = &Value> + use<'_> {
+        let (start, end) = (numbered(table, destination, after), key(table, &[destination.as_bytes(), &[1]]));
+        self.store.range(Bound::Excluded(&start), Bound::Excluded(&end)).map(|(_, value)| value)
+    }
+
+    fn decoded<T>(&self, key: &[u8], read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>) -> Option<T> {
+        Reader::decode(self.store.get(key)?.to_bytes(), read).ok()
+    }
+}

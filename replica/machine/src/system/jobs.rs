@@ -1,0 +1,132 @@
+//! The calls that Lockstep owes a machine: the batches of a backfill, and the answers on which its handler has failed.
+//!
+//! Each job has a timer, so it gets the timers' share of a block, their backoff and their reports of failures.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use bytes::Bytes;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::outbox::is_name;
+use lockstep_types::{DecodeError, Failure};
+
+use super::outbox::{STATES, numbered};
+use super::registers::count;
+use super::{System, key};
+use crate::store::Store;
+use crate::transaction::{CANNOT_BACKFILL, misuse};
+
+pub(super) const BACKFILLS: u8 = b'f';
+
+/// The maximum number of backfills that run at once.
+pub const BACKFILLS_MAX: u64 = 16;
+
+/// The start of the name of a job's timer. The SDKs name timers with text, which never has this first byte.
+const TIMER_PREFIX: &[u8] = b"\xfflockstep ";
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Job<'a> {
+    /// The destination and the id of a message.
+    Answer(&'a str, u64),
+    Backfill(&'a str),
+}
+
+impl Job<'_> {
+    pub fn timer(self) -> Vec<u8> {
+        [TIMER_PREFIX, self.to_string().as_bytes()].concat()
+    }
+}
+
+impl fmt::Display for Job<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Job::Answer(destination, id) => write!(f, "answer {destination}/{id}"),
+            Job::Backfill(name) => write!(f, "backfill {name}"),
+        }
+    }
+}
+
+/// How far a backfill has come.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    pub prefix: Bytes,
+    /// The last key that was converted.
+    pub last: Option<Bytes>,
+    pub keys: u64,
+}
+
+impl Progress {
+    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let key = |reader: &mut Reader| {
+            let key = Some(reader.bytes("key")?).filter(|key| key.len() <= Store::KEY_BYTES_MAX);
+            key.ok_or(DecodeError::OutOfRange { what: "key" })
+        };
+        Ok(Progress { prefix: key(reader)?, last: reader.option(key)?, keys: count(reader, "keys")? })
+    }
+}
+
+impl System {
+    /// Returns the job of a timer, or `None` if the timer is the machine's own.
+    pub fn job<'a>(&self, timer: &'a [u8]) -> Option<Job<'a>> {
+        let (job, entry) = match str::from_utf8(timer.strip_prefix(TIMER_PREFIX)?).ok()?.split_once(' ')? {
+            ("answer", message) => {
+                let (destination, id) = message.split_once('/')?;
+                let id = id.parse().ok()?;
+                (Job::Answer(destination, id), numbered(STATES, destination, id))
+            }
+            ("backfill", name) => (Job::Backfill(name), entry_of(name)),
+            _ => return None,
+        };
+        self.store.get(&entry).map(|_| job)
+    }
+
+    pub(super) fn job_count(&self) -> u64 {
+        self.totals.backfills + self.outbox.backlogs.values().map(|backlog| backlog.unhandled).sum::<u64>()
+    }
+
+    pub fn backfill(&self, name: &str) -> Option<Progress> {
+        self.decoded(&entry_of(name), Progress::read)
+    }
+
+    pub(super) fn check_backfills(&self, started: &[(String, Vec<u8>)]) -> Result<(), Failure> {
+        let new: BTreeSet<_> =
+            started.iter().map(|(name, _)| name).filter(|name| self.backfill(name).is_none()).collect();
+        match new.len() as u64 {
+            0 => Ok(()),
+            _ if !self.runs_applications() => Err(misuse(CANNOT_BACKFILL, "it needs feature level 5")),
+            new if self.totals.backfills + new > BACKFILLS_MAX => {
+                Err(misuse(CANNOT_BACKFILL, "only 16 may run at once"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Saves a backfill's progress, and schedules its next batch.
+    pub fn continue_backfill(&mut self, name: &str, Progress { prefix, last, keys }: &Progress) {
+        self.totals.backfills += u64::from(self.store.get(&entry_of(name)).is_none());
+        let value =
+            Writer::encode(|out| out.bytes(prefix).option(last.as_ref(), |last, out| out.bytes(last)).u64(*keys));
+        self.store.put(&entry_of(name), &value);
+        self.set_timer(&Job::Backfill(name).timer(), 0);
+    }
+
+    /// Removes a backfill, and returns whether it was running.
+    pub fn end_backfill(&mut self, name: &str) -> bool {
+        self.cancel_timer(&Job::Backfill(name).timer());
+        let was_running = self.store.delete(&entry_of(name));
+        self.totals.backfills -= u64::from(was_running);
+        was_running
+    }
+
+    pub(super) fn restore_backfill(&mut self, name: &[u8], value: &Bytes) -> Result<(), &'static str> {
+        if !str::from_utf8(name).is_ok_and(is_name) || Reader::decode(value.clone(), Progress::read).is_err() {
+            return Err("malformed backfill");
+        }
+        self.totals.backfills += 1;
+        Ok(())
+    }
+}
+
+fn entry_of(backfill: &str) -> Vec<u8> {
+    key(BACKFILLS, &[backfill.as_bytes()])
+}

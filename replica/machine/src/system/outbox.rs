@@ -1,0 +1,275 @@
+//! The messages that wait for an answer (`docs/internals/protocol.md#outbox`).
+//!
+//! Messages that must not overtake each other share a *queue*, of which only the first is *ready*. A ready message has a
+//! *ticket*, by which workers page through a destination. The order is thus replicated state: it survives the worker,
+//! and a long queue costs the worker no memory and hides no other message.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::OrdMap;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::outbox::{
+    Answer, Backlog, Declaration, DeliveryKey, HttpRequest, Message, MessageState, Stream, is_name,
+};
+use lockstep_types::{DecodeError, Digest, LogTime, ServiceId, planted};
+
+use super::registers::count;
+use super::{Job, System, key, split_number};
+use crate::transaction::Outgoing;
+
+pub(super) const SETTINGS: u8 = b'd';
+pub(super) const COUNTERS: u8 = b'n';
+pub(super) const MESSAGES: u8 = b'o';
+pub(super) const QUEUES: u8 = b'p';
+pub(super) const TICKETS: u8 = b'q';
+pub(super) const STATES: u8 = b's';
+/// The tables that a restore carries over.
+pub(super) const EXPORTED: [u8; 5] = [COUNTERS, MESSAGES, QUEUES, TICKETS, STATES];
+
+/// The approximate memory that a message's entries need in addition to its content.
+const MESSAGE_OVERHEAD: u64 = 1024;
+
+type Queue = [u8; 16];
+
+/// A copy of the small entries, and sums over the others. A clone takes constant time.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outbox {
+    pub settings: Settings,
+    pub last_id: u64,
+    pub last_ticket: u64,
+    /// The sums for each destination that has messages.
+    pub backlogs: OrdMap<String, Backlog>,
+}
+
+/// What admins have decided. It describes the service, so a restore does not carry it over.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Settings {
+    pub declaration: Option<Arc<Declaration>>,
+    pub is_paused: bool,
+    /// Whether delivery was resumed after the service had been restored.
+    pub has_resumed_restore: bool,
+    /// The number of changes.
+    pub generation: u64,
+}
+
+/// A message, and what only the service knows about it.
+#[derive(Debug)]
+pub(crate) struct Record {
+    pub message: Message,
+    pub tag: Bytes,
+    queue: Option<Queue>,
+}
+
+impl Record {
+    /// Returns the size as the quota counts it.
+    pub fn bytes(&self) -> u64 {
+        message_bytes(&self.message.request, &self.tag)
+    }
+
+    pub fn job(&self) -> Job<'_> {
+        Job::Answer(&self.message.destination, self.message.key.id)
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (message, tag) = (Message::read(reader)?, reader.bytes("tag")?);
+        Ok(Record { message, tag, queue: reader.option(|reader| reader.array("queue"))? })
+    }
+
+    fn key(&self, table: u8) -> Vec<u8> {
+        numbered(table, &self.message.destination, self.message.key.id)
+    }
+
+    /// Returns the prefix of the message's queue, and the message's key in it.
+    fn queue_keys(&self) -> Option<(Vec<u8>, Vec<u8>)> {
+        self.queue.map(|queue| (key(QUEUES, &[&queue]), key(QUEUES, &[&queue, &self.message.key.id.to_be_bytes()])))
+    }
+}
+
+/// Returns the size of a message as the quota counts it.
+pub(super) fn message_bytes(request: &HttpRequest, tag: &[u8]) -> u64 {
+    MESSAGE_OVERHEAD + (request.bytes() + tag.len()) as u64
+}
+
+/// Returns the key of a destination's entry with this id or ticket.
+pub(super) fn numbered(table: u8, destination: &str, number: u64) -> Vec<u8> {
+    key(table, &[destination.as_bytes(), &[0], &number.to_be_bytes()])
+}
+
+impl System {
+    pub fn declaration(&self) -> Option<&Arc<Declaration>> {
+        self.outbox.settings.declaration.as_ref()
+    }
+
+    pub fn last_message(&self) -> u64 {
+        self.outbox.last_id
+    }
+
+    pub fn declare(&mut self, declaration: Declaration) {
+        self.change_settings(Settings { declaration: Some(Arc::new(declaration)), ..self.outbox.settings.clone() });
+    }
+
+    pub fn pause(&mut self, is_paused: bool) {
+        let has_resumed_restore = !is_paused && self.import.is_some();
+        self.change_settings(Settings { is_paused, has_resumed_restore, ..self.outbox.settings.clone() });
+    }
+
+    fn change_settings(&mut self, settings: Settings) {
+        if self.outbox.settings != settings {
+            self.outbox.settings = settings;
+            self.next_generation();
+        }
+    }
+
+    /// Makes the workers fetch their messages again.
+    pub fn next_generation(&mut self) {
+        self.outbox.settings.generation += 1;
+        let Settings { declaration, is_paused, has_resumed_restore, generation } = &self.outbox.settings;
+        let value = Writer::encode(|out| {
+            out.option(declaration.as_deref(), |declaration, out| declaration.write(out));
+            out.u8((*is_paused).into()).u8((*has_resumed_restore).into()).u64(*generation)
+        });
+        self.store.put(&[SETTINGS], &value);
+    }
+
+    /// Adds a message that a transaction has accepted.
+    pub fn enqueue(&mut self, service: ServiceId, time: LogTime, outgoing: &Outgoing) {
+        let Outgoing { destination, request, order_key, tag } = outgoing;
+        self.outbox.last_id += 1;
+        let id = self.outbox.last_id;
+        let queue_of = |kind: u8, name: &[u8]| -> Queue {
+            let digest = Digest::of_parts(&[destination.as_bytes(), &[kind], name]);
+            *digest.as_bytes().first_chunk().expect("a digest has 32 bytes")
+        };
+        let ordered = (!order_key.is_empty() && !planted!("order-key-ignored")).then(|| queue_of(0, order_key));
+        let is_lockstep =
+            self.declaration().and_then(|it| it.destination(destination)).is_some_and(|it| it.is_lockstep);
+        let lane = is_lockstep.then(|| ordered.map_or(id as u8, |queue| queue[0]));
+        let key = DeliveryKey::new(Stream::of(service, destination), id, lane);
+        let record = Record {
+            message: Message::new(destination.clone(), key, time, request.clone()),
+            tag: Bytes::copy_from_slice(tag),
+            queue: lane.map(|lane| queue_of(1, &[lane])).or(ordered),
+        };
+
+        let value =
+            Writer::encode(|out| record.message.write(out).bytes(tag).option(record.queue, |it, out| out.raw(&it)));
+        self.store.put(&record.key(MESSAGES), &value);
+        self.count_backlog(destination, |it| &mut it.messages, 1, record.bytes());
+        let is_first = record.queue_keys().is_none_or(|(queue, place)| {
+            self.store.put(&place, &[]);
+            self.first_in_queue(&queue) == Some(id)
+        });
+        if is_first { self.make_ready(destination, id) } else { self.save_counters() }
+    }
+
+    pub fn message(&self, destination: &str, id: u64) -> Option<(Record, MessageState)> {
+        let record = self.decoded(&numbered(MESSAGES, destination, id), Record::read)?;
+        let state = self.decoded(&record.key(STATES), MessageState::read);
+        Some((record, state.unwrap_or(MessageState::Waiting)))
+    }
+
+    /// Ends the delivery of a message, and keeps its answer for a retry of the handler.
+    pub fn keep_answer(&mut self, record: &Record, answer: &Answer) {
+        self.end_delivery(record);
+        self.store.put(&record.key(STATES), &Writer::encode(|out| MessageState::Answered(answer.clone()).write(out)));
+        self.count_backlog(&answer.destination, |it| &mut it.unhandled, 1, answer.bytes() as u64);
+        self.retry_timer(&record.job().timer(), 0);
+    }
+
+    pub fn remove_message(&mut self, record: &Record) {
+        self.end_delivery(record);
+        self.store.delete(&record.key(MESSAGES));
+        self.count_backlog(&record.message.destination, |it| &mut it.messages, -1, record.bytes());
+    }
+
+    /// Drops the state of a message, and lets the next one in its queue go.
+    fn end_delivery(&mut self, record: &Record) {
+        let destination = &record.message.destination;
+        match self.decoded(&record.key(STATES), MessageState::read) {
+            Some(MessageState::Ready(ticket)) => _ = self.store.delete(&numbered(TICKETS, destination, ticket)),
+            Some(MessageState::Answered(answer)) => {
+                self.count_backlog(destination, |it| &mut it.unhandled, -1, answer.bytes() as u64);
+                self.cancel_timer(&record.job().timer());
+            }
+            _ => {}
+        }
+        self.store.delete(&record.key(STATES));
+        if let Some((queue, place)) = record.queue_keys()
+            && self.store.delete(&place)
+            && let Some(next) = self.first_in_queue(&queue)
+            && self.store.get(&numbered(STATES, destination, next)).is_none()
+            && !planted!("queue-not-released")
+        {
+            self.make_ready(destination, next);
+        }
+    }
+
+    fn first_in_queue(&self, queue: &[u8]) -> Option<u64> {
+        split_number(self.under(queue).next()?.0).map(|(id, _)| id)
+    }
+
+    fn make_ready(&mut self, destination: &str, id: u64) {
+        self.outbox.last_ticket += 1;
+        let ticket = self.outbox.last_ticket;
+        self.store.put(&numbered(TICKETS, destination, ticket), &id.to_be_bytes());
+        self.store
+            .put(&numbered(STATES, destination, id), &Writer::encode(|out| MessageState::Ready(ticket).write(out)));
+        self.save_counters();
+    }
+
+    fn save_counters(&mut self) {
+        self.store.put(&[COUNTERS], &Writer::encode(|out| out.u64(self.outbox.last_id).u64(self.outbox.last_ticket)));
+    }
+
+    /// Adds a message or a kept answer to the sums, or subtracts it if `sign` is -1.
+    fn count_backlog(&mut self, destination: &str, number: fn(&mut Backlog) -> &mut u64, sign: i64, bytes: u64) {
+        let add = |sum: &mut u64, amount: u64| *sum = sum.saturating_add_signed(sign * amount.cast_signed());
+        let backlog = self.outbox.backlogs.entry(destination.to_owned()).or_default();
+        add(number(backlog), 1);
+        add(&mut backlog.bytes, bytes);
+        add(&mut self.totals.message_bytes, bytes);
+        if backlog.bytes == 0 {
+            self.outbox.backlogs.remove(destination);
+        }
+    }
+
+    /// Validates an entry of one of this module's tables, and adds it to the sums.
+    pub(super) fn restore_outbox(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
+        let is_numbered = |rest: &[u8]| {
+            let name = rest.split_last_chunk::<9>().and_then(|(name, _)| str::from_utf8(name).ok());
+            name.is_some_and(is_name)
+        };
+        let is_valid = Reader::decode(value.clone(), |reader| match key {
+            [SETTINGS] => {
+                self.outbox.settings = Settings {
+                    declaration: reader.option(Declaration::read)?.map(Arc::new),
+                    is_paused: reader.flag("pause")?,
+                    has_resumed_restore: reader.flag("resumption")?,
+                    generation: count(reader, "generation")?,
+                };
+                Ok(true)
+            }
+            [COUNTERS] => {
+                (self.outbox.last_id, self.outbox.last_ticket) =
+                    (count(reader, "last id")?, count(reader, "last ticket")?);
+                Ok(true)
+            }
+            [MESSAGES, ..] => Record::read(reader).map(|record| {
+                self.count_backlog(&record.message.destination, |it| &mut it.messages, 1, record.bytes());
+                key == record.key(MESSAGES)
+            }),
+            [STATES, rest @ ..] => MessageState::read(reader).map(|state| match state {
+                MessageState::Answered(answer) => {
+                    self.count_backlog(&answer.destination, |it| &mut it.unhandled, 1, answer.bytes() as u64);
+                    key == numbered(STATES, &answer.destination, answer.key.id)
+                }
+                _ => is_numbered(rest),
+            }),
+            [TICKETS, rest @ ..] => reader.u64("id").map(|_| is_numbered(rest)),
+            [QUEUES, rest @ ..] => Ok(rest.len() == size_of::<(Queue, u64)>()),
+            _ => Ok(false),
+        });
+        if is_valid == Ok(true) { Ok(()) } else { Err("malformed entry of the outbox") }
+    }
+}
