@@ -6,7 +6,21 @@ so all state must be in the store, which `Context` gives access to.
 
 from ._context import Context
 from ._encoding import Data, from_json, to_json
-from ._machine import AsyncHandler, Handler, Machine, Rejection
+from ._machine import AsyncHandler, Backfill, Handler, Machine, Rejection
+from ._messages import Answer, Caller
 from ._routes import dispatch
 
-__all__ = ["AsyncHandler", "Context", "Data", "Handler", "Machine", "Rejection", "dispatch", "from_json", "to_json"]
+__all__ = [
+    "Answer",
+    "AsyncHandler",
+    "Backfill",
+    "Caller",
+    "Context",
+    "Data",
+    "Handler",
+    "Machine",
+    "Rejection",
+    "dispatch",
+    "from_json",
+    "to_json",
+]

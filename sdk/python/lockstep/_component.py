@@ -2,27 +2,28 @@
 
 import gc
 import importlib
-import traceback
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from . import _imports, _stdlib, _work
+from . import _abort, _files, _imports, _stdlib, _work
+from ._abort import HOST
 from ._context import Context
-from ._encoding import printable, to_bytes
-from ._machine import Machine, Rejection
+from ._encoding import to_bytes
+from ._machine import Machine, Rejection, run_backfill
+from ._messages import Answer
+from ._routes import describe
 
-# componentize-py generates these modules during the build.
-_host = importlib.import_module("wit_world.imports.host")
+# componentize-py generates this module during the build.
 _Err = importlib.import_module("componentize_py_types").Err
 
 _stdlib.install()
+_files.install()
 _work.install()
-_module = importlib.import_module("machine")
+_module = _imports.load()
 if not isinstance(getattr(_module, "machine", None), Machine):
     raise TypeError("machine.py must define `machine = lockstep.Machine(...)`")
 _machine: Machine = _module.machine
-_imports.preload(_module)
-_PROJECT = (_module.__file__ or "").removesuffix("machine.py")
+_DESCRIPTION = describe(_machine)
 # The first call of each instance would otherwise pay for this.
 gc.collect()
 gc.freeze()
@@ -50,22 +51,31 @@ class WitWorld:
     def migrate(self, call: _Call) -> None:
         _run(call, _machine.migrate)
 
+    def on_answer(
+        self,
+        call: _Call,
+        id: int,
+        destination: str,
+        tag: bytes,
+        status: int,
+        headers: list[tuple[str, str]],
+        body: bytes,
+        failure: str,
+    ) -> None:
+        answer = Answer(id, destination, tag.decode(errors="replace"), status, headers, body, failure)
+        _run(call, lambda context: _machine.on_answer(context, answer))
+
+    def backfill(self, call: _Call, name: str, entry: tuple[bytes, bytes] | None) -> None:
+        _run(call, lambda context: run_backfill(_machine, context, name, entry))
+
+    def describe(self, _call: _Call) -> bytes:
+        return _DESCRIPTION
+
 
 def _run(call: _Call, handler: Callable[[Context], object], encode: Callable[[Any], bytes] = lambda _: b"") -> bytes:
     try:
-        return encode(_work.complete(Context(_host, call.sequence, call.time_ms, call.seed, call.version), handler))
+        return encode(_work.complete(Context(HOST, call.sequence, call.time_ms, call.seed, call.version), handler))
     except Rejection as rejection:
         raise _Err(rejection.detail) from None
     except BaseException as error:
-        _host.abort(printable(f"{type(error).__name__}: {error}{_location(error)}"))
-        raise
-
-
-def _location(error: BaseException) -> str:
-    """Describes the innermost frame in the machine's own code."""
-    location = ""
-    for frame, line in traceback.walk_tb(error.__traceback__):
-        path = frame.f_code.co_filename
-        if path.startswith(_PROJECT) and not path.startswith(f"{_PROJECT}lockstep/"):
-            location = f" ({path.removeprefix(_PROJECT)}:{line})"
-    return location
+        _abort.after(error)

@@ -1,13 +1,20 @@
 """The information about a call, and its access to the replicated state."""
 
+import builtins
 import math
 import random
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
-from typing import Any, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol, TypeVar, overload
 
+from ._convert import to_type
 from ._encoding import Data, from_stored, printable, to_bytes, to_json, to_message
+from ._messages import Caller, Role
 from ._random import SplitMix
+
+T = TypeVar("T")
+
+Headers = Mapping[str, str] | Iterable[tuple[str, str]]
 
 
 class Host(Protocol):
@@ -20,6 +27,18 @@ class Host(Protocol):
     def emit(self, topic: str, payload: bytes) -> None: ...
     def set_timer(self, name: bytes, delay_ms: int) -> None: ...
     def cancel_timer(self, name: bytes) -> None: ...
+    def caller(self) -> tuple[str, Role]: ...
+    def send(
+        self,
+        destination: str,
+        method: str,
+        path: str,
+        headers: list[tuple[str, str]],
+        body: bytes,
+        order_key: bytes,
+        tag: bytes,
+    ) -> int: ...
+    def start_backfill(self, name: str, prefix: bytes) -> None: ...
     def log(self, text: bytes) -> None: ...
 
 
@@ -36,7 +55,7 @@ class EndedHost:
     def _refuse(self, *_arguments: Any, **_keywords: Any) -> NoReturn:
         raise Ended
 
-    get = put = delete = scan = emit = set_timer = cancel_timer = log = _refuse
+    get = put = delete = scan = emit = set_timer = cancel_timer = caller = send = start_backfill = log = _refuse
 
 
 class Context:
@@ -64,22 +83,33 @@ class Context:
         """Yields numbers that differ for each `sequence`. They are not secret."""
         return SplitMix(self._seed)
 
+    @cached_property
+    def caller(self) -> Caller:
+        """Is the verified sender of the request."""
+        return Caller(*self._host.caller())
+
     def get(self, key: Data) -> bytes | None:
         """Returns the value of a key."""
         return self._host.get(to_bytes(key))
 
-    def get_json(self, key: Data, default: Any = None) -> Any:
-        """Returns the decoded value of a key, or `default` if the key does not exist."""
+    @overload
+    def get_json(self, key: Data, default: None = None, *, type: builtins.type[T]) -> T | None: ...
+    @overload
+    def get_json(self, key: Data, default: T, *, type: builtins.type[T]) -> T: ...
+    @overload
+    def get_json(self, key: Data, default: Any = None, *, type: object = None) -> Any: ...
+    def get_json(self, key: Data, default: Any = None, *, type: object = None) -> Any:
+        """Returns the decoded value of a key, converted to `type`, or `default` if the key does not exist."""
         value = self.get(key)
-        return default if value is None else _decode_stored(key, value)
+        return default if value is None else _decode_stored(key, value, type)
 
     def put(self, key: Data, value: Data) -> None:
         """Sets a key to a value."""
         self._host.put(to_bytes(key), to_bytes(value))
 
-    def put_json(self, key: Data, value: object) -> None:
+    def put_json(self, key: Data, value: object, *, type: object = None) -> None:
         """Sets a key to the JSON form of a value. It accepts the same values as `to_json`."""
-        self.put(key, to_json(value))
+        self.put(key, to_json(value, type=type))
 
     def delete(self, key: Data) -> None:
         """Removes a key, if it exists."""
@@ -105,13 +135,18 @@ class Context:
         stem = to_bytes(prefix).rstrip(b"\xff")
         return self.range(prefix, stem[:-1] + bytes([stem[-1] + 1]) if stem else None)
 
-    def prefix_json(self, prefix: Data) -> Iterator[tuple[str, Any]]:
+    @overload
+    def prefix_json(self, prefix: Data, *, type: builtins.type[T]) -> Iterator[tuple[str, T]]: ...
+    @overload
+    def prefix_json(self, prefix: Data, *, type: object = None) -> Iterator[tuple[str, Any]]: ...
+    def prefix_json(self, prefix: Data, *, type: object = None) -> Iterator[tuple[str, Any]]:
         """Is `prefix` with the keys as text and the values decoded.
 
         Invalid UTF-8 in a key becomes surrogates. Such keys stay distinct, and the other methods refuse them as text.
         """
         return (
-            (key.decode(errors="surrogateescape"), _decode_stored(key, value)) for key, value in self.prefix(prefix)
+            (key.decode(errors="surrogateescape"), _decode_stored(key, value, type))
+            for key, value in self.prefix(prefix)
         )
 
     def emit(self, topic: str, payload: Data) -> None:
@@ -133,13 +168,57 @@ class Context:
         """Cancels a timer, if it is set."""
         self._host.cancel_timer(to_bytes(name))
 
+    def send(
+        self,
+        destination: str,
+        *,
+        method: str = "POST",
+        path: str = "",
+        headers: Headers = (),
+        body: Data | None = None,
+        json: object = ...,
+        order_key: str = "",
+        tag: str = "",
+    ) -> int:
+        """Queues an HTTP request, which leaves after the call has committed, and returns its id.
+
+        `path` is appended to the destination's URL. Messages with the same order key are delivered one after the
+        other. `tag` is not sent, but returns in the `Answer`.
+        """
+        fields, content = http_content(headers, body, json)
+        return self._host.send(
+            _text(destination), _text(method), _text(path), fields, content, to_bytes(order_key), _text(tag).encode()
+        )
+
+    def start_backfill(self, name: str, prefix: Data) -> None:
+        """Runs one of `Machine.backfills` over the keys with a prefix. This replaces a running one of that name."""
+        self._host.start_backfill(_text(name), to_bytes(prefix))
+
     def log(self, text: object) -> None:
         """Writes a line to the replica's log."""
         self._host.log(printable(str(text)))
 
 
-def _decode_stored(key: Data, value: bytes) -> Any:
+def http_content(headers: Headers, body: Data | None, json: object) -> tuple[list[tuple[str, str]], bytes]:
+    """Returns the headers and the body of a message or an answer. `json` is `...` if there is none."""
+    pairs = headers.items() if isinstance(headers, Mapping) else headers
+    fields = [(_text(name), _text(value)) for name, value in pairs]
+    if json is ...:
+        return fields, b"" if body is None else to_bytes(body)
+    if body is not None:
+        raise TypeError("pass either body or json, not both")
+    if all(name.lower() != "content-type" for name, _ in fields):
+        fields.append(("Content-Type", "application/json"))
+    return fields, to_message(json, "json")
+
+
+def _text(text: str) -> str:
+    """Raises an exception for anything but valid text, at which the bindings would trap without a message."""
+    return to_bytes(text).decode()
+
+
+def _decode_stored(key: Data, value: bytes, annotation: object) -> Any:
     try:
-        return from_stored(value)
+        return from_stored(value) if annotation is None else to_type(from_stored(value), annotation)
     except ValueError as error:
         raise ValueError(f"cannot decode the value of key {key!r}: {error}") from None

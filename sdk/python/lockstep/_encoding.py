@@ -1,12 +1,19 @@
 """Conversions between bytes, text and JSON."""
 
+import builtins
 import dataclasses
+import enum
 import json
 import math
 import re
 from collections.abc import Iterable
 from functools import cached_property
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar, overload
+
+from ._convert import step, to_type
+from ._scalars import scalar, to_text
+
+T = TypeVar("T")
 
 Data = bytes | bytearray | str
 """Bytes, or text that stands for its UTF-8 encoding."""
@@ -26,14 +33,20 @@ def printable(text: str) -> bytes:
     return text.encode(errors="backslashreplace")
 
 
-def from_json(data: Data) -> Any:
-    """Decodes JSON, or raises `ValueError`."""
+@overload
+def from_json(data: Data, *, type: builtins.type[T]) -> T: ...
+@overload
+def from_json(data: Data, *, type: object = None) -> Any: ...
+def from_json(data: Data, *, type: object = None) -> Any:
+    """Decodes JSON and converts it to `type`, or raises `ValueError`."""
+    if type is not None:
+        return to_type(from_json(data), type)
     text = data if isinstance(data, str) else data.decode()
     try:
         return _FINITE_DECODER.decode(text)
     except OverflowError:
-        # The check raises the error, with the path of the number.
-        _check(_DECODER.decode(text), "value", True, [])
+        # This raises the error, with the path of the number.
+        _simplify(_DECODER.decode(text), "value", True, [])
         raise ValueError("a number is too large") from None
 
 
@@ -42,29 +55,57 @@ def from_stored(data: bytes) -> Any:
     return _DECODER.decode(data.decode())
 
 
-def to_json(value: object) -> bytes:
+def to_json(value: object, *, type: object = None) -> bytes:
     """Encodes a value as JSON. A dataclass becomes an object with its fields.
 
-    Raises `TypeError` or `ValueError` with the path of any other part that would not decode to an equal value.
+    Raises `TypeError` or `ValueError` with the path of any other part that would not decode to an equal value. A part
+    such as a `Decimal` does so only if `type` or the annotation of a dataclass declares it.
     """
-    return _encode(value, "value", True)
+    return _encode(value, "value", True) if type is None else _encode_as(type, value, "value")
 
 
 def to_message(value: object, name: str) -> bytes:
-    """Encodes a reply or an event. The machine does not read it again, so it may have tuples, and numbers as keys."""
+    """Encodes a reply or an event. The machine does not read it again, so its types need not be declared."""
     return _encode(value, name, False)
 
 
 def _encode(value: object, name: str, is_exact: bool) -> bytes:
-    # The encoder finds most problems in far fewer steps than `_check`, but cannot say where they are.
+    # The encoder finds most problems in far fewer steps than `_simplify`, but cannot say where they are.
     try:
         data = _ENCODER.encode(value).encode()
         if type(value) in _SCALARS or _are_plain((value,), is_exact):
             return data
     except (TypeError, ValueError):
         pass
-    _check(value, name, is_exact, [])
-    return printable(_ENCODER.encode(value))
+    return printable(_ENCODER.encode(_simplify(value, name, is_exact, [])))
+
+
+def _encode_as(annotation: object, value: object, path: str) -> bytes:
+    """Encodes a value, and proves that it comes back when it is read with this type."""
+    data = to_message(value, path)
+    try:
+        copy = to_type(from_stored(data), annotation, path)
+    except TypeError as error:
+        raise TypeError(f"{path} could not be read again: {error}") from None
+    _compare(value, copy, path)
+    return data
+
+
+def _compare(value: Any, copy: Any, path: str) -> None:
+    """Raises an error for the first part of a value that its copy lacks."""
+    if type(value) is type(copy) and dataclasses.is_dataclass(value):
+        value, copy = _all_fields(value, path), _fields(copy)
+    keys: Iterable[Any] = ()
+    if isinstance(value, dict) and isinstance(copy, dict) and value.keys() == copy.keys():
+        keys = value
+    elif isinstance(copy, list | tuple) and isinstance(value, type(copy)) and len(value) == len(copy):
+        keys = range(len(value))
+    # A time in the hour that a zone repeats is unequal to every time with a fixed offset.
+    elif value != copy and not (type(value) is type(copy) and scalar(type(value)) and str(value) == str(copy)):
+        raise TypeError(f"{path} is {value!r:.80}, but would come back as {copy!r:.80}; correct its declared type")
+    for key in keys:
+        if type(value[key]) not in _SCALARS or value[key] != copy[key]:
+            _compare(value[key], copy[key], path + step(key))
 
 
 def _are_plain(items: Iterable[Any], is_exact: bool) -> bool:
@@ -84,6 +125,10 @@ def _are_plain(items: Iterable[Any], is_exact: bool) -> bool:
             parts = item
         elif isinstance(item, (str, int, float)):
             continue
+        elif not hasattr(item, "__dataclass_fields__"):
+            if is_exact:
+                return False
+            parts = [item.value] if isinstance(item, enum.Enum) else ()
         else:
             fields = _fields(item)
             if is_exact and _lost_attributes(item, fields):
@@ -94,8 +139,8 @@ def _are_plain(items: Iterable[Any], is_exact: bool) -> bool:
     return True
 
 
-def _check(value: object, path: str, is_exact: bool, ancestors: list[int]) -> None:
-    """Raises an error for the first part that JSON cannot keep."""
+def _simplify(value: object, path: str, is_exact: bool, ancestors: list[int]) -> object:
+    """Returns a value in JSON's own types, or raises an error for the first part that JSON cannot keep."""
     if id(value) in ancestors:
         raise ValueError(f"{path} is a circular reference, which JSON cannot keep")
     if isinstance(value, str):
@@ -110,33 +155,46 @@ def _check(value: object, path: str, is_exact: bool, ancestors: list[int]) -> No
         except ValueError:
             raise ValueError(f"{path} has more digits than Python converts") from None
     elif value is not None:
-        for part_path, part in _parts(value, path, is_exact):
-            _check(part, part_path, is_exact, [*ancestors, id(value)])
+        return _simplify_object(value, path, is_exact, [*ancestors, id(value)])
+    return value
 
 
-def _parts(value: object, path: str, is_exact: bool) -> Iterable[tuple[str, object]]:
+def _simplify_object(value: object, path: str, is_exact: bool, ancestors: list[int]) -> object:
     if isinstance(value, list) or (isinstance(value, tuple) and not is_exact):
-        return [(f"{path}[{index}]", item) for index, item in enumerate(value)]
-    if not isinstance(value, dict):
-        if not dataclasses.is_dataclass(type(value)):
-            remedy = "a list" if isinstance(value, tuple | set | frozenset) else "a string, a number or a dict"
-            raise TypeError(
-                f"{path} has the type {type(value).__name__}, which JSON cannot keep; convert it to {remedy}"
-            )
-        fields = _fields(value)
-        if is_exact and (lost := _lost_attributes(value, fields)):
-            raise TypeError(f"{path}.{min(lost)} is not a field of {type(value).__name__}, so JSON cannot keep it")
-        value = fields
-    parts: dict[str, tuple[str, object]] = {}
+        return [_simplify(item, f"{path}[{index}]", is_exact, ancestors) for index, item in enumerate(value)]
+    if isinstance(value, dict):
+        return _simplify_dict(value, path, is_exact, ancestors)
+    if dataclasses.is_dataclass(type(value)):
+        fields = _all_fields(value, path) if is_exact else _fields(value)
+        try:
+            return _simplify_dict(fields, path, is_exact, ancestors)
+        except TypeError:
+            if not is_exact:
+                raise
+        return from_stored(_encode_as(type(value), value, path))
+    if _is_convertible(value) and not is_exact:
+        try:
+            form = _form(value)
+        except ValueError as error:
+            raise ValueError(f"{path} {error}") from None
+        return _simplify(form, path, is_exact, ancestors)
+    remedy = "a list" if isinstance(value, tuple | set | frozenset) else "a string, a number or a dict"
+    if _is_convertible(value):
+        remedy += ", or declare it in a dataclass or with type="
+    raise TypeError(f"{path} has the type {type(value).__name__}, which JSON cannot keep; convert it to {remedy}")
+
+
+def _simplify_dict(value: dict[Any, object], path: str, is_exact: bool, ancestors: list[int]) -> object:
+    parts: dict[str, object] = {}
     for key, item in value.items():
-        if not isinstance(key, str) and (is_exact or not isinstance(key, int | float | None)):
+        if not isinstance(key, str) and (is_exact or not (isinstance(key, int | float | None) or _is_convertible(key))):
             raise TypeError(f"{path} has the key {key!r}, which JSON cannot keep; convert it to a string")
-        _check(key, f"a key of {path}", is_exact, [])
-        name = key if isinstance(key, str) else _ENCODER.encode(key)
+        form = _simplify(key, f"a key of {path}", is_exact, [])
+        name = form if isinstance(form, str) else _ENCODER.encode(form)
         if name in parts:
             raise ValueError(f"{path} has two keys that become {name!r} in JSON")
-        parts[name] = (f"{path}.{name}" if name.isidentifier() else f"{path}[{key!r}]", item)
-    return parts.values()
+        parts[name] = _simplify(item, path + step(form), is_exact, ancestors)
+    return parts
 
 
 def _finite(text: str) -> float:
@@ -149,10 +207,31 @@ def _refuse(constant: str) -> NoReturn:
     raise ValueError(f"{constant} is not valid JSON")
 
 
-def _fields(value: object) -> dict[str, object]:
-    if not dataclasses.is_dataclass(value) or isinstance(value, type):
+def _is_convertible(value: object) -> bool:
+    return isinstance(value, enum.Enum) or scalar(type(value)) is not None
+
+
+def _form(value: object) -> object:
+    """Returns what the encoder writes in place of an object."""
+    if hasattr(type(value), "__dataclass_fields__"):
+        return _fields(value)
+    if isinstance(value, enum.Enum):
+        return value.value
+    if (text := to_text(value)) is None:
         raise TypeError(f"{type(value).__name__} has no JSON form")
+    return text
+
+
+def _fields(value: Any) -> dict[str, object]:
     return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+
+
+def _all_fields(value: object, path: str) -> dict[str, object]:
+    """Is `_fields` for a dataclass that must not lose an attribute."""
+    fields = _fields(value)
+    if lost := _lost_attributes(value, fields):
+        raise TypeError(f"{path}.{min(lost)} is not a field of {type(value).__name__}, so JSON cannot keep it")
+    return fields
 
 
 def _lost_attributes(value: object, fields: dict[str, object]) -> list[str]:
@@ -170,4 +249,4 @@ _TEXT = frozenset({str})
 _SURROGATE_PAIR = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
 _FINITE_DECODER = json.JSONDecoder(parse_constant=_refuse, parse_float=_finite)
 _DECODER = json.JSONDecoder(parse_constant=_refuse)
-_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_fields)
+_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_form)

@@ -1,22 +1,25 @@
-"""Loads at build time the modules that would otherwise be imported during a call, when there are no files."""
+"""Loads the machine at build time, with the modules that it would otherwise import during a call."""
 
 import ast
 import contextlib
 import importlib
-import importlib.machinery
 import importlib.util
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from importlib.machinery import PathFinder
 from types import ModuleType
 
-from . import _stdlib
+from . import _bundle, _native, _zones
+from ._annotations import is_record
+from ._convert import VALUES
 
 # The standard library imports these modules on first use.
 _IMPLICIT = [
     "_strptime",
     "encodings.ascii",
     "encodings.latin_1",
+    "encodings.punycode",
     "encodings.unicode_escape",
     "encodings.utf_8_sig",
     "encodings.utf_16",
@@ -26,21 +29,56 @@ _IMPLICIT = [
     "unicodedata",
     "warnings",
 ]
+_COMPANIONS = {
+    "importlib.metadata": ["importlib.metadata._adapters", "email.parser"],
+    "importlib.resources": ["importlib.resources._adapters", "importlib.readers"],
+}
 
 
-def preload(machine: ModuleType) -> None:
-    """Imports every module that an import statement in the machine's directory names, even inside a function."""
+def load() -> ModuleType:
+    """Imports `machine.py`, and prepares everything that its calls may import or read."""
+    observer = _Observer()
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), observer)
+    _zones.install()
+    try:
+        machine = importlib.import_module("machine")
+    except ImportError as error:
+        if extension := _native.cause(error):
+            raise ImportError(str(extension)).with_traceback(error.__traceback__) from None
+        raise
     directory = os.path.dirname(machine.__file__ or "")
-    for name in _IMPLICIT:
+    _follow_statements(directory, observer.failures)
+    _zones.preload()
+    for name in _IMPLICIT + [name for user, names in _COMPANIONS.items() if user in sys.modules for name in names]:
         importlib.import_module(name)
+    _prepare_records(directory)
+    sys.meta_path.remove(observer)
+    _bundle.create({name: reason for name, reason in observer.failures.items() if name not in sys.modules})
+    return machine
+
+
+def _follow_statements(directory: str, failures: dict[str, str]) -> None:
+    """Imports every module that an import statement in the machine's directory names, even inside a function."""
     visited: set[ModuleType] = set()
     while pending := [module for module in _own_modules(directory) if module not in visited]:
         visited.update(pending)
         for name in [name for module in pending for name in _imported_names(module)]:
-            # The statement may be for another platform, or name an attribute instead of a module.
-            with contextlib.suppress(Exception):
+            try:
                 importlib.import_module(name)
-    sys.meta_path.insert(sys.meta_path.index(importlib.machinery.PathFinder), _NoFiles())
+            except Exception as error:
+                # The statement may never run, or name an attribute instead of a module.
+                if extension := _native.cause(error):
+                    failures[name] = failures[name.partition(".")[0]] = str(extension)
+
+
+def _prepare_records(directory: str) -> None:
+    """Makes the converters of the project's classes, which each instance would otherwise make again."""
+    for module in _own_modules(directory):
+        for kind in list(vars(module).values()):
+            # The machine may never store this class.
+            with contextlib.suppress(Exception):
+                if is_record(kind):
+                    VALUES.of(kind)
 
 
 def _own_modules(directory: str) -> Iterator[ModuleType]:
@@ -61,9 +99,17 @@ def _imported_names(module: ModuleType) -> Iterator[str]:
             yield from (f"{parent}.{alias.name}" for alias in node.names)
 
 
-class _NoFiles:
-    """Ends a search for a module before it reaches the file system."""
+class _Observer:
+    """Sees each search for a module during the build, and refuses native extensions."""
 
-    def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
-        if _stdlib.current is not None:
-            raise ModuleNotFoundError(f"{name} was not loaded by the build; import it at the top of machine.py")
+    def __init__(self) -> None:
+        # These modules of the standard library need extensions that the component lacks.
+        self.failures = {name: f"a state machine cannot use {name}" for name in ("bz2", "ctypes", "lzma", "ssl")}
+        """Has an entry for each search. It applies if the module is not loaded in the end."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, _target: object = None) -> None:
+        self.failures.setdefault(name, _bundle.NOT_LOADED.format(name))
+        spec = PathFinder.find_spec(name, path)
+        if spec is None or not (spec.origin or "").endswith(".py"):
+            for directory in filter(os.path.isdir, sys.path if path is None else path):
+                _native.refuse(name, os.listdir(directory))

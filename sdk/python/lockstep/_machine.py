@@ -1,10 +1,11 @@
 """The handlers of a state machine."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 
 from ._context import Context
 from ._encoding import Data, printable
+from ._messages import Answer
 
 Handler = Callable[[Context, bytes], Data]
 """Answers a request."""
@@ -33,13 +34,27 @@ def _no_timer_handler(_context: Context, _name: str) -> None:
     raise Rejection("the machine has no on_timer handler")
 
 
+def _no_answer_handler(_context: Context, _answer: Answer) -> None:
+    raise Rejection("the machine has no on_answer handler")
+
+
 def _do_nothing(*_arguments: object) -> None:
     pass
 
 
+@dataclass(frozen=True)
+class Backfill:
+    """Converts the keys with a prefix between other calls. After an exception, a call is repeated like a timer."""
+
+    each: Callable[[Context, bytes, bytes], Awaitable[None] | None]
+    """Gets one key and its current value, which a request may have converted already."""
+    done: Callable[[Context], Awaitable[None] | None] = _do_nothing
+    """Runs after the last key."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Machine:
-    """A set of handlers, which may be `async`. An exception discards the writes, events and timers of the call."""
+    """A set of handlers, which may be `async`. An exception discards all effects of the call."""
 
     apply: AsyncHandler = _no_request_handler
     """Executes a request that may change the state."""
@@ -50,3 +65,15 @@ class Machine:
     migrate: Callable[[Context], Awaitable[None] | None] = _do_nothing
     """Runs whenever this code is activated, including on an empty service. After an exception, the previous code stays
     active."""
+    on_answer: Callable[[Context, Answer], Awaitable[None] | None] = _no_answer_handler
+    """Handles the answer to a message of `Context.send`. After an exception, it is repeated like a timer."""
+    backfills: Mapping[str, Backfill] = field(default_factory=dict, hash=False)
+    """The backfills that `Context.start_backfill` can name."""
+
+
+def run_backfill(machine: Machine, context: Context, name: str, entry: tuple[bytes, bytes] | None) -> object:
+    """Makes one call of a backfill."""
+    if name not in machine.backfills:
+        raise Rejection(f'the machine has no backfill "{name}"')
+    backfill = machine.backfills[name]
+    return backfill.done(context) if entry is None else backfill.each(context, *entry)

@@ -1,15 +1,19 @@
-"""Dispatches JSON requests of the form `{"name": {...}}`."""
+"""Dispatches JSON requests of the form `{"name": {...}}`, and describes their routes."""
 
 import codecs
+import enum
 import inspect
 import types
 import typing
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from ._annotations import Field
 from ._context import Context
+from ._convert import REQUESTS, Convert, Mismatch
 from ._encoding import from_json, to_message
-from ._machine import Rejection
+from ._machine import Machine, Rejection
+from ._schema import Schema, Schemas, documentation
 
 _Check = Callable[[Any], bool]
 
@@ -21,7 +25,7 @@ def dispatch(**functions: Callable[..., object]) -> Callable[[Context, bytes], A
     they fit the parameters and their annotations. A parameter named `from_` gets the field `from`. The handler
     returns bytes, or an awaitable of them if the function is `async`.
     """
-    routes = {name.removesuffix("_"): _Route(function) for name, function in functions.items()}
+    routes = {name.removesuffix("_"): _Route(name, function) for name, function in functions.items()}
     names = ", ".join(sorted(routes))
 
     def handle(context: Context, request: bytes) -> bytes | Awaitable[bytes]:
@@ -37,7 +41,20 @@ def dispatch(**functions: Callable[..., object]) -> Callable[[Context, bytes], A
         reply = routes[name].call(context, name, body)
         return _encode_later(reply) if hasattr(reply, "__await__") else to_message(reply, "reply")
 
+    # `functools.wraps` copies this to a handler that wraps this one.
+    vars(handle)["_lockstep_routes"] = routes
     return handle
+
+
+def describe(machine: Machine) -> bytes:
+    """Returns the result of `describe` in `machine.wit`."""
+    schemas = Schemas()
+    parts = {
+        part: {name: route.describe(schemas) for name, route in getattr(handler, "_lockstep_routes", {}).items()}
+        for part, handler in [("calls", machine.apply), ("queries", machine.query)]
+    }
+    parts["$defs"] = schemas.definitions
+    return to_message({part: content for part, content in parts.items() if content}, "description")
 
 
 async def _encode_later(reply: Any) -> bytes:
@@ -45,15 +62,25 @@ async def _encode_later(reply: Any) -> bytes:
 
 
 class _Route:
-    def __init__(self, function: Callable[..., object]) -> None:
+    def __init__(self, name: str, function: Callable[..., object]) -> None:
+        signature = inspect.signature(function, eval_str=True)
         self._function = function
-        self._fields: dict[str, tuple[str, _Check, str]] = {}
-        self._required: list[str] = []
-        for parameter in list(inspect.signature(function, eval_str=True).parameters.values())[1:]:
+        self._reply = signature.return_annotation
+        self._request: dict[str, Field] = {}
+        self._fields: dict[str, tuple[str, _Check | None, Convert | None]] = {}
+        for parameter in list(signature.parameters.values())[1:]:
             field, annotation = parameter.name.removesuffix("_"), parameter.annotation
-            self._fields[field] = (parameter.name, _checker(annotation), inspect.formatannotation(annotation))
-            if parameter.default is parameter.empty:
-                self._required.append(field)
+            self._request[field] = Field(annotation, parameter.default is parameter.empty)
+            check = _checker(annotation)
+            try:
+                self._fields[field] = (parameter.name, check, None if check else REQUESTS.of(annotation))
+            except TypeError as error:
+                raise TypeError(f"a request cannot have the field {name}.{field}: {error}") from None
+        self._required = [field for field, it in self._request.items() if it.is_required]
+
+    def describe(self, schemas: Schemas) -> Schema:
+        content = {"request": schemas.of_fields(self._request), "reply": schemas.of(self._reply)}
+        return documentation(self._function) | content
 
     def call(self, context: Context, name: str, body: object) -> object:
         if not isinstance(body, dict):
@@ -62,18 +89,28 @@ class _Route:
         for field, value in body.items():
             if field not in self._fields:
                 raise _invalid(f"{name}.{field} is not a known field")
-            parameter, check, expected = self._fields[field]
-            if not check(value):
+            parameter, check, convert = self._fields[field]
+            if check is not None and not check(value):
+                expected = inspect.formatannotation(self._request[field].annotation)
                 raise _invalid(f"{name}.{field} must be of type {expected}")
-            arguments[parameter] = value
+            try:
+                arguments[parameter] = value if convert is None else convert(value)
+            except Mismatch as mismatch:
+                raise _invalid(f"{name}.{field}{mismatch}") from None
+            except RecursionError:
+                raise _invalid(f"{name}.{field} is nested too deeply") from None
         for field in self._required:
             if field not in body:
                 raise _invalid(f"{name}.{field} is missing")
         return self._function(context, **arguments)
 
 
-def _checker(annotation: object) -> _Check:
-    """Returns a test for whether a decoded JSON value has the annotated type."""
+def _checker(annotation: object) -> _Check | None:
+    """Returns a test for a type that consists of JSON's own types, or `None` for any other.
+
+    The route gets such a value as it was decoded, without a copy. Its keys are thus strings even for `dict[int, str]`,
+    which deployed machines rely on.
+    """
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
     if annotation in (Any, object, inspect.Parameter.empty):
         return lambda _: True
@@ -82,16 +119,18 @@ def _checker(annotation: object) -> _Check:
     if annotation in (str, int, bool, list, dict, types.NoneType):
         # isinstance would accept True as an int.
         return lambda value: type(value) is annotation
-    if origin is typing.Literal:
+    if origin is typing.Literal and not any(isinstance(choice, enum.Enum) for choice in arguments):
         return lambda value: any(type(value) is type(choice) and value == choice for choice in arguments)
-    checks = [_checker(argument) for argument in arguments]
+    checks = [check for argument in arguments if (check := _checker(argument))]
+    if not checks or len(checks) < len(arguments):
+        return None
     if origin in (typing.Union, types.UnionType):
         return lambda value: any(check(value) for check in checks)
     if origin is list:
         return lambda value: type(value) is list and all(map(checks[0], value))
     if origin is dict:
         return lambda value: type(value) is dict and all(map(checks[1], value.values()))
-    raise TypeError(f"a request's field cannot have the type {annotation}; use a JSON type such as dict[str, int]")
+    return None
 
 
 def _invalid(problem: str) -> Rejection:

@@ -1,9 +1,8 @@
 """Makes the standard library follow the current call.
 
-A component has no clock, files or standard output. Without these replacements, their use would trap without a message.
+A component has no clock or standard output. Without these replacements, their use would trap without a message.
 """
 
-import builtins
 import datetime
 import gc
 import io
@@ -57,9 +56,6 @@ def install() -> None:
     # An event loop asks for this.
     replace(time, "get_clock_info", lambda *_: types.SimpleNamespace(resolution=0.001))
     _install_random()
-    no_files = _unavailable(OSError, "use files in a handler; read them at the top level of a module")
-    for module, name in [(builtins, "open"), (io, "open"), (os, "open"), (os, "stat"), (os, "listdir")]:
-        replace(module, name, no_files)
     # The traceback and warnings modules would read source files.
     replace(linecache, "updatecache", lambda *_: [])
     replace(linecache, "checkcache", lambda *_: None)

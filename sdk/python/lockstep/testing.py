@@ -6,30 +6,27 @@ During a call, `time` and `datetime` follow its clock.
 
 import gc
 import math
-import re
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any
 
-from . import _stdlib, _work
-from ._context import Context
+from . import _routes, _stdlib, _work
+from ._context import Context, Headers, http_content
 from ._encoding import Data, from_json, to_bytes, to_message
-from ._machine import AsyncHandler, Machine, Rejection
+from ._machine import AsyncHandler, Machine, Rejection, run_backfill
+from ._messages import Answer, Caller
+from ._test_host import DELAY_MIN_MS, Cursor, Due, Event, Message, Task, Transaction
+from ._test_rules import check_response
 
-__all__ = ["Event", "Failure", "Service"]
+__all__ = ["Event", "Failure", "Message", "Service"]
 
 _START_MS = 1_893_456_000_000  # The start of the year 2030.
-_TIMER_RETRY_MS = 5_000
-_DELAY_MIN_MS = 0.001  # A timer without a delay is due as soon as any time has passed.
+_RETRY_MS = 5_000
+_RETRY_DOUBLINGS_MAX = 6
 _TIMERS_MAX = 1 << 18
-_TIMER_NAME_BYTES_MAX = 1 << 10
-_KEY_BYTES_MAX = 4 << 10
-_VALUE_BYTES_MAX = 1028 << 10
+_BACKFILLS_MAX = 16
 _REPLY_BYTES_MAX = 1056 << 10
-_PAYLOAD_BYTES_MAX = 256 << 10
-_SCAN_BYTES_MAX = 1 << 20
 _WRITE_BYTES_MAX = 4 << 20
 _MIGRATION_BYTES_MAX = 64 << 20
-_CHANGE_OVERHEAD = 64
 
 _stdlib.install_clock_in_tests()
 _work.install()
@@ -46,17 +43,10 @@ class Failure(Exception):
         """The machine's rejection or exception."""
 
 
-class Event(NamedTuple):
-    """Something that a machine emitted."""
-
-    topic: str
-    payload: bytes
-
-
 class Service:
     """A machine with its state and a simulated clock. Its methods raise `Failure`."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: Machine, destinations: Iterable[str] = ()) -> None:
         """Starts an empty service and runs the machine's migration."""
         self.store: dict[bytes, bytes] = {}
         """The machine's keys and values."""
@@ -64,8 +54,15 @@ class Service:
         """The events of all successful calls."""
         self.logs: list[str] = []
         """The lines that `Context.log` wrote."""
-        self._deadlines: dict[bytes, float] = {}
-        self._sequence = self._clock = self._elapsed_ns = self._version = 0
+        self.caller = Caller()
+        """The sender of the following calls and queries."""
+        self.destinations = {destinations} if isinstance(destinations, str) else set(destinations)
+        """The names to which the machine may send."""
+        self._tasks: dict[Task, Due] = {}
+        self._messages: dict[int, Message] = {}
+        self._answers: dict[int, Answer] = {}
+        self._backfills: dict[str, Cursor] = {}
+        self._sequence = self._clock = self._elapsed_ns = self._version = self._last_id = 0
         self.upgrade(machine)
 
     def call(self, request: object) -> Any:
@@ -91,120 +88,136 @@ class Service:
         self._run(_MIGRATION_BYTES_MAX, self._version + 1, machine.migrate)
         self._machine = machine
         self._version += 1
+        for task, due in self._tasks.items():
+            if due.failures:
+                self._tasks[task] = Due(self._clock + DELAY_MIN_MS, due.failures)
+
+    def describe(self) -> Any:
+        """Returns the description of the routes, from which a service derives its OpenAPI document."""
+        return from_json(_routes.describe(self._machine))
+
+    def messages(self) -> list[Message]:
+        """Returns the messages that a worker could deliver now, by id. Others wait behind one with their order key."""
+        ready: dict[object, Message] = {}
+        for message in self._messages.values():
+            ready.setdefault((message.destination, message.order_key or message.id), message)
+        return list(ready.values())
+
+    def answer(
+        self, id: int, status: int = 200, body: Data | None = None, headers: Headers = (), *, json: object = ...
+    ) -> None:
+        """Responds to a message. If the handler fails, it gets the answer again in `advance`."""
+        fields, content = http_content(headers, body, json)
+        check_response(status, fields, content)
+        self._record(id, status, [(name.lower(), value) for name, value in fields], content, "")
+
+    def fail(self, id: int, reason: str) -> None:
+        """Gives up the delivery of a message."""
+        self._record(id, 0, [], b"", reason)
+
+    def backfills(self) -> list[str]:
+        """Returns the names of the running backfills."""
+        return sorted(self._backfills)
+
+    def step_backfill(self, name: str) -> None:
+        """Makes one call of a backfill, so that a test can put requests between its keys."""
+        if name not in self._backfills:
+            raise ValueError(f"backfill {name} is not running")
+        self._attempt(("backfill", name))
 
     def advance(self, milliseconds: float) -> None:
-        """Lets time pass and fires the timers that become due. Afterwards, it raises their handlers' first failure."""
+        """Lets time pass, and runs the timers, retries and backfills that become due. Raises their first failure."""
         if not 0 <= milliseconds < math.inf:
             raise ValueError(f"cannot advance by {milliseconds} ms")
         self._elapsed_ns += round(milliseconds * 1_000_000)
         end = self._elapsed_ns // 1_000_000
         failures = []
-        while due := [(deadline, name) for name, deadline in self._deadlines.items() if deadline <= end]:
-            deadline, name = min(due)
+        while due := [(it.deadline, task) for task, it in self._tasks.items() if it.deadline <= end]:
+            deadline, task = min(due)
             self._clock = math.ceil(deadline)
             try:
-                self._fire(name)
+                self._attempt(task)
             except Failure as failure:
-                self._deadlines[name] = self._clock + _TIMER_RETRY_MS
                 failures.append(failure)
         self._clock = end
         if failures:
             raise failures[0]
 
-    def _fire(self, name: bytes) -> None:
+    def _record(self, id: int, status: int, headers: list[tuple[str, str]], body: bytes, failure: str) -> None:
+        if all(message.id != id for message in self.messages()):
+            raise ValueError(f"message {id} is not ready for delivery")
+        message = self._messages.pop(id)
+        self._answers[id] = Answer(id, message.destination, message.tag, status, headers, body, failure)
+        self._tasks["answer", id] = Due(self._clock)
+        self._attempt(("answer", id))
+
+    def _attempt(self, task: Task) -> None:
+        """Runs a task, and schedules its retry if it fails."""
+        failures = self._tasks.pop(task).failures
+        try:
+            match task:
+                case "timer", name:
+                    self._run_task(lambda context: self._machine.on_timer(context, name.decode()))
+                case "answer", id:
+                    self._run_task(lambda context: self._machine.on_answer(context, self._answers[id]))
+                    del self._answers[id]
+                case "backfill", name:
+                    self._visit_next_key(name)
+        except Failure:
+            self._tasks[task] = Due(self._clock + (_RETRY_MS << min(failures, _RETRY_DOUBLINGS_MAX)), failures + 1)
+            raise
+
+    def _visit_next_key(self, name: str) -> None:
+        prefix, start = self._backfills[name]
+        entry = min((it for it in self.store.items() if it[0] >= start and it[0].startswith(prefix)), default=None)
+        self._run_task(lambda context: run_backfill(self._machine, context, name, entry))
+        if ("backfill", name) in self._tasks:
+            return  # The handler has started it again.
+        if entry is None:
+            del self._backfills[name]
+        else:
+            self._backfills[name] = Cursor(prefix, entry[0] + b"\0")
+            self._tasks["backfill", name] = Due(self._clock)
+
+    def _run_task(self, handler: Callable[[Context], object]) -> None:
         self._sequence += 1
-        del self._deadlines[name]
-        self._run(_WRITE_BYTES_MAX, self._version, lambda context: self._machine.on_timer(context, name.decode()))
+        self._run(_WRITE_BYTES_MAX, self._version, handler)
 
     def _request(self, handler: AsyncHandler, request: Data, bytes_max: int) -> bytes:
         return self._run(bytes_max, self._version, lambda context: handler(context, to_bytes(request)), replies=True)
 
     def _run(self, bytes_max: int, version: int, handler: Callable[[Context], object], replies: bool = False) -> bytes:
         """Commits the effects of a call only if it succeeds."""
-        transaction = _Transaction(self, bytes_max)
+        transaction = Transaction(
+            store=dict(self.store),
+            tasks=dict(self._tasks),
+            logs=self.logs,
+            clock=self._clock,
+            sender=self.caller if replies else Caller(role="system"),
+            destinations=self.destinations,
+            last_id=self._last_id,
+            bytes_max=bytes_max,
+        )
         context = Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version)
         try:
             result = _work.complete(context, handler)
             reply = to_bytes(result) if replies else b""
             transaction.require(len(reply) <= _REPLY_BYTES_MAX, "reply_too_large")
-            transaction.require(len(transaction.deadlines) <= _TIMERS_MAX, "too_many_timers")
+            transaction.require(sum(kind == "timer" for kind, _ in transaction.tasks) <= _TIMERS_MAX, "too_many_timers")
+            fits = len(self._backfills | transaction.backfills) <= _BACKFILLS_MAX
+            transaction.require(fits, "trapped", "cannot start the backfill: only 16 may run at once")
         except KeyboardInterrupt:
             raise
         except BaseException as error:
             if transaction.exceeded:
-                raise Failure(transaction.exceeded) from error
+                raise Failure(*transaction.exceeded) from error
             if isinstance(error, Rejection):
                 raise Failure("rejected", error.detail.decode(errors="replace")) from error
             raise Failure("trapped", f"{type(error).__name__}: {error}") from error
         finally:
             gc.unfreeze()
-        self.store, self._deadlines = transaction.store, transaction.deadlines
+        self.store, self._tasks, self._last_id = transaction.store, transaction.tasks, transaction.last_id
         self.events += transaction.events
+        self._messages |= transaction.messages
+        self._backfills |= transaction.backfills
         return reply
-
-
-class _LimitExceeded(BaseException):
-    """Passes a machine's `except Exception`, because the real host does not return either."""
-
-
-class _Transaction:
-    """The host of one call. It works on a copy of the state. `bytes_max` is 0 in a query."""
-
-    def __init__(self, service: Service, bytes_max: int) -> None:
-        self.store = dict(service.store)
-        self.deadlines = dict(service._deadlines)
-        self.events: list[Event] = []
-        self.exceeded = ""
-        """The code of an exceeded limit. It fails the call even if a task swallows the exception."""
-        self._service = service
-        self._bytes = 0
-        self._bytes_max = bytes_max
-
-    def get(self, key: bytes) -> bytes | None:
-        return self.store.get(key)
-
-    def put(self, key: bytes, value: bytes) -> None:
-        self._change(len(key) + len(value))
-        self.require(len(key) <= _KEY_BYTES_MAX, "key_too_large")
-        self.require(len(value) <= _VALUE_BYTES_MAX, "value_too_large")
-        self.store[key] = value
-
-    def delete(self, key: bytes) -> None:
-        self._change(len(key))
-        self.store.pop(key, None)
-
-    def scan(self, start: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        page, size = [], 0
-        for key in sorted(key for key in self.store if key >= start and (end is None or key < end))[:limit]:
-            page.append((key, self.store[key]))
-            size += len(key) + len(self.store[key])
-            if size > _SCAN_BYTES_MAX:
-                break
-        return page
-
-    def emit(self, topic: str, payload: bytes) -> None:
-        self._change(len(topic) + len(payload))
-        self.require(re.fullmatch("[!-~]{1,128}", topic) and len(payload) <= _PAYLOAD_BYTES_MAX, "invalid_event")
-        self.events.append(Event(topic, payload))
-
-    def set_timer(self, name: bytes, delay_ms: int) -> None:
-        self.cancel_timer(name)
-        self.deadlines[name] = self._service._clock + max(delay_ms, _DELAY_MIN_MS)
-
-    def cancel_timer(self, name: bytes) -> None:
-        self._change(len(name))
-        self.require(len(name) <= _TIMER_NAME_BYTES_MAX, "key_too_large")
-        self.deadlines.pop(name, None)
-
-    def log(self, text: bytes) -> None:
-        self._service.logs.append(text.decode())
-
-    def require(self, condition: object, code: str) -> None:
-        if self.exceeded or not condition:
-            self.exceeded = self.exceeded or code
-            raise _LimitExceeded(self.exceeded)
-
-    def _change(self, size: int) -> None:
-        self.require(self._bytes_max > 0, "read_only")
-        self._bytes += _CHANGE_OVERHEAD + size
-        self.require(self._bytes <= self._bytes_max, "writes_too_large")

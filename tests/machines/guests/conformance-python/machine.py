@@ -13,7 +13,8 @@ from random import Random, random
 from typing import Literal
 
 from cases import CASES
-from lockstep import Context, Machine, Rejection, dispatch
+from lockstep import Answer, Backfill, Context, Machine, Rejection, dispatch
+from ordinary import ROUTES
 
 
 def fill(context: Context, prefix: str, count: str) -> None:
@@ -53,6 +54,10 @@ def recurse(context: Context) -> int:
     return recurse(context) + 1
 
 
+def caller(context: Context) -> str:
+    return f"{context.caller.role}:{context.caller.name}"
+
+
 OPERATIONS: dict[str, Callable[..., object]] = {
     "put": Context.put,
     "zeros": lambda context, key, size: context.put(key, bytes(int(size))),
@@ -73,6 +78,14 @@ OPERATIONS: dict[str, Callable[..., object]] = {
     "random": lambda context: context.random.getrandbits(64),
     "reject": lambda _, message: throw(Rejection(message)),
     "panic": lambda _, message: throw(ValueError(message)),
+    "caller": caller,
+    "send": lambda context, destination, tag: context.send(destination, tag=tag),
+    "ordered": lambda context, key, tag: context.send("payments", order_key=key, tag=tag),
+    "request": lambda context, method, path: context.send("payments", method=method, path=path),
+    "header": lambda context, name, value: context.send("payments", headers={name: value}),
+    "body": lambda context, text: context.send("payments", body=text),
+    "post": lambda context, text: context.send("payments", json={"text": text}, tag="json"),
+    "backfill": Context.start_backfill,
     "print": lambda _, text: print(text, 1),
     "logging": lambda _, text: logging.getLogger("bank").warning(text),
     "now": lambda _: datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S"),
@@ -125,5 +138,31 @@ async def on_timer(context: Context, name: str) -> None:
         raise Rejection("broken")
 
 
-routes = dispatch(run=run, echo=echo, increment=increment, types=types, case=lambda context, name: CASES[name](context))
-machine = Machine(apply=routes, query=routes, on_timer=on_timer, migrate=migrate)
+async def on_answer(context: Context, answer: Answer) -> None:
+    outcome = "ok" if answer.ok else "failed"
+    content = [dict(answer.headers).get("x-mock", ""), answer.body.decode(), answer.failure]
+    fields = [answer.id, answer.destination, answer.tag, answer.status, outcome, caller(context), *content]
+    context.emit("answer", "|".join(map(str, fields)))
+    if answer.tag == "json":
+        context.emit("text", answer.json()["text"])
+    if context.get("broken") is not None:
+        raise Rejection("broken")
+
+
+async def mark(context: Context, key: bytes, value: bytes) -> None:
+    if value == b"bad":
+        raise Rejection("bad value")
+    context.put(key, value + b"!")
+
+
+routes = dispatch(
+    **ROUTES, run=run, echo=echo, increment=increment, types=types, case=lambda context, name: CASES[name](context)
+)
+machine = Machine(
+    apply=routes,
+    query=routes,
+    on_timer=on_timer,
+    migrate=migrate,
+    on_answer=on_answer,
+    backfills={"mark": Backfill(mark, lambda context: context.emit("marked", caller(context)))},
+)

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from lockstep import Context, Machine, dispatch
 from lockstep.testing import Failure, Service
+from machine import machine
 
 settings.register_profile("sdk", database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("sdk")
@@ -132,3 +133,21 @@ from lockstep.testing import Service
 print(set(Service(machine).query(None)))
 """
         self.assertEqual(subprocess.check_output([sys.executable, "-c", program], text=True), "{1893456000.0}\n")
+
+    def test_new_code_gets_an_unhandled_answer_at_once(self) -> None:
+        service = Service(Machine(apply=machine.apply), ["payments"])
+        service.call({"run": {"ops": ["ordered k json", "ordered k b"]}})
+        self.assertRaisesRegex(ValueError, "message 2 is not ready", service.answer, 2)
+        self.assertRaisesRegex(ValueError, "status", service.answer, 1, 0)
+        self.assertRaisesRegex(Failure, "no on_answer handler", service.answer, 1, json={"text": "kept"})
+        service.upgrade(machine)
+        service.advance(1)
+        self.assertEqual(service.events[-1], ("text", b"kept"))
+
+    def test_request_can_run_between_the_keys_of_a_backfill(self) -> None:
+        service = Service(machine)
+        service.call({"run": {"ops": ["fill k 2", "backfill mark k"]}})
+        service.step_backfill("mark")
+        self.assertEqual(service.call({"run": {"ops": ["get k0", "get k1", "put k1 new"]}}), ["!", ""])
+        service.advance(1)
+        self.assertEqual((service.store[b"k1"], service.backfills()), (b"new!", []))

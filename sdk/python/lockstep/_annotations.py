@@ -1,0 +1,112 @@
+"""Takes type annotations apart, for converters and schemas."""
+
+import dataclasses
+import enum
+import inspect
+import math
+import types
+import typing
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+_SYNONYMS: dict[object, object] = {
+    None: types.NoneType,
+    object: Any,
+    inspect.Parameter.empty: Any,
+    types.UnionType: typing.Union,
+    Sequence: list,
+    Mapping: dict,
+}
+_DEFAULT_ARGUMENTS: dict[object, tuple[Any, ...]] = {list: (Any,), dict: (str, Any), tuple: (Any, ...)}
+
+
+class Field(NamedTuple):
+    """A field of a dataclass or a `TypedDict`, or a parameter of a route."""
+
+    annotation: Any
+    is_required: bool
+    is_argument: bool = True
+    """Is false for `field(init=False)`."""
+
+
+def split(annotation: Any) -> tuple[Any, tuple[Any, ...]]:
+    """Returns the kind and the arguments of a type, without the wrappers that do not affect its JSON form."""
+    kind, arguments = typing.get_origin(annotation) or annotation, typing.get_args(annotation)
+    if kind is typing.Annotated and not all(isinstance(note, str) for note in arguments[1:]):
+        raise TypeError(f"nothing would enforce the constraints of {annotation}")
+    if kind is typing.Annotated or _qualifier(annotation) in ("Final", "NotRequired", "ReadOnly", "Required"):
+        return split(arguments[0])
+    if isinstance(kind, typing.NewType):
+        return split(kind.__supertype__)
+    if isinstance(kind, typing.TypeVar):
+        return split(kind.__bound__ or Any)
+    kind = _SYNONYMS.get(kind, kind)
+    return kind, arguments or _DEFAULT_ARGUMENTS.get(kind, ())
+
+
+def is_record(kind: object) -> bool:
+    """Returns whether this is a dataclass or a `TypedDict`."""
+    return isinstance(kind, type) and (dataclasses.is_dataclass(kind) or hasattr(kind, "__required_keys__"))
+
+
+def is_alias(kind: object) -> bool:
+    """Returns whether a `type` statement has defined this."""
+    return type(kind).__name__ == "TypeAliasType"
+
+
+def aliased(alias: Any, arguments: tuple[Any, ...]) -> Any:
+    """Returns the type that an alias stands for."""
+    return _bind(alias.__value__, _variables(alias, arguments))
+
+
+def fields(record: Any, arguments: tuple[Any, ...]) -> dict[str, Field]:
+    """Returns the fields of a record, which may be generic."""
+    try:
+        hints = typing.get_type_hints(record, include_extras=True)
+    except Exception as error:
+        raise TypeError(f"cannot evaluate the annotations of {record.__name__}: {error}") from None
+    variables = _variables(record, arguments)
+    hints = {name: _bind(hint, variables) for name, hint in hints.items()}
+    if not dataclasses.is_dataclass(record):
+        # `__required_keys__` misses a qualifier in an annotation that is a string.
+        stated = {"Required": True, "NotRequired": False}
+        required = record.__required_keys__
+        return {name: Field(hint, stated.get(_qualifier(hint), name in required)) for name, hint in hints.items()}
+    for name, hint in hints.items():
+        if isinstance(hint, dataclasses.InitVar) and not hasattr(record, name):
+            raise TypeError(f"the InitVar {name} has no JSON form")
+    return {
+        it.name: Field(hints[it.name], it.init and it.default is it.default_factory is dataclasses.MISSING, it.init)
+        for it in dataclasses.fields(record)
+    }
+
+
+def choices(kind: Any, arguments: tuple[Any, ...]) -> list[tuple[object, object]]:
+    """Returns the JSON form and the value of each choice of a `Literal` or an enum."""
+    pairs = [(choice.value if isinstance(choice, enum.Enum) else choice, choice) for choice in arguments or kind]
+    for form, choice in pairs:
+        if type(form) not in (str, int, bool, types.NoneType) and not (type(form) is float and math.isfinite(form)):
+            raise TypeError(f"{choice!r} is neither a string nor a finite number")
+    return pairs
+
+
+def _qualifier(annotation: object) -> str:
+    """Names a wrapper such as `Required`, which Python 3.10 has only in `typing_extensions`."""
+    return getattr(typing.get_origin(annotation), "_name", "")
+
+
+def _variables(generic: Any, arguments: tuple[Any, ...]) -> dict[object, object]:
+    """Returns the values of the type variables of a class and its bases."""
+    variables = dict(zip(getattr(generic, "__parameters__", ()), arguments, strict=False))
+    for base in getattr(generic, "__orig_bases__", ()):
+        inherited = tuple(_bind(argument, variables) for argument in typing.get_args(base))
+        variables = _variables(typing.get_origin(base) or base, inherited) | variables
+    return variables
+
+
+def _bind(hint: Any, variables: dict[object, object]) -> Any:
+    if isinstance(hint, typing.TypeVar):
+        return variables.get(hint, hint)
+    if typing.get_origin(hint) and (parameters := getattr(hint, "__parameters__", ())):
+        return hint[tuple(variables.get(parameter, parameter) for parameter in parameters)]
+    return hint

@@ -1,0 +1,59 @@
+"""The classes of the standard library whose JSON form is a string.
+
+They are known by name, so that a machine that does not use `decimal` or `uuid` does not pay for loading them.
+"""
+
+import re
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+
+class Scalar(NamedTuple):
+    """The text of one class. The pattern makes all versions of Python accept the same texts."""
+
+    format: str
+    example: str
+    pattern: re.Pattern[str]
+    parse: Callable[[Any, str], object]
+
+
+def scalar(kind: object) -> Scalar | None:
+    """Returns the text form of exactly this class."""
+    return _SCALARS.get((kind.__module__, kind.__name__)) if isinstance(kind, type) else None
+
+
+def to_text(value: Any) -> str | None:
+    """Returns the text of a value, if its class has one. Raises `ValueError` for a value such as NaN."""
+    if (form := scalar(type(value))) is None:
+        return None
+    text = value.isoformat() if form.parse is _from_iso else str(value)
+    if not form.pattern.fullmatch(text):
+        raise ValueError(f"is {text}, which JSON cannot keep")
+    return text
+
+
+def _construct(kind: Any, text: str) -> object:
+    return kind(text)
+
+
+def _from_iso(kind: Any, text: str) -> object:
+    # Python 3.10 reads only what `isoformat` writes.
+    text = _FRACTION.sub(lambda fraction: fraction[0].ljust(7, "0")[:7], text)
+    return kind.fromisoformat(text.upper().replace("Z", "+00:00"))
+
+
+_FRACTION = re.compile(r"\.\d+")
+_DATE = r"\d{4}-\d\d-\d\d"
+_CLOCK = r"([01]\d|2[0-3]):[0-5]\d"
+_TIME = rf"{_CLOCK}(:\d\d(\.\d+)?)?(Z|[+-]{_CLOCK}(:[0-5]\d)?)?"
+_UUID = r"[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}"
+_SCALARS = {
+    (module, name): Scalar(format, example, re.compile(pattern, re.ASCII | re.IGNORECASE), parse)
+    for module, name, format, example, pattern, parse in [
+        ("decimal", "Decimal", "decimal", "19.99", r"[+-]?\d+(\.\d+)?(E[+-]?\d{1,6})?", _construct),
+        ("uuid", "UUID", "uuid", "01234567-89ab-cdef-0123-456789abcdef", _UUID, _construct),
+        ("datetime", "datetime", "date-time", "2030-01-31T12:00:00Z", f"{_DATE}[T ]{_TIME}", _from_iso),
+        ("datetime", "date", "date", "2030-01-31", _DATE, _from_iso),
+        ("datetime", "time", "time", "12:00:00", _TIME, _from_iso),
+    ]
+}

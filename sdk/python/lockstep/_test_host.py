@@ -1,0 +1,170 @@
+"""The host of one call in `lockstep.testing`."""
+
+import re
+from collections.abc import Container
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from ._encoding import from_json
+from ._messages import Caller, Role
+from ._test_rules import header_bytes, request_problems
+
+DELAY_MIN_MS = 0.001  # A timer without a delay is due as soon as any time has passed.
+_TIMER_NAME_BYTES_MAX = 1 << 10
+_KEY_BYTES_MAX = 4 << 10
+_VALUE_BYTES_MAX = 1028 << 10
+_PAYLOAD_BYTES_MAX = 256 << 10
+_TAG_BYTES_MAX = 4 << 10
+_SCAN_BYTES_MAX = 1 << 20
+_CHANGE_OVERHEAD = 64
+
+
+class Event(NamedTuple):
+    """Something that a machine emitted."""
+
+    topic: str
+    payload: bytes
+
+
+@dataclass(frozen=True)
+class Message:
+    """Something that a machine sent."""
+
+    id: int
+    destination: str
+    method: str
+    path: str
+    headers: list[tuple[str, str]]
+    body: bytes
+    order_key: str
+    tag: str
+
+    def json(self) -> Any:
+        """Decodes the body."""
+        return from_json(self.body)
+
+
+Task = tuple[str, Any]
+"""A call that Lockstep makes by itself: `("timer", name)`, `("answer", id)` or `("backfill", name)`."""
+
+
+class Due(NamedTuple):
+    """The time of a task, and the number of its failures in a row."""
+
+    deadline: float
+    failures: int = 0
+
+
+class Cursor(NamedTuple):
+    """The keys that a backfill has yet to visit."""
+
+    prefix: bytes
+    start: bytes
+
+
+class _LimitExceeded(BaseException):
+    """Passes a machine's `except Exception`, because the real host does not return either."""
+
+
+@dataclass(kw_only=True)
+class Transaction:
+    """Works on copies of the store and the tasks, and collects the other effects. `bytes_max` is 0 in a query."""
+
+    store: dict[bytes, bytes]
+    tasks: dict[Task, Due]
+    logs: list[str]
+    clock: int
+    sender: Caller
+    destinations: Container[str]
+    last_id: int
+    bytes_max: int
+    events: list[Event] = field(default_factory=list)
+    messages: dict[int, Message] = field(default_factory=dict)
+    backfills: dict[str, Cursor] = field(default_factory=dict)
+    exceeded: tuple[str, str] | None = None
+    """The code and the detail of a broken rule. It fails the call even if a task swallows the exception."""
+    _bytes: int = 0
+
+    def get(self, key: bytes) -> bytes | None:
+        return self.store.get(key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._change(len(key) + len(value))
+        self.require(len(key) <= _KEY_BYTES_MAX, "key_too_large")
+        self.require(len(value) <= _VALUE_BYTES_MAX, "value_too_large")
+        self.store[key] = value
+
+    def delete(self, key: bytes) -> None:
+        self._change(len(key))
+        self.store.pop(key, None)
+
+    def scan(self, start: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
+        page, size = [], 0
+        for key in sorted(key for key in self.store if key >= start and (end is None or key < end))[:limit]:
+            page.append((key, self.store[key]))
+            size += len(key) + len(self.store[key])
+            if size > _SCAN_BYTES_MAX:
+                break
+        return page
+
+    def emit(self, topic: str, payload: bytes) -> None:
+        self._change(len(topic) + len(payload))
+        self.require(re.fullmatch("[!-~]{1,128}", topic) and len(payload) <= _PAYLOAD_BYTES_MAX, "invalid_event")
+        self.events.append(Event(topic, payload))
+
+    def set_timer(self, name: bytes, delay_ms: int) -> None:
+        self.cancel_timer(name)
+        self.tasks["timer", name] = Due(self.clock + max(delay_ms, DELAY_MIN_MS))
+
+    def cancel_timer(self, name: bytes) -> None:
+        self._change(len(name))
+        self.require(len(name) <= _TIMER_NAME_BYTES_MAX, "key_too_large")
+        self.tasks.pop(("timer", name), None)
+
+    def caller(self) -> tuple[str, Role]:
+        return self.sender.name, self.sender.role
+
+    def send(
+        self,
+        destination: str,
+        method: str,
+        path: str,
+        headers: list[tuple[str, str]],
+        body: bytes,
+        order_key: bytes,
+        tag: bytes,
+    ) -> int:
+        self.require(self.bytes_max > 0, "read_only")
+        self.require(destination in self.destinations, "trapped", f'cannot send: unknown destination "{destination}"')
+        problem = next(request_problems(method, path, headers, body), None)
+        self.require(not problem, "trapped", f"cannot send: {problem}")
+        fits = max(len(order_key), len(tag)) <= _TAG_BYTES_MAX
+        self.require(fits, "trapped", "cannot send: the tag or the order key is larger than 4 KiB")
+        content = (method + path).encode() + body + order_key + tag
+        self._change(3 * _CHANGE_OVERHEAD + len(content) + header_bytes(headers) + 8 * len(headers))
+        id = self.last_id = self.last_id + 1
+        self.messages[id] = Message(
+            id, destination, method, path, headers, body, order_key.decode(errors="surrogateescape"), tag.decode()
+        )
+        return id
+
+    def start_backfill(self, name: str, prefix: bytes) -> None:
+        self._change(len(name) + len(prefix))
+        problem = "cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or ."
+        self.require(re.fullmatch("[A-Za-z0-9_.-]{1,63}", name), "trapped", problem)
+        self.require(len(prefix) <= _KEY_BYTES_MAX, "key_too_large")
+        self.backfills[name] = Cursor(prefix, prefix)
+        self.tasks["backfill", name] = Due(self.clock + DELAY_MIN_MS)
+
+    def log(self, text: bytes) -> None:
+        self.logs.append(text.decode())
+
+    def require(self, condition: object, code: str, detail: str = "") -> None:
+        if self.exceeded or not condition:
+            self.exceeded = self.exceeded or (code, detail)
+            raise _LimitExceeded(*self.exceeded)
+
+    def _change(self, size: int) -> None:
+        self.require(self.bytes_max > 0, "read_only")
+        self._bytes += _CHANGE_OVERHEAD + size
+        self.require(self._bytes <= self.bytes_max, "writes_too_large")
