@@ -8,6 +8,17 @@ die() { # MESSAGE…
   exit 1
 }
 
+release_version() { # REPOSITORY
+  sed -n 's/^version = "\(.*\)"$/\1/p' "$1/Cargo.toml"
+}
+
+archive() { # FILE PARENT DIRECTORY
+  local owner=(--uid 0 --gid 0)
+  [[ $(tar --version) != *GNU* ]] || owner=(--owner 0 --group 0)
+  # COPYFILE_DISABLE keeps macOS from adding its metadata files.
+  COPYFILE_DISABLE=1 tar -czf "$1" --numeric-owner "${owner[@]}" -C "$2" "$3"
+}
+
 # Before 2.34, glibc loads its DNS resolver from a shared library even in a static program. The image has no libraries,
 # so its replicas would never find each other.
 require_static_resolver() {

@@ -1,0 +1,117 @@
+// The addresses of a service, their clocks, and the connections to them.
+
+package lockstep
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// Half of the connections that a small replica or a gateway accepts.
+	connectionsMax = 256
+	// A replica closes an idle connection after 30 seconds.
+	idleMax = 20 * time.Second
+)
+
+// The origin of this process's monotonic time.
+var origin = time.Now()
+
+type endpoint struct {
+	url string
+	// The server's time at the origin, in milliseconds. It starts in 1970, so the server refuses the first deadline and
+	// tells its time. The local date therefore never matters.
+	clock atomic.Int64
+}
+
+func parseEndpoint(address string, needsTLS bool) (*endpoint, error) {
+	text, scheme := strings.TrimSpace(address), "http"
+	if needsTLS {
+		scheme = "https"
+	}
+	if !strings.Contains(text, "://") {
+		text = scheme + "://" + text
+	}
+	u, err := url.Parse(text)
+	if err != nil || u.Hostname() == "" || u.Scheme != scheme && u.Scheme != "https" || strings.ContainsAny(text, "@?#,") {
+		return nil, fmt.Errorf("lockstep: endpoint %q is not HOST:PORT or an %s URL", address, scheme)
+	}
+	return &endpoint{url: strings.TrimRight(text, "/")}, nil
+}
+
+func (e *endpoint) setClock(milliseconds int64) {
+	e.clock.Store(milliseconds - time.Since(origin).Milliseconds())
+}
+
+func (e *endpoint) serverTime(local time.Time) int64 {
+	return e.clock.Load() + local.Sub(origin).Milliseconds()
+}
+
+func newTransport(config Config) (http.RoundTripper, error) {
+	if config.Transport != nil {
+		if config.TLSDir != "" {
+			return nil, errors.New("set either TLSDir or Transport")
+		}
+		return config.Transport, nil
+	}
+	// A dial outlives the request that started it.
+	dialer := &net.Dialer{Timeout: 10 * time.Second}
+	transport := &http.Transport{
+		DialContext:         dialer.DialContext,
+		TLSHandshakeTimeout: dialer.Timeout,
+		MaxConnsPerHost:     connectionsMax,
+		MaxIdleConnsPerHost: connectionsMax,
+		IdleConnTimeout:     idleMax,
+		DisableCompression:  true,
+	}
+	if config.TLSDir == "" {
+		return transport, nil
+	}
+	transport.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+		settings, err := loadTLS(config.TLSDir)
+		if err != nil {
+			return nil, err
+		}
+		return (&tls.Dialer{NetDialer: dialer, Config: settings}).DialContext(ctx, network, address)
+	}
+	_, err := loadTLS(config.TLSDir)
+	return transport, err
+}
+
+func loadTLS(directory string) (*tls.Config, error) {
+	var files [3][]byte
+	for i, name := range []string{"ca.crt", "tls.crt", "tls.key"} {
+		content, err := os.ReadFile(filepath.Join(directory, name))
+		if err != nil {
+			return nil, err
+		}
+		files[i] = []byte(strings.TrimPrefix(string(content), "\ufeff"))
+	}
+	authorities := x509.NewCertPool()
+	if !authorities.AppendCertsFromPEM(files[0]) {
+		return nil, fmt.Errorf("%s: ca.crt has no certificate", directory)
+	}
+	own, err := tls.X509KeyPair(files[1], files[2])
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", directory, err)
+	}
+	return &tls.Config{RootCAs: authorities, Certificates: []tls.Certificate{own}}, nil
+}
+
+// isCertificateError reports whether one side has refused the other's certificate.
+func isCertificateError(err error) bool {
+	var ours *tls.CertificateVerificationError
+	var theirs *net.OpError
+	return errors.As(err, &ours) || errors.As(err, &theirs) && theirs.Op == "remote error"
+}

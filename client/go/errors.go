@@ -1,0 +1,53 @@
+// The errors that callers see. Each type says what became of the request.
+
+package lockstep
+
+import "fmt"
+
+// A MachineError is the final result of a request that the state machine rejected or failed. It changed nothing.
+type MachineError struct {
+	// Code is "rejected" if the machine returned an error, and otherwise a cause such as "trapped".
+	Code string
+	// Detail is the machine's own message. It can hold any bytes.
+	Detail string
+}
+
+func (e *MachineError) Error() string { return fmt.Sprintf("lockstep: %s: %q", e.Code, e.Detail) }
+
+// A RefusedError means that the request was not executed, and that repeating it would not help.
+type RefusedError struct {
+	// Code is a stable name, such as "permission_denied", "key_reused" or "compacted".
+	Code    string
+	Message string
+}
+
+func (e *RefusedError) Error() string { return fmt.Sprintf("lockstep: %s: %q", e.Code, e.Message) }
+
+// An UnavailableError means that no endpoint could serve the request. It was not executed, and never will be.
+type UnavailableError struct{ Cause error }
+
+func (e *UnavailableError) Error() string { return fmt.Sprintf("lockstep: unavailable: %v", e.Cause) }
+func (e *UnavailableError) Unwrap() error { return e.Cause }
+
+// An UnknownOutcomeError means that a call may have been executed, or may still be.
+type UnknownOutcomeError struct {
+	// Key is the call's idempotency key. The service remembers it for at least 2 minutes after the execution.
+	Key   string
+	Cause error
+}
+
+func (e *UnknownOutcomeError) Error() string {
+	return fmt.Sprintf("lockstep: the call may have been executed: %v", e.Cause)
+}
+func (e *UnknownOutcomeError) Unwrap() error { return e.Cause }
+
+// A ReplyError means that the request succeeded, but that its reply does not fit the given value.
+type ReplyError struct {
+	Reply []byte
+	Cause error
+}
+
+func (e *ReplyError) Error() string {
+	return fmt.Sprintf("lockstep: the request succeeded, but its reply cannot be decoded: %v", e.Cause)
+}
+func (e *ReplyError) Unwrap() error { return e.Cause }

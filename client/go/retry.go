@@ -1,0 +1,140 @@
+// Decides where and for how long a request is retried (docs/reference/http-api.md#write-a-client).
+
+package lockstep
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"time"
+)
+
+const (
+	// A call's last attempt expires timeoutMax + attemptLife after its first, well within the key's 2 minutes.
+	timeoutMax  = time.Minute
+	attemptLife = 30 * time.Second
+	// The time after which an endpoint counts as frozen. It doubles whenever an attempt exceeds it.
+	patienceMin = 2 * time.Second
+	pauseMin    = 10 * time.Millisecond
+	pauseMax    = 500 * time.Millisecond
+)
+
+type attempt struct {
+	index    int32
+	endpoint *endpoint
+	start    time.Time
+	patience time.Duration
+}
+
+// A failure ends one attempt. It has either a status and the fields of the server's error, or a cause.
+type failure struct {
+	status          int
+	cause           error
+	Code            string `json:"code"`
+	Message         string `json:"message"`
+	Detail          string `json:"detail"`
+	BinaryDetail    []byte `json:"detail_base64"`
+	MayHaveExecuted bool   `json:"may_have_executed"`
+	ServerTime      int64  `json:"server_time_ms"`
+}
+
+func (f *failure) Error() string {
+	if f.cause != nil {
+		return f.cause.Error()
+	}
+	return fmt.Sprintf("%s: %q", f.Code, cmp.Or(f.Detail, f.Message))
+}
+
+func (f *failure) Unwrap() error { return f.cause }
+
+// isRecorded reports whether the service has stored the failure under the call's key.
+func (f *failure) isRecorded() bool {
+	switch f.status {
+	case http.StatusUnprocessableEntity, http.StatusInternalServerError, http.StatusInsufficientStorage:
+		return !f.MayHaveExecuted
+	}
+	return false
+}
+
+func (f *failure) isTransient() bool {
+	switch f.status {
+	case 0, http.StatusRequestTimeout, http.StatusPreconditionFailed, http.StatusTooManyRequests:
+		return true
+	}
+	return f.status >= 500
+}
+
+// retry makes attempts until one has a result. The key is empty for a request that changes nothing.
+func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) (T, *failure)) (none T, _ error) {
+	var (
+		end                    = time.Now().Add(c.timeout)
+		patience, pause        = patienceMin, pauseMin
+		index                  = c.current.Load()
+		isUncertain, corrected bool
+		untrusted              int
+		cause                  = errors.New("no attempt was made")
+	)
+	for ctx.Err() == nil && untrusted < len(c.endpoints) {
+		// The monotonic clock stops while the computer sleeps, and the other one can go back.
+		now := time.Now()
+		remaining := min(end.Sub(now), end.Round(0).Sub(now))
+		if remaining <= 0 {
+			break
+		}
+		endpoint := c.endpoints[index]
+		result, f := try(attempt{index, endpoint, now, min(patience, remaining)})
+		if f == nil {
+			return result, nil
+		}
+		if f.isRecorded() {
+			return none, &MachineError{Code: f.Code, Detail: f.Detail + string(f.BinaryDetail)}
+		}
+		isUncertain = isUncertain || key != "" && f.MayHaveExecuted
+		cause = fmt.Errorf("%s: %w", endpoint.url, f)
+		if !f.isTransient() {
+			if isUncertain {
+				break
+			}
+			return none, &RefusedError{Code: f.Code, Message: f.Message}
+		}
+		if corrected = f.ServerTime != 0 && !corrected; corrected {
+			endpoint.setClock(f.ServerTime)
+			continue
+		}
+		if isCertificateError(f) {
+			untrusted++
+		} else {
+			untrusted = 0
+		}
+		if time.Since(now) >= patience {
+			patience *= 2
+		}
+		index = c.leave(index)
+		sleep(ctx, pause)
+		pause = min(2*pause, pauseMax)
+	}
+	if ctx.Err() != nil {
+		cause = fmt.Errorf("%w (%v)", ctx.Err(), cause)
+	}
+	if isUncertain {
+		return none, &UnknownOutcomeError{Key: key, Cause: cause}
+	}
+	return none, &UnavailableError{Cause: cause}
+}
+
+// leave returns the endpoint after a failed one. New requests move too, unless they already have.
+func (c *Client) leave(index int32) int32 {
+	next := (index + 1) % int32(len(c.endpoints))
+	c.current.CompareAndSwap(index, next)
+	return next
+}
+
+func sleep(ctx context.Context, most time.Duration) {
+	select {
+	case <-time.After(most/2 + rand.N(most/2)):
+	case <-ctx.Done():
+	}
+}

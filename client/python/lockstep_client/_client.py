@@ -1,0 +1,90 @@
+"""The client's calls and queries."""
+
+import json
+import re
+import secrets
+from collections.abc import Iterable
+from typing import Any
+
+from ._endpoint import Endpoint, Tls, load_tls
+from ._errors import RefusedError, ReplyError
+from ._events import EventStream
+from ._retry import Attempt, Rotation
+
+REQUEST_BYTES_MAX = 1 << 20
+
+
+class Client:
+    """Talks to one service. Threads can share a client."""
+
+    def __init__(self, endpoints: str | Iterable[str], *, tls: Tls | None = None, timeout: float = 30.0) -> None:
+        """Checks the settings. The client connects when it is first used.
+
+        Args:
+            endpoints: Replicas, load balancers or gateways, as HOST:PORT or as URLs. Commas separate those in a string.
+            tls: A context, or a directory with ca.crt, tls.crt and tls.key, which each new connection reads again.
+            timeout: The seconds for a request with all its retries, at most 60.
+        """
+        addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        self._rotation = Rotation([Endpoint(address, tls) for address in addresses], timeout)
+        load_tls(tls)
+
+    def call(self, route: str, body: object = None, *, key: str | None = None) -> Any:
+        """Executes a route exactly once, with JSON in both directions. Without a body, it sends {}."""
+        return decode(self.call_raw(encode(route, body), key=key))
+
+    def query(self, route: str, body: object = None) -> Any:
+        """Like `call`, for a linearizable read."""
+        return decode(self.query_raw(encode(route, body)))
+
+    def call_raw(self, request: bytes, *, key: str | None = None) -> bytes:
+        """Executes a request in the machine's own encoding exactly once.
+
+        `key` replaces the random idempotency key, so that another process can repeat the call. The call raises
+        `MachineError`, `RefusedError`, `UnavailableError` or `UnknownOutcomeError`. Only the last may have executed.
+        """
+        if key is not None and not re.fullmatch(r'(?!")[!-~]{1,255}', key):
+            raise ValueError("a key must be 1 to 255 visible ASCII characters, and not start with a quote")
+        return self._post("/v1/call", request, key or secrets.token_urlsafe(16))
+
+    def query_raw(self, request: bytes) -> bytes:
+        """Like `call_raw`, for a linearizable read."""
+        return self._post("/v1/query", request, None)
+
+    def events(self, topic: str = "", *, after: int | None = None) -> EventStream:
+        """Starts a stream of the events whose topic has this prefix: the future ones, or those after a position."""
+        return EventStream(self._rotation, topic, after)
+
+    def close(self) -> None:
+        """Closes the idle connections."""
+        for endpoint in self._rotation.endpoints:
+            endpoint.close()
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _post(self, path: str, request: bytes, key: str | None) -> bytes:
+        # This also refuses a string, which http.client would send as Latin-1.
+        if memoryview(request).nbytes > REQUEST_BYTES_MAX:
+            raise RefusedError("request_too_large", "the request is larger than 1 MiB")
+
+        def send(attempt: Attempt) -> bytes:
+            headers = {"Idempotency-Key": key, "Lockstep-Deadline": str(attempt.deadline_ms)} if key else {}
+            return attempt.endpoint.post(path, headers, request, attempt.patience)
+
+        return self._rotation.retry(send, key)
+
+
+def encode(route: str, body: object) -> bytes:
+    request = {route: {} if body is None else body}
+    return json.dumps(request, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def decode(reply: bytes) -> Any:
+    try:
+        return json.loads(reply)
+    except ValueError as error:
+        raise ReplyError(reply) from error

@@ -1,0 +1,135 @@
+"""One address of a service: its clock, its connections, and the ways in which an HTTP request to it fails."""
+
+import base64
+import json
+import os
+import re
+import ssl
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+Tls = str | os.PathLike[str] | ssl.SSLContext
+
+RESPONSE_BYTES_MAX = 16 << 20
+# A replica closes an idle connection after 30 seconds.
+IDLE_MAX = 20.0
+
+
+class Failure(Exception):
+    """The end of one attempt, with the fields of the server's error. The status is 0 if there was no response."""
+
+    def __init__(self, status: int, fields: dict[str, Any]) -> None:
+        self.code = str(fields["code"])
+        self.message = str(fields["message"])
+        self.detail = bytes_in(fields, "detail")
+        self.server_time = int(fields.get("server_time_ms", 0))
+        self.may_have_executed = fields.get("may_have_executed") is not False
+        self.is_recorded = status in (422, 500, 507) and not self.may_have_executed
+        self.is_transient = status in (0, 408, 412, 429) or status >= 500
+        super().__init__(f"{self.code}: {fields.get('detail', self.message)!r}")
+
+
+class Endpoint:
+    def __init__(self, address: str, tls: Tls | None) -> None:
+        text, scheme = address.strip(), "http" if tls is None else "https"
+        url = urlsplit(text if "://" in text else f"{scheme}://{text}")
+        if not url.hostname or url.scheme not in (scheme, "https") or re.search(r"[@?#,\s]", text) or url.port == 0:
+            raise ValueError(f"endpoint {address!r} is not HOST:PORT or an {scheme} URL")
+        self.url = url._replace(path=url.path.rstrip("/"))
+        # The server's time minus the monotonic time, in seconds. It starts in 1970, so the server refuses the first
+        # deadline and tells its time. The local date therefore never matters.
+        self.clock = -time.monotonic()
+        self._tls = tls
+        self._idle: deque[tuple[HTTPConnection, float, int]] = deque()
+
+    def post(self, path: str, headers: dict[str, str], body: bytes, patience: float) -> bytes:
+        with self.connection(patience) as connection:
+            connection.request("POST", self.url.path + path, body, headers)
+            response = connection.getresponse()
+            reply = read(response)
+        if not response.will_close:
+            self._idle.append((connection, time.monotonic(), os.getpid()))
+        if response.status != 200:
+            raise failure_of(response.status, reply)
+        return reply
+
+    @contextmanager
+    def connection(self, patience: float) -> Iterator[HTTPConnection]:
+        """Provides a connection. An error closes it, and one of the network or the protocol becomes a `Failure`."""
+        connection = None
+        try:
+            connection = self._reuse() or self._connect(patience)
+            connection.sock.settimeout(patience)
+            yield connection
+        except BaseException as error:
+            if connection:
+                connection.close()
+            if not isinstance(error, OSError | HTTPException | ValueError):
+                raise
+            is_untrusted = isinstance(error, ssl.SSLError) and re.search("CERTIFICATE|ALERT", str(error))
+            code = "certificate" if is_untrusted else "connection"
+            raise Failure(0, {"code": code, "message": error, "may_have_executed": bool(connection)}) from error
+
+    def close(self) -> None:
+        while connection := self._reuse():
+            connection.close()
+
+    def _reuse(self) -> HTTPConnection | None:
+        with suppress(IndexError):
+            while True:
+                connection, since, owner = self._idle.pop()
+                # After a fork, two processes would read each other's replies.
+                if time.monotonic() - since < IDLE_MAX and owner == os.getpid():
+                    return connection
+                connection.close()
+        return None
+
+    def _connect(self, patience: float) -> HTTPConnection:
+        if self.url.scheme == "http":
+            connection = HTTPConnection(self.url.netloc, timeout=patience)
+        else:
+            connection = HTTPSConnection(self.url.netloc, timeout=patience, context=load_tls(self._tls))
+        connection.connect()
+        return connection
+
+
+def load_tls(tls: Tls | None) -> ssl.SSLContext | None:
+    if tls is None or isinstance(tls, ssl.SSLContext):
+        return tls
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        context.load_verify_locations(Path(tls, "ca.crt"))
+        context.load_cert_chain(Path(tls, "tls.crt"), Path(tls, "tls.key"))
+    except OSError as error:
+        raise ValueError(f"cannot load ca.crt, tls.crt and tls.key from {os.fspath(tls)!r}: {error}") from error
+    return context
+
+
+def read(response: HTTPResponse) -> bytes:
+    with response:
+        body = response.read(RESPONSE_BYTES_MAX + 1)
+    if len(body) > RESPONSE_BYTES_MAX:
+        raise HTTPException("the response is larger than 16 MiB")
+    # With a limit, `read` does not report a body that ends early.
+    if response.length:
+        raise IncompleteRead(body, response.length)
+    return body
+
+
+def failure_of(status: int, body: bytes) -> Failure:
+    try:
+        return Failure(status, json.loads(body))
+    except (KeyError, TypeError, ValueError):
+        # A proxy has answered, perhaps after it had passed the request on.
+        return Failure(status, {"code": "unexpected_response", "message": f"status {status}"})
+
+
+def bytes_in(fields: dict[str, Any], name: str) -> bytes:
+    """Returns a field that the server sends either as text or in base64."""
+    return str(fields.get(name, "")).encode() or base64.b64decode(fields.get(f"{name}_base64", ""))

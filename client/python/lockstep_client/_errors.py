@@ -1,0 +1,59 @@
+"""The errors that callers see. Each type says what became of the request."""
+
+
+class LockstepError(Exception):
+    """The base of this library's errors."""
+
+
+class MachineError(LockstepError):
+    """The final result of a request that the state machine rejected or failed. It changed nothing.
+
+    `code` is "rejected" if the machine returned an error, and otherwise a cause such as "trapped". `detail` is the
+    machine's own message.
+    """
+
+    def __init__(self, code: str, detail_bytes: bytes) -> None:
+        super().__init__(code, detail_bytes)
+        self.code = code
+        self.detail_bytes = detail_bytes
+        self.detail = detail_bytes.decode(errors="replace")
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.detail!r}"
+
+
+class RefusedError(LockstepError):
+    """The request was not executed, and repeating it would not help. `code` is a name such as "permission_denied"."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(code, message)
+        self.code = code
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.args[1]!r}"
+
+
+class UnavailableError(LockstepError):
+    """No endpoint could serve the request. It was not executed, and never will be."""
+
+
+class UnknownOutcomeError(LockstepError):
+    """The call may have been executed, or may still be. The service then remembers `key` for at least 2 minutes."""
+
+    def __init__(self, key: str, cause: str) -> None:
+        super().__init__(key, cause)
+        self.key = key
+
+    def __str__(self) -> str:
+        return f"the call may have been executed: {self.args[1]}"
+
+
+class ReplyError(LockstepError):
+    """The request succeeded, but `reply` is not JSON."""
+
+    def __init__(self, reply: bytes) -> None:
+        super().__init__(reply)
+        self.reply = reply
+
+    def __str__(self) -> str:
+        return "the request succeeded, but its reply is not JSON"

@@ -1,0 +1,124 @@
+/** One address of a service: its clock, its connections, and the ways in which an HTTP request to it fails. */
+
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { join } from "node:path";
+import { createSecureContext, type SecureContextOptions } from "node:tls";
+import { bytesIn } from "./json.js";
+
+export const RESPONSE_BYTES_MAX = 16 << 20;
+/** A small replica or a gateway accepts 512 connections, and a replica closes an idle one after 30 seconds. */
+const POOL = { keepAlive: true, maxSockets: 256, timeout: 20_000 };
+const TLS_RELOAD_MS = 1000;
+
+export type Tls = string | SecureContextOptions;
+
+/** The end of one attempt, with the fields of the server's error. The status is 0 if there was no response. */
+export class Failure extends Error {
+  readonly code: string;
+  readonly detail: Buffer;
+  readonly serverTime: number;
+  readonly mayHaveExecuted: boolean;
+  readonly isRecorded: boolean;
+  readonly isTransient: boolean;
+
+  constructor(status: number, fields: Record<string, unknown>) {
+    super(`${fields.code}: ${JSON.stringify(fields.detail ?? fields.message)}`);
+    this.code = String(fields.code);
+    this.detail = bytesIn(fields, "detail");
+    this.serverTime = Number(fields.server_time_ms ?? 0);
+    this.mayHaveExecuted = fields.may_have_executed !== false;
+    this.isRecorded = [422, 500, 507].includes(status) && !this.mayHaveExecuted;
+    this.isTransient = [0, 408, 412, 429].includes(status) || status >= 500;
+  }
+
+  static of(error: unknown, isConnected = true): Failure {
+    if (error instanceof Failure) return error;
+    const { code, message, cause } = error as NodeJS.ErrnoException;
+    return new Failure(0, {
+      code: /CERT|SIGNATURE|ALERT/.test(code ?? "") ? "certificate" : "connection",
+      message: String(cause ?? (message || code)),
+      may_have_executed: isConnected,
+    });
+  }
+}
+
+export class Endpoint {
+  readonly url: string;
+  /**
+   * The server's time minus `performance.now()`. It starts in 1970, so the server refuses the first deadline and tells
+   * its time. The local date therefore never matters.
+   */
+  clock = 0;
+  readonly #agent: http.Agent;
+  readonly #tls: Tls;
+  #files = { options: {}, readAt: -Infinity };
+
+  constructor(address: string, tls: Tls | undefined) {
+    const scheme = tls === undefined ? "http" : "https";
+    this.url = (address.includes("://") ? "" : `${scheme}://`) + address.trim().replace(/\/+$/, "");
+    if (!URL.canParse(this.url) || !new RegExp(`^(${scheme}|https)://[^@?#,]+$`).test(this.url)) {
+      throw new TypeError(`endpoint ${JSON.stringify(address)} is not HOST:PORT or an ${scheme} URL`);
+    }
+    this.#agent = this.url.startsWith("https") ? new https.Agent(POOL) : new http.Agent(POOL);
+    this.#tls = tls ?? {};
+    if (tls !== undefined) createSecureContext(this.#tlsOptions());
+  }
+
+  /** Sends a request, and returns a response with status 200 before its body has arrived. */
+  async send(path: string, options: http.RequestOptions, body?: Uint8Array): Promise<http.IncomingMessage> {
+    const [protocol, connected] = this.#agent instanceof https.Agent ? [https, "secureConnect"] : [http, "connect"];
+    let isConnected = false;
+    const onConnected = (): void => {
+      isConnected = true;
+    };
+    const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
+      protocol
+        .request(this.url + path, { ...this.#tlsOptions(), ...options, agent: this.#agent }, resolve)
+        .on("socket", (socket) => (socket.connecting ? socket.once(connected, onConnected) : onConnected()))
+        .on("error", reject)
+        .end(body);
+      // A request that waits for a free connection does not report its abort.
+      options.signal?.addEventListener("abort", () => reject(new Error("no response in time")));
+    }).catch((error: unknown) => Promise.reject(Failure.of(error, isConnected)));
+    if (response.statusCode !== 200) throw failureOf(response.statusCode ?? 0, await read(response));
+    return response;
+  }
+
+  /** Closes the idle connections. */
+  close(): void {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy();
+  }
+
+  #tlsOptions(): SecureContextOptions {
+    const tls = this.#tls;
+    if (typeof tls !== "string") return tls;
+    if (performance.now() - this.#files.readAt > TLS_RELOAD_MS) {
+      const [ca, cert, key] = ["ca.crt", "tls.crt", "tls.key"].map((name) => readFileSync(join(tls, name), "utf8"));
+      this.#files = { options: { ca, cert, key }, readAt: performance.now() };
+    }
+    return this.#files.options;
+  }
+}
+
+export async function read(response: AsyncIterable<Buffer>): Promise<Buffer> {
+  const chunks: Buffer[] = [];
+  let size = 0;
+  for await (const chunk of response) {
+    size += chunk.length;
+    if (size > RESPONSE_BYTES_MAX) throw new Error("the response is larger than 16 MiB");
+    chunks.push(chunk);
+  }
+  return Buffer.concat(chunks);
+}
+
+function failureOf(status: number, body: Buffer): Failure {
+  try {
+    const fields = JSON.parse(body.toString());
+    if (typeof fields.code === "string") return new Failure(status, fields);
+  } catch {
+    // A proxy has answered, perhaps after it had passed the request on.
+  }
+  return new Failure(status, { code: "unexpected_response", message: `status ${status}` });
+}

@@ -1,0 +1,54 @@
+/** The errors that callers see. Each class says what became of the request. */
+
+/** The base of this library's errors. */
+export class LockstepError extends Error {
+  override readonly name: string = this.constructor.name;
+}
+
+/** The final result of a request that the state machine rejected or failed. It changed nothing. */
+export class MachineError extends LockstepError {
+  /** The machine's own message. */
+  readonly detail: string;
+
+  constructor(
+    /** `rejected` if the machine returned an error, and otherwise a cause such as `trapped`. */
+    readonly code: string,
+    readonly detailBytes: Uint8Array,
+  ) {
+    const detail = Buffer.from(detailBytes).toString();
+    super(`${code}: ${JSON.stringify(detail)}`);
+    this.detail = detail;
+  }
+}
+
+/** The request was not executed, and repeating it would not help. */
+export class RefusedError extends LockstepError {
+  constructor(
+    /** A stable name, such as `permission_denied`, `key_reused` or `compacted`. */
+    readonly code: string,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+/** No endpoint could serve the request. It was not executed, and never will be. */
+export class UnavailableError extends LockstepError {}
+
+/** The call may have been executed, or may still be. */
+export class UnknownOutcomeError extends LockstepError {
+  constructor(
+    /** The call's idempotency key. The service remembers it for at least 2 minutes after the execution. */
+    readonly key: string,
+    cause: string,
+  ) {
+    super(`the call may have been executed: ${cause}`);
+  }
+}
+
+/** The request succeeded, but its reply is not JSON. */
+export class ReplyError extends LockstepError {
+  constructor(readonly reply: Uint8Array) {
+    super("the request succeeded, but its reply is not JSON");
+  }
+}

@@ -1,0 +1,119 @@
+/** Event streams, which resume on another endpoint without a gap or a duplicate. */
+
+import type { IncomingMessage } from "node:http";
+import { type Endpoint, RESPONSE_BYTES_MAX } from "./endpoint.js";
+import { UnavailableError } from "./errors.js";
+import { bytesIn, fromJson } from "./json.js";
+import { PAUSE_MS_MAX, type Rotation, sleep } from "./retry.js";
+
+/** A server sends something every 10 seconds. */
+const SILENCE_MS_MAX = 15_000;
+
+export interface EventOptions {
+  /** Selects the events whose topic has this prefix. */
+  topic?: string;
+  /** Starts after this position. 0 selects all events, and the default is the future ones. */
+  after?: number;
+}
+
+/** Something that the state machine has emitted. */
+export class MachineEvent {
+  constructor(
+    readonly sequence: number,
+    readonly topic: string,
+    readonly payload: Buffer,
+  ) {}
+
+  /** Decodes the payload. */
+  json<T = unknown>(): T {
+    return fromJson(this.payload);
+  }
+}
+
+type Messages = AsyncGenerator<[position: number, event?: MachineEvent], never>;
+
+/**
+ * Yields events in order, through outages of any length. It throws a `RefusedError` with the code `compacted` if the
+ * service has dropped the next event. Leaving the loop closes the stream.
+ */
+export class EventStream implements AsyncIterable<MachineEvent> {
+  readonly #closed = new AbortController();
+  #position = 0;
+  #source?: { endpoint: Endpoint; response: IncomingMessage; messages: Messages };
+
+  private constructor(
+    private readonly rotation: Rotation,
+    private readonly topic: string,
+  ) {}
+
+  static async start(rotation: Rotation, { topic = "", after }: EventOptions): Promise<EventStream> {
+    const stream = new EventStream(rotation, topic);
+    await stream.#connect(after);
+    return stream;
+  }
+
+  /** The sequence number up to which the stream has returned or skipped all events. */
+  get position(): number {
+    return this.#position;
+  }
+
+  /** Ends the stream, and a loop that waits for it. */
+  close(): void {
+    this.#closed.abort();
+    this.#source?.response.destroy();
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<MachineEvent, void> {
+    const { signal } = this.#closed;
+    try {
+      while (this.#source && !signal.aborted) {
+        const message = await this.#source.messages.next().catch(() => undefined);
+        if (message?.value) {
+          const [position, event] = message.value;
+          this.#position = position;
+          if (event) yield event;
+        } else if (!signal.aborted) {
+          this.rotation.leave(this.#source.endpoint);
+          await sleep(PAUSE_MS_MAX, signal);
+          await this.#connect(this.#position).catch((error: unknown) => {
+            if (!(error instanceof UnavailableError || signal.aborted)) throw error;
+          });
+        }
+      }
+    } finally {
+      this.close();
+    }
+  }
+
+  async #connect(after: number | undefined): Promise<void> {
+    const path = `/v1/events?topic=${encodeURIComponent(this.topic)}${after === undefined ? "" : `&after=${after}`}`;
+    this.#source = await this.rotation.retry(undefined, this.#closed.signal, async (endpoint, signal) => {
+      const response = await endpoint.send(path, { signal });
+      const messages = messagesOf(response.setTimeout(SILENCE_MS_MAX, () => response.destroy()));
+      // The first message has only the position.
+      [this.#position] = (await messages.next()).value;
+      return { endpoint, response, messages };
+    });
+  }
+}
+
+/**
+ * Yields the complete messages with an id. It skips the server's last message, which is an error, because the next
+ * connection gets that error again if it lasts.
+ */
+async function* messagesOf(response: IncomingMessage): Messages {
+  let rest = "";
+  for await (const chunk of response.setEncoding("utf8")) {
+    const messages = (rest + chunk).split("\n\n");
+    rest = messages.pop() ?? "";
+    for (const message of messages) {
+      const lines = message.split("\n");
+      const [id, data] = ["id: ", "data: "].map((name) => lines.find((it) => it.startsWith(name))?.slice(name.length));
+      if (!id) continue;
+      const fields = data && JSON.parse(data);
+      yield [Number(id), fields && new MachineEvent(Number(id), fields.topic, bytesIn(fields, "payload"))];
+    }
+    if (rest.length > RESPONSE_BYTES_MAX) break;
+  }
+  throw new Error("the stream has ended");
+}

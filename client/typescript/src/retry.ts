@@ -1,0 +1,89 @@
+/** Decides where and for how long a request is retried (docs/reference/http-api.md#write-a-client). */
+
+import { setTimeout as delay } from "node:timers/promises";
+import { type Endpoint, Failure } from "./endpoint.js";
+import { MachineError, RefusedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
+
+/** A call's last attempt expires this plus `ATTEMPT_LIFE_MS` after its first, well within the key's 2 minutes. */
+const TIMEOUT_MS_MAX = 60_000;
+const ATTEMPT_LIFE_MS = 30_000;
+/** The time after which an endpoint counts as frozen. It doubles whenever an attempt exceeds it. */
+const PATIENCE_MS_MIN = 2000;
+const PAUSE_MS_MIN = 10;
+export const PAUSE_MS_MAX = 500;
+
+type Attempt<T> = (endpoint: Endpoint, signal: AbortSignal, deadline: number) => Promise<T>;
+
+/** The endpoints of a service, and the one at which new requests start. */
+export class Rotation {
+  #current: Endpoint;
+
+  constructor(
+    readonly endpoints: Endpoint[],
+    readonly timeoutMs: number,
+  ) {
+    if (!endpoints[0]) throw new TypeError("at least one endpoint is required");
+    if (!(timeoutMs > 0 && timeoutMs <= TIMEOUT_MS_MAX)) {
+      throw new RangeError("the timeout must be positive and at most a minute");
+    }
+    this.#current = endpoints[0];
+  }
+
+  /** Makes attempts until one has a result. A request without a key changes nothing. */
+  async retry<T>(key: string | undefined, signal: AbortSignal | undefined, attempt: Attempt<T>): Promise<T> {
+    const [started, date] = [performance.now(), Date.now()];
+    let [endpoint, patience, pause] = [this.#current, PATIENCE_MS_MIN, PAUSE_MS_MIN];
+    let [isUncertain, corrected, untrusted, cause] = [false, false, 0, "no attempt was made"];
+    while (!signal?.aborted && untrusted < this.endpoints.length) {
+      // The monotonic clock stops while the computer sleeps, and the other one can go back.
+      const now = performance.now();
+      const remaining = this.timeoutMs - Math.max(now - started, Date.now() - date);
+      if (remaining <= 0) break;
+      const controller = new AbortController();
+      const abort = (): void => controller.abort();
+      const timer = setTimeout(abort, Math.min(patience, remaining));
+      signal?.addEventListener("abort", abort);
+      let failure: Failure;
+      try {
+        return await attempt(endpoint, controller.signal, Math.floor(endpoint.clock + now + ATTEMPT_LIFE_MS));
+      } catch (error) {
+        failure = Failure.of(error);
+      } finally {
+        clearTimeout(timer);
+        signal?.removeEventListener("abort", abort);
+      }
+      if (failure.isRecorded) throw new MachineError(failure.code, failure.detail);
+      isUncertain ||= key !== undefined && failure.mayHaveExecuted;
+      cause = `${endpoint.url}: ${failure.message}`;
+      if (!failure.isTransient) {
+        if (isUncertain) break;
+        throw new RefusedError(failure.code, failure.message);
+      }
+      corrected = failure.serverTime > 0 && !corrected;
+      if (corrected) {
+        endpoint.clock = failure.serverTime - performance.now();
+        continue;
+      }
+      untrusted = failure.code === "certificate" ? untrusted + 1 : 0;
+      if (controller.signal.aborted) patience *= 2;
+      endpoint = this.leave(endpoint);
+      await sleep(pause, signal);
+      pause = Math.min(2 * pause, PAUSE_MS_MAX);
+    }
+    if (key && isUncertain) throw new UnknownOutcomeError(key, cause);
+    signal?.throwIfAborted();
+    throw new UnavailableError(cause);
+  }
+
+  /** Returns the endpoint after a failed one. New requests move too, unless they already have. */
+  leave(endpoint: Endpoint): Endpoint {
+    const next = this.endpoints[(this.endpoints.indexOf(endpoint) + 1) % this.endpoints.length] ?? endpoint;
+    if (this.#current === endpoint) this.#current = next;
+    return next;
+  }
+}
+
+/** Waits for a random time up to `mostMs`, or until the signal aborts. */
+export function sleep(mostMs: number, signal: AbortSignal | undefined): Promise<void> {
+  return delay((mostMs * (1 + Math.random())) / 2, undefined, { signal }).catch(() => {});
+}
