@@ -3,12 +3,15 @@
 import "./async.ts";
 import "./utf8.ts";
 
-import host from "lockstep:machine/host@0.1.0";
-import { type Call, Context } from "./context.ts";
+import host from "lockstep:machine/host@0.2.0";
+import { createConsole } from "./console.ts";
+import { type Call, Context, type Entry } from "./context.ts";
 import { toBytes, toText } from "./encoding.ts";
 import { installGlobals, show } from "./globals.ts";
-import { activate, answer, fire, type Machine, Rejection } from "./machine.ts";
+import { activate, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
+import { Answer } from "./messages.ts";
 import { complete } from "./promises.ts";
+import { describeRoutes } from "./routes.ts";
 
 /** The file and line that each line of the bundle came from. It is empty for the SDK and for packages. */
 declare const lockstepOrigins: string[];
@@ -18,8 +21,7 @@ Error.stackTraceLimit = 64;
 
 let machine: Machine = {};
 let current: Context | undefined;
-const log = (...values: unknown[]) => current?.log(values.map(show).join(" "));
-installGlobals(() => current, { console: { debug: log, error: log, info: log, log, trace: log, warn: log } });
+installGlobals(() => current, { console: createConsole(() => current) });
 
 /** Runs the machine's top-level code, which may use `await`. */
 export function register(load: () => Promise<{ default?: Machine }>): void {
@@ -43,6 +45,18 @@ export function onTimer(call: Call, name: Uint8Array): void {
 
 export function migrate(call: Call): void {
   run(call, (context) => activate(machine, context));
+}
+
+export function onAnswer(call: Call, ...parts: ConstructorParameters<typeof Answer>): void {
+  run(call, (context) => callOnAnswer(machine, context, new Answer(...parts)));
+}
+
+export function backfill(call: Call, name: string, entry: Entry | null): void {
+  run(call, (context) => callBackfill(machine, context, name, entry));
+}
+
+export function describe(call: Call): Uint8Array {
+  return run(call, () => toBytes(describeRoutes(machine)));
 }
 
 function run<T>(call: Call, handler: (context: Context) => T | Promise<T>): T {

@@ -2,11 +2,12 @@
 
 import { type Data, keyToText, toBytes, toText } from "./encoding.ts";
 import { decode, encode, toJson } from "./json.ts";
+import { type Request, type Sent, toSent } from "./messages.ts";
 
 /** A key and its value. */
 export type Entry = [key: Uint8Array, value: Uint8Array];
 
-/** The `host` interface of `machine.wit`, which Lockstep and `testing.ts` implement. */
+/** The `host` interface in version 0.1.0 of `machine.wit`. */
 export interface Host {
   get(key: Uint8Array): Uint8Array | null;
   put(key: Uint8Array, value: Uint8Array): void;
@@ -16,6 +17,21 @@ export interface Host {
   setTimer(name: Uint8Array, delayMs: bigint): void;
   cancelTimer(name: Uint8Array): void;
   log(text: Uint8Array): void;
+}
+
+/** The whole interface, which Lockstep and `testing.ts` implement. */
+export interface ApplicationHost extends Host {
+  caller(): [name: string, role: Caller["role"]];
+  send(...message: Sent): bigint;
+  startBackfill(name: string, prefix: Uint8Array): void;
+}
+
+/** The verified identity behind a call. */
+export interface Caller {
+  /** The common name of a certificate, or a signing key in hexadecimal. It is empty for `anonymous` and `system`. */
+  readonly name: string;
+  /** A caller without either is `anonymous`. Timers, answers, migrations and backfills run as `system`. */
+  readonly role: "anonymous" | "read" | "write" | "admin" | "system";
 }
 
 /** The `context` record of `machine.wit`. */
@@ -54,9 +70,15 @@ export class Context {
     context.#host = undefined;
   }
 
-  #live(): Host {
+  #live(): ApplicationHost {
     if (!this.#host) throw new Error("the context belongs to a call that has ended");
-    return this.#host;
+    return this.#host as ApplicationHost;
+  }
+
+  /** Who made the request. */
+  get caller(): Caller {
+    const [name, role] = this.#live().caller();
+    return { name, role };
   }
 
   /** Returns a random number from 0 up to but excluding 1. The series differs for each `sequence`, and is not secret. */
@@ -158,6 +180,19 @@ export class Context {
   /** Cancels a timer, if it is set. */
   cancelTimer(name: string): void {
     this.#live().cancelTimer(toBytes(name));
+  }
+
+  /**
+   * Queues an HTTP request to a declared destination, and returns the message's id. The request leaves only if the call
+   * commits, and `onAnswer` gets its result.
+   */
+  send(destination: string, request: Request = {}): number {
+    return Number(this.#live().send(...toSent(destination, request)));
+  }
+
+  /** Starts one of the machine's `backfills` for the keys with a prefix. This replaces a running one of that name. */
+  startBackfill(name: string, prefix: Data): void {
+    this.#live().startBackfill(String(name).toWellFormed(), toBytes(prefix));
   }
 
   /** Writes a line to the replica's log. */

@@ -3,12 +3,16 @@
 import type { Context } from "./context.ts";
 import { encode } from "./json.ts";
 
+/** Returns the context of the current call, or throws an error that names the feature that needs it. */
+export let contextFor: (feature: string) => Context;
+
 /**
  * Installs these globals and `others`, and returns a function that restores the originals. `current` returns
  * nothing while the build runs the machine's top-level code.
  */
 export function installGlobals(current: () => Context | undefined, others: Record<string, unknown>): () => void {
   const context = (feature: string): Context => current() ?? unavailable(`${feature} outside a handler`);
+  contextFor = context;
   const now = () => context("the clock").timeMs;
   const timer = () => unavailable("a JavaScript timer; call context.setTimer instead");
 
@@ -42,7 +46,8 @@ function replace(owner: object, name: string, value: unknown): () => void {
   return () => Object.defineProperty(owner, name, original);
 }
 
-function unavailable(feature: string): never {
+/** Throws the error for a feature that no machine has. */
+export function unavailable(feature: string): never {
   throw new Error(`a state machine cannot use ${feature}`);
 }
 

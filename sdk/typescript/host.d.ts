@@ -1,5 +1,14 @@
 /** The import that componentize-qjs provides for the `host` interface of `machine.wit`. */
-declare module "lockstep:machine/host@0.1.0" {
-  const host: import("./context.ts").Host & { abort(message: Uint8Array): never };
+declare module "lockstep:machine/host@0.2.0" {
+  const host: import("./context.ts").ApplicationHost & { abort(message: Uint8Array): never };
   export default host;
 }
+
+/** What `web/select.ts` has recorded during the build. */
+declare module "lockstep-data" {
+  const data: import("./web/dates.ts").DateData;
+  export default data;
+}
+
+/** The packages that `lockstep machine build` installs for `web/install`. */
+declare module "lockstep-package:*";

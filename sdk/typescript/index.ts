@@ -5,9 +5,10 @@
  * calls, so all state must be in the store, which {@link Context} gives access to.
  */
 
-export { Context } from "./context.ts";
+export { type Caller, Context } from "./context.ts";
 export { type Data, toBytes, toText } from "./encoding.ts";
 export { fromJson, toJson } from "./json.ts";
-export { type AsyncHandler, type Handler, type Machine, Rejection } from "./machine.ts";
-export { dispatch, type Route, route } from "./routes.ts";
+export { type AsyncHandler, type Backfill, type Handler, type Machine, Rejection } from "./machine.ts";
+export type { Answer, Request } from "./messages.ts";
+export { dispatch, type Route, type RouteOptions, route } from "./routes.ts";
 export * as t from "./types.ts";

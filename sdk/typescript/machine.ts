@@ -1,7 +1,8 @@
 /** The handlers of a state machine. */
 
-import type { Context } from "./context.ts";
+import type { Context, Entry } from "./context.ts";
 import { type Data, toBytes, toText } from "./encoding.ts";
+import type { Answer } from "./messages.ts";
 
 /** Answers a request. */
 export type Handler = (context: Context, request: Uint8Array) => Data;
@@ -11,7 +12,7 @@ export type AsyncHandler = (context: Context, request: Uint8Array) => Data | Pro
 
 /**
  * A set of handlers, which may be `async`. A call ends when all its promises have run. An exception or an unhandled
- * rejection discards the writes, events and timers of the call.
+ * rejection discards the writes, events, timers and messages of the call.
  */
 export interface Machine {
   /** Executes a request that may change the state. */
@@ -25,6 +26,18 @@ export interface Machine {
    * active.
    */
   migrate?: (context: Context) => void;
+  /** Handles the answer to a message. It succeeds once for each: after an exception, it is repeated like a timer. */
+  onAnswer?: (context: Context, answer: Answer) => void;
+  /** The conversions that `context.startBackfill` can start, by name. */
+  backfills?: Record<string, Backfill>;
+}
+
+/** Converts many keys while the service answers requests. After an exception, a call is repeated like a timer. */
+export interface Backfill {
+  /** Converts one key in a call of its own. A request may have written the new format already. */
+  each: (context: Context, key: Uint8Array, value: Uint8Array) => void;
+  /** Runs after the last key. */
+  done?: (context: Context) => void;
 }
 
 /** Rejects a request. The client gets the detail. Any other exception counts as a bug, and fails the call as a trap. */
@@ -42,6 +55,24 @@ export class Rejection extends Error {
 export function fire(machine: Machine, context: Context, name: string): void | Promise<void> {
   if (!machine.onTimer) throw new Rejection("the machine has no onTimer handler");
   return andThen(machine.onTimer(context, name), refuseGenerator);
+}
+
+/** Calls the handler for an answer. Only hosts need this function. */
+export function callOnAnswer(machine: Machine, context: Context, answer: Answer): void | Promise<void> {
+  if (!machine.onAnswer) throw new Rejection("the machine has no onAnswer handler");
+  return andThen(machine.onAnswer(context, answer), refuseGenerator);
+}
+
+/** Calls a backfill for an entry, or for its end. Only hosts need this function. */
+export function callBackfill(
+  machine: Machine,
+  context: Context,
+  name: string,
+  entry: Entry | null,
+): void | Promise<void> {
+  const backfill = machine.backfills?.[name];
+  if (!backfill?.each) throw new Rejection(`the machine has no backfill "${name}"`);
+  return andThen(entry ? backfill.each(context, ...entry) : backfill.done?.(context), refuseGenerator);
 }
 
 /** Calls the handler for a migration. Only hosts need this function. */

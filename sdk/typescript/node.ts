@@ -4,14 +4,19 @@
  * A program cannot run the jobs of Node.js itself, so V8's hooks tell which promises and jobs belong to the call.
  */
 
+import { createHash } from "node:crypto";
 import { setImmediate } from "node:timers";
 import { promiseHooks } from "node:v8";
 import type { Context } from "./context.ts";
 import { installGlobals } from "./globals.ts";
 import { isThenable, unfinished } from "./machine.ts";
+import { createCrypto } from "./web/crypto.ts";
 
 /** The list of errors of the call that created a promise. */
 const owners = new WeakMap<object, unknown[]>();
+
+/** Node.js would compute a digest on another thread, after the call has ended. */
+const crypto = createCrypto((name, data) => createHash(name).update(data).digest());
 
 let running: Context | undefined;
 
@@ -46,7 +51,7 @@ export function completeInNode<T>(
   const enter = () => {
     const queueMicrotask = (job: () => void) => void Promise.resolve().then(() => job());
     running = context;
-    restore = installGlobals(() => context, { queueMicrotask, setImmediate: undefined });
+    restore = installGlobals(() => context, { crypto, queueMicrotask, setImmediate: undefined });
   };
   const leave = () => {
     if (running === context) running = undefined;

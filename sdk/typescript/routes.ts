@@ -1,9 +1,10 @@
-/** Dispatches JSON requests of the form `{"name": {…}}`. */
+/** Dispatches JSON requests of the form `{"name": {…}}`, and describes their routes. */
 
 import type { Context } from "./context.ts";
 import { encode, fromJson, toJson } from "./json.ts";
-import { type AsyncHandler, andThen, type Handler, Rejection } from "./machine.ts";
-import { type Fields, object, type Shape } from "./types.ts";
+import { type AsyncHandler, andThen, type Handler, type Machine, Rejection } from "./machine.ts";
+import { schemaOf } from "./schema.ts";
+import { type Fields, object, type Shape, type Type } from "./types.ts";
 
 /** Answers the decoded body of a request with a value that has a JSON form. */
 export type Route<Reply = unknown> = (context: Context, body: unknown, name: string) => Reply;
@@ -16,13 +17,42 @@ type HandlerOf<R extends Record<string, Route>> = true extends { [N in keyof R]:
   ? AsyncHandler
   : Handler;
 
+/** What the service's OpenAPI document says about a route, apart from its fields. */
+export interface RouteOptions<Reply = unknown> {
+  description?: string;
+  /** The compiler checks the handler against this type. Nothing checks a reply at run time. */
+  reply?: Type<Reply>;
+}
+
+/** Accepts the literals of a handler, which the compiler infers as constants. */
+type Frozen<T> = T extends object ? { readonly [Name in keyof T]: Frozen<T[Name]> } : T;
+
+/** The part of the machine's description that each result of `route` and `dispatch` gives. */
+const DESCRIPTION = Symbol("description");
+
+type Described = { [DESCRIPTION]?: () => object };
+
+const descriptionOf = (handler?: object) => (handler as Described | undefined)?.[DESCRIPTION]?.();
+
 /** Returns a route that rejects a body unless it has exactly these fields. */
 export function route<F extends Fields, Reply = unknown>(
   fields: F,
   handler: (context: Context, request: Shape<F>) => Reply,
-): Route<Reply> {
+): Route<Reply>;
+export function route<F extends Fields, Declared, const Reply extends Frozen<Declared> | PromiseLike<Frozen<Declared>>>(
+  fields: F,
+  handler: (context: Context, request: Shape<F>) => Reply,
+  options: RouteOptions<Declared>,
+): Route<Reply>;
+export function route<F extends Fields>(
+  fields: F,
+  handler: (context: Context, request: Shape<F>) => unknown,
+  { description, reply }: RouteOptions = {},
+): Route {
   const check = object(fields);
-  return (context, body, name) => handler(context, check(body, name));
+  const checked: Route & Described = (context, body, name) => handler(context, check(body, name));
+  checked[DESCRIPTION] = () => ({ description, request: schemaOf(check), reply: reply && schemaOf(reply) });
+  return checked;
 }
 
 /** Returns a handler that passes the body of `{"name": body}` to the route of that name. */
@@ -30,7 +60,7 @@ export function dispatch<R extends Record<string, Route>>(routes: R): HandlerOf<
 export function dispatch(routes: Record<string, Route>): AsyncHandler {
   const byName = new Map(Object.entries(routes));
   const names = [...byName.keys()].sort().join(", ");
-  return (context, request) => {
+  const dispatcher: AsyncHandler & Described = (context, request) => {
     const [entry, ...others] = entries(request);
     if (!entry || others.length > 0) {
       throw new Rejection(`invalid request: expected a JSON object with one of these keys: ${names}`);
@@ -40,6 +70,13 @@ export function dispatch(routes: Record<string, Route>): AsyncHandler {
     if (!handler) throw new Rejection(`invalid request: unknown name ${toJson(name)}; expected one of: ${names}`);
     return andThen(handler(context, body, name), encodeReply);
   };
+  dispatcher[DESCRIPTION] = () => Object.fromEntries([...byName].map(([name, it]) => [name, descriptionOf(it) ?? {}]));
+  return dispatcher;
+}
+
+/** Returns the result of `describe` in `machine.wit`. Only hosts need this function. */
+export function describeRoutes(machine: Machine): string {
+  return JSON.stringify({ calls: descriptionOf(machine.apply), queries: descriptionOf(machine.query) });
 }
 
 function encodeReply(reply: unknown): string {

@@ -5,56 +5,27 @@
  * memory.
  */
 
-import { Context, type Entry, type Host } from "./context.ts";
-import { type Data, toBytes, toText } from "./encoding.ts";
+import { type Caller, Context } from "./context.ts";
+import { type Data, toBytes } from "./encoding.ts";
 import { encode, fromJson } from "./json.ts";
-import { activate, andThen, answer, fire, type Machine, Rejection } from "./machine.ts";
+import { activate, andThen, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
+import { Answer, type Content, encodeContent, type Header } from "./messages.ts";
 import { completeInNode } from "./node.ts";
+import { describeRoutes } from "./routes.ts";
+import { type Message, problemOfResponse } from "./testing/message.ts";
+import { DELAY_MIN_MS, type Event, Failure, type Job, type State, Transaction, toHex } from "./testing/transaction.ts";
+
+export { type Event, Failure, type Message };
 
 const START_MS = Date.UTC(2030, 0);
-const TIMER_RETRY_MS = 5_000;
-/** A timer without a delay is due as soon as any time has passed. */
-const DELAY_MIN_MS = 0.001;
+const RETRY_MS = 5_000;
+const RETRY_DOUBLINGS_MAX = 6;
 const TIMERS_MAX = 1 << 18;
-const TIMER_NAME_BYTES_MAX = 1 << 10;
-const KEY_BYTES_MAX = 4 << 10;
-const VALUE_BYTES_MAX = 1028 << 10;
+const BACKFILLS_MAX = 16;
 const REPLY_BYTES_MAX = 1056 << 10;
-const PAYLOAD_BYTES_MAX = 256 << 10;
-const SCAN_BYTES_MAX = 1 << 20;
 const WRITE_BYTES_MAX = 4 << 20;
 const MIGRATION_BYTES_MAX = 64 << 20;
-const CHANGE_OVERHEAD = 64;
-
-/** The error of a call that changed nothing. */
-export class Failure extends Error {
-  override readonly name = "Failure";
-  /** The name that clients see, such as `rejected`, `trapped` or `read_only`. */
-  readonly code: string;
-  /** The machine's rejection or exception. */
-  readonly detail: string;
-
-  constructor(code: string, detail = "", cause?: unknown) {
-    super(`${code}: ${detail}`, { cause });
-    this.code = code;
-    this.detail = detail;
-  }
-}
-
-/** Something that a machine emitted. */
-export interface Event {
-  topic: string;
-  payload: Uint8Array;
-}
-
-/** Keys and timer names are in hexadecimal, which sorts as their bytes do. */
-interface State {
-  store: Map<string, Uint8Array>;
-  deadlines: Map<string, number>;
-}
-
-const toHex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
-const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"));
+const SYSTEM: Caller = { name: "", role: "system" };
 
 /**
  * A machine with its state and a simulated clock. Its methods throw a {@link Failure}.
@@ -67,8 +38,12 @@ export class Service {
   readonly events: Event[] = [];
   /** The lines that `context.log` wrote. */
   readonly logs: string[] = [];
+  /** Who makes the following calls and queries. */
+  caller: Caller = { name: "", role: "anonymous" };
+  /** The names that `context.send` accepts. */
+  destinations: string[];
   #machine: Machine = {};
-  #state: State = { store: new Map(), deadlines: new Map() };
+  #state: State = { store: new Map(), jobs: new Map(), outbox: new Map(), lastMessage: 0 };
   #sequence = 0;
   #clock = 0;
   /** The sum of all advances, with the fractions that the clock does not show. */
@@ -78,7 +53,8 @@ export class Service {
   #pending: Promise<unknown> | undefined;
 
   /** Starts an empty service and runs the machine's migration. */
-  constructor(machine: Machine) {
+  constructor(machine: Machine, options?: { destinations?: string[] }) {
+    this.destinations = options?.destinations ?? [];
     void this.upgrade(machine);
   }
 
@@ -107,6 +83,45 @@ export class Service {
     return this.#inOrder(() => this.#state.store.get(toHex(toBytes(key)))?.slice());
   }
 
+  /** Returns the messages that a delivery worker would send now, which excludes those that an order key holds back. */
+  messages(): Message[] {
+    return this.#inOrder(() => this.#ready());
+  }
+
+  /** Answers one of {@link messages}. If the handler fails, this throws, and {@link advance} repeats the handler. */
+  answer(id: number, status: number, content: Content = {}): void | Promise<void> {
+    const [headers, body] = encodeContent(content);
+    const problem = problemOfResponse(status, headers, body);
+    if (problem) throw new RangeError(problem);
+    return this.#finishDelivery(id, status, headers, new Uint8Array(body), "");
+  }
+
+  /** Gives up the delivery of one of {@link messages}, and otherwise acts like {@link answer}. */
+  fail(id: number, reason: string): void | Promise<void> {
+    return this.#finishDelivery(id, 0, [], new Uint8Array(), reason);
+  }
+
+  /** Returns the names of the running backfills. */
+  backfills(): string[] {
+    return this.#inOrder(() =>
+      [...this.#state.jobs.values()].flatMap((job) => (job.kind === "backfill" ? [job.name] : [])).sort(),
+    );
+  }
+
+  /** Makes the next call of a backfill, so that a test can put requests between two keys. */
+  stepBackfill(name: string): void | Promise<void> {
+    return this.#inOrder(() => {
+      const job = this.#state.jobs.get(`backfill ${name}`);
+      if (!job) throw new RangeError(`backfill ${name} is not running`);
+      return this.#attempt(`backfill ${name}`, job);
+    });
+  }
+
+  /** Returns the machine's description of its routes. */
+  describe(): unknown {
+    return this.#inOrder(() => fromJson(describeRoutes(this.#machine)));
+  }
+
   /** Activates other code. If its migration fails, the previous code stays active. */
   upgrade(machine: Machine): void | Promise<void> {
     return this.#inOrder(() => {
@@ -115,11 +130,12 @@ export class Service {
       return andThen(migrated, () => {
         this.#machine = machine;
         this.#version++;
+        for (const job of this.#state.jobs.values()) if (job.failures > 0) job.deadline = this.#clock + DELAY_MIN_MS;
       });
     });
   }
 
-  /** Lets time pass and fires the timers that become due. Afterwards, it throws the first failure of their handlers. */
+  /** Lets time pass for timers, retries and backfills. Afterwards, it throws the first failure of their handlers. */
   advance(milliseconds: number): void | Promise<void> {
     if (!Number.isFinite(milliseconds) || milliseconds < 0)
       throw new RangeError(`cannot advance by ${milliseconds} ms`);
@@ -130,25 +146,62 @@ export class Service {
   }
 
   #fireUntil(end: number, failures: unknown[]): void | Promise<void> {
-    for (let timer = this.#nextTimer(); timer && timer[1] <= end; timer = this.#nextTimer()) {
-      const [name, deadline] = timer;
-      this.#clock = Math.ceil(deadline);
-      this.#sequence++;
-      this.#state.deadlines.delete(name);
-      const retry = (failure: unknown) => {
-        this.#state.deadlines.set(name, this.#clock + TIMER_RETRY_MS);
-        failures.push(failure);
-      };
+    const keep = (failure: unknown) => failures.push(failure);
+    for (let next = this.#nextJob(); next && next[1].deadline <= end; next = this.#nextJob()) {
+      this.#clock = Math.ceil(next[1].deadline);
       try {
-        const handler = (context: Context) => fire(this.#machine, context, toText(fromHex(name)));
-        const fired = this.#run(WRITE_BYTES_MAX, this.#version, handler);
-        if (fired instanceof Promise) return fired.catch(retry).then(() => this.#fireUntil(end, failures));
+        const fired = this.#attempt(...next);
+        if (fired instanceof Promise) return fired.catch(keep).then(() => this.#fireUntil(end, failures));
       } catch (failure) {
-        retry(failure);
+        keep(failure);
       }
     }
     this.#clock = end;
     if (failures.length > 0) throw failures[0];
+  }
+
+  /** Schedules the job's retry and runs it. Only a call that commits removes the retry again. */
+  #attempt(key: string, job: Job): void | Promise<void> {
+    const deadline = this.#clock + (RETRY_MS << Math.min(job.failures, RETRY_DOUBLINGS_MAX));
+    this.#state.jobs.set(key, { ...job, deadline, failures: job.failures + 1 });
+    this.#sequence++;
+    return this.#run(WRITE_BYTES_MAX, this.#version, (context, transaction) => {
+      transaction.jobs.delete(key);
+      if (job.kind === "timer") return fire(this.#machine, context, job.name);
+      if (job.kind === "answer") return callOnAnswer(this.#machine, context, new Answer(...structuredClone(job.parts)));
+      const entry = transaction.scan(job.next, null, 1).find(([it]) => toHex(it).startsWith(toHex(job.prefix)));
+      if (entry)
+        transaction.jobs.set(key, { ...job, next: Uint8Array.of(...entry[0], 0), deadline: this.#clock, failures: 0 });
+      return callBackfill(this.#machine, context, job.name, entry ?? null);
+    });
+  }
+
+  #ready(): Message[] {
+    const busy = new Set<string>();
+    return [...this.#state.outbox.values()].filter(({ destination, orderKey }) => {
+      const queue = `${destination}/${orderKey}`;
+      return orderKey === "" || (!busy.has(queue) && busy.add(queue));
+    });
+  }
+
+  #finishDelivery(id: number, ...result: [number, Header[], Uint8Array, string]): void | Promise<void> {
+    return this.#inOrder(() => {
+      const message = this.#ready().find((it) => it.id === id);
+      if (!message) throw new RangeError(`message ${id} is not ready for delivery`);
+      this.#state.outbox.delete(id);
+      const parts: ConstructorParameters<typeof Answer> = [
+        BigInt(id),
+        message.destination,
+        toBytes(message.tag),
+        ...result,
+      ];
+      return this.#attempt(`answer ${String(id).padStart(16)}`, {
+        kind: "answer",
+        parts,
+        deadline: this.#clock,
+        failures: 0,
+      });
+    });
   }
 
   /** Starts an operation when the earlier ones have ended. The result may be a promise, as the class describes. */
@@ -161,11 +214,12 @@ export class Service {
     }) as T;
   }
 
-  #nextTimer(): [name: string, deadline: number] | undefined {
-    return [...this.#state.deadlines].sort(([a, x], [b, y]) => x - y || (a < b ? -1 : 1))[0];
+  #nextJob(): [key: string, job: Job] | undefined {
+    return [...this.#state.jobs].sort(([a, x], [b, y]) => x.deadline - y.deadline || (a < b ? -1 : 1))[0];
   }
 
   #request(kind: "apply" | "query", request: Data, bytesMax: number): Uint8Array {
+    const { caller } = this;
     const bounded = (reply: Uint8Array) => {
       if (reply.length > REPLY_BYTES_MAX) throw new Failure("reply_too_large");
       return reply;
@@ -173,12 +227,18 @@ export class Service {
     return this.#inOrder(() => {
       if (kind === "apply") this.#sequence++;
       const handler = (context: Context) => andThen(answer(this.#machine, kind, context, toBytes(request)), bounded);
-      return this.#run(bytesMax, this.#version, handler);
+      return this.#run(bytesMax, this.#version, handler, caller);
     });
   }
 
-  #run<T>(bytesMax: number, version: number, handler: (context: Context) => T | Promise<T>): T | Promise<T> {
-    const transaction = new Transaction(this.#state, this.#clock, bytesMax, this.logs);
+  #run<T>(
+    bytesMax: number,
+    version: number,
+    handler: (context: Context, transaction: Transaction) => T | Promise<T>,
+    caller = SYSTEM,
+  ): T | Promise<T> {
+    const { destinations, logs } = this;
+    const transaction = new Transaction(this.#state, { clock: this.#clock, bytesMax, caller, destinations, logs });
     const sequence = BigInt(this.#sequence);
     const call = { sequence, timeMs: BigInt(START_MS + this.#clock), seed: sequence, version: BigInt(version) };
     const context = new Context(transaction, call);
@@ -186,14 +246,20 @@ export class Service {
       Context.end(context);
       return this.#commit(transaction, outcome);
     };
-    return completeInNode(context, () => handler(context), finish);
+    return completeInNode(context, () => handler(context, transaction), finish);
   }
 
   /** Commits the effects of a call only if it has succeeded. */
   #commit<T>(transaction: Transaction, outcome: () => T): T {
     try {
       const result = outcome();
-      transaction.require(transaction.deadlines.size <= TIMERS_MAX, "too_many_timers");
+      const count = (kind: Job["kind"]) => [...transaction.jobs.values()].filter((job) => job.kind === kind).length;
+      transaction.require(count("timer") <= TIMERS_MAX, "too_many_timers");
+      transaction.require(
+        count("backfill") <= BACKFILLS_MAX,
+        "trapped",
+        "cannot start the backfill: only 16 may run at once",
+      );
       this.#state = transaction;
       for (const event of transaction.events) this.events.push(event);
       return result;
@@ -202,88 +268,5 @@ export class Service {
       if (error instanceof Rejection) throw new Failure("rejected", error.message, error);
       throw new Failure("trapped", String(error), error);
     }
-  }
-}
-
-/** The host of one call. It works on a copy of the state. */
-class Transaction implements Host, State {
-  readonly store: Map<string, Uint8Array>;
-  readonly deadlines: Map<string, number>;
-  readonly events: Event[] = [];
-  /** An exceeded limit fails the call, even if the machine catches the exception. */
-  failure: Failure | undefined;
-  readonly #clock: number;
-  readonly #bytesMax: number;
-  readonly #logs: string[];
-  #bytes = 0;
-
-  /** `bytesMax` is 0 in a query. */
-  constructor(state: State, clock: number, bytesMax: number, logs: string[]) {
-    this.store = new Map(state.store);
-    this.deadlines = new Map(state.deadlines);
-    this.#clock = clock;
-    this.#bytesMax = bytesMax;
-    this.#logs = logs;
-  }
-
-  get(key: Uint8Array): Uint8Array | null {
-    return this.store.get(toHex(key))?.slice() ?? null;
-  }
-
-  put(key: Uint8Array, value: Uint8Array): void {
-    this.#change(key.length + value.length);
-    this.require(key.length <= KEY_BYTES_MAX, "key_too_large");
-    this.require(value.length <= VALUE_BYTES_MAX, "value_too_large");
-    this.store.set(toHex(key), new Uint8Array(value));
-  }
-
-  delete(key: Uint8Array): void {
-    this.#change(key.length);
-    this.store.delete(toHex(key));
-  }
-
-  scan(start: Uint8Array, end: Uint8Array | null, limit: number): Entry[] {
-    const [low, high] = [toHex(start), end && toHex(end)];
-    const entries = [...this.store].filter(([key]) => key >= low && (high === null || key < high));
-    const page: Entry[] = [];
-    let size = 0;
-    for (const [key, value] of entries.sort(([a], [b]) => (a < b ? -1 : 1))) {
-      if (page.length === limit || size > SCAN_BYTES_MAX) break;
-      page.push([fromHex(key), value.slice()]);
-      size += key.length / 2 + value.length;
-    }
-    return page;
-  }
-
-  emit(topic: string, payload: Uint8Array): void {
-    this.#change(topic.length + payload.length);
-    this.require(/^[!-~]{1,128}$/.test(topic) && payload.length <= PAYLOAD_BYTES_MAX, "invalid_event");
-    this.events.push({ topic, payload: new Uint8Array(payload) });
-  }
-
-  setTimer(name: Uint8Array, delayMs: bigint): void {
-    this.cancelTimer(name);
-    this.deadlines.set(toHex(name), this.#clock + Math.max(Number(delayMs), DELAY_MIN_MS));
-  }
-
-  cancelTimer(name: Uint8Array): void {
-    this.#change(name.length);
-    this.require(name.length <= TIMER_NAME_BYTES_MAX, "key_too_large");
-    this.deadlines.delete(toHex(name));
-  }
-
-  log(text: Uint8Array): void {
-    this.#logs.push(toText(text));
-  }
-
-  require(condition: boolean, code: string): void {
-    if (!condition) this.failure ??= new Failure(code);
-    if (this.failure) throw this.failure;
-  }
-
-  #change(size: number): void {
-    this.require(this.#bytesMax > 0, "read_only");
-    this.#bytes += CHANGE_OVERHEAD + size;
-    this.require(this.#bytes <= this.#bytesMax, "writes_too_large");
   }
 }

@@ -1,6 +1,7 @@
 /** Types that check the fields of a request at run time, and from which the compiler infers their static types. */
 
 import { Rejection } from "./machine.ts";
+import { isRequired, type Schema, schemaOf, setSchema } from "./schema.ts";
 
 /** Returns the value if it has the type, and rejects the request otherwise. `path` names the value in the message. */
 export type Type<T> = (value: unknown, path: string) => T;
@@ -49,21 +50,43 @@ export const bigint: Type<bigint> = (value, path) => {
   return Number.isSafeInteger(value) ? BigInt(Number(value)) : mismatch(value, path, "an integer");
 };
 
+setSchema(json, () => ({}));
+setSchema(string, () => ({ type: "string" }));
+setSchema(boolean, () => ({ type: "boolean" }));
+setSchema(number, () => ({ type: "number", format: "double" }));
+setSchema(integer, () => ({ type: "integer", format: "int64" }));
+setSchema(bigint, () => ({ type: "integer" }));
+
+/** One of these strings. */
+export function oneOf<const T extends string>(...choices: T[]): Type<T> {
+  const check: Type<T> = (value, path) =>
+    choices.includes(value as T) ? (value as T) : mismatch(value, path, `one of: ${choices.join(", ")}`);
+  return setSchema(check, () => ({ type: "string", enum: choices }));
+}
+
+/** The same type with more keywords in its schema, such as a `description`. They check nothing. */
+export function annotated<T>(type: Type<T>, keywords: Schema): Type<T> {
+  return setSchema(type.bind(null), () => ({ ...schemaOf(type), ...keywords }), isRequired(type));
+}
+
 /** A value that may be missing or `null`. */
 export function optional<T>(type: Type<T>): Type<T | undefined> {
-  return (value, path) => (value === undefined || value === null ? undefined : type(value, path));
+  const check: Type<T | undefined> = (value, path) =>
+    value === undefined || value === null ? undefined : type(value, path);
+  return setSchema(check, () => ({ anyOf: [schemaOf(type), { type: "null" }] }), false);
 }
 
 /** An array. */
 export function array<T>(item: Type<T>): Type<T[]> {
-  return (value, path) =>
+  const check: Type<T[]> = (value, path) =>
     Array.isArray(value) ? value.map((v, index) => item(v, `${path}[${index}]`)) : mismatch(value, path, "an array");
+  return setSchema(check, () => ({ type: "array", items: schemaOf(item) }));
 }
 
 /** An object with these fields and no others. */
 export function object<F extends Fields>(fields: F): Type<Shape<F>> {
   const types = Object.entries(fields);
-  return (value, path) => {
+  const check: Type<Shape<F>> = (value, path) => {
     if (typeof value !== "object" || value === null || Array.isArray(value)) return mismatch(value, path, "an object");
     for (const name of Object.keys(value)) {
       if (!Object.hasOwn(fields, name)) invalid(`${path}.${name}`, "is not a known field");
@@ -74,4 +97,10 @@ export function object<F extends Fields>(fields: F): Type<Shape<F>> {
     }
     return shape as Shape<F>;
   };
+  return setSchema(check, () => ({
+    type: "object",
+    properties: Object.fromEntries(types.map(([name, type]) => [name, schemaOf(type)])),
+    required: types.filter(([, type]) => isRequired(type)).map(([name]) => name),
+    additionalProperties: false,
+  }));
 }

@@ -1,9 +1,10 @@
-// Builds the TypeScript project in the current directory. Usage: node build.mjs TOOLS WIT OUTPUT
+// Builds the TypeScript project in the current directory. Usage: node build.mjs TOOLS WIT OUTPUT [WEB-PACKAGES]
 import { existsSync, writeFileSync } from "node:fs";
 import { createRequire, SourceMap } from "node:module";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
+import { pathToFileURL } from "node:url";
 
-const [tools, witPath, output] = process.argv.slice(2);
+const [tools, witPath, output, webPackages] = process.argv.slice(2);
 const require = createRequire(join(tools, "package.json"));
 
 // A project keeps the copy of the SDK that it was created with.
@@ -18,6 +19,7 @@ if (!runsPromises) {
 const ENTRY = `
 import { register } from "./lockstep/component.ts";
 export { apply, migrate, onTimer, query } from "./lockstep/component.ts";
+${webPackages ? 'export { backfill, describe, onAnswer } from "./lockstep/component.ts";' : ""}
 ${runsPromises ? 'register(() => import("./machine.ts"));' : 'import machine from "./machine.ts"; register(machine);'}
 `;
 
@@ -32,6 +34,10 @@ const CORRECTIONS = [
   // `for await` and `using` keep an error in a `var`, and would throw it again in the next round of an outer loop.
   [/, (more\d*), (temp\d*), (error\d*); \1 = !\(\2 = /g, ", $1 = false, $2, $3 = null; $1 = !($2 = "],
   [/(__callDispose\d*\(_stack\d*, _error\d*, (_hasError\d*))\)/g, "$1, $2 = false)"],
+  // lodash reads the clock while it loads, only to limit how often it gives its wrappers a `toString` method.
+  [/(var stamp\d* = )nativeNow\d*\(\)(, remaining\d* = HOT_SPAN)/g, "$1(0)$2"],
+  // whatwg-url asks an async generator for a prototype that it never uses, and that a compiled one lacks.
+  [/(var AsyncIteratorPrototype\d* = )((Object\.getPrototypeOf\(){2}function\()/g, "$1{} ?? $2"],
 ];
 
 // This makes esbuild's helpers the first of their names, even if a package has brought its own copies.
@@ -53,21 +59,57 @@ function awaitReturns(code) {
   return insertions.reduce((text, [at, added]) => text.slice(0, at) + added + text.slice(at), code);
 }
 
-async function bundle() {
+// `web.imports` adds modules to the program, and they can import `web.data`.
+async function link(web = { imports: [] }) {
+  const provide = (build) => {
+    build.onResolve({ filter: /^lockstep-package:/ }, ({ path, kind }) => {
+      return build.resolve(path.split(":")[1], { kind, resolveDir: webPackages });
+    });
+    build.onResolve({ filter: /^lockstep-data$/ }, () => ({ path: "data", namespace: "lockstep" }));
+    build.onLoad({ filter: /^/, namespace: "lockstep" }, () => ({
+      contents: JSON.stringify(web.data),
+      loader: "json",
+    }));
+  };
+  const contents = ENTRY + web.imports.map((path) => `import "./lockstep/web/${path}";`).join("");
   const { outputFiles } = await require("esbuild").build({
-    stdin: { contents: ENTRY, resolveDir: process.cwd(), sourcefile: "lockstep/entry.js" },
+    stdin: { contents, resolveDir: process.cwd(), sourcefile: "lockstep/entry.js" },
     bundle: true,
     external: ["lockstep:*"],
     format: "esm",
-    logLevel: "warning",
+    logLevel: web.imports.length > 0 ? "error" : "warning",
     outfile: "bundle.js",
     platform: "browser",
+    plugins: [{ name: "lockstep", setup: provide }],
     preserveSymlinks: true,
     sourcemap: "inline",
     target: "es2022",
     write: false,
   });
-  const source = runsPromises ? awaitReturns(outputFiles[0].text) : outputFiles[0].text;
+  return outputFiles[0].text;
+}
+
+// Shows the program to the SDK's web/select.ts, and links it again if it needs web APIs.
+async function addWebApis(code) {
+  const outfile = join(dirname(output), "select.mjs");
+  await require("esbuild").build({ entryPoints: ["lockstep/web/select.ts"], bundle: true, format: "esm", outfile });
+  const map = new SourceMap(JSON.parse(Buffer.from(code.slice(code.lastIndexOf(",") + 1), "base64")));
+  const tokens = [];
+  const onToken = ({ type, value, loc: { start } }) => {
+    const { originalSource: file, originalLine } = map.findEntry(start.line - 1, start.column);
+    if (!file || file.startsWith("lockstep/")) return;
+    tokens.push({ kind: type.label, text: String(value ?? type.label), file, line: originalLine + 1 });
+  };
+  require("acorn").parse(code, { ecmaVersion: "latest", sourceType: "module", locations: true, onToken });
+  const { select } = await import(pathToFileURL(outfile));
+  const web = select(tokens, createRequire(join(webPackages, "package.json")));
+  for (const warning of web.warnings) console.error(`warning: ${warning}`);
+  return web.imports.length > 0 ? link(web) : code;
+}
+
+async function bundle() {
+  const linked = webPackages ? await addWebApis(await link()) : await link();
+  const source = runsPromises ? awaitReturns(linked) : linked;
   // The SDK's promises.ts explains why async functions must become generators.
   const { code, map } = await require("esbuild").transform(source + USES_HELPERS, {
     format: "esm",
@@ -84,7 +126,7 @@ async function bundle() {
 function origins(code, map) {
   return code.split("\n").map((line, index) => {
     const { originalSource, originalLine } = map.findEntry(index, line.length);
-    const isOwn = originalSource !== undefined && !/^(lockstep|node_modules)\//.test(originalSource);
+    const isOwn = originalSource !== undefined && !/^lockstep[/:]|(^|\/)node_modules\//.test(originalSource);
     return isOwn ? `${originalSource}:${originalLine + 1}` : "";
   });
 }

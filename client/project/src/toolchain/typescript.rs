@@ -1,39 +1,54 @@
 //! Bundles a TypeScript project with esbuild, and embeds it in QuickJS with componentize-qjs.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
 
 use super::{Requirement, cached, read, write};
 use crate::Error;
+use crate::world::World;
 
-const ACORN_VERSION: &str = "8.15.0";
-const COMPONENTIZE_VERSION: &str = "0.5.0";
-const ESBUILD_VERSION: &str = "0.28.2";
+const COMPILERS: &[&str] = &["componentize-qjs@0.5.0", "esbuild@0.28.2", "acorn@8.15.0"];
+/// The packages behind the SDK's directory `web`, with their dependencies.
+const WEB_PACKAGES: &[&str] = &[
+    "@noble/hashes@2.5.1",
+    "moment@2.31.0",
+    "moment-timezone@0.6.6",
+    "punycode@2.3.1",
+    "tr46@5.1.1",
+    "webidl-conversions@7.0.0",
+    "whatwg-url@14.2.0",
+];
+/// Their directory in the cache. Raise the number with each change of the list.
+const WEB_DIRECTORY: &str = "typescript-web-1";
 const NODE: Requirement =
     Requirement { what: "Node.js with npm", remedy: "install version 20 or later from https://nodejs.org" };
 
 pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
-    let name = format!("componentize-qjs-{COMPONENTIZE_VERSION}-esbuild-{ESBUILD_VERSION}-acorn-{ACORN_VERSION}");
-    let tools = cached(&name, |directory| {
-        let mut npm = npm_install(directory);
-        npm.args(["--ignore-scripts", "--include=optional", "--prefix"]).arg(directory);
-        npm.args([format!("componentize-qjs@{COMPONENTIZE_VERSION}"), format!("esbuild@{ESBUILD_VERSION}")]);
-        npm.arg(format!("acorn@{ACORN_VERSION}"));
-        NODE.run("npm install", &mut npm)
-    })?;
+    let world = World::of_sdk(&project.join("lockstep/component.ts"), "onAnswer");
+    let tools = install(&COMPILERS.join("-").replace('@', "-"), COMPILERS)?;
+    let web = (world != World::V0_1).then(|| install(WEB_DIRECTORY, WEB_PACKAGES)).transpose()?;
     if has_dependencies(project) && !project.join("node_modules").exists() {
         NODE.run("npm install", &mut npm_install(project))?;
     }
     let script = write(scratch, "build.mjs", include_str!("typescript.mjs"))?;
-    let wit = write(scratch, "machine.wit", lockstep_wasm::WIT)?;
+    let wit = write(scratch, "machine.wit", world.wit)?;
     let component = scratch.join("component.wasm");
     NODE.run(
         "the TypeScript build",
-        Command::new("node").current_dir(project).args([&script, &tools, &wit, &component]),
+        Command::new("node").current_dir(project).args([&script, &tools, &wit, &component]).args(web),
     )?;
     read(&component)
+}
+
+/// Returns a directory in the cache that has these packages.
+fn install(name: &str, packages: &[&str]) -> Result<PathBuf, Error> {
+    cached(name, |directory| {
+        let mut npm = npm_install(directory);
+        npm.args(["--ignore-scripts", "--include=optional", "--prefix"]).arg(directory).args(packages);
+        NODE.run("npm install", &mut npm)
+    })
 }
 
 fn npm_install(directory: &Path) -> Command {

@@ -2,6 +2,7 @@
 
 import { LANGUAGE } from "./language.ts";
 import { type Context, Rejection } from "./lockstep/index.ts";
+import { WEB } from "./web.ts";
 
 const NAN = { prices: [1, Number.NaN] };
 const one = await Promise.resolve(1);
@@ -31,6 +32,7 @@ async function* count(): AsyncGenerator<number> {
 
 export const CASES: Record<string, (context: Context) => unknown> = {
   ...LANGUAGE,
+  ...WEB,
   nan: (context) => context.putJson("k", NAN),
   "nan reply": () => NAN,
   "nan event": (context) => context.emitJson("t", NAN),

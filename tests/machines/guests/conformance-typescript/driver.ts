@@ -1,18 +1,41 @@
 /** Runs the commands of a scenario on the SDK's test host, and prints what they do. */
 
 import { readFileSync } from "node:fs";
-import { toText } from "./lockstep/index.ts";
+import { type Caller, toText } from "./lockstep/index.ts";
 import { Failure, Service } from "./lockstep/testing.ts";
 import machine from "./machine.ts";
 
-const service = new Service(machine);
+const service = new Service(machine, { destinations: ["payments", "mail"] });
+
+const COMMANDS: Record<string, (...words: string[]) => unknown> = {
+  call: async (...words) => console.log("reply", toText(await service.callBytes(words.join(" ")))),
+  query: async (...words) => console.log("reply", toText(await service.queryBytes(words.join(" ")))),
+  advance: (delay) => service.advance(Number(delay)),
+  as(role, ...name) {
+    service.caller = { role: role as Caller["role"], name: name.join(" ") };
+  },
+  async messages() {
+    for (const { id, destination, method, path, headers, body } of await service.messages()) {
+      const pairs = Object.entries(headers).map((header) => header.join("="));
+      console.log("message", [id, destination, method, path, ...pairs, toText(body)].filter(Boolean).join(" "));
+    }
+  },
+  answer: (id, status, ...body) =>
+    service.answer(Number(id), Number(status), { headers: { "X-Mock": "yes" }, body: body.join(" ") }),
+  fail: (id, ...reason) => service.fail(Number(id), reason.join(" ")),
+  async backfills() {
+    for (const name of await service.backfills()) console.log("backfill", name);
+  },
+  describe: async () => console.log("description", JSON.stringify(await service.describe())),
+};
+
 for (const line of readFileSync(0, "utf8").trimEnd().split("\n")) {
   console.log(">", line);
-  const argument = line.slice(line.indexOf(" ") + 1);
+  const [name = "", ...words] = line.split(" ");
+  const command = COMMANDS[name];
+  if (!command) throw new Error(`unknown command ${name}`);
   try {
-    if (line.startsWith("call")) console.log("reply", toText(await service.callBytes(argument)));
-    else if (line.startsWith("query")) console.log("reply", toText(await service.queryBytes(argument)));
-    else await service.advance(Number(argument));
+    await command(...words);
   } catch (error) {
     if (!(error instanceof Failure)) throw error;
     console.log(error.code, error.detail);

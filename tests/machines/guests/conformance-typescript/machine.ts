@@ -52,7 +52,19 @@ const OPERATIONS: Record<string, (context: Context, a: string, b: string) => unk
   recurse: function recurse(): number {
     return recurse() + 1;
   },
+  caller,
+  send: (context, destination, tag) => context.send(destination, { tag }),
+  ordered: (context, orderKey, tag) => context.send("payments", { orderKey, tag }),
+  request: (context, method, path) => context.send("payments", { method, path }),
+  header: (context, name, value) => context.send("payments", { headers: { [name]: value } }),
+  body: (context, body) => context.send("payments", { body }),
+  post: (context, text) => context.send("payments", { json: { text }, tag: "json" }),
+  backfill: (context, name, prefix) => context.startBackfill(name, prefix),
 };
+
+function caller(context: Context): string {
+  return `${context.caller.role}:${context.caller.name}`;
+}
 
 function expand(word: string): string {
   const [text = "", count = "1"] = word.split("*");
@@ -85,4 +97,20 @@ export default {
     if (context.get("broken")) throw new Rejection("broken");
   },
   migrate: async (context) => context.putJson("version", await context.version),
+  async onAnswer(context, answer) {
+    const { id, destination, tag, status, ok, headers, failure } = await answer;
+    const fields = [id, destination, tag, status, ok ? "ok" : "failed", caller(context), headers["x-mock"]];
+    context.emit("answer", [...fields, answer.text(), failure].join("|"));
+    if (tag === "json") context.emit("text", answer.json<{ text: string }>().text);
+    if (context.get("broken")) throw new Rejection("broken");
+  },
+  backfills: {
+    mark: {
+      async each(context, key, value) {
+        if (toText(await value) === "bad") throw new Rejection("bad value");
+        context.put(key, `${toText(value)}!`);
+      },
+      done: (context) => context.emit("marked", caller(context)),
+    },
+  },
 } satisfies Machine;

@@ -1,0 +1,119 @@
+/** An order service. It reserves stock, charges through a payment provider, and releases the stock after a timeout. */
+
+import { type Answer, type Context, dispatch, type Machine, Rejection, route, t } from "./lockstep/index.ts";
+
+const PAYMENT_TIMEOUT_MS = 60_000;
+/** Keeps amounts far from 2^53, above which a `number` is not exact. */
+const NUMBER_MAX = 1_000_000;
+
+const Stock = t.object({ available: t.integer, price: t.integer });
+type Stock = ReturnType<typeof Stock>;
+
+const Order = t.object({
+  id: t.string,
+  customer: t.string,
+  item: t.string,
+  quantity: t.integer,
+  amount: t.integer,
+  status: t.oneOf("pending", "paid", "declined", "expired"),
+});
+type Order = ReturnType<typeof Order>;
+
+const restock = route(
+  { item: t.string, quantity: t.integer, price: t.integer },
+  (context, { item, quantity, price }) => {
+    // Callers are anonymous on a service without client certificates.
+    if (!["admin", "anonymous"].includes(context.caller.role)) throw new Rejection("only an admin may restock");
+    checkRange("quantity", quantity, 1);
+    checkRange("price", price, 0);
+    const stock = { available: loadStock(context, item).available + quantity, price };
+    context.putJson(`stock/${item}`, stock);
+    return stock;
+  },
+  { description: "Adds stock of an item and sets its price.", reply: Stock },
+);
+
+const order = route(
+  { id: t.string, item: t.string, quantity: t.integer },
+  (context, { id, item, quantity }) => {
+    checkRange("quantity", quantity, 1);
+    if (context.get(`order/${id}`)) throw new Rejection(`order ${id} already exists`);
+    const { available, price } = loadStock(context, item);
+    if (available < quantity) throw new Rejection(`not enough stock of ${item}`);
+    const amount = quantity * price;
+    // The reservation, the charge, the timer and the order commit together.
+    context.putJson(`stock/${item}`, { available: available - quantity, price });
+    context.send("payments", { path: "/charges", json: { order: id, amount }, orderKey: id, tag: `charge/${id}` });
+    context.setTimer(id, PAYMENT_TIMEOUT_MS);
+    return save(context, { id, customer: context.caller.name, item, quantity, amount, status: "pending" });
+  },
+  { description: "Reserves stock and starts the payment.", reply: Order },
+);
+
+const stock = route({ item: t.string }, (context, { item }) => loadStock(context, item), {
+  description: "Returns the available stock of an item.",
+  reply: Stock,
+});
+
+const status = route(
+  { id: t.string },
+  (context, { id }) => {
+    const order = context.getJson<Order>(`order/${id}`);
+    const { name, role } = context.caller;
+    if (!order || (order.customer !== name && role !== "admin")) throw new Rejection(`order ${id} does not exist`);
+    return order;
+  },
+  { description: "Returns an order to its customer or an admin.", reply: Order },
+);
+
+function onAnswer(context: Context, answer: Answer): void {
+  const id = answer.tag.slice(answer.tag.indexOf("/") + 1);
+  if (answer.tag.startsWith("refund/")) {
+    if (!answer.ok) context.log(`the refund of order ${id} failed: ${answer.failure ?? answer.status}`);
+  } else if (answer.ok) {
+    settle(context, id, "paid");
+  } else {
+    settle(context, id, answer.status >= 400 && answer.status < 500 ? "declined" : "expired");
+  }
+}
+
+function onTimer(context: Context, id: string): void {
+  settle(context, id, "expired");
+}
+
+/** Ends a pending order. The answer or the timer decides, whichever comes first. */
+function settle(context: Context, id: string, status: Order["status"]): void {
+  const order = context.getJson<Order>(`order/${id}`);
+  if (order?.status !== "pending") return;
+  context.cancelTimer(id);
+  if (status !== "paid") {
+    const { available, price } = loadStock(context, order.item);
+    context.putJson(`stock/${order.item}`, { available: available + order.quantity, price });
+  }
+  if (status === "expired") {
+    // The provider may have charged, or may still do so. The order key makes the refund follow the charge.
+    context.send("payments", { path: "/refunds", json: { order: id }, orderKey: id, tag: `refund/${id}` });
+  }
+  save(context, { ...order, status });
+}
+
+function save(context: Context, order: Order): Order {
+  context.putJson(`order/${order.id}`, order);
+  context.emitJson("order", order);
+  return order;
+}
+
+function loadStock(context: Context, item: string): Stock {
+  return context.getJson<Stock>(`stock/${item}`) ?? { available: 0, price: 0 };
+}
+
+function checkRange(name: string, value: number, min: number): void {
+  if (value < min || value > NUMBER_MAX) throw new Rejection(`the ${name} must be from ${min} to ${NUMBER_MAX}`);
+}
+
+export default {
+  apply: dispatch({ restock, order }),
+  query: dispatch({ stock, status }),
+  onAnswer,
+  onTimer,
+} satisfies Machine;

@@ -1,0 +1,179 @@
+/** The state of a test service, and the host through which one call changes it. */
+
+import type { ApplicationHost, Caller, Entry } from "../context.ts";
+import { toText } from "../encoding.ts";
+import type { Answer, Sent } from "../messages.ts";
+import { Message, problemOfMessage, sizeOfMessage } from "./message.ts";
+
+/** A timer without a delay is due as soon as any time has passed. */
+export const DELAY_MIN_MS = 0.001;
+const TIMER_NAME_BYTES_MAX = 1 << 10;
+const KEY_BYTES_MAX = 4 << 10;
+const VALUE_BYTES_MAX = 1028 << 10;
+const PAYLOAD_BYTES_MAX = 256 << 10;
+const SCAN_BYTES_MAX = 1 << 20;
+const CHANGE_OVERHEAD = 64;
+
+/** The error of a call that changed nothing. */
+export class Failure extends Error {
+  override readonly name = "Failure";
+  /** The name that clients see, such as `rejected`, `trapped` or `read_only`. */
+  readonly code: string;
+  /** The machine's rejection or exception. */
+  readonly detail: string;
+
+  constructor(code: string, detail = "", cause?: unknown) {
+    super(`${code}: ${detail}`, { cause });
+    this.code = code;
+    this.detail = detail;
+  }
+}
+
+/** Something that a machine emitted. */
+export interface Event {
+  topic: string;
+  payload: Uint8Array;
+}
+
+/** A call that the service makes by itself, and repeats until it succeeds. */
+export type Job = { deadline: number; failures: number } & (
+  | { kind: "timer"; name: string }
+  | { kind: "answer"; parts: ConstructorParameters<typeof Answer> }
+  | { kind: "backfill"; name: string; prefix: Uint8Array; next: Uint8Array }
+);
+
+/** Keys and timer names are in hexadecimal, which sorts as their bytes do. */
+export interface State {
+  store: Map<string, Uint8Array>;
+  /** The keys are `timer NAME`, `answer ID` and `backfill NAME`. */
+  jobs: Map<string, Job>;
+  /** The messages without an answer, by id. */
+  outbox: Map<number, Message>;
+  lastMessage: number;
+}
+
+/** What a call gets apart from the state. */
+export interface Setting {
+  clock: number;
+  /** Is 0 in a query. */
+  bytesMax: number;
+  caller: Caller;
+  destinations: string[];
+  logs: string[];
+}
+
+export const toHex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
+const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"));
+
+/** The host of one call. It works on a copy of the state. */
+export class Transaction implements ApplicationHost, State {
+  readonly store: Map<string, Uint8Array>;
+  readonly jobs: Map<string, Job>;
+  readonly outbox: Map<number, Message>;
+  lastMessage: number;
+  readonly events: Event[] = [];
+  /** An exceeded limit fails the call, even if the machine catches the exception. */
+  failure: Failure | undefined;
+  readonly #setting: Setting;
+  #bytes = 0;
+
+  constructor(state: State, setting: Setting) {
+    this.store = new Map(state.store);
+    this.jobs = new Map(state.jobs);
+    this.outbox = new Map(state.outbox);
+    this.lastMessage = state.lastMessage;
+    this.#setting = setting;
+  }
+
+  get(key: Uint8Array): Uint8Array | null {
+    return this.store.get(toHex(key))?.slice() ?? null;
+  }
+
+  put(key: Uint8Array, value: Uint8Array): void {
+    this.#change(key.length + value.length);
+    this.require(key.length <= KEY_BYTES_MAX, "key_too_large");
+    this.require(value.length <= VALUE_BYTES_MAX, "value_too_large");
+    this.store.set(toHex(key), new Uint8Array(value));
+  }
+
+  delete(key: Uint8Array): void {
+    this.#change(key.length);
+    this.store.delete(toHex(key));
+  }
+
+  scan(start: Uint8Array, end: Uint8Array | null, limit: number): Entry[] {
+    const [low, high] = [toHex(start), end && toHex(end)];
+    const entries = [...this.store].filter(([key]) => key >= low && (high === null || key < high));
+    const page: Entry[] = [];
+    let size = 0;
+    for (const [key, value] of entries.sort(([a], [b]) => (a < b ? -1 : 1))) {
+      if (page.length === limit || size > SCAN_BYTES_MAX) break;
+      page.push([fromHex(key), value.slice()]);
+      size += key.length / 2 + value.length;
+    }
+    return page;
+  }
+
+  emit(topic: string, payload: Uint8Array): void {
+    this.#change(topic.length + payload.length);
+    this.require(/^[!-~]{1,128}$/.test(topic) && payload.length <= PAYLOAD_BYTES_MAX, "invalid_event");
+    this.events.push({ topic, payload: new Uint8Array(payload) });
+  }
+
+  setTimer(name: Uint8Array, delayMs: bigint): void {
+    this.cancelTimer(name);
+    const deadline = this.#setting.clock + Math.max(Number(delayMs), DELAY_MIN_MS);
+    this.jobs.set(`timer ${toHex(name)}`, { kind: "timer", name: toText(name), deadline, failures: 0 });
+  }
+
+  cancelTimer(name: Uint8Array): void {
+    this.#change(name.length);
+    this.require(name.length <= TIMER_NAME_BYTES_MAX, "key_too_large");
+    this.jobs.delete(`timer ${toHex(name)}`);
+  }
+
+  caller(): [name: string, role: Caller["role"]] {
+    return [this.#setting.caller.name, this.#setting.caller.role];
+  }
+
+  send(...sent: Sent): bigint {
+    this.#requireWritable();
+    const problem = problemOfMessage(sent, this.#setting.destinations);
+    this.require(!problem, "trapped", `cannot send: ${problem}`);
+    this.#change(3 * CHANGE_OVERHEAD + sizeOfMessage(sent));
+    const id = ++this.lastMessage;
+    this.outbox.set(id, new Message(id, sent));
+    return BigInt(id);
+  }
+
+  startBackfill(name: string, bytes: Uint8Array): void {
+    this.#change(name.length + bytes.length);
+    this.require(
+      /^[\w.-]{1,63}$/.test(name),
+      "trapped",
+      "cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or .",
+    );
+    this.require(bytes.length <= KEY_BYTES_MAX, "key_too_large");
+    const [prefix, deadline] = [new Uint8Array(bytes), this.#setting.clock + DELAY_MIN_MS];
+    this.jobs.set(`backfill ${name}`, { kind: "backfill", name, prefix, next: prefix, deadline, failures: 0 });
+  }
+
+  log(text: Uint8Array): void {
+    this.#setting.logs.push(toText(text));
+  }
+
+  require(condition: boolean, code: string, detail = ""): void {
+    if (!condition) this.failure ??= new Failure(code, detail);
+    if (this.failure) throw this.failure;
+  }
+
+  #requireWritable(): void {
+    this.require(this.#setting.bytesMax > 0, "read_only");
+  }
+
+  #change(size: number): void {
+    this.#requireWritable();
+    this.#bytes += CHANGE_OVERHEAD + size;
+    this.require(this.#bytes <= this.#setting.bytesMax, "writes_too_large");
+  }
+}
