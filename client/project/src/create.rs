@@ -4,18 +4,26 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 
-use crate::{Error, Language, template};
+use crate::{Error, Example, Language, template};
 
 /// The limit that the custom resource puts on a service's name.
 const NAME_BYTES_MAX: usize = 50;
+
+/// Writes a project that starts as the bank.
+///
+/// # Errors
+/// As for [`create_example`].
+pub fn create(directory: &Path, name: &str, language: Language) -> Result<(), Error> {
+    create_example(directory, name, language, Example::Bank)
+}
 
 /// Writes a project for the service `name` into `directory`, which is created if necessary.
 ///
 /// # Errors
 /// The name is invalid, or one of the project's files exists; nothing has been written then. Or a write failed.
-pub fn create(directory: &Path, name: &str, language: Language) -> Result<(), Error> {
+pub fn create_example(directory: &Path, name: &str, language: Language, example: Example) -> Result<(), Error> {
     check_name(name)?;
-    let files = template::files(language, name);
+    let files = template::files(language, example, name);
     let top_level = files.iter().flat_map(|(path, _)| Path::new(path).iter().next());
     if let Some(path) = top_level.map(|entry| directory.join(entry)).find(|path| path.symlink_metadata().is_ok()) {
         return Err(Error::Exists(path));
@@ -24,7 +32,7 @@ pub fn create(directory: &Path, name: &str, language: Language) -> Result<(), Er
         let path = directory.join(path);
         let parent = path.parent().unwrap_or(directory);
         fs::create_dir_all(parent).map_err(Error::io("create", parent))?;
-        let written = File::create_new(&path).and_then(|mut file| file.write_all(content.as_bytes()));
+        let written = File::create_new(&path).and_then(|mut file| file.write_all(&content));
         written.map_err(Error::io("write", &path))?;
     }
     Ok(())

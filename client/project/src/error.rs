@@ -19,6 +19,9 @@ pub enum Error {
     /// The text does not name a language.
     #[error("unknown language {0:?}; the languages are rust, go, typescript and python")]
     UnknownLanguage(String),
+    /// The text does not name an example.
+    #[error("unknown example {0:?}; the examples are bank and orders")]
+    UnknownExample(String),
     /// The new project would overwrite a file.
     #[error("{0:?} already exists; choose another name or an empty directory")]
     Exists(PathBuf),

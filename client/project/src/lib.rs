@@ -6,14 +6,17 @@
 mod build;
 mod create;
 mod error;
+mod example;
 mod language;
 mod pack;
 mod preinitialize;
 mod resource;
 mod template;
 mod toolchain;
+mod world;
 
 pub use build::{Built, build};
-pub use create::create;
+pub use create::{create, create_example};
 pub use error::Error;
+pub use example::Example;
 pub use language::Language;

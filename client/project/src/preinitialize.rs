@@ -11,8 +11,8 @@ use wasmtime_wizer::{InstanceState, SnapshotVal, ValType, Wizer};
 
 use crate::Error;
 use crate::pack::WASI;
+use crate::world::World;
 
-const HOST: &str = "lockstep:machine/host@0.1.0";
 const INITIALIZE: &str = "_initialize";
 
 /// The instructions that the initialization may execute, which take a few seconds. Unit tests wait less.
@@ -65,16 +65,17 @@ fn snapshot(store: &mut Store<State>, module: &[u8], stub: &[u8]) -> Result<Vec<
 
 /// The program and the stub import from each other, so the program's imports look up the stub when they are called.
 fn instantiate(store: &mut Store<State>, module: &[u8], stub: &[u8]) -> Result<Instance> {
+    let host = World::of_module(module).host;
     let module = Module::new(store.engine(), module)?;
     let mut linker = Linker::new(store.engine());
     linker.allow_shadowing(true);
-    linker.func_wrap(HOST, "log", |mut caller: Caller<State>, address: u32, length: u32| -> Result<()> {
+    linker.func_wrap(host, "log", |mut caller: Caller<State>, address: u32, length: u32| -> Result<()> {
         let text = read(&caller, address, length)?;
         let output = &mut caller.data_mut().output;
         output.extend(text.into_iter().chain(*b"\n").take(OUTPUT_BYTES_MAX - output.len()));
         Ok(())
     })?;
-    linker.func_wrap(HOST, "abort", |caller: Caller<State>, address: u32, length: u32| -> Result<()> {
+    linker.func_wrap(host, "abort", |caller: Caller<State>, address: u32, length: u32| -> Result<()> {
         bail!("{}", String::from_utf8_lossy(&read(&caller, address, length)?))
     })?;
     for import in module.imports().filter(|import| import.module() == WASI) {

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use lockstep_project::{Error, Language, build, create};
+use lockstep_project::{Error, Example, Language, build, create, create_example};
 
 /// Returns the source files below a directory by their relative paths.
 fn tree(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let name = PathBuf::from(entry.file_name());
-        if ["Cargo.lock", "__pycache__", "target"].iter().any(|generated| name == Path::new(generated)) {
+        if ["Cargo.lock", "__pycache__", "node_modules", "target"].iter().any(|generated| name == Path::new(generated))
+        {
             continue;
         }
         if entry.path().is_dir() {
@@ -36,6 +37,25 @@ fn project_has_its_name_and_the_whole_sdk() {
         assert!(directory.path().join(language.source_file()).is_file());
         assert!(fs::read_to_string(directory.path().join("service.yaml")).unwrap().contains("  name: \"no\"\n"));
         assert_eq!(language.name().parse::<Language>().unwrap(), language);
+    }
+}
+
+#[test]
+fn example_is_the_same_service_in_every_language() {
+    for &example in Example::ALL {
+        let common_files = |language: Language| {
+            let directory = tempfile::tempdir().unwrap();
+            create_example(directory.path(), "shop", language, example).unwrap();
+            assert!(directory.path().join(language.source_file()).is_file());
+            ["service.yaml", "requests.jsonl"].map(|file| fs::read_to_string(directory.path().join(file)).unwrap())
+        };
+        let expected = common_files(Language::Go);
+        assert!(expected[0].contains("  name: \"shop\"\n"));
+        assert_eq!(expected[0].contains("destinations"), example == Example::Orders);
+        for &language in Language::ALL {
+            assert_eq!(common_files(language), expected, "{example}-{language}");
+        }
+        assert_eq!(example.name().parse::<Example>().unwrap(), example);
     }
 }
 

@@ -8,34 +8,37 @@ use wit_parser::Resolve;
 
 use crate::Error;
 use crate::preinitialize::preinitialize;
+use crate::world::World;
 
 pub const WASI: &str = "wasi_snapshot_preview1";
 
-/// The world of the WASI stub.
-const STUB_WIT: &str = "package lockstep:stub; world stub { import lockstep:machine/host@0.1.0; }";
-
 /// Packs a module that imports only the host interface.
 pub fn pack(module: Vec<u8>) -> Result<Vec<u8>, Error> {
-    encoder(module)?.encode().map_err(Error::invalid_machine)
+    encoder(World::of_module(&module), module)?.encode().map_err(Error::invalid_machine)
 }
 
 /// Packs a WASI reactor. Its initialization runs now, so that new instances start quickly.
 pub fn pack_wasi(module: &[u8]) -> Result<Vec<u8>, Error> {
-    let stub = stub(module)?;
-    let encoder = encoder(preinitialize(module, &stub)?)?;
-    let stub = with_world(stub, Some(STUB_WIT))?;
+    let world = World::of_module(module);
+    let stub = stub(world, module)?;
+    let encoder = encoder(world, preinitialize(module, &stub)?)?;
+    let stub_wit = format!("package lockstep:stub; world stub {{ import {}; }}", world.host);
+    let stub = with_world(world, stub, Some(&stub_wit))?;
     encoder.adapter(WASI, &stub).and_then(|mut encoder| encoder.encode()).map_err(Error::invalid_machine)
 }
 
-fn encoder(module: Vec<u8>) -> Result<ComponentEncoder, Error> {
+fn encoder(world: World, module: Vec<u8>) -> Result<ComponentEncoder, Error> {
     // The caller validates the component.
-    ComponentEncoder::default().validate(false).module(&with_world(module, None)?).map_err(Error::invalid_machine)
+    ComponentEncoder::default()
+        .validate(false)
+        .module(&with_world(world, module, None)?)
+        .map_err(Error::invalid_machine)
 }
 
 /// Declares that the module implements the machine world, or the world in `wit`.
-fn with_world(mut module: Vec<u8>, wit: Option<&str>) -> Result<Vec<u8>, Error> {
+fn with_world(world: World, mut module: Vec<u8>, wit: Option<&str>) -> Result<Vec<u8>, Error> {
     let mut resolve = Resolve::default();
-    let mut package = resolve.push_str("machine.wit", lockstep_wasm::WIT).map_err(Error::invalid_machine)?;
+    let mut package = resolve.push_str("machine.wit", world.wit).map_err(Error::invalid_machine)?;
     if let Some(wit) = wit {
         package = resolve.push_str("stub.wit", wit).map_err(Error::invalid_machine)?;
     }
@@ -46,8 +49,8 @@ fn with_world(mut module: Vec<u8>, wit: Option<&str>) -> Result<Vec<u8>, Error> 
 }
 
 /// Returns a module with all WASI functions that `module` imports. Those for files and sockets return `EBADF`.
-fn stub(module: &[u8]) -> Result<Vec<u8>, Error> {
-    let mut text = include_str!("wasi.wat").to_owned();
+fn stub(world: World, module: &[u8]) -> Result<Vec<u8>, Error> {
+    let mut text = include_str!("wasi.wat").replace("{host}", world.host);
     for (name, signature) in wasi_imports(module).map_err(Error::invalid_machine)? {
         let export = format!("(export {name:?})");
         if !text.contains(&export) {
@@ -82,30 +85,42 @@ mod tests {
     use super::*;
 
     /// Packs a reactor with this initialization. Its memory contains a message and, at 32, a buffer list for it.
-    fn pack_reactor(initialization: &str) -> Result<Vec<u8>, Error> {
+    fn pack_reactor(world: World, initialization: &str) -> Result<Vec<u8>, Error> {
         let call = "(param i64 i64 i64 i64 i32 i32) (result i32) unreachable";
+        let export = |(name, parameters)| {
+            format!("(func (export {name:?}) (param i64 i64 i64 i64 {parameters}) (result i32) unreachable)")
+        };
+        let added = [
+            ("on-answer", "i64".to_owned() + &" i32".repeat(11)),
+            ("backfill", "i32 ".repeat(7)),
+            ("describe", String::new()),
+        ];
+        let (host, added) = (world.host, if world == World::V0_1 { String::new() } else { added.map(export).concat() });
         let text = format!(
             r#"(module
             (import "{WASI}" "path_unlink_file" (func $unlink (param i32 i32 i32) (result i32)))
             (import "{WASI}" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
             (import "{WASI}" "proc_exit" (func $exit (param i32)))
-            (import "lockstep:machine/host@0.1.0" "delete" (func $delete (param i32 i32)))
+            (import "{host}" "delete" (func $delete (param i32 i32)))
             (memory (export "memory") 1)
             (data (i32.const 0) "no config\n") (data (i32.const 32) "\00\00\00\00\0a")
             (func (export "_initialize") {initialization})
             (func (export "cabi_realloc") (param i32 i32 i32 i32) (result i32) unreachable)
-            (func (export "apply") {call}) (func (export "query") {call}) (func (export "on-timer") {call})
+            (func (export "apply") {call}) (func (export "query") {call}) (func (export "on-timer") {call}) {added}
             (func (export "migrate") (param i64 i64 i64 i64) (result i32) unreachable))"#
         );
         pack_wasi(&wat::parse_str(text).unwrap())
     }
 
     #[test]
-    fn component_contains_the_initialized_memory_and_imports_no_wasi() {
+    fn component_of_each_world_contains_the_initialized_memory_and_imports_no_wasi() {
         let error_number = "(call $unlink (i32.const 3) (i32.const 0) (i32.const 1))";
-        let component = pack_reactor(&format!("(i32.store8 (i32.const 2) {error_number})")).unwrap();
-        assert!(component.windows(9).any(|window| window == b"no\x08config"));
-        lockstep_wasm::Module::from_file(&component).unwrap();
+        for world in [World::V0_1, World::V0_2] {
+            let component = pack_reactor(world, &format!("(i32.store8 (i32.const 2) {error_number})")).unwrap();
+            assert!(component.windows(9).any(|window| window == b"no\x08config"));
+            lockstep_wasm::Module::from_file(&component).unwrap();
+            assert!(String::from_utf8_lossy(&component).contains(world.host));
+        }
     }
 
     #[test]
@@ -118,7 +133,7 @@ mod tests {
             ("(call $delete (i32.const 0) (i32.const 0))", "delete"),
         ];
         for (initialization, cause) in cases {
-            let message = pack_reactor(initialization).unwrap_err().to_string();
+            let message = pack_reactor(World::V0_2, initialization).unwrap_err().to_string();
             assert!(message.contains(cause), "{message}");
         }
     }

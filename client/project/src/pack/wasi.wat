@@ -1,9 +1,9 @@
 ;; The part of WASI preview 1 that Go's runtime needs, without access to anything outside the instance.
-;; mod.rs adds the other functions that a program imports, and wraps all of them in a module.
+;; mod.rs names the host interface, adds the other functions that a program imports, and wraps all of them in a module.
 
 (import "env" "memory" (memory 0))
-(import "lockstep:machine/host@0.1.0" "log" (func $log (param i32 i32)))
-(import "lockstep:machine/host@0.1.0" "abort" (func $abort (param i32 i32)))
+(import "{host}" "log" (func $log (param i32 i32)))
+(import "{host}" "abort" (func $abort (param i32 i32)))
 
 (global $wall_clock (mut i64) (i64.const 0))
 ;; Go's runtime refuses a monotonic clock that reads zero.

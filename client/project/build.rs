@@ -1,0 +1,37 @@
+//! Lists the files of the SDKs and the examples, which `src/template` embeds.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+const DIRECTORIES: [&str; 2] = ["examples/machines", "sdk"];
+/// What tools leave in those directories, apart from hidden files and components.
+const GENERATED: [&str; 5] = ["__pycache__", "node_modules", "package-lock.json", "sdk/rust/Cargo.lock", "target"];
+
+fn main() -> io::Result<()> {
+    env::set_current_dir("../..")?;
+    let mut files = Vec::new();
+    for directory in DIRECTORIES {
+        println!("cargo::rerun-if-changed=../../{directory}");
+        list(Path::new(directory), &mut files)?;
+    }
+    files.sort();
+    let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
+    fs::write(out.join("files.rs"), format!("embed!{files:?}"))
+}
+
+/// Skips symbolic links, which lead from the examples to the SDKs.
+fn list(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let (path, kind, name) = (entry.path(), entry.file_type()?, entry.file_name().display().to_string());
+        if name.starts_with('.') || name.ends_with(".wasm") || GENERATED.iter().any(|it| path.ends_with(it)) {
+            continue;
+        }
+        if kind.is_dir() {
+            list(&path, files)?;
+        } else if kind.is_file() {
+            files.push(path);
+        }
+    }
+    Ok(())
+}
