@@ -42,13 +42,15 @@ type Context struct {
 
 	host  Host
 	ended *atomic.Pointer[func(string)]
+	// probe is set only by inspect.
+	probe *described
 }
 
 // NewContext returns the context of a call. Only implementations of [Host] need it.
 func NewContext(host Host, sequence, timeMillis, seed, version uint64) *Context {
 	source := splitMix(seed)
 	ended := new(atomic.Pointer[func(string)])
-	return &Context{sequence, time.UnixMilli(int64(timeMillis)).UTC(), version, rand.New(&source), host, ended}
+	return &Context{sequence, time.UnixMilli(int64(timeMillis)).UTC(), version, rand.New(&source), host, ended, nil}
 }
 
 // Get returns the value of a key, and whether the key exists.

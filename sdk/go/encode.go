@@ -18,7 +18,7 @@ import (
 // or an event may hide fields.
 type purpose string
 
-const forStore, forReply, forEvent purpose = "value", "reply", "payload"
+const forStore, forReply, forEvent, forMessage purpose = "value", "reply", "payload", "body"
 
 // forOwnReader is forStore inside a type with an UnmarshalJSON method, which may fill what encoding/json cannot.
 const forOwnReader purpose = "part"

@@ -46,3 +46,6 @@ func (emptyHost) Emit(string, []byte)                  {}
 func (emptyHost) SetTimer(string, uint64)              {}
 func (emptyHost) CancelTimer(string)                   {}
 func (emptyHost) Log(string)                           {}
+func (emptyHost) Caller() Caller                       { return Caller{} }
+func (emptyHost) Send(string, Message) uint64          { return 0 }
+func (emptyHost) StartBackfill(string, string)         {}

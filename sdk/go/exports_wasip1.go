@@ -63,6 +63,43 @@ func exportMigrate(sequence, timeMillis, seed, version uint64) unsafe.Pointer {
 	return finish(nil, registered.Migrate(ctx))
 }
 
+//go:wasmexport on-answer
+func exportOnAnswer(
+	sequence, timeMillis, seed, version, id uint64,
+	destination, tag string,
+	status, headers, headerCount, body, bodyLength uint32,
+	failure string,
+) unsafe.Pointer {
+	defer abortOnPanic()
+	answer := Answer{ID: id, Destination: destination, Tag: tag, Status: int(status), Failure: failure}
+	for _, pair := range elements[[2]list](list{headers, headerCount}) {
+		answer.Headers = append(answer.Headers, [2]string{pair[0].text(), pair[1].text()})
+	}
+	var ctx *Context
+	ctx, answer.Body = begin(sequence, timeMillis, seed, version, list{body, bodyLength})
+	return finish(nil, registered.Receive(ctx, answer))
+}
+
+//go:wasmexport backfill
+func exportBackfill(
+	sequence, timeMillis, seed, version uint64, name string, hasEntry uint32, key string, address, length uint32,
+) unsafe.Pointer {
+	defer abortOnPanic()
+	ctx, value := begin(sequence, timeMillis, seed, version, list{address, length})
+	if hasEntry == 0 {
+		return finish(nil, registered.Convert(ctx, name, nil))
+	}
+	return finish(nil, registered.Convert(ctx, name, &Entry{key, value}))
+}
+
+//go:wasmexport describe
+func exportDescribe(sequence, timeMillis, seed, version uint64) unsafe.Pointer {
+	defer abortOnPanic()
+	begin(sequence, timeMillis, seed, version, list{})
+	return finish(registered.Describe(), nil)
+}
+
+// begin releases the host's allocations, so strings or slices must already refer to those other than the argument.
 func begin(sequence, timeMillis, seed, version uint64, argument list) (*Context, []byte) {
 	if registered == nil {
 		hostAbort("no machine is registered; call lockstep.Register in an init function, because main never runs")

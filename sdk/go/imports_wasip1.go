@@ -3,35 +3,46 @@ package lockstep
 // This file lowers the host interface of machine.wit to the canonical ABI of the component model.
 
 import (
+	"maps"
 	"runtime"
+	"slices"
 	"unsafe"
 )
 
-//go:wasmimport lockstep:machine/host@0.1.0 get
+//go:wasmimport lockstep:machine/host@0.2.0 get
 func hostGet(key string, result unsafe.Pointer)
 
-//go:wasmimport lockstep:machine/host@0.1.0 put
+//go:wasmimport lockstep:machine/host@0.2.0 put
 func hostPut(key, value string)
 
-//go:wasmimport lockstep:machine/host@0.1.0 delete
+//go:wasmimport lockstep:machine/host@0.2.0 delete
 func hostDelete(key string)
 
-//go:wasmimport lockstep:machine/host@0.1.0 scan
+//go:wasmimport lockstep:machine/host@0.2.0 scan
 func hostScan(start string, hasEnd bool, end string, limit uint32, result unsafe.Pointer)
 
-//go:wasmimport lockstep:machine/host@0.1.0 emit
+//go:wasmimport lockstep:machine/host@0.2.0 emit
 func hostEmit(topic, payload string)
 
-//go:wasmimport lockstep:machine/host@0.1.0 set-timer
+//go:wasmimport lockstep:machine/host@0.2.0 set-timer
 func hostSetTimer(name string, delayMillis uint64)
 
-//go:wasmimport lockstep:machine/host@0.1.0 cancel-timer
+//go:wasmimport lockstep:machine/host@0.2.0 cancel-timer
 func hostCancelTimer(name string)
 
-//go:wasmimport lockstep:machine/host@0.1.0 log
+//go:wasmimport lockstep:machine/host@0.2.0 caller
+func hostCaller(result unsafe.Pointer)
+
+//go:wasmimport lockstep:machine/host@0.2.0 send
+func hostSend(destination, method, path string, headers unsafe.Pointer, count uint32, body, orderKey, tag string) uint64
+
+//go:wasmimport lockstep:machine/host@0.2.0 start-backfill
+func hostStartBackfill(name, prefix string)
+
+//go:wasmimport lockstep:machine/host@0.2.0 log
 func hostLog(text string)
 
-//go:wasmimport lockstep:machine/host@0.1.0 abort
+//go:wasmimport lockstep:machine/host@0.2.0 abort
 func hostAbort(message string)
 
 // A list is the address and length of a list in memory.
@@ -47,10 +58,13 @@ func elements[T any](l list) []T { return unsafe.Slice((*T)(unsafe.Add(nil, l.ad
 
 func view(data []byte) string { return unsafe.String(unsafe.SliceData(data), len(data)) }
 
+func (l list) text() string { return view(elements[byte](l)) }
+
 // The host writes results to globals, because a goroutine's stack can move while the host calls realloc.
 var (
-	getResult  variant
-	scanResult list
+	getResult    variant
+	scanResult   list
+	callerResult [2]list
 )
 
 // allocations keeps the host's allocations from the garbage collector until slices refer to them.
@@ -126,9 +140,31 @@ func (wasmHost) Scan(start string, end *string, limit uint32) (entries []Entry) 
 	return entries
 }
 
+func (wasmHost) Caller() (caller Caller) {
+	exclusively(func() {
+		hostCaller(unsafe.Pointer(&callerResult))
+		caller = Caller{Name: callerResult[0].text(), Role: Role(callerResult[1].text())}
+	})
+	return caller
+}
+
+func (wasmHost) Send(destination string, m Message) uint64 {
+	// The strings in a map are never on a stack, so their addresses stay valid while the map is alive.
+	defer runtime.KeepAlive(m.Headers)
+	var texts []list
+	for _, name := range slices.Sorted(maps.Keys(m.Headers)) {
+		for _, text := range []string{name, m.Headers[name]} {
+			texts = append(texts, list{uint32(uintptr(unsafe.Pointer(unsafe.StringData(text)))), uint32(len(text))})
+		}
+	}
+	headers := unsafe.Pointer(unsafe.SliceData(texts))
+	return hostSend(destination, m.Method, m.Path, headers, uint32(len(m.Headers)), view(m.Body), m.OrderKey, m.Tag)
+}
+
 func (wasmHost) Put(key string, value []byte)             { hostPut(key, view(value)) }
 func (wasmHost) Delete(key string)                        { hostDelete(key) }
 func (wasmHost) Emit(topic string, payload []byte)        { hostEmit(topic, view(payload)) }
 func (wasmHost) SetTimer(name string, delayMillis uint64) { hostSetTimer(name, delayMillis) }
 func (wasmHost) CancelTimer(name string)                  { hostCancelTimer(name) }
+func (wasmHost) StartBackfill(name, prefix string)        { hostStartBackfill(name, prefix) }
 func (wasmHost) Log(text string)                          { hostLog(text) }

@@ -1,7 +1,8 @@
 // Package lockstep is the Go SDK for Lockstep state machines.
 //
 // A program describes its [Machine] and passes it to [Register] in an init function. Lockstep replaces the running
-// program at any time between two calls, so all state must be in the store, which [Context] gives access to.
+// program at any time between two calls, so all state must be in the store, which [Context] gives access to. A program
+// that sends messages or runs backfills registers an [Application] instead.
 package lockstep
 
 import (
@@ -40,10 +41,10 @@ func (m Machine) Fire(ctx *Context, name string) error {
 	return m.OnTimer(ctx, name)
 }
 
-var registered *Machine
+var registered *Application
 
 // Register makes the machine the one that this program exports. Call it in an init function, because main never runs.
-func Register(machine Machine) { registered = &machine }
+func Register(machine Machine) { RegisterApplication(machine.Application()) }
 
 // byteOrderMark starts the JSON files of some editors.
 var byteOrderMark = []byte("\ufeff")
@@ -54,7 +55,7 @@ type Routes map[string]Handler
 // Dispatch returns a handler for requests of the form {"name": body}. It passes the body to the route of that name.
 func Dispatch(routes Routes) Handler {
 	names := strings.Join(slices.Sorted(maps.Keys(routes)), ", ")
-	return func(ctx *Context, request []byte) ([]byte, error) {
+	dispatch := func(ctx *Context, request []byte) ([]byte, error) {
 		var envelope map[string]json.RawMessage
 		request = bytes.TrimPrefix(request, byteOrderMark)
 		if json.Unmarshal(request, &envelope) != nil || len(envelope) != 1 {
@@ -69,13 +70,14 @@ func Dispatch(routes Routes) Handler {
 		}
 		return handler(ctx, envelope[name])
 	}
+	return (&described{handler: dispatch, routes: routes, describe: describe}).handle
 }
 
 // JSON returns a handler that decodes the request and encodes the reply. It rejects unknown fields. A missing field
 // keeps its zero value.
 func JSON[Request, Reply any](handler func(*Context, Request) (Reply, error)) Handler {
 	hasArrays := containsArray(reflect.TypeFor[Request](), map[reflect.Type]bool{})
-	return func(ctx *Context, body []byte) ([]byte, error) {
+	convert := func(ctx *Context, body []byte) ([]byte, error) {
 		var request Request
 		if err := decodeRequest(bytes.TrimPrefix(body, byteOrderMark), &request, hasArrays); err != nil {
 			return nil, fmt.Errorf("invalid request: %w", err)
@@ -86,4 +88,5 @@ func JSON[Request, Reply any](handler func(*Context, Request) (Reply, error)) Ha
 		}
 		return encode(reply, forReply), nil
 	}
+	return (&described{handler: convert, request: reflect.TypeFor[Request](), reply: reflect.TypeFor[Reply]()}).handle
 }

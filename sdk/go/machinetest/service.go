@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"runtime"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,10 +15,7 @@ import (
 	"lockstep.dev/lockstep"
 )
 
-const (
-	startMillis      = 1_893_456_000_000 // The start of the year 2030.
-	timerRetryMicros = 5_000_000
-)
+const startMillis = 1_893_456_000_000 // The start of the year 2030.
 
 // A Failure is the error of a call that changed nothing.
 type Failure struct {
@@ -42,21 +38,21 @@ type Service struct {
 	Events []Event
 	// Logs holds the lines that [lockstep.Context.Logf] wrote.
 	Logs []string
+	// Caller is the sender of the next calls and queries. It is anonymous at first.
+	Caller lockstep.Caller
 
-	machine           lockstep.Machine
+	pending
+	machine           lockstep.Application
+	destinations      []string
 	sequence, version uint64
 	// The deadlines and the clock are in microseconds. The clock moves in whole milliseconds, and fraction is the rest.
-	deadlines map[string]uint64
-	clock     uint64
-	fraction  time.Duration
+	clock    uint64
+	fraction time.Duration
 	// running is the transaction of the current call.
 	running atomic.Pointer[transaction]
 	// test is nil if package time uses the computer's clock.
 	test *testing.T
 }
-
-// A machine's local time is UTC, whatever computer runs its tests.
-func init() { time.Local = time.UTC }
 
 // New is [Start] for code outside a test, and for a machine that keeps channels from one call to the next. Package time
 // uses the computer's clock.
@@ -67,8 +63,15 @@ func New(machine lockstep.Machine) *Service { return Start(nil, machine) }
 // From Go 1.25 on, package time follows the service's clock during a call. Each call runs in a bubble of package
 // synctest, so only that call can use the channels that it makes.
 func Start(test *testing.T, machine lockstep.Machine) *Service {
-	service := &Service{test: test, Store: map[string]string{}, deadlines: map[string]uint64{}}
-	if err := service.Upgrade(machine); err != nil {
+	return StartApplication(test, machine.Application())
+}
+
+// StartApplication is [Start] for an application, which may send messages to these destinations. If test is nil, it is
+// like [New].
+func StartApplication(test *testing.T, application lockstep.Application, destinations ...string) *Service {
+	service := &Service{test: test, Store: map[string]string{}, destinations: destinations}
+	service.tasks, service.Caller.Role = map[taskKey]task{}, lockstep.RoleAnonymous
+	if err := service.UpgradeApplication(application); err != nil {
 		panic(fmt.Errorf("the migration failed: %w", err))
 	}
 	return service
@@ -87,6 +90,11 @@ func (s *Service) Query(request string) (string, error) {
 
 // Upgrade activates other code. If its migration fails, the previous code stays active.
 func (s *Service) Upgrade(machine lockstep.Machine) error {
+	return s.UpgradeApplication(machine.Application())
+}
+
+// UpgradeApplication is [Service.Upgrade] for an application.
+func (s *Service) UpgradeApplication(machine lockstep.Application) error {
 	s.sequence++
 	if machine.Migrate != nil {
 		if err := s.run(migrationBytesMax, s.version+1, machine.Migrate); err != nil {
@@ -95,22 +103,19 @@ func (s *Service) Upgrade(machine lockstep.Machine) error {
 	}
 	s.machine = machine
 	s.version++
+	s.retrySoon()
 	return nil
 }
 
-// Advance lets time pass and fires the timers that become due. It returns the failures of their handlers.
+// Advance lets time pass, and runs the backfills and the timers and retries that become due. It returns their failures.
 func (s *Service) Advance(duration time.Duration) error {
 	nanoseconds := uint64(max(duration, 0)) + uint64(s.fraction)
 	s.fraction = time.Duration(nanoseconds % 1e6)
 	end := s.clock + nanoseconds/1e6*1000
 	var failures []error
-	for name, ok := s.nextTimer(end); ok; name, ok = s.nextTimer(end) {
-		s.clock = (s.deadlines[name] + 999) / 1000 * 1000
-		s.sequence++
-		delete(s.deadlines, name)
-		handler := func(ctx *lockstep.Context) error { return s.machine.Fire(ctx, name) }
-		if err := s.run(writeBytesMax, s.version, handler); err != nil {
-			s.deadlines[name] = s.clock + timerRetryMicros
+	for key, ok := s.nextTask(end); ok; key, ok = s.nextTask(end) {
+		s.clock = (s.tasks[key].deadline + 999) / 1000 * 1000
+		if err := s.perform(key, s.tasks[key]); err != nil {
 			failures = append(failures, err)
 		}
 	}
@@ -118,32 +123,25 @@ func (s *Service) Advance(duration time.Duration) error {
 	return errors.Join(failures...)
 }
 
-func (s *Service) nextTimer(end uint64) (next string, found bool) {
-	for _, name := range slices.Sorted(maps.Keys(s.deadlines)) {
-		if deadline := s.deadlines[name]; deadline <= end && (!found || deadline < s.deadlines[next]) {
-			next, found = name, true
-		}
-	}
-	return next, found
-}
-
 func (s *Service) request(handler lockstep.Handler, kind, request string, bytesMax int) (string, error) {
 	if handler == nil {
 		return "", &Failure{"rejected", "the machine has no " + kind + " handler"}
 	}
-	return s.answer(bytesMax, s.version, handler, []byte(request))
+	return s.execute(s.Caller, bytesMax, s.version, handler, []byte(request))
 }
 
 func (s *Service) run(bytesMax int, version uint64, call func(*lockstep.Context) error) error {
 	handler := func(ctx *lockstep.Context, _ []byte) ([]byte, error) { return nil, call(ctx) }
-	_, err := s.answer(bytesMax, version, handler, nil)
+	_, err := s.execute(lockstep.Caller{Role: lockstep.RoleSystem}, bytesMax, version, handler, nil)
 	return err
 }
 
-// answer commits the effects of a call only if it succeeds.
-func (s *Service) answer(bytesMax int, version uint64, handler lockstep.Handler, request []byte) (string, error) {
-	t := &transaction{clock: s.clock, store: maps.Clone(s.Store), deadlines: maps.Clone(s.deadlines), bytesMax: bytesMax}
-	t.failed = make(chan struct{})
+// execute commits the effects of a call only if it succeeds.
+func (s *Service) execute(
+	caller lockstep.Caller, bytesMax int, version uint64, handler lockstep.Handler, request []byte,
+) (string, error) {
+	t := &transaction{clock: s.clock, store: maps.Clone(s.Store), pending: s.pending.clone(), bytesMax: bytesMax}
+	t.caller, t.destinations, t.failed = caller, s.destinations, make(chan struct{})
 	ctx := lockstep.NewContext(t, s.sequence, startMillis+s.clock/1000, s.sequence, version)
 	s.running.Store(t)
 	defer s.running.Store(nil)
@@ -165,10 +163,12 @@ func (s *Service) answer(bytesMax int, version uint64, handler lockstep.Handler,
 		return "", &Failure{"rejected", err.Error()}
 	case len(reply) > replyBytesMax:
 		return "", &Failure{Code: "reply_too_large"}
-	case len(t.deadlines) > timersMax:
+	case len(t.tasks) > timersMax:
 		return "", &Failure{Code: "too_many_timers"}
+	case len(t.backfills()) > backfillsMax:
+		return "", &Failure{"trapped", "cannot start the backfill: only 16 may run at once"}
 	}
-	s.Store, s.deadlines, s.Events = t.store, t.deadlines, append(s.Events, t.events...)
+	s.Store, s.pending, s.Events = t.store, t.pending, append(s.Events, t.events...)
 	return string(reply), nil
 }
 

@@ -1,6 +1,7 @@
 package machinetest
 
 import (
+	"fmt"
 	"maps"
 	"runtime"
 	"slices"
@@ -23,22 +24,26 @@ const (
 	payloadBytesMax   = 256 << 10
 	timerNameBytesMax = 1 << 10
 	timersMax         = 1 << 18
+	backfillsMax      = 16
 )
 
 // A transaction is the host of one call. It works on a copy of the state.
 type transaction struct {
 	// Goroutines take turns in a component, but run in parallel here.
-	mutex     sync.Mutex
-	clock     uint64
-	logs      []string
-	store     map[string]string
-	deadlines map[string]uint64
-	events    []Event
-	bytes     int
-	bytesMax  int // 0 in a query.
+	mutex    sync.Mutex
+	clock    uint64
+	logs     []string
+	store    map[string]string
+	events   []Event
+	bytes    int
+	bytesMax int // 0 in a query.
 	// failure is a trap or an exceeded limit. Setting it closes failed.
 	failure atomic.Pointer[Failure]
 	failed  chan struct{}
+
+	pending
+	caller       lockstep.Caller
+	destinations []string
 }
 
 func (t *transaction) Get(key string) ([]byte, bool) {
@@ -86,14 +91,43 @@ func (t *transaction) Emit(topic string, payload []byte) {
 func (t *transaction) SetTimer(name string, delayMillis uint64) {
 	t.CancelTimer(name)
 	defer t.lock()()
-	t.deadlines[name] = t.clock + max(1000*delayMillis, 1)
+	t.tasks[taskKey{kind: timerTask, name: name}] = task{deadline: t.clock + max(1000*delayMillis, 1)}
 }
 
 func (t *transaction) CancelTimer(name string) {
 	defer t.lock()()
 	t.change(len(name))
 	t.require(len(name) <= timerNameBytesMax, "key_too_large")
-	delete(t.deadlines, name)
+	delete(t.tasks, taskKey{kind: timerTask, name: name})
+}
+
+func (t *transaction) Caller() lockstep.Caller { return t.caller }
+
+func (t *transaction) Send(destination string, m lockstep.Message) uint64 {
+	defer t.lock()()
+	t.require(t.bytesMax > 0, "read_only")
+	if !slices.Contains(t.destinations, destination) {
+		t.trap(fmt.Sprintf("cannot send: unknown destination %q", destination))
+	}
+	if problem := checkMessage(m); problem != "" {
+		t.trap("cannot send: " + problem)
+	}
+	requestBytes := len(m.Method) + len(m.Path) + 8*len(m.Headers) + headerBytes(sortedHeaders(m)) + len(m.Body)
+	t.change(3*changeOverhead + requestBytes + len(m.OrderKey) + len(m.Tag))
+	m.Headers, m.Body = maps.Clone(m.Headers), slices.Clone(m.Body)
+	t.lastID++
+	t.messages = append(t.messages, Message{t.lastID, destination, m})
+	return t.lastID
+}
+
+func (t *transaction) StartBackfill(name, prefix string) {
+	defer t.lock()()
+	t.change(len(name) + len(prefix))
+	if !isBackfillName(name) {
+		t.trap("cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or .")
+	}
+	t.require(len(prefix) <= keyBytesMax, "key_too_large")
+	t.tasks[taskKey{kind: backfillTask, name: name}] = task{deadline: t.clock + 1, prefix: prefix}
 }
 
 func (t *transaction) Log(text string) {
@@ -118,6 +152,11 @@ func (t *transaction) require(condition bool, code string) {
 		// The machine could recover from a panic, and one in a goroutine of its own would end all tests.
 		runtime.Goexit()
 	}
+}
+
+func (t *transaction) trap(detail string) {
+	t.fail("trapped", detail)
+	runtime.Goexit()
 }
 
 func (t *transaction) fail(code, detail string) {

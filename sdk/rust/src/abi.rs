@@ -1,4 +1,8 @@
 //! The canonical ABI of `machine.wit`. It is written by hand, so that projects need not compile a generator.
+//!
+//! `export!` passes the flat parameters of each export to the function of its name, which [`take`]s the lists.
+
+#![allow(clippy::too_many_arguments)]
 
 use std::alloc::{self, Layout};
 use std::cell::RefCell;
@@ -6,10 +10,10 @@ use std::sync::Once;
 use std::{panic, ptr};
 
 use crate::context::Entry;
-use crate::{Context, Machine, Rejection, Result};
+use crate::{Answer, Caller, Context, Machine, Message, Rejection, Result, Role};
 
 mod imports {
-    #[link(wasm_import_module = "lockstep:machine/host@0.1.0")]
+    #[link(wasm_import_module = "lockstep:machine/host@0.2.0")]
     unsafe extern "C" {
         pub fn get(key: *const u8, length: usize, result: *mut super::OptionalList);
         pub fn put(key: *const u8, key_length: usize, value: *const u8, value_length: usize);
@@ -28,6 +32,25 @@ mod imports {
         pub fn set_timer(name: *const u8, length: usize, delay_ms: u64);
         #[link_name = "cancel-timer"]
         pub fn cancel_timer(name: *const u8, length: usize);
+        pub fn caller(result: *mut [super::List<u8>; 2]);
+        pub fn send(
+            destination: *const u8,
+            destination_length: usize,
+            method: *const u8,
+            method_length: usize,
+            path: *const u8,
+            path_length: usize,
+            headers: *const [super::List<u8>; 2],
+            header_count: usize,
+            body: *const u8,
+            body_length: usize,
+            order_key: *const u8,
+            order_key_length: usize,
+            tag: *const u8,
+            tag_length: usize,
+        ) -> u64;
+        #[link_name = "start-backfill"]
+        pub fn start_backfill(name: *const u8, name_length: usize, prefix: *const u8, prefix_length: usize);
         pub fn abort(message: *const u8, length: usize);
         pub fn log(text: *const u8, length: usize);
     }
@@ -43,8 +66,13 @@ struct OptionalList(u8, List<u8>);
 ///
 /// # Safety
 /// The host must have allocated the list with `cabi_realloc`, and nothing else may own it.
-pub unsafe fn take<T>(data: *mut T, length: usize) -> Vec<T> {
+unsafe fn take<T>(data: *mut T, length: usize) -> Vec<T> {
     unsafe { Vec::from_raw_parts(data, length, length) }
+}
+
+/// Is [`take`] for text.
+unsafe fn take_text(data: *mut u8, length: usize) -> String {
+    String::from_utf8_lossy(&unsafe { take(data, length) }).into_owned()
 }
 
 #[unsafe(no_mangle)]
@@ -102,6 +130,40 @@ impl Host {
         unsafe { imports::cancel_timer(name.as_ptr(), name.len()) }
     }
 
+    pub fn caller(&self) -> Caller {
+        let mut result = [const { List(ptr::null_mut(), 0) }; 2];
+        unsafe { imports::caller(&mut result) };
+        let [name, role] = result.map(|text| unsafe { take_text(text.0, text.1) });
+        Caller { name, role: Role::from_name(&role).expect("the world has no other roles") }
+    }
+
+    pub fn send(&self, destination: &str, Message { method, path, headers, body, order_key, tag }: Message) -> u64 {
+        let lend = |text: &str| List(text.as_ptr().cast_mut(), text.len());
+        let pairs: Vec<_> = headers.iter().map(|(name, value)| [lend(name), lend(value)]).collect();
+        unsafe {
+            imports::send(
+                destination.as_ptr(),
+                destination.len(),
+                method.as_ptr(),
+                method.len(),
+                path.as_ptr(),
+                path.len(),
+                pairs.as_ptr(),
+                pairs.len(),
+                body.as_ptr(),
+                body.len(),
+                order_key.as_ptr(),
+                order_key.len(),
+                tag.as_ptr(),
+                tag.len(),
+            )
+        }
+    }
+
+    pub fn start_backfill(&self, name: &str, prefix: &[u8]) {
+        unsafe { imports::start_backfill(name.as_ptr(), name.len(), prefix.as_ptr(), prefix.len()) }
+    }
+
     pub fn log(&self, text: &str) {
         unsafe { imports::log(text.as_ptr(), text.len()) }
     }
@@ -119,20 +181,70 @@ fn abort(panic: &panic::PanicHookInfo) {
     unsafe { imports::abort(message.as_ptr(), message.len()) }
 }
 
-pub fn apply<M: Machine>(mut context: Context, request: &[u8]) -> *const usize {
-    finish(M::apply(&mut context, request))
+pub unsafe fn apply<M: Machine>(mut context: Context, request: *mut u8, length: usize) -> *const usize {
+    finish(M::apply(&mut context, &unsafe { take(request, length) }))
 }
 
-pub fn query<M: Machine>(context: Context, request: &[u8]) -> *const usize {
-    finish(M::query(&context, request))
+pub unsafe fn query<M: Machine>(context: Context, request: *mut u8, length: usize) -> *const usize {
+    finish(M::query(&context, &unsafe { take(request, length) }))
 }
 
-pub fn on_timer<M: Machine>(mut context: Context, name: &[u8]) -> *const usize {
-    finish(M::on_timer(&mut context, &String::from_utf8_lossy(name)).map(|()| Vec::new()))
+pub unsafe fn on_timer<M: Machine>(mut context: Context, name: *mut u8, length: usize) -> *const usize {
+    finish(M::on_timer(&mut context, &String::from_utf8_lossy(&unsafe { take(name, length) })).map(|()| Vec::new()))
 }
 
-pub fn migrate<M: Machine>(mut context: Context) -> *const usize {
+pub unsafe fn migrate<M: Machine>(mut context: Context) -> *const usize {
     finish(M::migrate(&mut context).map(|()| Vec::new()))
+}
+
+pub unsafe fn describe<M: Machine>(_: Context) -> *const usize {
+    finish(Ok(M::describe().into_bytes()))
+}
+
+pub unsafe fn on_answer<M: Machine>(
+    mut context: Context,
+    id: u64,
+    destination: *mut u8,
+    destination_length: usize,
+    tag: *mut u8,
+    tag_length: usize,
+    status: u32,
+    headers: *mut u8,
+    header_count: usize,
+    body: *mut u8,
+    body_length: usize,
+    failure: *mut u8,
+    failure_length: usize,
+) -> *const usize {
+    let answer = unsafe {
+        let headers = take(headers.cast::<[List<u8>; 2]>(), header_count);
+        let failure = take_text(failure, failure_length);
+        Answer {
+            id,
+            destination: take_text(destination, destination_length),
+            tag: take_text(tag, tag_length),
+            status: status as u16,
+            headers: headers.into_iter().map(|pair| pair.map(|text| take_text(text.0, text.1)).into()).collect(),
+            body: take(body, body_length),
+            failure: (status == 0).then_some(failure),
+        }
+    };
+    finish(M::on_answer(&mut context, &answer).map(|()| Vec::new()))
+}
+
+pub unsafe fn backfill<M: Machine>(
+    mut context: Context,
+    name: *mut u8,
+    name_length: usize,
+    has_entry: u32,
+    key: *mut u8,
+    key_length: usize,
+    value: *mut u8,
+    value_length: usize,
+) -> *const usize {
+    let name = unsafe { take_text(name, name_length) };
+    let entry = (has_entry == 1).then(|| unsafe { (take(key, key_length), take(value, value_length)) });
+    finish(crate::backfill::run(M::BACKFILLS, &mut context, &name, entry).map(|()| Vec::new()))
 }
 
 /// Keeps the result until the next call, because the host reads it after the export has returned.

@@ -14,6 +14,7 @@ use crate::abi::Host;
 use crate::encoding::{decode, encode, to_json};
 #[cfg(not(target_family = "wasm"))]
 use crate::testing::Host;
+use crate::{Caller, Message};
 
 pub(crate) type Entry = (Vec<u8>, Vec<u8>);
 
@@ -46,6 +47,11 @@ impl Context {
         let is_lossy = self.lossy_keys.get().is_some_and(|keys| keys.lock().is_ok_and(|keys| keys.contains(key)));
         assert!(!is_lossy, "key \"{}\" was decoded from invalid UTF-8; iterate without json()", key.escape_ascii());
         key
+    }
+
+    /// Returns the verified sender of the request.
+    pub fn caller(&self) -> Caller {
+        self.host.caller()
     }
 
     /// Returns the next of a series of random numbers that differs for each `sequence`. They are not secret.
@@ -138,6 +144,18 @@ impl Context {
     /// Cancels a timer, if it is set.
     pub fn cancel_timer(&mut self, name: &str) {
         self.host.cancel_timer(name);
+    }
+
+    /// Queues a message to a declared destination, and returns its id. If the call succeeds, a worker delivers the
+    /// message, and [`Machine::on_answer`](crate::Machine::on_answer) gets the result. An invalid one fails the call.
+    pub fn send(&mut self, destination: &str, message: Message) -> u64 {
+        self.host.send(destination, message)
+    }
+
+    /// Makes Lockstep run one of [`Machine::BACKFILLS`](crate::Machine::BACKFILLS) on each key that starts with
+    /// `prefix`, between other calls. This replaces a running backfill of the same name.
+    pub fn start_backfill(&mut self, name: &str, prefix: impl AsRef<[u8]>) {
+        self.host.start_backfill(name, prefix.as_ref());
     }
 
     /// Writes a line to the replica's log. The output of `println!` is discarded.

@@ -27,20 +27,33 @@
 #[cfg(target_family = "wasm")]
 #[doc(hidden)]
 pub mod abi;
+mod backfill;
+mod caller;
 mod context;
 #[doc(hidden)]
 pub mod encoding;
+mod message;
+#[cfg(feature = "schemars")]
+mod routes;
 #[cfg(not(target_family = "wasm"))]
 pub mod testing;
 
 use std::any::Any;
 use std::fmt::Display;
 
+pub use backfill::Backfill;
+pub use caller::{Caller, Role};
 pub use context::{Context, Entries};
 pub use encoding::{from_json, to_json};
+pub use message::{Answer, Message};
+#[cfg(feature = "schemars")]
+pub use routes::Routes;
 
-/// The handlers of a state machine. An error or a panic discards the writes, events and timers of the call.
+/// The handlers of a state machine. An error or a panic discards all effects of the call.
 pub trait Machine {
+    /// The backfills that [`Context::start_backfill`] can name.
+    const BACKFILLS: &'static [Backfill] = &[];
+
     /// Executes a request that may change the state.
     fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>>;
 
@@ -54,10 +67,20 @@ pub trait Machine {
         reject!("the machine has no on_timer handler")
     }
 
+    /// Handles the answer to a message. It succeeds once for each: after an error, it is repeated like a timer.
+    fn on_answer(_context: &mut Context, _answer: &Answer) -> Result<()> {
+        reject!("the machine has no on_answer handler")
+    }
+
     /// Runs whenever this code is activated, including on an empty service. After an error, the previous code stays
     /// active.
     fn migrate(_context: &mut Context) -> Result<()> {
         Ok(())
+    }
+
+    /// Returns the JSON from which a service makes its OpenAPI document. With the feature `schemars`, `Routes` builds it.
+    fn describe() -> String {
+        "{}".to_owned()
     }
 }
 
@@ -91,12 +114,22 @@ fn panic_message(payload: &(dyn Any + Send)) -> &str {
 #[macro_export]
 macro_rules! export {
     ($machine:ty) => {
-        $crate::export!(@function $machine, "apply", apply, data, length);
-        $crate::export!(@function $machine, "query", query, data, length);
-        $crate::export!(@function $machine, "on-timer", on_timer, data, length);
+        $crate::export!(@function $machine, "apply", apply, data: *mut u8, length: usize);
+        $crate::export!(@function $machine, "query", query, data: *mut u8, length: usize);
+        $crate::export!(@function $machine, "on-timer", on_timer, data: *mut u8, length: usize);
         $crate::export!(@function $machine, "migrate", migrate);
+        $crate::export!(@function $machine, "describe", describe);
+        $crate::export!(
+            @function $machine, "on-answer", on_answer, id: u64, destination: *mut u8, destination_length: usize,
+            tag: *mut u8, tag_length: usize, status: u32, headers: *mut u8, header_count: usize,
+            body: *mut u8, body_length: usize, failure: *mut u8, failure_length: usize
+        );
+        $crate::export!(
+            @function $machine, "backfill", backfill, name: *mut u8, name_length: usize, has_entry: u32,
+            key: *mut u8, key_length: usize, value: *mut u8, value_length: usize
+        );
     };
-    (@function $machine:ty, $name:literal, $function:ident $(, $data:ident, $length:ident)?) => {
+    (@function $machine:ty, $name:literal, $function:ident $(, $parameter:ident: $type:ty)*) => {
         #[cfg(target_family = "wasm")]
         const _: () = {
             #[unsafe(export_name = $name)]
@@ -105,11 +138,11 @@ macro_rules! export {
                 time_ms: u64,
                 seed: u64,
                 version: u64,
-                $($data: *mut u8, $length: usize)?
+                $($parameter: $type),*
             ) -> *const usize {
                 let context = $crate::abi::begin(sequence, time_ms, seed, version);
-                // SAFETY: The host passes a list that it allocated with `cabi_realloc`.
-                $crate::abi::$function::<$machine>(context, $(&unsafe { $crate::abi::take($data, $length) })?)
+                // SAFETY: The host passes lists that it allocated with `cabi_realloc`.
+                unsafe { $crate::abi::$function::<$machine>(context, $($parameter),*) }
             }
         };
     };

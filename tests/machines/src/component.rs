@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use lockstep_machine::Sandbox;
+use lockstep_machine::{Applied, Sandbox};
+use lockstep_types::caller::{Caller, CallerRole};
+use lockstep_types::control::{Control, Inquiry};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
+use lockstep_types::outbox::{Declaration, Destination, HttpResponse, Message};
 use lockstep_types::{CodeLimits, Command, Failure, FailureCode, Outcome};
 use lockstep_wasm::{LogKind, Module, Options, WasmMachine};
 
@@ -28,6 +31,8 @@ impl Component {
         let (module, limits) = (Module::from_file(file)?, CodeLimits::default());
         machine.load(&module.code(limits))?;
         let mut service = Sandbox::new(Arc::new(machine)).with_seed(1);
+        let destinations = ["payments", "mail"].map(|name| Destination::new(name, false));
+        service.control(&Control::Declare(Declaration::new(destinations.into(), Vec::new())))?;
         service.deploy(module.id(), &module.packed(), limits)?;
         Ok(Component { service, logs })
     }
@@ -51,31 +56,25 @@ impl Component {
 
     /// Returns the transcript of a scenario.
     pub fn run(&self, scenario: &[Step]) -> Result<Vec<Step>> {
-        let mut service = self.service.clone();
+        let (mut service, mut caller) = (self.service.clone(), Caller::ANONYMOUS);
         let mut transcript = Vec::new();
         for block in scenario.chunk_by(|_, next| next.joins_block) {
-            transcript.extend(self.execute(&mut service, block)?);
+            transcript.extend(self.execute(&mut service, &mut caller, block)?);
         }
         Ok(transcript)
     }
 
-    fn execute(&self, service: &mut Sandbox, block: &[Step]) -> Result<Vec<Step>> {
+    fn execute(&self, service: &mut Sandbox, caller: &mut Caller, block: &[Step]) -> Result<Vec<Step>> {
         let last_event = service.executor().machine_status().last_event;
-        let results = match (block.len(), block[0].command.split_once(' ')) {
-            (1, Some(("query", request))) => vec![service.query(request).into()],
-            (1, Some(("advance", delay))) => {
-                let failed = service.advance(delay.parse()?).into_iter().flat_map(|block| block.failed_timers);
-                failed.map(|timer| Outcome::Failed { failure: timer.failure }).collect()
-            }
-            _ => service.block(&block.iter().map(call).collect::<Result<Vec<_>>>()?).outcomes,
-        };
-        let mut lines = results.into_iter().map(|outcome| match outcome {
-            Outcome::Replied { reply } => format!("reply {}", text(&reply)),
-            Outcome::Failed { failure: Failure { code, detail } } => format!("{} {}", code.name(), text(&detail)),
-            other => format!("{other:?}"),
-        });
         let mut steps = block.to_vec();
-        steps.iter_mut().for_each(|step| step.output = Vec::from_iter(lines.next()));
+        match &mut steps[..] {
+            [step] if !step.command.starts_with("call ") => step.output = perform(service, caller, &step.command)?,
+            calls => {
+                let commands = calls.iter().map(|step| Ok(caller.wrap(call(step)?.encode())));
+                let outcomes = service.encoded_block(&commands.collect::<Result<Vec<_>>>()?).outcomes;
+                calls.iter_mut().zip(outcomes).for_each(|(step, outcome)| step.output = vec![show(outcome)]);
+            }
+        }
         let output = &mut steps[block.len() - 1].output;
         let view = service.executor().view();
         let events = view.events_after(last_event).ok_or("the events were compacted")?;
@@ -83,6 +82,67 @@ impl Component {
         output.extend(self.logs.try_iter());
         Ok(steps)
     }
+}
+
+/// Runs a command other than `call`, and returns its lines.
+fn perform(service: &mut Sandbox, caller: &mut Caller, line: &str) -> Result<Vec<String>> {
+    let (command, argument) = split(line);
+    let (first, rest) = split(argument);
+    Ok(match command {
+        "query" => vec![show(service.query_as(caller, argument).into())],
+        "advance" => first_failure(service.advance(argument.parse()?)),
+        "as" => {
+            let role = CallerRole::OF_CLIENTS.into_iter().find(|role| role.name() == first);
+            *caller = Caller::new(rest, role.ok_or_else(|| format!("unknown role: {line}"))?);
+            Vec::new()
+        }
+        "messages" => service.ready_messages().into_iter().map(show_message).collect(),
+        "answer" => {
+            let ((status, body), headers) = (split(rest), vec![("x-mock".into(), "yes".into())]);
+            answer(service, first.parse()?, Ok(HttpResponse::new(status.parse()?, headers, body.to_owned())))
+        }
+        "fail" => answer(service, first.parse()?, Err(rest.to_owned())),
+        "backfills" => {
+            let backfills = service.executor().view().outbox_status().backfills;
+            backfills.iter().map(|backfill| format!("backfill {}", backfill.name)).collect()
+        }
+        "describe" => {
+            vec![format!("description {}", str::from_utf8(&service.executor().view().inquire(&Inquiry::Description)?)?)]
+        }
+        _ => return Err(format!("unexpected command: {line}").into()),
+    })
+}
+
+fn answer(service: &mut Sandbox, id: u64, result: std::result::Result<HttpResponse, String>) -> Vec<String> {
+    let Some(message) = service.ready_messages().into_iter().find(|message| message.key.id == id) else {
+        return vec![format!("message {id} is not ready")];
+    };
+    let command = Caller::ADMIN.wrap(Control::Answer(vec![message.answer(result)]).encode());
+    first_failure(vec![service.encoded_block(&[command])])
+}
+
+fn first_failure(blocks: Vec<Applied>) -> Vec<String> {
+    let failed = blocks.into_iter().flat_map(|block| block.failed_timers);
+    failed.take(1).map(|timer| show(Outcome::Failed { failure: timer.failure })).collect()
+}
+
+fn show(outcome: Outcome) -> String {
+    match outcome {
+        Outcome::Replied { reply } => format!("reply {}", text(&reply)),
+        Outcome::Failed { failure: Failure { code, detail } } => format!("{} {}", code.name(), text(&detail)),
+        other => format!("{other:?}"),
+    }
+}
+
+fn show_message(Message { destination, key, request, .. }: Message) -> String {
+    let mut fields = vec![destination, request.method, request.path];
+    fields.extend(request.headers.iter().map(|(name, value)| format!("{}={value}", name.to_lowercase())));
+    fields.retain(|field| !field.is_empty());
+    format!("message {} {} {}", key.id, fields.join(" "), text(&request.body))
+}
+
+fn split(text: &str) -> (&str, &str) {
+    text.split_once(' ').unwrap_or((text, ""))
 }
 
 fn call(step: &Step) -> Result<Command> {

@@ -6,6 +6,7 @@
 //! ```
 
 mod component;
+mod description;
 mod scenario;
 
 use std::error::Error;
@@ -36,7 +37,7 @@ fn check() -> Result<()> {
     let mut differences = Vec::new();
     for path in scenarios {
         let expected = scenario::parse(&String::from_utf8(read(path)?)?);
-        let actual = match &component {
+        let mut actual = match &component {
             Some(component) => {
                 if let Some(request) = expected.first().and_then(|step| step.command.strip_prefix("call ")) {
                     component.repeat(request)?;
@@ -45,6 +46,7 @@ fn check() -> Result<()> {
             }
             None => scenario::parse(&String::from_utf8(read(subject)?)?),
         };
+        actual.iter_mut().try_for_each(description::reduce)?;
         differences.extend(scenario::compare(&expected, &actual).iter().map(|text| format!("{path}: {text}")));
     }
     if differences.is_empty() { Ok(()) } else { Err(differences.join("\n").into()) }

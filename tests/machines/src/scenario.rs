@@ -6,6 +6,17 @@
 //!
 //! A call after `>>` joins the block of the previous call, and so runs in the same instance. The events and logs of a
 //! block follow its last call.
+//!
+//! The service has the destinations `payments` and `mail`. These commands play the callers and the destinations:
+//!
+//! ```text
+//! as ROLE [NAME]               sets the caller of later calls and queries
+//! messages                     lists the ready ones: message ID DESTINATION METHOD [PATH] [header=VALUE] [BODY]
+//! answer ID STATUS [BODY]      answers a message, with the header `x-mock: yes`
+//! fail ID REASON               gives up its delivery
+//! backfills                    lists the running ones, which proceed in `advance`: backfill NAME
+//! describe calls|queries NAME  gives `route REQUEST -> REPLY`; a driver prints `description JSON` instead
+//! ```
 
 /// A command and what it does.
 #[derive(Clone, Debug)]

@@ -1,19 +1,22 @@
 //! A bank ledger. Transfers move money between accounts and never change the total.
 
-use lockstep::{Context, Machine, Result, from_json, json, reject, to_json};
+use std::collections::BTreeMap;
+
+use lockstep::{Context, Machine, Result, Routes, from_json, json, reject, to_json};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 /// Keeps sums far from an overflow.
 const OPENING_BALANCE_MAX: u64 = 1_000_000_000;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Request {
     Open { account: String, balance: u64 },
     Transfer { from: String, to: String, amount: u64 },
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Query {
     Balance { account: String },
@@ -45,6 +48,12 @@ impl Machine for Bank {
             context.put_json(key("b"), &100);
         }
         Ok(())
+    }
+
+    fn describe() -> String {
+        type Amounts = BTreeMap<String, u64>;
+        let calls = Routes::calls::<Request>().reply::<Amounts>("open").reply::<Amounts>("transfer");
+        calls.queries::<Query>().reply::<Amounts>("balance").reply::<Amounts>("total").finish()
     }
 }
 

@@ -14,11 +14,17 @@ use crate::Result;
 
 /// Decodes a request. An enum with `#[serde(rename_all = "snake_case")]` accepts the form `{"variant": {…}}`.
 pub fn from_json<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
+    parse("request", request)
+}
+
+/// Decodes JSON from outside the machine. An error calls it `what`.
+#[inline]
+pub(crate) fn parse<T: DeserializeOwned>(what: &str, json: &[u8]) -> Result<T> {
     // Some editors start a JSON file with a byte order mark.
-    let request = request.strip_prefix("\u{feff}".as_bytes()).unwrap_or(request);
-    let value = serde_json::from_slice(request).map_err(|error| format!("invalid request: {error}"))?;
-    match rounded_integer(request, |text| serde_json::from_slice::<T>(text).is_ok()) {
-        Some(path) => Err(format!("invalid request: {path} has more digits than its type can hold").into()),
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let value = serde_json::from_slice(json).map_err(|error| format!("invalid {what}: {error}"))?;
+    match rounded_integer(what, json, |text| serde_json::from_slice::<T>(text).is_ok()) {
+        Some(path) => Err(format!("invalid {what}: {path} has more digits than its type can hold").into()),
         None => Ok(value),
     }
 }
@@ -50,12 +56,12 @@ pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> 
 
 /// Returns the path of an integer beyond 64 bits that was rounded to a float, as in a [`Value`]. A field that still
 /// `parses` with a fraction has read a float.
-fn rounded_integer(json: &[u8], parses: impl Fn(&[u8]) -> bool) -> Option<String> {
+fn rounded_integer(root: &str, json: &[u8], parses: impl Fn(&[u8]) -> bool) -> Option<String> {
     // Such an integer covers a whole chunk.
     if !json.chunks_exact(10).any(|chunk| chunk.iter().all(u8::is_ascii_digit)) {
         return None;
     }
-    let (mut path, mut exact_paths) = (vec![&b"request"[..]], Vec::new());
+    let (mut path, mut exact_paths) = (vec![root.as_bytes()], Vec::new());
     let (mut end, mut string) = (0, &json[..0]);
     while let Some(first) = json.get(end) {
         let start = end;

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Event, Service, require};
+use super::tasks::{Cursor, Pending, SOON, Task};
+use super::{Event, Sent, Service, require, rules, trap};
 use crate::context::Entry;
+use crate::{Caller, Message};
 
 const KEY_BYTES_MAX: usize = 4 << 10;
 const VALUE_BYTES_MAX: usize = 1028 << 10;
@@ -15,13 +17,16 @@ const SCAN_BYTES_MAX: usize = 1 << 20;
 const TOPIC_BYTES_MAX: usize = 128;
 const PAYLOAD_BYTES_MAX: usize = 256 << 10;
 const TIMER_NAME_BYTES_MAX: usize = 1 << 10;
+const BACKFILL_NAME_BYTES_MAX: usize = 63;
 
 #[derive(Default)]
 pub(super) struct Transaction {
     pub store: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub deadlines: BTreeMap<String, Duration>,
+    pub pending: Pending,
     pub events: Vec<Event>,
     pub logs: Vec<String>,
+    destinations: Vec<String>,
+    caller: Caller,
     clock: Duration,
     bytes_left: usize,
 }
@@ -30,9 +35,16 @@ pub(super) struct Transaction {
 pub(crate) struct Host(Rc<RefCell<Transaction>>);
 
 impl Host {
-    pub(super) fn begin(service: &Service, bytes_left: usize) -> Self {
-        let (store, deadlines, clock) = (service.store.clone(), service.deadlines.clone(), service.clock);
-        Host(Rc::new(RefCell::new(Transaction { store, deadlines, clock, bytes_left, ..Transaction::default() })))
+    pub(super) fn begin(service: &Service, caller: Caller, bytes_left: usize) -> Self {
+        Host(Rc::new(RefCell::new(Transaction {
+            store: service.store.clone(),
+            pending: service.pending.clone(),
+            destinations: service.destinations.clone(),
+            clock: service.clock,
+            caller,
+            bytes_left,
+            ..Transaction::default()
+        })))
     }
 
     pub(super) fn end(self) -> Transaction {
@@ -74,14 +86,43 @@ impl Host {
     pub fn set_timer(&self, name: &str, delay_ms: u64) {
         self.cancel_timer(name);
         let transaction = &mut *self.0.borrow_mut();
-        // A timer without a delay is due as soon as any time has passed.
-        let delay = Duration::from_millis(delay_ms).max(Duration::from_micros(1));
-        transaction.deadlines.insert(name.to_owned(), transaction.clock.saturating_add(delay));
+        let delay = Duration::from_millis(delay_ms).max(SOON);
+        transaction.pending.schedule(Task::Timer(name.to_owned()), transaction.clock.saturating_add(delay));
     }
 
     pub fn cancel_timer(&self, name: &str) {
         require(name.len() <= TIMER_NAME_BYTES_MAX, "key_too_large");
-        self.change(name.len()).deadlines.remove(name);
+        self.change(name.len()).pending.tasks.remove(&Task::Timer(name.to_owned()));
+    }
+
+    pub fn caller(&self) -> Caller {
+        self.0.borrow().caller.clone()
+    }
+
+    pub fn send(&self, destination: &str, message: Message) -> u64 {
+        if !self.0.borrow().destinations.iter().any(|name| name == destination) {
+            trap(format!("cannot send: unknown destination {destination:?}"));
+        }
+        if let Err(problem) = rules::check_message(&message) {
+            trap(format!("cannot send: {problem}"));
+        }
+        let Message { method, path, headers, body, order_key, tag } = &message;
+        let request_bytes = method.len() + path.len() + 8 * headers.len() + rules::header_bytes(headers) + body.len();
+        let pending = &mut self.change(3 * CHANGE_OVERHEAD + request_bytes + order_key.len() + tag.len()).pending;
+        pending.last_id += 1;
+        pending.messages.push(Sent { id: pending.last_id, destination: destination.to_owned(), message });
+        pending.last_id
+    }
+
+    pub fn start_backfill(&self, name: &str, prefix: &[u8]) {
+        let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if !is_plain || !(1..=BACKFILL_NAME_BYTES_MAX).contains(&name.len()) {
+            trap("cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or .");
+        }
+        require(prefix.len() <= KEY_BYTES_MAX, "key_too_large");
+        let transaction = &mut *self.change(name.len() + prefix.len());
+        transaction.pending.backfills.insert(name.to_owned(), Cursor { prefix: prefix.into(), next: prefix.into() });
+        transaction.pending.schedule(Task::Backfill(name.to_owned()), transaction.clock + SOON);
     }
 
     pub fn log(&self, text: &str) {

@@ -4,19 +4,25 @@
 //! memory.
 
 mod host;
+mod outbox;
+mod rules;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 
 pub(crate) use host::Host;
+pub use outbox::Sent;
+use tasks::{Pending, SOON};
 
-use crate::{Context, Machine, Rejection};
+use crate::{Answer, Backfill, Caller, Context, Machine, Rejection, Role};
 
 /// The start of the year 2030.
 const START_MS: u64 = 1_893_456_000_000;
-const TIMER_RETRY: Duration = Duration::from_secs(5);
+const SYSTEM: Caller = Caller { name: String::new(), role: Role::System };
 const TIMERS_MAX: usize = 1 << 18;
+const BACKFILLS_MAX: usize = 16;
 const REPLY_BYTES_MAX: usize = 1056 << 10;
 const WRITE_BYTES_MAX: usize = 4 << 20;
 const MIGRATION_BYTES_MAX: usize = 64 << 20;
@@ -47,8 +53,11 @@ pub struct Service {
     pub events: Vec<Event>,
     /// The lines that [`Context::log`] wrote.
     pub logs: Vec<String>,
+    /// The sender of the next calls and queries. It is anonymous at first.
+    pub caller: Caller,
+    destinations: Vec<String>,
     handlers: Handlers,
-    deadlines: BTreeMap<String, Duration>,
+    pending: Pending,
     sequence: u64,
     /// The clock moves in whole milliseconds, and `elapsed` also has the fractions.
     clock: Duration,
@@ -61,11 +70,19 @@ struct Handlers {
     apply: fn(&mut Context, &[u8]) -> crate::Result<Vec<u8>>,
     query: fn(&Context, &[u8]) -> crate::Result<Vec<u8>>,
     on_timer: fn(&mut Context, &str) -> crate::Result<()>,
+    on_answer: fn(&mut Context, &Answer) -> crate::Result<()>,
+    backfills: &'static [Backfill],
 }
 
 impl Handlers {
     fn of<M: Machine>() -> Self {
-        Handlers { apply: M::apply, query: M::query, on_timer: M::on_timer }
+        Handlers {
+            apply: M::apply,
+            query: M::query,
+            on_timer: M::on_timer,
+            on_answer: M::on_answer,
+            backfills: M::BACKFILLS,
+        }
     }
 }
 
@@ -75,9 +92,24 @@ impl Service {
     /// # Panics
     /// If the migration fails.
     pub fn new<M: Machine>() -> Self {
-        let (store, events, logs, deadlines, clock, elapsed) = Default::default();
-        let handlers = Handlers::of::<M>();
-        let mut service = Service { store, events, logs, handlers, deadlines, sequence: 0, clock, elapsed, version: 0 };
+        Self::with_destinations::<M>(&[])
+    }
+
+    /// Is [`new`](Self::new) for a machine that sends messages to these destinations.
+    pub fn with_destinations<M: Machine>(destinations: &[&str]) -> Self {
+        let mut service = Service {
+            store: BTreeMap::new(),
+            events: Vec::new(),
+            logs: Vec::new(),
+            caller: Caller::default(),
+            destinations: destinations.iter().map(ToString::to_string).collect(),
+            handlers: Handlers::of::<M>(),
+            pending: Pending::default(),
+            sequence: 0,
+            clock: Duration::ZERO,
+            elapsed: Duration::ZERO,
+            version: 0,
+        };
         service.upgrade::<M>().expect("the migration failed");
         service
     }
@@ -91,7 +123,9 @@ impl Service {
     pub fn call_bytes(&mut self, request: impl AsRef<[u8]>) -> Result<Vec<u8>, Failure> {
         self.sequence += 1;
         let apply = self.handlers.apply;
-        self.run(WRITE_BYTES_MAX, self.version, |context| apply(context, request.as_ref()).inspect(|r| check_reply(r)))
+        self.run(self.caller.clone(), WRITE_BYTES_MAX, self.version, |context| {
+            apply(context, request.as_ref()).inspect(|r| check_reply(r))
+        })
     }
 
     /// Answers a read-only request whose reply is text.
@@ -102,62 +136,60 @@ impl Service {
     /// Answers a read-only request.
     pub fn query_bytes(&mut self, request: impl AsRef<[u8]>) -> Result<Vec<u8>, Failure> {
         let query = self.handlers.query;
-        self.run(0, self.version, |context| query(context, request.as_ref()).inspect(|reply| check_reply(reply)))
+        self.run(self.caller.clone(), 0, self.version, |context| {
+            query(context, request.as_ref()).inspect(|reply| check_reply(reply))
+        })
     }
 
     /// Activates other code. If its migration fails, the previous code stays active.
     pub fn upgrade<M: Machine>(&mut self) -> Result<(), Failure> {
         self.sequence += 1;
-        self.run(MIGRATION_BYTES_MAX, self.version + 1, M::migrate)?;
+        self.run(SYSTEM, MIGRATION_BYTES_MAX, self.version + 1, M::migrate)?;
         self.handlers = Handlers::of::<M>();
         self.version += 1;
+        // New code retries at once.
+        self.pending.tasks.values_mut().filter(|due| due.failures > 0).for_each(|due| due.at = self.clock + SOON);
         Ok(())
     }
 
-    /// Lets time pass and fires the timers that become due. Returns the first failure of their handlers.
+    /// Lets time pass, and runs the backfills and the timers and retries that become due. Returns the first failure.
     pub fn advance(&mut self, duration: Duration) -> Result<(), Failure> {
         self.elapsed = self.elapsed.saturating_add(duration).min(Duration::from_millis(u64::MAX - START_MS));
         let end = Duration::from_millis(self.elapsed.as_millis() as u64);
-        let on_timer = self.handlers.on_timer;
         let mut result = Ok(());
-        while let Some((deadline, name)) = self.next_timer().filter(|(deadline, _)| *deadline <= end) {
+        while let Some((deadline, task)) = self.pending.next_task().filter(|(deadline, _)| *deadline <= end) {
             self.clock = Duration::from_millis(deadline.as_micros().div_ceil(1000) as u64);
-            self.sequence += 1;
-            self.deadlines.remove(&name);
-            if let Err(failure) = self.run(WRITE_BYTES_MAX, self.version, |context| on_timer(context, &name)) {
-                self.deadlines.insert(name, self.clock + TIMER_RETRY);
-                result = result.and(Err(failure));
-            }
+            result = result.and(self.perform(task));
         }
         self.clock = end;
         result
     }
 
-    fn next_timer(&self) -> Option<(Duration, String)> {
-        self.deadlines.iter().map(|(name, deadline)| (*deadline, name.clone())).min()
-    }
-
     /// Commits the effects of a call only if it succeeds.
     fn run<T>(
         &mut self,
+        caller: Caller,
         bytes_max: usize,
         version: u64,
         call: impl FnOnce(&mut Context) -> crate::Result<T>,
     ) -> Result<T, Failure> {
-        let host = Host::begin(self, bytes_max);
+        let host = Host::begin(self, caller, bytes_max);
         let time_ms = START_MS + self.clock.as_millis() as u64;
         let mut context = Context::new(host.clone(), self.sequence, time_ms, self.sequence, version);
         let result = panic::catch_unwind(AssertUnwindSafe(|| call(&mut context)));
         let transaction = host.end();
         self.logs.extend(transaction.logs);
         let value = match result.map_err(|payload| payload.downcast::<Failure>()) {
-            Ok(Ok(_)) if transaction.deadlines.len() > TIMERS_MAX => Err(failure("too_many_timers", "")),
+            Ok(Ok(_)) if transaction.pending.tasks.len() > TIMERS_MAX => Err(failure("too_many_timers", "")),
+            Ok(Ok(_)) if transaction.pending.backfills.len() > BACKFILLS_MAX => {
+                Err(failure("trapped", "cannot start the backfill: only 16 may run at once"))
+            }
             Ok(Ok(value)) => Ok(value),
             Ok(Err(Rejection(error))) => Err(failure("rejected", text(error))),
             Err(Ok(failure)) => Err(*failure),
             Err(Err(payload)) => Err(failure("trapped", format!("panic: {}", crate::panic_message(&*payload)))),
         }?;
-        (self.store, self.deadlines) = (transaction.store, transaction.deadlines);
+        (self.store, self.pending) = (transaction.store, transaction.pending);
         self.events.extend(transaction.events);
         Ok(value)
     }
@@ -180,4 +212,8 @@ fn require(condition: bool, code: &'static str) {
     if !condition {
         panic::resume_unwind(Box::new(failure(code, "")));
     }
+}
+
+fn trap(detail: impl Into<String>) -> ! {
+    panic::resume_unwind(Box::new(failure("trapped", detail)))
 }

@@ -1,3 +1,5 @@
+//go:build !wasip1
+
 package main
 
 import (
@@ -8,30 +10,18 @@ import (
 	"strings"
 	"time"
 
+	"lockstep.dev/lockstep"
 	"lockstep.dev/lockstep/machinetest"
 )
 
 // main runs the commands of a scenario on the SDK's test host, and prints what they do.
 func main() {
-	service := machinetest.New(machine)
+	service := machinetest.StartApplication(nil, application(), "payments", "mail")
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		fmt.Println(">", lines.Text())
-		var reply string
-		var err error
-		command, argument, _ := strings.Cut(lines.Text(), " ")
-		switch command {
-		case "call":
-			reply, err = service.Call(argument)
-		case "query":
-			reply, err = service.Query(argument)
-		default:
-			err = service.Advance(time.Duration(number(argument)) * time.Millisecond)
-		}
 		var failure *machinetest.Failure
-		if errors.As(err, &failure) {
+		if errors.As(execute(service, lines.Text()), &failure) {
 			fmt.Println(failure.Code, failure.Detail)
-		} else if command != "advance" {
-			fmt.Println("reply", reply)
 		}
 		for _, event := range service.Events {
 			fmt.Println("event", event.Topic, event.Payload)
@@ -41,4 +31,49 @@ func main() {
 		}
 		service.Events, service.Logs = nil, nil
 	}
+}
+
+func execute(service *machinetest.Service, line string) error {
+	command, argument, _ := strings.Cut(line, " ")
+	first, rest, _ := strings.Cut(argument, " ")
+	switch command {
+	case "call":
+		return printReply(service.Call(argument))
+	case "query":
+		return printReply(service.Query(argument))
+	case "advance":
+		return service.Advance(time.Duration(number(argument)) * time.Millisecond)
+	case "as":
+		service.Caller = lockstep.Caller{Name: rest, Role: lockstep.Role(first)}
+	case "messages":
+		for _, message := range service.Messages() {
+			head := strings.TrimSpace(message.Method + " " + message.Path)
+			for name, value := range message.Headers {
+				head += " " + strings.ToLower(name) + "=" + value
+			}
+			fmt.Println("message", message.ID, message.Destination, head, string(message.Body))
+		}
+	case "answer":
+		status, body, _ := strings.Cut(rest, " ")
+		return service.Answer(uint64(number(first)), number(status), body, [2]string{"x-mock", "yes"})
+	case "fail":
+		return service.Fail(uint64(number(first)), rest)
+	case "backfills":
+		for _, name := range service.Backfills() {
+			fmt.Println("backfill", name)
+		}
+	case "describe":
+		all := application()
+		fmt.Println("description", string(all.Describe()))
+	default:
+		panic(line)
+	}
+	return nil
+}
+
+func printReply(reply string, err error) error {
+	if err == nil {
+		fmt.Println("reply", reply)
+	}
+	return err
 }

@@ -24,7 +24,9 @@ var routes = lockstep.Dispatch(lockstep.Routes{
 		ctx.GetJSON("echo", &value)
 		return value, nil
 	}),
-	"increment": lockstep.JSON(func(_ *lockstep.Context, request struct{ Number int64 }) (int64, error) {
+	"increment": lockstep.JSON(func(_ *lockstep.Context, request struct {
+		Number int64 `json:"number"`
+	}) (int64, error) {
 		return request.Number + 1, nil
 	}),
 })
@@ -48,9 +50,11 @@ var machine = lockstep.Machine{
 	},
 }
 
-func init() { lockstep.Register(machine) }
+func init() { lockstep.RegisterApplication(application()) }
 
-func run(ctx *lockstep.Context, request struct{ Ops []string }) ([]string, error) {
+func run(ctx *lockstep.Context, request struct {
+	Ops []string `json:"ops"`
+}) ([]string, error) {
 	results := []string{}
 	for _, op := range request.Ops {
 		words := append(strings.Split(op, " "), "", "")
@@ -86,6 +90,8 @@ func write(ctx *lockstep.Context, name, a, b string) bool {
 		ctx.SetTimer(a, time.Duration(number(b))*time.Millisecond)
 	case "cancel":
 		ctx.CancelTimer(a)
+	case "backfill":
+		ctx.StartBackfill(a, b)
 	case "log":
 		ctx.Logf("%s", a)
 	case "print":
@@ -122,6 +128,18 @@ func read(ctx *lockstep.Context, name, a, b string) string {
 		return fmt.Sprint(len(keys(ctx.Prefix("\xfe\xff"))), len(keys(ctx.Prefix("\xff"))))
 	case "context":
 		return fmt.Sprint(ctx.Sequence, ctx.Time.UnixMilli(), ctx.Version)
+	case "caller":
+		return caller(ctx)
+	case "send":
+		return fmt.Sprint(ctx.Send(a, lockstep.Message{Tag: b}))
+	case "ordered", "request", "header", "body", "post":
+		return fmt.Sprint(ctx.Send("payments", message(name, a, b)))
+	case "zone":
+		zone, err := time.LoadLocation(a)
+		if err != nil {
+			return err.Error()
+		}
+		return ctx.Time.AddDate(0, number(b), 0).In(zone).Format("15:04 MST")
 	case "random":
 		return fmt.Sprint(ctx.Rand.Uint64())
 	case "now":

@@ -3,26 +3,53 @@
 use std::time::Duration;
 
 use conformance_machine::Conformance;
-use lockstep::testing::Service;
+use lockstep::testing::{Failure, Sent, Service};
+use lockstep::{Caller, Machine, Role};
 
 fn main() {
     std::panic::set_hook(Box::new(|_| {}));
-    let mut service = Service::new::<Conformance>();
+    let mut service = Service::with_destinations::<Conformance>(&["payments", "mail"]);
     for line in std::io::stdin().lines() {
         let line = line.unwrap();
         println!("> {line}");
-        let result = match line.split_once(' ').unwrap() {
-            ("call", request) => service.call(request).map(Some),
-            ("query", request) => service.query(request).map(Some),
-            (_, delay) => service.advance(Duration::from_millis(delay.parse().unwrap())).map(|()| None),
-        };
-        match result {
-            Ok(reply) => reply.iter().for_each(|reply| println!("reply {reply}")),
-            Err(failure) => println!("{} {}", failure.code, failure.detail),
+        if let Err(failure) = execute(&mut service, &line) {
+            println!("{} {}", failure.code, failure.detail);
         }
         service.events.drain(..).for_each(|event| println!("event {} {}", event.topic, str(&event.payload)));
         service.logs.drain(..).for_each(|line| println!("log {line}"));
     }
+}
+
+fn execute(service: &mut Service, line: &str) -> Result<(), Failure> {
+    let (command, argument) = split(line);
+    let (first, rest) = split(argument);
+    match command {
+        "call" => println!("reply {}", service.call(argument)?),
+        "query" => println!("reply {}", service.query(argument)?),
+        "advance" => service.advance(Duration::from_millis(argument.parse().unwrap()))?,
+        "as" => service.caller = Caller::new(rest, Role::from_name(first).unwrap()),
+        "messages" => service.messages().into_iter().for_each(print_message),
+        "answer" => {
+            let (status, body) = split(rest);
+            service.answer_with_headers(first.parse().unwrap(), status.parse().unwrap(), &[("x-mock", "yes")], body)?;
+        }
+        "fail" => service.fail(first.parse().unwrap(), rest)?,
+        "backfills" => service.backfills().iter().for_each(|name| println!("backfill {name}")),
+        "describe" => println!("description {}", Conformance::describe()),
+        _ => println!("unknown command"),
+    }
+    Ok(())
+}
+
+fn print_message(Sent { id, destination, message, .. }: Sent) {
+    let mut fields = vec![destination, message.method, message.path];
+    fields.extend(message.headers.iter().map(|(name, value)| format!("{}={value}", name.to_lowercase())));
+    fields.retain(|field| !field.is_empty());
+    println!("message {id} {} {}", fields.join(" "), str(&message.body));
+}
+
+fn split(text: &str) -> (&str, &str) {
+    text.split_once(' ').unwrap_or((text, ""))
 }
 
 fn str(bytes: &[u8]) -> &str {

@@ -4,10 +4,13 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use lockstep::{Context, Entries, Machine, Result, from_json, json, reject, to_json};
+use lockstep::{
+    Answer, Backfill, Context, Entries, Machine, Message, Result, Routes, from_json, json, reject, to_json,
+};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Request {
     Run { ops: Vec<String> },
@@ -20,6 +23,8 @@ pub struct Conformance;
 lockstep::export!(Conformance);
 
 impl Machine for Conformance {
+    const BACKFILLS: &[Backfill] = &[Backfill::new("mark", mark).done(marked)];
+
     fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
         match from_json(request)? {
             Request::Run { ops } => run(&ops, |op| write(context, op)),
@@ -45,10 +50,40 @@ impl Machine for Conformance {
         if context.get("broken").is_some() { reject!("broken") } else { Ok(()) }
     }
 
+    fn on_answer(context: &mut Context, answer: &Answer) -> Result<()> {
+        let Answer { id, destination, tag, status, body, failure, .. } = answer.clone();
+        let (outcome, caller) = (if answer.is_ok() { "ok" } else { "failed" }, caller(context));
+        let (header, body, failure) = (answer.header("X-Mock").unwrap_or(""), text(body), failure.unwrap_or_default());
+        context
+            .emit("answer", format!("{id}|{destination}|{tag}|{status}|{outcome}|{caller}|{header}|{body}|{failure}"));
+        if tag == "json" {
+            context.emit("text", answer.json::<serde_json::Value>()?["text"].as_str().unwrap());
+        }
+        if context.get("broken").is_some() { reject!("broken") } else { Ok(()) }
+    }
+
+    fn describe() -> String {
+        Routes::calls::<Request>().reply::<i64>("increment").queries::<Request>().finish()
+    }
+
     fn migrate(context: &mut Context) -> Result<()> {
         context.put_json("version", &{ context.version });
         Ok(())
     }
+}
+
+fn mark(context: &mut Context, key: &[u8], value: &[u8]) -> Result<()> {
+    context.put(key, [value, b"!"].concat());
+    if value == b"bad" { reject!("bad value") } else { Ok(()) }
+}
+
+fn marked(context: &mut Context) -> Result<()> {
+    context.emit("marked", caller(context));
+    Ok(())
+}
+
+fn caller(context: &Context) -> String {
+    format!("{}:{}", context.caller().role.name(), context.caller().name)
 }
 
 fn case(context: &mut Context, name: &str) -> Result<Vec<u8>> {
@@ -91,15 +126,30 @@ fn write(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
         ["emit", topic, payload] => context.emit(topic, payload),
         ["timer", name, delay] => context.set_timer(name, Duration::from_millis(delay.parse()?)),
         ["cancel", name, _] => context.cancel_timer(name),
+        ["backfill", name, prefix] => context.start_backfill(name, prefix),
         ["binary", ..] => {
             [&b"\xfe\xff"[..], b"\xfe\xff\x00", b"\xff", b"\xff\xff", b"\xff\xff\xff"]
                 .iter()
                 .for_each(|key| context.put(key, ""));
             return Ok(Some(format!("{} {}", context.prefix(b"\xfe\xff").count(), context.prefix(b"\xff").count())));
         }
-        _ => return read(context, op),
+        _ => return send(context, op),
     }
     Ok(None)
+}
+
+fn send(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
+    let message = Message::post("");
+    let id = match op {
+        ["send", destination, tag] => context.send(destination, message.tag(tag)),
+        ["ordered", key, tag] => context.send("payments", message.order_key(key).tag(tag)),
+        ["request", method, path] => context.send("payments", Message::new(method, path)),
+        ["header", name, value] => context.send("payments", message.header(name, value)),
+        ["body", text, _] => context.send("payments", message.body(text)),
+        ["post", text, _] => context.send("payments", message.json(&json!({ "text": text })).tag("json")),
+        _ => return read(context, op),
+    };
+    Ok(Some(id.to_string()))
 }
 
 fn read(context: &Context, op: [&str; 3]) -> Result<Option<String>> {
@@ -110,6 +160,7 @@ fn read(context: &Context, op: [&str; 3]) -> Result<Option<String>> {
         ["range", start, end] => keys(context.range(start, end)),
         ["count", prefix, _] => context.prefix(prefix).count().to_string(),
         ["context", ..] => format!("{} {} {}", context.sequence, context.time_ms, context.version),
+        ["caller", ..] => caller(context),
         ["random", ..] => context.random().to_string(),
         ["now", ..] => format!("{:?}", SystemTime::now()),
         ["log", line, _] => {

@@ -1,0 +1,144 @@
+//! An order service. It reserves stock, charges through a payment provider, and releases the stock after a timeout.
+
+#[cfg(test)]
+mod tests;
+
+use lockstep::{Answer, Context, Machine, Message, Result, Role, Routes, from_json, json, reject, to_json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum Call {
+    /// Adds stock of an item, and sets its price.
+    Restock { item: String, quantity: i64, price: i64 },
+    /// Reserves stock, and charges for it.
+    Order { id: String, item: String, quantity: i64 },
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum Query {
+    Stock { item: String },
+    Status { id: String },
+}
+
+#[derive(Default, Deserialize, JsonSchema, Serialize)]
+struct Stock {
+    available: i64,
+    price: i64,
+}
+
+#[derive(Deserialize, JsonSchema, Serialize)]
+struct Order {
+    id: String,
+    customer: String,
+    item: String,
+    quantity: i64,
+    amount: i64,
+    status: String,
+}
+
+#[derive(Serialize)]
+struct Charge {
+    order: String,
+    amount: i64,
+}
+
+pub struct Orders;
+lockstep::export!(Orders);
+
+impl Machine for Orders {
+    fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
+        match from_json(request)? {
+            Call::Restock { .. } if !matches!(context.caller().role, Role::Admin | Role::Anonymous) => {
+                reject!("only an admin may restock")
+            }
+            Call::Restock { quantity, .. } | Call::Order { quantity, .. } if !(1..=1_000_000).contains(&quantity) => {
+                reject!("the quantity must be from 1 to 1000000")
+            }
+            Call::Restock { price: ..0 | 1_000_001.., .. } => reject!("the price must be from 0 to 1000000"),
+            Call::Restock { item, quantity, price } => Ok(to_json(&add_stock(context, &item, quantity, Some(price))?)),
+            Call::Order { id, item, quantity } => Ok(to_json(&place(context, id, item, quantity)?)),
+        }
+    }
+
+    fn query(context: &Context, request: &[u8]) -> Result<Vec<u8>> {
+        match from_json(request)? {
+            Query::Stock { item } => Ok(to_json(&stock(context, &item))),
+            Query::Status { id } => match (context.caller(), context.get_json::<Order>(format!("order/{id}"))) {
+                (who, Some(order)) if who.name == order.customer || who.role == Role::Admin => Ok(to_json(&order)),
+                _ => reject!("order {id} does not exist"),
+            },
+        }
+    }
+
+    fn on_answer(context: &mut Context, answer: &Answer) -> Result<()> {
+        match (answer.tag.strip_prefix("charge/"), answer.status) {
+            (Some(id), 200..300) => settle(context, id, "paid")?,
+            (Some(id), 400..500) => settle(context, id, "declined")?,
+            (Some(id), _) => settle(context, id, "expired")?,
+            (None, 200..300) => {}
+            (None, status) => context.log(format!("{} failed: {status} {:?}", answer.tag, answer.failure)),
+        }
+        Ok(())
+    }
+
+    fn on_timer(context: &mut Context, id: &str) -> Result<()> {
+        settle(context, id, "expired")
+    }
+
+    fn describe() -> String {
+        let calls = Routes::calls::<Call>().reply::<Stock>("restock").reply::<Order>("order");
+        calls.queries::<Query>().reply::<Stock>("stock").reply::<Order>("status").finish()
+    }
+}
+
+fn place(context: &mut Context, id: String, item: String, quantity: i64) -> Result<Order> {
+    if context.get(format!("order/{id}")).is_some() {
+        reject!("order {id} already exists");
+    }
+    let amount = quantity * add_stock(context, &item, -quantity, None)?.price;
+    let charge = Message::post("/charges").json(&Charge { order: id.clone(), amount });
+    context.send("payments", charge.order_key(&id).tag(format!("charge/{id}")));
+    context.set_timer(&id, std::time::Duration::from_secs(60));
+    let order = Order { id, customer: context.caller().name, item, quantity, amount, status: "pending".into() };
+    save(context, &order);
+    Ok(order)
+}
+
+/// Gives a pending order its final status.
+fn settle(context: &mut Context, id: &str, status: &str) -> Result<()> {
+    let order = context.get_json::<Order>(format!("order/{id}"));
+    let Some(order) = order.filter(|order| order.status == "pending") else { return Ok(()) };
+    context.cancel_timer(id);
+    if status != "paid" {
+        add_stock(context, &order.item, order.quantity, None)?;
+    }
+    if status == "expired" {
+        // The charge may still succeed. The order key makes the refund follow it.
+        let refund = Message::post("/refunds").json(&json!({ "order": id }));
+        context.send("payments", refund.order_key(id).tag(format!("refund/{id}")));
+    }
+    save(context, &Order { status: status.into(), ..order });
+    Ok(())
+}
+
+fn stock(context: &Context, item: &str) -> Stock {
+    context.get_json(format!("stock/{item}")).unwrap_or_default()
+}
+
+fn add_stock(context: &mut Context, item: &str, quantity: i64, price: Option<i64>) -> Result<Stock> {
+    let old = stock(context, item);
+    let new = Stock { available: old.available + quantity, price: price.unwrap_or(old.price) };
+    if new.available < 0 {
+        reject!("not enough stock of {item}");
+    }
+    context.put_json(format!("stock/{item}"), &new);
+    Ok(new)
+}
+
+fn save(context: &mut Context, order: &Order) {
+    context.put_json(format!("order/{}", order.id), order);
+    context.emit_json("order", order);
+}

@@ -1,0 +1,130 @@
+package machinetest
+
+// This file makes the calls that a service starts by itself: timers, answers and backfills, and their retries.
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"lockstep.dev/lockstep"
+)
+
+const retryMicros, retryDoublingsMax = 5_000_000, 6
+
+const (
+	timerTask = iota
+	answerTask
+	backfillTask
+)
+
+// A taskKey has the name of a timer or a backfill, or the id of a message.
+type taskKey struct {
+	kind int
+	name string
+	id   uint64
+}
+
+type task struct {
+	deadline uint64
+	failures int
+	answer   lockstep.Answer
+	// next is the least key that a backfill has not passed.
+	prefix, next string
+}
+
+// pending is what calls have left for later.
+type pending struct {
+	tasks map[taskKey]task
+	// messages holds those without an answer, by id.
+	messages []Message
+	lastID   uint64
+}
+
+func (p pending) clone() pending {
+	return pending{maps.Clone(p.tasks), slices.Clone(p.messages), p.lastID}
+}
+
+func (p pending) nextTask(end uint64) (taskKey, bool) {
+	if len(p.tasks) == 0 {
+		return taskKey{}, false
+	}
+	first := slices.MinFunc(slices.Collect(maps.Keys(p.tasks)), func(a, b taskKey) int {
+		byDeadline := cmp.Compare(p.tasks[a].deadline, p.tasks[b].deadline)
+		return cmp.Or(byDeadline, cmp.Compare(a.kind, b.kind), cmp.Compare(a.name, b.name), cmp.Compare(a.id, b.id))
+	})
+	return first, p.tasks[first].deadline <= end
+}
+
+// Backfills returns the names of the backfills that have not ended.
+func (s *Service) Backfills() []string { return s.backfills() }
+
+func (p pending) backfills() (names []string) {
+	for key := range p.tasks {
+		if key.kind == backfillTask {
+			names = append(names, key.name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// StepBackfill makes a backfill convert one key or end, so that a test can put requests in between. It panics if the
+// backfill is not running.
+func (s *Service) StepBackfill(name string) error {
+	key := taskKey{kind: backfillTask, name: name}
+	running, ok := s.tasks[key]
+	if !ok {
+		panic(fmt.Sprintf("the backfill %q is not running", name))
+	}
+	return s.perform(key, running)
+}
+
+// perform records a task as done before its handler runs, which may start it anew. A failure undoes that.
+func (s *Service) perform(key taskKey, due task) error {
+	delete(s.tasks, key)
+	var handler func(*lockstep.Context) error
+	switch key.kind {
+	case timerTask:
+		handler = func(ctx *lockstep.Context) error { return s.machine.Fire(ctx, key.name) }
+	case answerTask:
+		answer := due.answer
+		answer.Headers, answer.Body = slices.Clone(answer.Headers), slices.Clone(answer.Body)
+		handler = func(ctx *lockstep.Context) error { return s.machine.Receive(ctx, answer) }
+	case backfillTask:
+		entry := s.nextEntry(due)
+		if entry != nil {
+			s.tasks[key] = task{deadline: s.clock, prefix: due.prefix, next: entry.Key + "\x00"}
+		}
+		handler = func(ctx *lockstep.Context) error { return s.machine.Convert(ctx, key.name, entry) }
+	}
+	s.sequence++
+	err := s.run(writeBytesMax, s.version, handler)
+	if err != nil {
+		due.deadline = s.clock + retryMicros<<min(due.failures, retryDoublingsMax)
+		due.failures++
+		s.tasks[key] = due
+	}
+	return err
+}
+
+func (s *Service) nextEntry(backfill task) (entry *lockstep.Entry) {
+	for key, value := range s.Store {
+		if strings.HasPrefix(key, backfill.prefix) && key >= backfill.next && (entry == nil || key < entry.Key) {
+			entry = &lockstep.Entry{Key: key, Value: []byte(value)}
+		}
+	}
+	return entry
+}
+
+// retrySoon lets new code try the failed tasks as soon as any time has passed.
+func (s *Service) retrySoon() {
+	for key, due := range s.tasks {
+		if due.failures > 0 {
+			due.deadline = s.clock + 1
+			s.tasks[key] = due
+		}
+	}
+}

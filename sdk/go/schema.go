@@ -1,0 +1,118 @@
+package lockstep
+
+// This file gives the JSON Schema of a type, as encoding/json treats it.
+
+import (
+	"encoding/json"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+type object = map[string]any
+
+// A schemas collects the definitions of named types, which may refer to themselves.
+type schemas struct {
+	definitions object
+	// The type at an index has the name at that index.
+	types []reflect.Type
+	names []string
+}
+
+func typed(name string) object { return object{"type": name} }
+
+func nullable(schema object) object { return object{"anyOf": []any{schema, typed("null")}} }
+
+func (s *schemas) of(t reflect.Type) object {
+	switch kind, layout := t.Kind(), layoutOf(t); {
+	case t == reflect.TypeFor[time.Time]():
+		return object{"type": "string", "format": "date-time"}
+	case layout.readsJSON || reflect.PointerTo(t).Implements(reflect.TypeFor[json.Marshaler]()):
+		return object{}
+	case layout.readsText && layout.marshals:
+		return typed("string")
+	case layout.hasMethods() || kind == reflect.Interface:
+		return object{}
+	case kind == reflect.Bool:
+		return typed("boolean")
+	case kind <= reflect.Int64:
+		return object{"type": "integer", "format": "int64"}
+	case kind <= reflect.Uintptr:
+		return object{"type": "integer", "format": "uint64", "minimum": 0}
+	case kind <= reflect.Float64 || t == reflect.TypeFor[json.Number]():
+		return object{"type": "number", "format": "double"}
+	case kind == reflect.String:
+		return typed("string")
+	case t.Name() != "":
+		return object{"$ref": "#/$defs/" + s.define(t)}
+	}
+	return s.composite(t)
+}
+
+// define returns a unique name that OpenAPI allows.
+func (s *schemas) define(t reflect.Type) string {
+	if index := slices.Index(s.types, t); index >= 0 {
+		return s.names[index]
+	}
+	base, _, _ := strings.Cut(t.Name(), "[")
+	if strings.ContainsFunc(base, func(r rune) bool { return r > 'z' }) {
+		base = "Type"
+	}
+	name := base
+	for number := 2; slices.Contains(s.names, name); number++ {
+		name = base + strconv.Itoa(number)
+	}
+	s.types, s.names = append(s.types, t), append(s.names, name)
+	s.definitions[name] = s.composite(t)
+	return name
+}
+
+func (s *schemas) composite(t reflect.Type) object {
+	switch t.Kind() {
+	case reflect.Pointer:
+		return nullable(s.of(t.Elem()))
+	case reflect.Array:
+		return object{"type": "array", "items": s.of(t.Elem()), "minItems": t.Len(), "maxItems": t.Len()}
+	case reflect.Slice:
+		if t.Elem().Kind() == reflect.Uint8 && !layoutOf(t.Elem()).pointerMarshals {
+			return nullable(object{"type": "string", "contentEncoding": "base64"})
+		}
+		return nullable(object{"type": "array", "items": s.of(t.Elem())})
+	case reflect.Map:
+		return nullable(object{"type": "object", "additionalProperties": s.of(t.Elem())})
+	case reflect.Struct:
+		return s.structure(t)
+	}
+	return object{}
+}
+
+// structure requires the fields that a reply always has, except pointers, which mark optional fields in a request.
+func (s *schemas) structure(t reflect.Type) object {
+	properties, required := object{}, []string{}
+	for _, f := range layoutOf(t).fields {
+		if !isKept(f) {
+			continue
+		}
+		properties[f.name] = s.field(t.FieldByIndex(f.index).Type, slices.Contains(f.options, "string"))
+		isOptional := slices.Contains(f.options, "omitempty") || slices.Contains(f.options, "omitzero")
+		for depth := range f.index {
+			isOptional = isOptional || t.FieldByIndex(f.index[:depth+1]).Type.Kind() == reflect.Pointer
+		}
+		if !isOptional {
+			required = append(required, f.name)
+		}
+	}
+	return object{"type": "object", "properties": properties, "required": required}
+}
+
+func (s *schemas) field(t reflect.Type, isQuoted bool) object {
+	switch kind := t.Kind(); {
+	case isQuoted && kind == reflect.Pointer && t.Elem().Kind() != reflect.Pointer:
+		return nullable(s.field(t.Elem(), true))
+	case isQuoted && (kind <= reflect.Float64 || kind == reflect.String) && !hasOwnForm(t):
+		return typed("string")
+	}
+	return s.of(t)
+}

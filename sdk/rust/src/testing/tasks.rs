@@ -1,0 +1,104 @@
+//! The calls that a test service makes by itself: timers, answers and backfills, and their retries.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Failure, SYSTEM, Sent, Service, WRITE_BYTES_MAX};
+use crate::{Answer, Context, backfill};
+
+const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DOUBLINGS_MAX: u32 = 6;
+/// A task with this delay is due as soon as any time has passed.
+pub const SOON: Duration = Duration::from_micros(1);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Task {
+    Timer(String),
+    Answer(u64),
+    Backfill(String),
+}
+
+#[derive(Clone, Copy)]
+pub struct Due {
+    pub at: Duration,
+    pub failures: u32,
+}
+
+#[derive(Clone)]
+pub struct Cursor {
+    pub prefix: Vec<u8>,
+    /// The least key that the backfill has not passed.
+    pub next: Vec<u8>,
+}
+
+/// What calls have left for later.
+#[derive(Clone, Default)]
+pub struct Pending {
+    pub tasks: BTreeMap<Task, Due>,
+    /// The messages without an answer, by id.
+    pub messages: Vec<Sent>,
+    pub last_id: u64,
+    pub answers: BTreeMap<u64, Answer>,
+    pub backfills: BTreeMap<String, Cursor>,
+}
+
+impl Pending {
+    pub fn schedule(&mut self, task: Task, at: Duration) {
+        self.tasks.insert(task, Due { at, failures: 0 });
+    }
+
+    pub fn next_task(&self) -> Option<(Duration, Task)> {
+        self.tasks.iter().map(|(task, due)| (due.at, task.clone())).min()
+    }
+}
+
+impl Service {
+    /// Returns the names of the backfills that have not ended.
+    pub fn backfills(&self) -> Vec<String> {
+        self.pending.backfills.keys().cloned().collect()
+    }
+
+    /// Makes a backfill convert one key or end, so that a test can put requests in between.
+    ///
+    /// # Panics
+    /// If the backfill is not running.
+    #[track_caller]
+    pub fn step_backfill(&mut self, name: &str) -> Result<(), Failure> {
+        assert!(self.pending.backfills.contains_key(name), "the backfill {name:?} is not running");
+        self.perform(Task::Backfill(name.to_owned()))
+    }
+
+    /// Records a task as done before its handler runs, which may start it anew. A failure undoes that.
+    pub(super) fn perform(&mut self, task: Task) -> Result<(), Failure> {
+        let (before, handlers) = (self.pending.clone(), self.handlers);
+        let failures = self.pending.tasks.remove(&task).map_or(0, |due| due.failures);
+        let result = match &task {
+            Task::Timer(name) => self.run_task(|context| (handlers.on_timer)(context, name)),
+            Task::Answer(id) => {
+                let answer = self.pending.answers.remove(id).expect("the task has an answer");
+                self.run_task(|context| (handlers.on_answer)(context, &answer))
+            }
+            Task::Backfill(name) => {
+                let Cursor { prefix, next } = self.pending.backfills.remove(name).expect("the task has a cursor");
+                let entry = self.store.range(next..).next().filter(|(key, _)| key.starts_with(&prefix));
+                let entry = entry.map(|(key, value)| (key.clone(), value.clone()));
+                if let Some((key, _)) = &entry {
+                    self.pending.backfills.insert(name.clone(), Cursor { prefix, next: [&key[..], &[0]].concat() });
+                    self.pending.schedule(task.clone(), self.clock);
+                }
+                self.run_task(|context| backfill::run(handlers.backfills, context, name, entry))
+            }
+        };
+        if result.is_err() {
+            let at = self.clock + RETRY * (1 << failures.min(RETRY_DOUBLINGS_MAX));
+            self.pending = before;
+            self.pending.tasks.insert(task, Due { at, failures: failures + 1 });
+        }
+        result
+    }
+
+    fn run_task(&mut self, call: impl FnOnce(&mut Context) -> crate::Result<()>) -> Result<(), Failure> {
+        self.sequence += 1;
+        self.run(SYSTEM, WRITE_BYTES_MAX, self.version, call)
+    }
+}
