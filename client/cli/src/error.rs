@@ -1,6 +1,6 @@
 //! Command errors and their exit codes.
 
-use lockstep_client::{AdminError, ClientError, Code};
+use lockstep_client::{AdminError, ClientError, Code, FailureCode, MachineError};
 use thiserror::Error;
 
 use crate::text::one_line;
@@ -85,6 +85,18 @@ impl From<ClientError> for CliError {
             | ClientError::Rejected { .. }
             | ClientError::Reply { .. }
             | ClientError::Closed => CliError::Failed(describe_client_error(&error)),
+        }
+    }
+}
+
+impl From<MachineError> for CliError {
+    fn from(error: MachineError) -> Self {
+        match error {
+            MachineError::Failed(failure) if failure.code == FailureCode::PermissionDenied => {
+                CliError::Denied(failure.to_string())
+            }
+            MachineError::Client(error) => error.into(),
+            error => CliError::failed(error),
         }
     }
 }

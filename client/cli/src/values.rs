@@ -57,6 +57,11 @@ pub(crate) fn service_id(text: &str) -> Result<ServiceId, String> {
     ServiceId::parse(text).ok_or_else(|| format!("{text:?} is not a valid service ID; expected 32 hexadecimal digits"))
 }
 
+/// Parses the name of a destination or a backfill.
+pub fn name(text: &str) -> Result<String, &'static str> {
+    lockstep_types::outbox::is_name(text).then(|| text.to_owned()).ok_or("expected 1 to 63 letters, digits, -, _ and .")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@ use lockstep_cli::plugin::grouped;
 use regex::Regex;
 
 /// The commands that only make sense without a cluster.
-const LOCAL: [&str; 6] = ["bootstrap", "certificate", "completion", "dev", "gateway", "replica"];
+const LOCAL: [&str; 7] = ["bootstrap", "certificate", "completion", "deliver", "dev", "gateway", "replica"];
 /// The options that the plugin sets itself, each with the error for a user who passes it.
 const MANAGED_OPTIONS: [(&str, &str); 4] = [
     ("endpoints", "kubectl lockstep finds the pods itself; select the service with --service"),

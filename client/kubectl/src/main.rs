@@ -98,6 +98,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
     match command {
         Command::Bootstrap(_)
         | Command::Certificate(_)
+        | Command::Deliver(_)
         | Command::Dev(_)
         | Command::Gateway(_)
         | Command::Completion(_)
@@ -124,11 +125,15 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
              command for a faulty replica"
                 .to_owned(),
         )),
+        Command::Outbox(args) if args.is_declaration() => Err(CliError::Usage(
+            "the operator declares the destinations; change spec.stateMachine.wasm.destinations instead".to_owned(),
+        )),
         command if is_offline => lockstep_cli::execute(command).await,
         command @ (Command::Call(_)
         | Command::Query(_)
         | Command::Watch(_)
         | Command::Machine(_)
+        | Command::Outbox(_)
         | Command::Kv(_)
         | Command::Status(_)
         | Command::Snapshot(_)

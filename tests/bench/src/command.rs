@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use crate::report::Part;
 use crate::rig::Rig;
-use crate::{BenchError, Cli, etcd, machine_of, operator, scaling, soak, versions, write_part};
+use crate::{BenchError, Cli, delivery, etcd, machine_of, operator, scaling, soak, versions, write_part};
 
 /// A measurement.
 #[derive(Subcommand)]
@@ -17,6 +17,8 @@ pub(crate) enum Command {
     Scaling(scaling::Options),
     /// Run a large service under load, through snapshots, a leader kill and the replacement of a replica
     Soak(soak::Options),
+    /// Measure the idle latency and the rate of the delivery worker
+    Delivery(delivery::Options),
     /// Report the figures of tests/bench/operator
     Operator(operator::Options),
 }
@@ -43,6 +45,9 @@ impl Command {
                 let conditions = conditions(&cli.replica, None);
                 let results = soak::run(options, &cli.replica, rig)?;
                 (Part::Soak, results.text(&conditions, charts)?, results.failure())
+            }
+            Command::Delivery(options) => {
+                (Part::Delivery, delivery::measure(options, &cli.replica, &conditions(&cli.replica, None), rig)?, None)
             }
             Command::Operator(options) => {
                 (Part::Operator, operator::report(options, &conditions(&options.operator, None), charts)?, None)

@@ -14,6 +14,7 @@
 //! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
 //! | [`failover`] | The write outage after the leader is killed or frozen |
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
+//! | [`delivery`] | The latency and the rate of the delivery worker |
 //! | [`etcd`] | The Etcd machine against etcd, with the same calls |
 //! | [`scaling`], [`soak`], [`writers`] | Large states, and a long run with faults |
 //! | [`operator`] | The report on the operator with many services |
@@ -29,6 +30,7 @@ mod backup;
 mod byzantine;
 mod chart;
 mod command;
+mod delivery;
 mod etcd;
 mod failover;
 mod floor;

@@ -18,6 +18,8 @@ pub(crate) enum Part {
     FailOver,
     /// The WebAssembly machines, and the comparison with the released version.
     Machines,
+    /// The delivery worker.
+    Delivery,
     /// The comparison of the Byzantine model with CometBFT.
     Byzantine,
     /// The comparison of TLS with plaintext.
@@ -42,6 +44,7 @@ impl Part {
             Part::Summary => ("<!-- make bench, in short: begin -->", "<!-- make bench, in short: end -->"),
             Part::FailOver => ("<!-- make bench-failover: begin -->", "<!-- make bench-failover: end -->"),
             Part::Machines => ("<!-- make bench-machines: begin -->", "<!-- make bench-machines: end -->"),
+            Part::Delivery => ("<!-- tests/bench/delivery: begin -->", "<!-- tests/bench/delivery: end -->"),
             Part::Tls => ("<!-- make bench-tls: begin -->", "<!-- make bench-tls: end -->"),
             Part::Backup => ("<!-- make bench-backup: begin -->", "<!-- make bench-backup: end -->"),
             Part::Etcd => ("<!-- make bench-etcd: begin -->", "<!-- make bench-etcd: end -->"),

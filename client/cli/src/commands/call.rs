@@ -148,10 +148,7 @@ fn print(output: Output, result: Result<Bytes, MachineError>) -> Result<(), CliE
 fn explain(error: MachineError) -> CliError {
     match error {
         MachineError::Failed(failure) if failure.code == FailureCode::Rejected => CliError::Unmet(failure.to_string()),
-        MachineError::Failed(failure) if failure.code == FailureCode::PermissionDenied => {
-            CliError::Denied(failure.to_string())
-        }
-        MachineError::Failed(failure) => {
+        MachineError::Failed(failure) if failure.code != FailureCode::PermissionDenied => {
             let advice = match failure.code {
                 FailureCode::OutOfSteps => "; the limit is spec.stateMachine.wasm.limits.steps",
                 FailureCode::OutOfMemory => "; the limit is spec.stateMachine.wasm.limits.memory",
@@ -167,8 +164,7 @@ fn explain(error: MachineError) -> CliError {
                 describe_client_error(&error)
             ))
         }
-        MachineError::Client(error) => error.into(),
-        error => CliError::failed(error),
+        error => error.into(),
     }
 }
 

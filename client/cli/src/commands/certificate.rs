@@ -68,6 +68,9 @@ struct IssueArgs {
     /// What the holder may do.
     #[arg(long, value_name = "ROLE", value_parser = [REPLICA, "read", "write", "admin"])]
     role: String,
+    /// The certificate's common name, which a state machine sees as the name of its caller. Defaults to the service's.
+    #[arg(long, value_name = "NAME", value_parser = common_name)]
+    caller: Option<String>,
     /// Limit the role read or write to the keys with this prefix. May be repeated.
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<String>,
@@ -107,8 +110,9 @@ fn issue(output: Output, args: &IssueArgs) -> Result<(), CliError> {
     let (authority, now) = (certificates::read_authority(&args.ca)?, SystemTime::now());
     let unusable = |error| CliError::Usage(format!("cannot use the CA in {}: {error}", args.ca.display()));
     authority.info().check_time(now).map_err(unusable)?;
-    let issued = authority.issue_files(&identity, &args.hosts, Validity::starting(now, args.lifetime));
-    let pem = issued.map_err(|error| CliError::Usage(error.to_string()))?;
+    let name = args.caller.as_deref().unwrap_or(args.name.name());
+    let issued = authority.issue_named(name, &identity, &args.hosts, Validity::starting(now, args.lifetime));
+    let pem = certificates::files_of(issued.map_err(|error| CliError::Usage(error.to_string()))?, &authority);
     certificates::write_certificate(&args.directory, &pem)?;
     let chain = CertificateInfo::from_pem(CERTIFICATE_FILE, &pem.certificate).map_err(CliError::failed)?;
     print(output, &args.directory, Some(&identity), &chain[0])
@@ -145,6 +149,11 @@ pub fn timestamp(time: SystemTime) -> String {
 fn lifetime(text: &str) -> Result<Duration, String> {
     let valid = |lifetime: &Duration| (Duration::from_secs(1)..=LIFETIME_MAX).contains(lifetime);
     Some(duration(text)?).filter(valid).ok_or_else(|| format!("expected 1s to {}h", LIFETIME_MAX.as_secs() / 3600))
+}
+
+fn common_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = (1..=64).contains(&text.chars().count()) && !text.contains(char::is_control);
+    is_valid.then(|| text.to_owned()).ok_or("expected 1 to 64 printable characters")
 }
 
 fn service_name(text: &str) -> Result<ServiceName, IdentityError> {

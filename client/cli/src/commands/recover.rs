@@ -7,6 +7,7 @@ use clap::Args;
 use lockstep_backup::recover::{Inspection, RecoverError, Survivor, VolumeReport, check_epochs, plan};
 use lockstep_backup::{Numbering, Target, restore};
 use lockstep_client::{ClientOptions, Credentials};
+use lockstep_machine::Executor;
 use lockstep_types::Digest;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -128,7 +129,8 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     };
     let service =
         restore(&state, &target, args.numbering.get(), show).await.map_err(CliError::failed)?.service.to_string();
-    let text = format!("recovered service {source} at height {height} ({time}) as service {service}");
+    let mut text = format!("recovered service {source} at height {height} ({time}) as service {service}");
+    text.extend(pause_notice(&state));
     let value = json!({"service": service, "sourceService": source, "height": height, "time": time});
     let missing = (!plan.is_complete).then(|| format!("writes after height {height} ({time}) may be lost"));
     Ok((text, with_completeness(value, missing.as_deref())))
@@ -139,6 +141,13 @@ async fn open(directories: Vec<PathBuf>) -> Result<Vec<Survivor>, CliError> {
     let opened = spawn_blocking(move || directories.iter().map(|path| Survivor::open(path)).collect());
     let survivors: Result<_, RecoverError> = opened.await.map_err(CliError::failed)?;
     survivors.map_err(|error| CliError::Usage(error.to_string()))
+}
+
+/// Returns a further line for the result of a restore, if the restored machine sends messages.
+pub fn pause_notice(state: &Executor) -> Option<&'static str> {
+    let outbox = state.view().outbox_status();
+    let sends = !outbox.declaration.destinations.is_empty() || !outbox.backlogs.is_empty();
+    sends.then_some("\ndelivery is paused; review the messages with `outbox list`, then run `outbox resume`")
 }
 
 /// Returns the new service at the endpoints.

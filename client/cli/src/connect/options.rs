@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use lockstep_client::outbox::Outbox;
 use lockstep_client::{
     AdminClient, AdminError, Client, ClientError, ClientOptions, Credentials, Epochs, Routes, SignedAdmin,
 };
@@ -121,6 +122,18 @@ impl ServiceOptions {
     /// Fails if an endpoint is not `host:port`.
     pub fn signed_admin(&self) -> Result<Option<SignedAdmin>, ClientError> {
         if self.credentials.is_some() { Ok(self.client()?.signed_admin()) } else { Ok(None) }
+    }
+
+    /// Creates a client for the outbox. It sends the token unless it has a key or a certificate.
+    ///
+    /// # Errors
+    /// Fails if an endpoint is not `host:port`, or the token is needed and missing.
+    pub(crate) fn outbox(&self, token: Option<&TokenOptions>) -> Result<Outbox, CliError> {
+        let outbox = self.client()?.machine().outbox();
+        match token.filter(|token| !token.is_unused && self.credentials.is_none()) {
+            Some(token) => Ok(outbox.with_admin_token(&token.token()?)),
+            None => Ok(outbox),
+        }
     }
 
     /// Creates an admin client for the replica at `address`.

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use lockstep_tls::{Authority, CERTIFICATE_FILE, CertificateInfo, Identity, KEY_FILE, Pem};
+use lockstep_tls::{Authority, CERTIFICATE_FILE, CertificateInfo, Identity, Issued, KEY_FILE, Pem};
 use tempfile::NamedTempFile;
 
 use crate::CliError;
@@ -19,6 +19,11 @@ pub fn read_authority(directory: &Path) -> Result<Authority, CliError> {
     let unusable = |cause: String| CliError::Usage(format!("cannot use the CA in {}: {cause}", directory.display()));
     let read = |name: &str| input::text(&directory.join(name)).map_err(|error| unusable(format!("{name}: {error}")));
     Authority::from_pem(&read(CERTIFICATE_FILE)?, &read(KEY_FILE)?).map_err(|error| unusable(error.to_string()))
+}
+
+/// Returns the files of a holder that trusts only the CA that has issued its certificate.
+pub fn files_of(Issued { certificate, key }: Issued, authority: &Authority) -> Pem {
+    Pem { certificate: certificate.into(), key: key.into(), ca: authority.certificate().into() }
 }
 
 /// Writes a CA's certificate and key.

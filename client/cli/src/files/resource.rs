@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lockstep_api::resource::{Parsed, ReplicatedService, parse, parse_file};
+use lockstep_api::resource::{Destination, Parsed, ReplicatedService, parse, parse_destinations, parse_file};
 
 use crate::CliError;
 use crate::files::input;
@@ -30,4 +30,14 @@ pub fn read_with_warnings(file: Option<&Path>, name: Option<&str>) -> Result<Rep
         eprintln!("lockstep: warning: {}: {warning}", input::name(file));
     }
     Ok(service)
+}
+
+/// Returns the destinations in a file that holds a service, or only their list.
+///
+/// # Errors
+/// Fails if the file is unreadable or invalid.
+pub fn read_destinations(file: &Path) -> Result<Vec<Destination>, CliError> {
+    let shown = input::name(file);
+    let yaml = input::text(file).map_err(|error| CliError::Usage(format!("failed to read {shown}: {error}")))?;
+    parse_destinations(&yaml).map_err(|errors| CliError::Usage(format!("{shown}: {}", errors.join("; "))))
 }

@@ -18,6 +18,8 @@ pub const SERVICE: &str = "service.json";
 pub const GENESIS: &str = "genesis";
 pub const TOKEN: &str = "admin-token";
 pub const CREDENTIALS: &str = "credentials";
+/// The default place of the Secrets that destinations name. The user creates it.
+pub const SECRETS: &str = "secrets";
 pub const TLS: &str = "tls";
 /// The hash of the code that the resource names. Only a WebAssembly service has this file.
 pub const WANTED_CODE: &str = "wanted-code";

@@ -5,8 +5,8 @@ use lockstep_client::{Routes, genesis_to_json};
 
 use crate::CliError;
 use crate::commands::{
-    backup, bench, bootstrap, bundle, call, certificate, chain, completion, dev, evidence, gateway, import, key, kv,
-    load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
+    backup, bench, bootstrap, bundle, call, certificate, chain, completion, deliver, dev, evidence, gateway, import,
+    key, kv, load, machine, members, outbox, quota, receipt, recover, snapshot, status, transfer, watch, why,
 };
 use crate::connect::credentials::{self, Need};
 use crate::connect::genesis;
@@ -40,6 +40,8 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Call(args) => call::call(args).await,
         Command::Query(args) => call::query(args).await,
         Command::Watch(args) => watch::run(args).await,
+        Command::Outbox(args) => outbox::run(args).await,
+        Command::Deliver(args) => deliver::run(args).await,
         Command::Kv(args) => kv::run(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Snapshot(args) => snapshot::run(args).await,

@@ -5,9 +5,10 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The commands of `lockstep` and of the plugin, by task.
-pub const GROUPS: [(&str, &[&str]); 8] = [
+pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Develop", &["dev", "machine"]),
     ("Call a service", &["call", "query", "watch", "kv"]),
+    ("Call the outside", &["outbox", "deliver"]),
     ("Inspect", &["list", "status", "why", "bundle"]),
     ("Administer", &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "bootstrap"]),
     ("Back up and recover", &["backup", "recover", "import"]),

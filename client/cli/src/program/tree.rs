@@ -4,8 +4,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use super::{arguments, help};
 use crate::commands::{
-    backup, bench, bootstrap, bundle, call, certificate, chain, completion, dev, evidence, gateway, import, key, kv,
-    load, machine, members, quota, receipt, recover, snapshot, status, transfer, watch, why,
+    backup, bench, bootstrap, bundle, call, certificate, chain, completion, deliver, dev, evidence, gateway, import,
+    key, kv, load, machine, members, outbox, quota, receipt, recover, snapshot, status, transfer, watch, why,
 };
 use crate::connect::credentials::Need;
 use crate::connect::options::{ServiceOptions, TokenOptions};
@@ -80,6 +80,22 @@ Examples:
   lockstep watch
   lockstep watch --after 0 --topic transfer --count 10 --output json")]
     Watch(watch::WatchArgs),
+    /// Show and control the messages that your state machine has sent.
+    ///
+    /// A message stays in the outbox until the state machine has handled its answer.
+    #[command(after_help = "\
+Examples:
+  lockstep outbox
+  lockstep outbox list payments")]
+    Outbox(outbox::OutboxArgs),
+    /// Deliver your state machine's messages to their destinations.
+    ///
+    /// Use it for replicas that you run yourself, after `lockstep outbox declare`. The operator and `lockstep dev` run
+    /// their own worker.
+    #[command(
+        after_help = "Example:\n  lockstep deliver --destinations service.yaml --secrets secrets --tls worker-tls"
+    )]
+    Deliver(deliver::DeliverArgs),
     /// Read and write keys of a key-value service.
     ///
     /// Keys and values are the bytes of the arguments. Use --hex for bytes that a shell cannot pass, and put `--`
@@ -271,6 +287,8 @@ impl Command {
             Command::Call(args) => Some(&mut args.request.service),
             Command::Query(args) => Some(&mut args.service),
             Command::Watch(args) => Some(&mut args.service),
+            Command::Outbox(args) => Some(&mut args.service),
+            Command::Deliver(args) => Some(&mut args.service),
             Command::Kv(args) => Some(&mut args.service),
             Command::Status(args) => Some(&mut args.service),
             Command::Snapshot(args) => Some(&mut args.service),
@@ -308,16 +326,19 @@ impl Command {
             | Command::Kv(_)
             | Command::Load(_)
             | Command::Gateway(_)
+            | Command::Deliver(_)
             | Command::Bench(_) => Need::ClientKey,
             Command::Snapshot(_)
             | Command::Backup(_)
             | Command::Quota(_)
             | Command::Members(_)
             | Command::Machine(_)
+            | Command::Outbox(_)
                 if has_token =>
             {
                 Need::AdminKey
             }
+            Command::Outbox(_) => Need::ClientKey,
             Command::Recover(_) => Need::AdminKey,
             Command::Key(args) => args.need(),
             Command::Genesis(_) | Command::Chain(_) => Need::Genesis,
@@ -338,6 +359,8 @@ impl Command {
             Command::Members(args) => args.token_mut(),
             Command::Machine(args) => args.token_mut(),
             Command::Chain(args) => args.token_mut(),
+            Command::Outbox(args) => args.token_mut(),
+            Command::Deliver(args) => Some(&mut args.token),
             Command::Call(_)
             | Command::Query(_)
             | Command::Watch(_)

@@ -8,11 +8,14 @@ pub mod offences;
 pub mod replica_messages;
 pub mod restore_status;
 
+use std::cmp::Reverse;
+
 use lockstep_client::proof::Evidence;
 use lockstep_client::{
     ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus, RestoreStatus, Role,
     TimerFailure, TlsStatus, Usage, Warning,
 };
+use lockstep_types::outbox::OutboxStatus;
 use lockstep_types::{Genesis, LogTime, ReplicaId, ServiceId, Slot};
 
 use crate::CliError;
@@ -29,6 +32,8 @@ pub struct Row {
     pub not_ready_code: Option<NotReadyCode>,
     /// The state machine's code, events and timers, if the replica reported them.
     pub machine: Option<MachineStatus>,
+    /// Its messages and backfills, if the replica reported them.
+    pub outbox: Option<OutboxStatus>,
     /// The size of the state and the space on the volume, if the replica reported them.
     pub usage: Option<Usage>,
     /// The client connections, if the replica reported them.
@@ -66,6 +71,7 @@ impl Row {
             response,
             not_ready_code: None,
             machine: None,
+            outbox: None,
             usage: None,
             connections: None,
             corruption: None,
@@ -180,6 +186,20 @@ pub fn machine(rows: &[Row]) -> Option<&MachineStatus> {
     }
     let known = rows.iter().filter_map(|row| Some((row.status()?.applied, row.machine.as_ref()?)));
     known.max_by_key(|(applied, _)| *applied).map(|(_, machine)| machine)
+}
+
+/// Returns the messages and backfills according to the replica that has applied the most blocks, or to f+1 replicas.
+pub fn outbox(rows: &[Row]) -> Option<&OutboxStatus> {
+    if agreement::is_byzantine(rows) {
+        let shape = |it: &OutboxStatus| {
+            let failing = it.backlogs.iter().filter(|it| it.unhandled > 0).map(|it| it.destination.clone());
+            let backfills = it.backfills.iter().map(|it| (it.name.clone(), it.is_failing));
+            (it.declaration.clone(), it.is_paused, Vec::from_iter(failing), Vec::from_iter(backfills))
+        };
+        let age = |it: &OutboxStatus| it.backlogs.iter().map(|backlog| Reverse(backlog.oldest)).max();
+        return agreement::reports(rows).representative(|row| row.outbox.as_ref(), shape, age);
+    }
+    rows.iter().max_by_key(|row| row.status().map(|status| status.applied))?.outbox.as_ref()
 }
 
 /// Returns `true` if the service runs a user's WebAssembly code.

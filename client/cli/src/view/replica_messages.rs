@@ -23,6 +23,15 @@ pub enum LogEntry {
     FailedTimer { text: String },
 }
 
+/// Returns `false` for the names under which a replica lists failed answers and backfills among its failed timers.
+pub fn is_timer(name: &str) -> bool {
+    match name.split_once(' ') {
+        Some(("answer", message)) => message.split_once('/').is_none_or(|(_, id)| id.parse::<u64>().is_err()),
+        Some(("backfill", name)) => !lockstep_types::outbox::is_name(name),
+        _ => true,
+    }
+}
+
 impl LogEntry {
     /// Parses a line. Returns `None` for lines on other subjects.
     pub fn parse(line: &[u8]) -> Option<Self> {
@@ -32,13 +41,14 @@ impl LogEntry {
                 Some(LogEntry::Machine { sequence: entry["sequence"].as_u64()?, text: text.to_owned() })
             }
             (_, "starting replica") => Some(LogEntry::Start),
-            (_, message) if message.starts_with("timer failed") => Some(LogEntry::FailedTimer {
-                text: format!(
-                    "timer {} failed and will fire again: {}",
-                    entry["timer"].as_str()?,
-                    entry["error"].as_str()?
-                ),
-            }),
+            (_, message) if message.starts_with("timer failed") => {
+                let (name, error) = (entry["timer"].as_str()?, entry["error"].as_str()?);
+                let text = match is_timer(name) {
+                    true => format!("timer {name} failed and will fire again: {error}"),
+                    false => format!("{name} failed and will be retried: {error}"),
+                };
+                Some(LogEntry::FailedTimer { text })
+            }
             _ => None,
         }
     }

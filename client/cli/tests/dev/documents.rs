@@ -1,10 +1,10 @@
-//! Runs the commands in the tutorial and the README, and compares their output with what the documents show.
+//! Runs the commands in the guides and the README, and compares their output with what the documents show.
 //!
 //! Three programs are replaced by scripts: `cargo` runs the binary under test, `lockstep dev` uses free ports, and
 //! `pkill` only matches this test's replicas.
 //!
-//! A debug build compiles a Go machine slowly. `tests/run` therefore runs the `go_machine_*` tests in a step of their
-//! own, with the release build in `LOCKSTEP`.
+//! A debug build compiles a machine slowly. `tests/run` therefore runs the `go_machine_*` and `typescript_machine_*`
+//! tests in a step of their own, with the release build in `LOCKSTEP`.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -19,6 +19,14 @@ use tempfile::TempDir;
 
 use crate::support::*;
 
+/// The address of the payment provider in the orders example.
+const PROVIDER: &str = "127.0.0.1:9000";
+
+/// Returns the free address that stands in for [`PROVIDER`].
+fn provider(base: u16) -> String {
+    format!("127.0.0.1:{}", base + 9)
+}
+
 /// A simulated reader, with a directory that resembles a clone of the repository.
 struct Reader {
     dir: TempDir,
@@ -28,6 +36,8 @@ struct Reader {
     base: u16,
     /// The running `lockstep dev` process.
     dev: Option<Dev>,
+    /// The running mock of a destination.
+    provider: Option<Dev>,
 }
 
 impl Reader {
@@ -49,7 +59,7 @@ impl Reader {
         );
         stand_in(&programs, "cargo", &cargo).unwrap();
         stand_in(&programs, "pkill", "exec /usr/bin/pkill \"$@\" --parent \"$DEV\"").unwrap();
-        Reader { current: dir.path().to_owned(), dir, programs, base, dev: None }
+        Reader { current: dir.path().to_owned(), dir, programs, base, dev: None, provider: None }
     }
 
     /// Returns a Bash command for `script`, with the default ports replaced by this test's.
@@ -57,8 +67,9 @@ impl Reader {
         let address = Regex::new(r"127\.0\.0\.1:74([0-9]{2})\b").unwrap();
         let here = |found: &Captures<'_>| format!("127.0.0.1:{}", self.base + found[1].parse::<u16>().unwrap());
         let path = format!("{}:{}", self.programs.display(), std::env::var("PATH").unwrap());
+        let script = script.replace(PROVIDER, &provider(self.base));
         let mut command = Command::new("bash");
-        command.arg("-c").arg(&*address.replace_all(script, here)).env("PATH", path).current_dir(&self.current);
+        command.arg("-c").arg(&*address.replace_all(&script, here)).env("PATH", path).current_dir(&self.current);
         // This stands in for the default endpoint, which is the first port of `lockstep dev`.
         command.env("LOCKSTEP_ENDPOINTS", format!("127.0.0.1:{}", self.base));
         command.env_remove("LOCKSTEP_ADMIN_TOKEN_FILE");
@@ -69,6 +80,10 @@ impl Reader {
     fn follow(&mut self, block: &Block) {
         if starts_service(&block.commands) {
             return self.start(block);
+        }
+        if block.commands.starts_with("node ") {
+            self.provider = Some(Dev::run(&mut self.bash(&format!("exec {}", block.commands))));
+            return;
         }
         let record = self.dir.path().join("current");
         let result = self.bash(&format!("{}pwd >'{}'", block.script(), record.display())).output().unwrap();
@@ -82,6 +97,10 @@ impl Reader {
 
     /// Starts a long-running command, as if in its own terminal.
     fn start(&mut self, block: &Block) {
+        let resource = self.current.join("service.yaml");
+        if let Ok(text) = fs::read_to_string(&resource) {
+            fs::write(resource, text.replace(PROVIDER, &provider(self.base))).unwrap();
+        }
         // `exec` makes signals reach `lockstep` itself.
         let mut dev = Dev::run(&mut self.bash(&format!("exec {}", block.commands)));
         dev.wait_for("ready after");
@@ -145,6 +164,12 @@ fn go_machine_is_built_and_upgraded_as_the_tutorial_shows() {
 #[ignore = "needs Go and a release build: tests/run guides"]
 fn go_machine_runs_as_the_readme_shows() {
     follow_all(&document("README.md", "## Your own state machine"), 1);
+}
+
+#[test]
+#[ignore = "needs Node.js and a release build: tests/run guides"]
+fn typescript_machine_takes_orders_as_the_guide_shows() {
+    follow_all(&document("docs/guides/orders.md", "## Run it locally"), 6);
 }
 
 #[test]

@@ -37,6 +37,8 @@ fn is_runnable(example: &str) -> bool {
         "lockstep chain ",
         "lockstep evidence ",
         "lockstep machine ",
+        "lockstep outbox",
+        "lockstep deliver ",
         "lockstep call ",
         "lockstep query ",
         "lockstep watch",

@@ -77,7 +77,7 @@ impl Project {
 
 /// Asserts the exit code and a part of the error message, and returns standard output.
 #[track_caller]
-fn fails(command: &mut Command, code: i32, message: &str) -> String {
+pub fn fails(command: &mut Command, code: i32, message: &str) -> String {
     let result = command.output().unwrap();
     let stderr = String::from_utf8(result.stderr).unwrap();
     assert!(result.status.code() == Some(code) && stderr.contains(message), "{}: {stderr}", result.status);

@@ -12,6 +12,7 @@
 //! | `output` | structured output and benchmarks |
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
 //! | `machine` | services that run WebAssembly code |
+//! | `delivery` | their messages, callers and backfills |
 //! | `etcd` | services with etcd's API |
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
 //! | `format_v4` | the frozen files of a Byzantine service |
@@ -26,6 +27,7 @@ mod backup;
 mod byzantine;
 mod completeness;
 mod damage;
+mod delivery;
 mod documents;
 mod etcd;
 mod examples;

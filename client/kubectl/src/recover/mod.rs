@@ -118,6 +118,10 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     }
     recover::print(&format!("\ncreated service {name}"))?;
     follow(access, &name).await?;
+    if !old.spec.destinations().is_empty() {
+        let resume = format!("{} outbox resume -n {} -s {name}", access.tools.lockstep, access.namespace);
+        recover::print(&format!("delivery is paused; review the messages with `outbox list`, then run:\n  {resume}"))?;
+    }
     recover::print(&retirement(access, &old.name_any(), &name))
 }
 

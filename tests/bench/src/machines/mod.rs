@@ -139,7 +139,7 @@ impl Bench<'_> {
         let system = System::with_machine(program, machine, index, data.path(), &self.runtime, self.interrupted)?;
         let mut service = Service { system, api, _data: data };
         if let Some(file) = guest {
-            self.runtime.block_on(self.deploy(&mut service.system, file))?;
+            self.runtime.block_on(deploy(&mut service.system, file, self.interrupted))?;
         }
         row.empty.push(service.system.memory()?);
         let (load, keys) = (self.load(&mut service)?, Source::each(self.plan.keys));
@@ -147,23 +147,6 @@ impl Bench<'_> {
         row.filled.push(service.system.memory()?);
         self.read_back(&mut service, true)?;
         Ok(service)
-    }
-
-    async fn deploy(&self, system: &mut System, file: Bytes) -> Result<(), BenchError> {
-        let failed = |error: AdminError| BenchError::Failed(format!("failed to deploy a guest: {error}"));
-        let leader = system.leader(self.interrupted)?.to_string();
-        let admin = AdminClient::connect(&leader, system.token.as_deref()).map_err(failed)?;
-        let id = CodeId(Sha256::digest(&file).into());
-        admin.upload_code(id, file).await.map_err(failed)?;
-        let (began, mut health) = (Instant::now(), Ok(()));
-        let keep_waiting = || {
-            health = system.check(self.interrupted);
-            health.is_ok() && began.elapsed() < COMPILE_TIMEOUT
-        };
-        match admin.activate_code_and_wait(id, CodeLimits::default(), keep_waiting).await.map_err(failed)? {
-            Activation::Active => Ok(()),
-            other => health.and(Err(BenchError::Failed(format!("failed to activate a guest: {other:?}")))),
-        }
     }
 
     fn read_back(&self, service: &mut Service, first: bool) -> Result<(), BenchError> {
@@ -223,6 +206,24 @@ impl Bench<'_> {
             cpu_micros: servers.as_secs_f64() * 1e6 / completed,
             elsewhere: busy.saturating_sub(servers + measured.cpu).as_secs_f64() / elapsed / processors,
         })
+    }
+}
+
+/// Uploads and activates a guest.
+pub(crate) async fn deploy(system: &mut System, file: Bytes, interrupted: &AtomicBool) -> Result<(), BenchError> {
+    let failed = |error: AdminError| BenchError::Failed(format!("failed to deploy a guest: {error}"));
+    let leader = system.leader(interrupted)?.to_string();
+    let admin = AdminClient::connect(&leader, system.token.as_deref()).map_err(failed)?;
+    let id = CodeId(Sha256::digest(&file).into());
+    admin.upload_code(id, file).await.map_err(failed)?;
+    let (began, mut health) = (Instant::now(), Ok(()));
+    let keep_waiting = || {
+        health = system.check(interrupted);
+        health.is_ok() && began.elapsed() < COMPILE_TIMEOUT
+    };
+    match admin.activate_code_and_wait(id, CodeLimits::default(), keep_waiting).await.map_err(failed)? {
+        Activation::Active => Ok(()),
+        other => health.and(Err(BenchError::Failed(format!("failed to activate a guest: {other:?}")))),
     }
 }
 

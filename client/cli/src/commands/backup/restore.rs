@@ -61,6 +61,7 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         .await
         .map_err(|error| CliError::Failed(one_line(error.to_string())))?;
     let mut text = format!("restored service {source} at height {height} ({time}) as service {new}");
+    text.extend(recover::pause_notice(&state));
     text.extend(damaged.iter().map(|error| format!("\nnot used: {}", one_line(error))));
     let value = json!({
         "service": new.to_string(),

@@ -1,4 +1,4 @@
-//! Keeps the service's code equal to what the resource file names, as the operator does on Kubernetes.
+//! Keeps the service's code and destinations equal to what the resource file names, as the operator does on Kubernetes.
 
 use std::convert::Infallible;
 use std::fs;
@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::console::print_event;
+use super::delivery::Delivery;
 use crate::CliError;
 use crate::commands::machine::deploy::Deployer;
 use crate::files::input;
@@ -84,8 +85,8 @@ impl CodeSource {
         Ok(())
     }
 
-    /// Upgrades the service whenever the files change and name other code.
-    pub async fn follow(&mut self, deployer: &Deployer) -> Infallible {
+    /// Upgrades the service whenever the files change and name other code or destinations.
+    pub async fn follow(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Infallible {
         // Standard input and pipes can be read only once.
         if input::is_standard_input(&self.resource) || !self.resource.is_file() {
             return std::future::pending().await;
@@ -97,7 +98,7 @@ impl CodeSource {
             // A build or an editor may be halfway through its writes, so wait until the files are stable.
             if stamps == before && stamps != self.attempted {
                 self.attempted.clone_from(&stamps);
-                if let Err(error) = self.upgrade(deployer).await {
+                if let Err(error) = self.upgrade(deployer, delivery).await {
                     print_event!("{error}; the old code keeps serving");
                 }
             }
@@ -105,9 +106,12 @@ impl CodeSource {
         }
     }
 
-    async fn upgrade(&mut self, deployer: &Deployer) -> Result<(), CliError> {
-        let target =
-            Target::of(&read_service(&self.resource, self.name.as_deref())?.service).map_err(CliError::Usage)?;
+    async fn upgrade(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Result<(), CliError> {
+        let service = read_service(&self.resource, self.name.as_deref())?.service;
+        let target = Target::of(&service).map_err(CliError::Usage)?;
+        if target.is_some() {
+            delivery.apply(service.spec.destinations()).await?;
+        }
         match target.inspect(|target| self.record(*target)) {
             Some(target) if Some(target) == self.active => Ok(()),
             Some(target) => self.deploy(deployer, target).await,

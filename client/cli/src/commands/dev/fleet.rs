@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use lockstep_api::resource::{FaultModel, ReplicatedService};
+use lockstep_client::outbox::Outbox;
 use lockstep_client::{AdminClient, Client, ClientOptions, Credentials, Routes, SignedAdmin};
 use lockstep_types::Slot;
 use rustix::process::{Pid, Signal, kill_process};
@@ -231,6 +232,12 @@ impl Fleet {
     /// Creates a client for admin requests if the service is Byzantine.
     pub fn signed_admin(&self) -> Result<Option<SignedAdmin>, CliError> {
         if self.credentials.is_some() { Ok(self.client(Routes::default())?.signed_admin()) } else { Ok(None) }
+    }
+
+    /// Creates the admin's client for the outbox.
+    pub fn outbox(&self) -> Result<Outbox, CliError> {
+        let token = fs::read_to_string(&self.token).map_err(CliError::failed)?;
+        Ok(self.client(Routes::default())?.machine().outbox().with_admin_token(token.trim()))
     }
 
     pub fn log(&self, index: usize) -> &Path {

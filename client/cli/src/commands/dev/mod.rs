@@ -11,6 +11,7 @@
 //! | [`fleet`] | starts, restarts and stops the replica processes |
 //! | [`monitor`] | polls the replicas and prints what changes |
 //! | [`code`] | uploads and upgrades a user's state machine |
+//! | [`delivery`] | declares its destinations, and delivers its messages |
 //! | [`etcd`] | applies `spec.etcd`, and suggests etcdctl commands |
 //! | [`quota`] | applies `spec.quota` |
 //! | [`restore`] | waits for a restore |
@@ -24,6 +25,7 @@
 mod code;
 mod console;
 mod credentials;
+mod delivery;
 mod demo;
 mod etcd;
 mod faults;
@@ -42,7 +44,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use lockstep_api::resource::ReplicatedService;
+use lockstep_api::resource::{Destination, ReplicatedService};
 use lockstep_client::{ReplicaStatus, UPLOAD_CODE_TIMEOUT};
 use lockstep_machine::MachineKind;
 use lockstep_types::{FaultModel, Genesis, ServiceId};
@@ -52,12 +54,13 @@ use crate::commands::machine::deploy::{COMPILE_TIMEOUT, Deployer};
 use crate::connect::kind::use_etcdctl;
 use crate::files::module::Target;
 use crate::files::resource;
-use crate::local::directory::{ServiceDir, admin_directory};
+use crate::local::directory::{SECRETS, ServiceDir, admin_directory};
 use crate::local::ports::Ports;
 use crate::local::running::{SERVICES_DIR, credentials_beside};
 use crate::text::{absolute, quoted};
 use code::CodeSource;
 use console::print_line;
+use delivery::Delivery;
 use fleet::{Fleet, StopReason};
 use guest_log::GuestLog;
 
@@ -80,6 +83,10 @@ pub struct DevArgs {
     /// Directory for the service's data. Defaults to .lockstep/NAME.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Directory with a file SECRET/KEY for each key of the Secrets that the destinations name. Defaults to `secrets`
+    /// in the directory for the service's data.
+    #[arg(long, value_name = "DIR", requires = "file")]
+    secrets: Option<PathBuf>,
     /// Client port of the first replica. Its peer and metrics ports are the next two. Each further replica adds 10.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port_base: u16,
@@ -141,8 +148,9 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     let mut fleet = Fleet::start(&directory, &service, ports, args.await_restore, tls)?;
     let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
         (Ok(genesis), Some((code, mut log))) => {
+            let destinations = service.spec.destinations();
             let result = tokio::select! {
-                result = serve_code(&args, &genesis, quota, code, &mut fleet, started) => result,
+                result = serve_code(&args, &genesis, quota, code, destinations, &mut fleet, started) => result,
                 never = log.follow() => match never {},
             };
             // The last lines may explain why the first migration failed.
@@ -249,12 +257,17 @@ async fn serve_code(
     genesis: &Genesis,
     quota: Option<NonZeroU64>,
     mut code: CodeSource,
+    destinations: &[Destination],
     fleet: &mut Fleet,
     started: Instant,
 ) -> Result<(), StopReason> {
     // After a restart, a replica is ready only once it has compiled the active code.
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
+    // A migration can send, and so can the timers of a restored state. The destinations therefore come first.
+    let secrets = args.secrets.clone().unwrap_or_else(|| fleet.directory.join(SECRETS));
+    let mut delivery = Delivery::new(fleet.outbox()?, secrets);
+    fleet.supervise_until(delivery.apply(destinations)).await??;
     restore::wait(args, genesis, fleet).await?;
     let admins = fleet.replicas.iter().map(|replica| replica.admin.clone().with_timeout(UPLOAD_CODE_TIMEOUT));
     let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
@@ -262,10 +275,12 @@ async fn serve_code(
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status"]);
     print_ready(args, fleet, leader, started.elapsed(), &examples);
-    tokio::select! {
+    let result = tokio::select! {
         result = fleet.watch() => result,
-        never = code.follow(&deployer) => match never {},
-    }
+        never = code.follow(&deployer, &mut delivery) => match never {},
+    };
+    delivery.stop().await;
+    result
 }
 
 fn fault_model(service: &ReplicatedService) -> FaultModel {

@@ -48,17 +48,19 @@ pub fn prepare(directory: &Path, resource: &ReplicatedService) -> Result<Option<
     let service = ServiceName::new(namespace.unwrap_or(DEFAULT_NAMESPACE), name).map_err(invalid)?;
     let (root, now) = (directory.join(TLS), SystemTime::now());
     let authority = authority(&root.join(CA), now)?;
-    let issue = |directory: PathBuf, identity: Identity, hosts: &[String]| {
-        let pem = authority.issue_files(&identity, hosts, Validity::starting(now, LIFETIME));
-        certificates::write_certificate(&directory, &pem.map_err(CliError::failed)?).map(|()| directory)
+    let issue = |directory: PathBuf, name: &str, identity: Identity, hosts: &[String]| {
+        let issued = authority.issue_named(name, &identity, hosts, Validity::starting(now, LIFETIME));
+        let pem = certificates::files_of(issued.map_err(CliError::failed)?, &authority);
+        certificates::write_certificate(&directory, &pem).map(|()| directory)
     };
     let hosts = [&HOSTS.map(str::to_owned)[..], &settings.extra_hosts].concat();
-    let replica = issue(root.join(REPLICA), Identity::replica(service.clone()), &hosts)?;
-    let admin = issue(root.join(ADMIN), Identity::client(service.clone(), Role::Admin), &[])?;
+    let replica = issue(root.join(REPLICA), name, Identity::replica(service.clone()), &hosts)?;
+    let admin = issue(root.join(ADMIN), name, Identity::client(service.clone(), Role::Admin), &[])?;
     let mut clients = Vec::new();
     for entry in &settings.client_certificates {
         let identity = Identity::client(service.clone(), grant(entry).map_err(invalid)?);
-        clients.push((entry.role.clone(), issue(root.join(CLIENTS).join(&entry.secret_name), identity, &[])?));
+        let directory = root.join(CLIENTS).join(&entry.secret_name);
+        clients.push((entry.role.clone(), issue(directory, &entry.secret_name, identity, &[])?));
     }
     let admin = Certificates::from_directory(admin).map_err(CliError::failed)?;
     Ok(Some(LocalTls { admin, replica_options: replica_options(&replica, settings), clients }))

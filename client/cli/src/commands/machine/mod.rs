@@ -6,9 +6,11 @@
 //! | [`mod@test`] | `test` |
 //! | [`upload`] | `upload` and `activate` |
 //! | [`status`] | `status` |
+//! | [`backfill`] | `cancel-backfill` |
 //! | [`deploy`] | the admin calls that store and activate code |
 //! | [`operator`] | the advice for a service on Kubernetes |
 
+mod backfill;
 pub mod deploy;
 mod operator;
 mod project;
@@ -39,7 +41,10 @@ pub struct MachineArgs {
 #[derive(Debug, Subcommand)]
 enum MachineCommand {
     /// Create a project with a state machine, a test and a resource file.
-    #[command(after_help = "Example:\n  lockstep machine new bank --language go")]
+    #[command(after_help = "\
+Examples:
+  lockstep machine new bank --language go
+  lockstep machine new orders --language typescript --example orders")]
     New(project::NewArgs),
     /// Build the project's module, and write its hash into service.yaml.
     #[command(after_help = "Example:\n  lockstep machine build")]
@@ -66,9 +71,14 @@ Examples (with `lockstep dev` running):
     /// On Kubernetes, change the hash in the resource instead.
     #[command(after_help = "Example:\n  lockstep machine activate 5f70bf18a086")]
     Activate(upload::ActivateArgs),
-    /// Show the service's code, limits, events and timers.
+    /// Show the service's code, limits, events, timers and backfills.
     #[command(after_help = "Example:\n  lockstep machine status")]
     Status(ServiceOptions),
+    /// End a backfill without telling the state machine.
+    ///
+    /// The keys that it has not reached stay as they are.
+    #[command(after_help = "Example:\n  lockstep machine cancel-backfill add-currency")]
+    CancelBackfill(backfill::CancelArgs),
 }
 
 impl MachineArgs {
@@ -82,6 +92,7 @@ impl MachineArgs {
             MachineCommand::Upload(args) => Some(&mut args.options.service),
             MachineCommand::Activate(args) => Some(&mut args.options.service),
             MachineCommand::Status(service) => Some(service),
+            MachineCommand::CancelBackfill(args) => Some(&mut args.service),
             MachineCommand::New(_) | MachineCommand::Build(_) | MachineCommand::Test(_) => None,
         }
     }
@@ -90,6 +101,7 @@ impl MachineArgs {
         match &mut self.command {
             MachineCommand::Upload(args) => Some(&mut args.options.token),
             MachineCommand::Activate(args) => Some(&mut args.options.token),
+            MachineCommand::CancelBackfill(args) => Some(&mut args.token),
             MachineCommand::New(_) | MachineCommand::Build(_) | MachineCommand::Test(_) | MachineCommand::Status(_) => {
                 None
             }
@@ -110,5 +122,6 @@ pub async fn run(args: MachineArgs) -> Result<(), CliError> {
         MachineCommand::Upload(args) => upload::upload(args, operator, output).await,
         MachineCommand::Activate(args) => upload::activate(args, operator, output).await,
         MachineCommand::Status(service) => status::run(&service, operator, output).await,
+        MachineCommand::CancelBackfill(args) => backfill::cancel(args, output).await,
     }
 }

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use lockstep_project::{Error, Language};
+use lockstep_api::resource::Destination;
+use lockstep_project::{Error, Example, Language};
 use lockstep_types::CodeLimits;
 use serde_json::json;
 
@@ -24,6 +25,13 @@ pub struct NewArgs {
     /// The programming language.
     #[arg(short, long, ignore_case = true, value_parser = language())]
     language: Language,
+    /// The state machine to start from. `orders` also calls an outside API.
+    #[arg(long, default_value_t, value_parser = example())]
+    example: Example,
+}
+
+fn example() -> impl TypedValueParser<Value = Example> {
+    PossibleValuesParser::new(Example::ALL.iter().map(|example| example.name())).try_map(|name| name.parse::<Example>())
 }
 
 fn language() -> impl TypedValueParser<Value = Language> {
@@ -43,8 +51,8 @@ pub struct BuildArgs {
 ///
 /// # Errors
 /// Fails if the name is invalid, or the directory already has one of the files.
-pub fn new(NewArgs { name, language }: &NewArgs, output: Output) -> Result<(), CliError> {
-    lockstep_project::create(Path::new(name), name, *language).map_err(explain)?;
+pub fn new(NewArgs { name, language, example }: &NewArgs, output: Output) -> Result<(), CliError> {
+    lockstep_project::create_example(Path::new(name), name, *language, *example).map_err(explain)?;
     let text = format!(
         "created project {name}; the state machine is in {name}/{}\n\nTo run it:\n  cd {name}\n  lockstep machine \
          build\n  lockstep dev {RESOURCE}",
@@ -96,6 +104,18 @@ pub fn module_file() -> Result<PathBuf, CliError> {
 /// Fails if the resource file is invalid.
 pub fn limits() -> Result<CodeLimits, CliError> {
     Ok(target()?.map(|target| target.limits).unwrap_or_default())
+}
+
+/// Returns the destinations of the project in the current directory, or none if there is no project.
+///
+/// # Errors
+/// Fails if the resource file is invalid.
+pub fn destinations() -> Result<Vec<Destination>, CliError> {
+    let resource = Path::new(RESOURCE);
+    if !resource.exists() {
+        return Ok(Vec::new());
+    }
+    Ok(read_service(resource, None)?.service.spec.destinations().to_vec())
 }
 
 fn target() -> Result<Option<Target>, CliError> {

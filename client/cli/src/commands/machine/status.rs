@@ -1,6 +1,7 @@
-//! `lockstep machine status`: shows a service's code, limits, events and timers.
+//! `lockstep machine status`: shows a service's code, limits, events, timers and backfills.
 
 use lockstep_client::{CodeLimits, CodeUpload, Deployment, Failure, MachineStatus};
+use lockstep_types::outbox::Backfill;
 use serde_json::{Map, Value, json};
 
 use super::Operator;
@@ -21,6 +22,13 @@ pub async fn run(service: &ServiceOptions, operator: Option<Operator>, output: O
     let status = view::machine(&rows)
         .ok_or_else(|| CliError::failed("no replica has loaded the state machine's status yet; see `status`"))?;
     let (mut text, mut value) = (text(status), status_value(status));
+    let backfills = view::outbox(&rows).map_or(&[][..], |outbox| &outbox.backfills);
+    for Backfill { name, keys, is_failing, .. } in backfills {
+        let state = if *is_failing { "failing" } else { "running" };
+        text += &format!("\nbackfill          {name}: {state}, {keys} keys converted");
+    }
+    value["backfills"] =
+        backfills.iter().map(|it| json!({"name": it.name, "keys": it.keys, "failing": it.is_failing})).collect();
     if let Some(named) = operator.and_then(|operator| operator.named) {
         text += &format!("\nresource names    {named}");
         value["resourceSha256"] = json!(named.to_string());

@@ -115,6 +115,16 @@ pub enum Reason {
     SnapshotTrouble,
     /// A timer handler fails.
     TimerFailing,
+    /// The answer handler fails.
+    AnswerFailing,
+    /// The handler of a backfill fails.
+    BackfillFailing,
+    /// A restore or an admin has paused the delivery of messages.
+    DeliveryPaused,
+    /// Messages wait for a destination that is no longer declared.
+    DestinationUndeclared,
+    /// A message has had no answer for minutes.
+    DeliveryLate,
     /// The operator warns of a setting or an object that endangers the service.
     Warned,
     /// A replica found corrupt files.
@@ -123,6 +133,8 @@ pub enum Reason {
     Degraded,
     /// A replica or standby is catching up.
     CatchingUp,
+    /// A backfill is in progress.
+    Backfilling,
     /// A membership change is in progress.
     MembersChanging,
     /// The operator is applying a change.

@@ -6,6 +6,7 @@ use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use crate::files::module::short;
 use crate::text::one_line;
+use crate::view::replica_messages::is_timer;
 use crate::view::{self, Row, restore_status};
 
 /// Returns the findings about the service's code, or about the restore that brings it.
@@ -26,6 +27,7 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
     let Some(machine) = view::machine(rows).filter(|_| view::is_wasm(rows)) else { return Vec::new() };
     let (deployment, service) = (&machine.deployment, &context.service);
     let mut found: Vec<Finding> = failing_timer(rows, context).into_iter().collect();
+    found.extend(super::outbox::findings(rows, context));
     if let Some(failed) = deployment.failed.as_ref().filter(|failed| is_still_wanted(failed, deployment, context)) {
         let message = format!("the migration of code {} failed: {}", short(failed.id), failed.failure);
         let (severity, next) = match deployment.active {
@@ -55,7 +57,7 @@ fn is_still_wanted(failed: &FailedMigration, deployment: &Deployment, context: &
 }
 
 fn failing_timer(rows: &[Row], context: &Context) -> Option<Finding> {
-    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref());
+    let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref()).filter(|it| is_timer(&it.timer));
     let failure = failures.filter(|failure| failure.is_recent()).min_by_key(|failure| failure.age)?;
     let message = format!("timer {} fails and fires again: {}", one_line(&failure.timer), one_line(&failure.error));
     let next = "correct the timer handler and upgrade the code";

@@ -15,6 +15,7 @@
 //! | [`resources`] | findings about disks, connections, corruption and the quota |
 //! | [`tls`] | findings about certificates and plaintext |
 //! | [`machine`] | findings about a user's state machine |
+//! | [`outbox`] | findings about its messages and backfills |
 //! | [`redundancy`] | the safety check before any advice to delete data |
 
 mod byzantine;
@@ -23,6 +24,7 @@ mod context;
 mod finding;
 mod local;
 mod machine;
+mod outbox;
 mod redundancy;
 mod replacing;
 mod replicas;

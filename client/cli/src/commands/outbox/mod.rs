@@ -1,0 +1,194 @@
+//! `lockstep outbox`: shows and controls the messages that a state machine has sent.
+
+mod show;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use lockstep_api::resource::{self, DELIVERY_WORKER};
+use lockstep_client::outbox::Outbox;
+use lockstep_client::proof::PublicKey;
+use lockstep_types::Caller;
+use lockstep_types::outbox::{Declaration, Destination, Stream, WORKERS_MAX};
+use serde_json::{Value, json};
+
+use crate::CliError;
+use crate::connect::kind::{Access, require_wasm};
+use crate::connect::options::{ServiceOptions, TokenOptions};
+use crate::files::resource::read_destinations;
+use crate::output::OutputOptions;
+use crate::values::{name, positive};
+
+/// The text and the structured form of a result.
+type Printed = (String, Value);
+
+/// Arguments of `outbox`.
+#[derive(Debug, Args)]
+pub struct OutboxArgs {
+    #[command(flatten)]
+    pub(crate) service: ServiceOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+    #[command(subcommand)]
+    command: Option<OutboxCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum OutboxCommand {
+    /// Show the backlog of each destination. This is the default.
+    #[command(after_help = "Example:\n  lockstep outbox status --output json")]
+    Status,
+    /// List the messages to a destination, oldest first.
+    ///
+    /// JSON and YAML also have their headers and bodies.
+    #[command(after_help = "Example:\n  lockstep outbox list payments --limit 10")]
+    List {
+        /// The name of the destination.
+        #[arg(value_parser = name)]
+        destination: String,
+        /// Start after the message with this id.
+        #[arg(long, default_value_t = 0, value_name = "ID")]
+        after: u64,
+        /// The most messages to list.
+        #[arg(long, default_value_t = 100, value_parser = positive, value_name = "COUNT")]
+        limit: u64,
+        #[command(flatten)]
+        token: TokenOptions,
+    },
+    /// Replace the service's destinations and workers.
+    ///
+    /// Use it for replicas that you run yourself. The operator and `lockstep dev` declare those of the resource.
+    #[command(after_help = "Example:\n  lockstep outbox declare service.yaml")]
+    Declare(DeclareArgs),
+    /// Stop delivery. The state machine can still send, and its messages wait.
+    #[command(after_help = "Example:\n  lockstep outbox pause")]
+    Pause(TokenOptions),
+    /// Start delivery after a pause or a restore.
+    #[command(after_help = "Example:\n  lockstep outbox resume")]
+    Resume(TokenOptions),
+    /// Give up a message, and pass that failure to the state machine.
+    ///
+    /// The destination may already have acted on it.
+    #[command(after_help = "Example:\n  lockstep outbox cancel payments 17")]
+    Cancel(MessageArgs),
+    /// Remove a message or its unhandled answer, without telling the state machine.
+    #[command(after_help = "Example:\n  lockstep outbox discard payments 17")]
+    Discard(MessageArgs),
+    /// Drop the results that are kept for another Lockstep service that has sent messages to this one.
+    ///
+    /// If that service or a restored copy repeats a message afterwards, it is executed again.
+    #[command(after_help = "Example:\n  lockstep outbox forget-sender 5f70bf18a086007016e948b0")]
+    ForgetSender {
+        /// The sender, as the status shows it.
+        sender: Stream,
+        #[command(flatten)]
+        token: TokenOptions,
+    },
+}
+
+#[derive(Debug, Args)]
+struct DeclareArgs {
+    /// File with a ReplicatedService, or only with its list of destinations, in YAML or JSON.
+    file: PathBuf,
+    /// Who may deliver, apart from admins: the common name of a certificate, or a client key of a Byzantine service.
+    /// May be repeated. In the crash model, the default is lockstep-delivery.
+    #[arg(long = "worker", value_name = "NAME")]
+    workers: Vec<String>,
+    #[command(flatten)]
+    token: TokenOptions,
+}
+
+#[derive(Debug, Args)]
+struct MessageArgs {
+    /// The name of the destination.
+    #[arg(value_parser = name)]
+    destination: String,
+    /// The id of the message.
+    id: u64,
+    #[command(flatten)]
+    token: TokenOptions,
+}
+
+impl OutboxArgs {
+    /// Returns `true` for `declare`, whose effect an operator would undo.
+    pub fn is_declaration(&self) -> bool {
+        matches!(self.command, Some(OutboxCommand::Declare(_)))
+    }
+
+    pub(crate) fn token_mut(&mut self) -> Option<&mut TokenOptions> {
+        match self.command.as_mut()? {
+            OutboxCommand::Status => None,
+            OutboxCommand::List { token, .. }
+            | OutboxCommand::Declare(DeclareArgs { token, .. })
+            | OutboxCommand::Pause(token)
+            | OutboxCommand::Resume(token)
+            | OutboxCommand::Cancel(MessageArgs { token, .. })
+            | OutboxCommand::Discard(MessageArgs { token, .. })
+            | OutboxCommand::ForgetSender { token, .. } => Some(token),
+        }
+    }
+}
+
+/// Runs one `outbox` command.
+///
+/// # Errors
+/// Fails if the service runs a built-in state machine or refuses the request, or what it names does not exist.
+pub async fn run(mut args: OutboxArgs) -> Result<(), CliError> {
+    require_wasm(&args.service, "outbox", Access::Read).await?;
+    let token = args.token_mut().cloned();
+    let outbox = args.service.outbox(token.as_ref())?;
+    let (text, value) = match args.command.unwrap_or(OutboxCommand::Status) {
+        OutboxCommand::Status => show::status(&outbox).await?,
+        OutboxCommand::List { destination, after, limit, .. } => {
+            show::list(&outbox, &destination, after, limit).await?
+        }
+        OutboxCommand::Declare(declared) => {
+            let workers = workers(declared.workers, args.service.credentials.is_some())?;
+            outbox.declare(declaration(&read_destinations(&declared.file)?, workers)).await?;
+            show::status(&outbox).await?
+        }
+        OutboxCommand::Pause(_) => set_paused(&outbox, true).await?,
+        OutboxCommand::Resume(_) => set_paused(&outbox, false).await?,
+        OutboxCommand::Cancel(MessageArgs { destination, id, .. }) => match outbox.cancel(&destination, id).await? {
+            true => (format!("cancelled message {id} to {destination}"), json!({"destination": destination, "id": id})),
+            false => return Err(CliError::Unmet(format!("no message {id} to {destination} awaits an answer"))),
+        },
+        OutboxCommand::Discard(MessageArgs { destination, id, .. }) => match outbox.discard(&destination, id).await? {
+            true => (format!("discarded message {id} to {destination}"), json!({"destination": destination, "id": id})),
+            false => return Err(CliError::Unmet(format!("there is no message {id} to {destination}"))),
+        },
+        OutboxCommand::ForgetSender { sender, .. } => match outbox.forget_sender(sender).await? {
+            true => (format!("forgot sender {sender}"), json!({"sender": sender.to_string()})),
+            false => return Err(CliError::Unmet(format!("the service keeps no results for sender {sender}"))),
+        },
+    };
+    args.output.output.print(text.trim_end().as_bytes(), &value)
+}
+
+/// Returns what the replicas learn about a resource's destinations.
+pub fn declaration(destinations: &[resource::Destination], workers: Vec<String>) -> Declaration {
+    Declaration::new(destinations.iter().map(|it| Destination::new(&it.name, it.is_lockstep())).collect(), workers)
+}
+
+/// Returns the names by which the service will know these workers.
+fn workers(given: Vec<String>, is_byzantine: bool) -> Result<Vec<String>, CliError> {
+    let bytes_max = Caller::NAME_BYTES_MAX;
+    if given.len() > WORKERS_MAX || given.iter().any(|name| !(1..=bytes_max).contains(&name.len())) {
+        return Err(CliError::Usage(format!("--worker takes up to {WORKERS_MAX} names of 1 to {bytes_max} bytes")));
+    }
+    let key = |text: String| match text.parse::<PublicKey>() {
+        Ok(key) => Ok(key.to_string()),
+        Err(error) => Err(CliError::Usage(format!("--worker takes a client key of this Byzantine service: {error}"))),
+    };
+    match is_byzantine {
+        true => given.into_iter().map(key).collect(),
+        false if given.is_empty() => Ok(vec![DELIVERY_WORKER.to_owned()]),
+        false => Ok(given),
+    }
+}
+
+async fn set_paused(outbox: &Outbox, is_paused: bool) -> Result<Printed, CliError> {
+    outbox.set_paused(is_paused).await?;
+    let text = if is_paused { "delivery is paused; running attempts may still finish" } else { "delivery is resumed" };
+    Ok((text.to_owned(), json!({"paused": is_paused})))
+}

@@ -1,0 +1,68 @@
+//! Reads the Secrets of a destination. Each is a directory with a file for every key, as the kubelet mounts it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+
+use lockstep_api::resource::Destination;
+
+/// The size limit of a file, which is that of a Secret.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The values by their keys, without a byte order mark or surrounding white space.
+pub type Secret = BTreeMap<String, String>;
+
+/// The Secrets of one destination. One that it does not name is empty.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secrets {
+    pub headers: Secret,
+    pub tls: Secret,
+}
+
+impl Secrets {
+    pub fn read(directory: &Path, destination: &Destination) -> Result<Self, String> {
+        let read = |name: &Option<String>| {
+            let Some(path) = name.as_ref().map(|name| directory.join(name)) else { return Ok(Secret::new()) };
+            read_secret(&path).map_err(|error| format!("cannot read the Secret in {}: {error}", path.display()))
+        };
+        Ok(Secrets { headers: read(&destination.headers_secret)?, tls: read(&destination.tls_secret)? })
+    }
+}
+
+fn read_secret(directory: &Path) -> io::Result<Secret> {
+    // The kubelet replaces all files at once through this link, so its target has a single version of them.
+    let directory = directory.join("..data").canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let mut secret = Secret::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let key = entry.file_name().to_string_lossy().into_owned();
+        if key.starts_with('.') || !fs::metadata(entry.path())?.is_file() {
+            continue;
+        }
+        let mut bytes = Vec::new();
+        if File::open(entry.path())?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+            return Err(io::Error::other(format!("{key} is larger than 1 MiB")));
+        }
+        secret.insert(key, String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').trim().to_owned());
+    }
+    if secret.is_empty() { Err(io::Error::other("it is missing or has no keys")) } else { Ok(secret) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn mounted_secret_is_read_once_it_has_a_key() {
+        let root = tempfile::tempdir().unwrap();
+        let version = root.path().join("..2026");
+        fs::create_dir(&version).unwrap();
+        symlink("..2026", root.path().join("..data")).unwrap();
+        assert!(read_secret(root.path()).is_err());
+        fs::write(version.join("X-Key"), "\u{feff}a b\r\n").unwrap();
+        assert_eq!(read_secret(root.path()).unwrap(), Secret::from([("X-Key".to_owned(), "a b".to_owned())]));
+    }
+}

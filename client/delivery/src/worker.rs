@@ -1,0 +1,320 @@
+//! Carries out the decisions of the queues. All I/O runs in tasks that end with an [`Event`], so the loop never waits
+//! for one destination. The destinations share one fetch and one long poll, and each has its own report.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lockstep_api::resource::Destination;
+use lockstep_client::MachineError;
+use lockstep_client::outbox::Outbox;
+use lockstep_types::control::{Cursor, Page};
+use lockstep_types::outbox::{Answer, MessageState};
+use rand::seq::SliceRandom;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{sleep, sleep_until, timeout};
+
+use crate::endpoint::Endpoint;
+use crate::metrics::{Metrics, Series};
+use crate::outcome::Outcome;
+use crate::policy::Policy;
+use crate::queue::{Attempt, Fetch, Queue, Ticket, Verdict};
+use crate::secrets::Secrets;
+
+/// The pause after the service has failed a request, or has taken none of the answers.
+const SERVICE_PAUSE: Duration = Duration::from_millis(250);
+/// The pause after a long poll that brought nothing. A faulty replica can end every poll at once.
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// The interval at which the Secrets are read.
+const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest time between two lines about the same kind of failure.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Delivers the messages of one service.
+pub struct Worker {
+    outbox: Outbox,
+    secrets: PathBuf,
+    routes: Vec<Route>,
+    tasks: JoinSet<Event>,
+    /// The last page, without its messages.
+    page: Page,
+    /// Whether the service may have changed since the last fetch began.
+    is_stale: bool,
+    is_fetching: bool,
+    is_polling: bool,
+    /// The revision of the last long poll.
+    polled: u64,
+    metrics: Metrics,
+    log: fn(&str),
+    logged_at: HashMap<String, Instant>,
+}
+
+/// Everything about one destination.
+struct Route {
+    destination: Destination,
+    queue: Queue,
+    /// `None` while a Secret is unusable. The messages then wait, and use up no attempts.
+    endpoint: Option<Arc<Endpoint>>,
+    is_reporting: bool,
+    series: Series,
+}
+
+/// The end of a task. Each `usize` is the index of a route.
+enum Event {
+    Polled,
+    Fetched(Vec<(usize, Fetch)>, Result<Page, MachineError>),
+    Attempted(usize, Attempt, Outcome, Duration),
+    Reported(usize, Vec<(Ticket, Answer)>, Result<Vec<bool>, MachineError>),
+    Loaded(usize, Result<Secrets, String>, Result<Arc<Endpoint>, String>),
+}
+
+impl Worker {
+    /// Creates a worker that finds each Secret in a directory under `secrets`. `log` receives the lines for an
+    /// administrator. They have no secrets, but may have a destination's control characters.
+    ///
+    /// # Errors
+    /// Fails if a retry policy is invalid.
+    pub fn new(outbox: Outbox, destinations: &[Destination], secrets: &Path, log: fn(&str)) -> Result<Self, String> {
+        let metrics = Metrics::new();
+        let route = |destination: &Destination| {
+            let (queue, series) =
+                (Queue::new(Policy::of(destination)?, Instant::now()), metrics.series(&destination.name));
+            Ok(Route { destination: destination.clone(), queue, endpoint: None, is_reporting: false, series })
+        };
+        Ok(Worker {
+            outbox,
+            secrets: secrets.to_owned(),
+            routes: destinations.iter().map(route).collect::<Result<_, String>>()?,
+            tasks: JoinSet::new(),
+            page: Page::default(),
+            is_stale: true,
+            is_fetching: false,
+            is_polling: false,
+            polled: 0,
+            metrics,
+            log,
+            logged_at: HashMap::new(),
+        })
+    }
+
+    /// Returns the metrics.
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// Delivers until `stop` completes. Running attempts and their reports then get up to `grace`.
+    pub async fn run(mut self, stop: impl Future, grace: Duration) {
+        (0..self.routes.len()).for_each(|index| self.load(index, None));
+        let mut stop = pin!(stop);
+        loop {
+            let now = Instant::now();
+            self.report();
+            self.attempt(now);
+            self.fetch(now);
+            self.poll();
+            let deadline = self.routes.iter().filter_map(|route| route.queue.deadline(now)).min();
+            tokio::select! {
+                _ = &mut stop => break,
+                () = self.handle_events() => {}
+                () = sleep_until(deadline.unwrap_or(now).into()), if deadline.is_some() => {}
+            }
+        }
+        (self.log)("stopping");
+        let drained = async {
+            while self.routes.iter().any(|route| route.is_reporting || route.queue.running() > 0) {
+                self.handle_events().await;
+                self.report();
+            }
+        };
+        if timeout(grace, drained).await.is_err() {
+            (self.log)("stopped before every attempt had an answer; the next worker sends those messages again");
+        }
+    }
+
+    /// Builds a route's endpoint as soon as its Secrets differ from `known`.
+    fn load(&mut self, index: usize, known: Option<Result<Secrets, String>>) {
+        let (directory, destination) = (self.secrets.clone(), self.routes[index].destination.clone());
+        let if_changed = move || {
+            let secrets = Some(Secrets::read(&directory, &destination)).filter(|read| Some(read) != known.as_ref())?;
+            let endpoint = secrets.clone().and_then(|secrets| Endpoint::new(&destination, &secrets));
+            Some(Event::Loaded(index, secrets, endpoint.map(Arc::new)))
+        };
+        self.tasks.spawn(async move {
+            loop {
+                match spawn_blocking(if_changed.clone()).await {
+                    Ok(Some(event)) => return event,
+                    _ => sleep(SECRETS_INTERVAL).await,
+                }
+            }
+        });
+    }
+
+    fn poll(&mut self) {
+        if self.is_polling || self.is_fetching {
+            return;
+        }
+        let (outbox, revision, is_repeated) =
+            (self.outbox.clone(), self.page.revision, self.polled == self.page.revision);
+        (self.is_polling, self.polled) = (true, revision);
+        self.tasks.spawn(async move {
+            if is_repeated {
+                sleep(POLL_PAUSE).await;
+            }
+            outbox.changed(revision).await;
+            Event::Polled
+        });
+    }
+
+    fn fetch(&mut self, now: Instant) {
+        if self.is_fetching {
+            return;
+        }
+        let (mut fetches, mut cursors) = (Vec::new(), Vec::new());
+        for (index, route) in self.routes.iter_mut().enumerate() {
+            if self.is_stale {
+                route.queue.wake();
+            }
+            if let Some(fetch) = route.queue.next_fetch(now) {
+                cursors.push(Cursor::new(&route.destination.name, fetch.after, fetch.limit as u32));
+                fetches.push((index, fetch));
+            }
+        }
+        // Even a page without messages shows whether an admin has intervened.
+        if !std::mem::take(&mut self.is_stale) && cursors.is_empty() {
+            return;
+        }
+        // A few large messages fill a page, so no destination may always come first.
+        cursors.shuffle(&mut rand::rng());
+        self.is_fetching = true;
+        let outbox = self.outbox.clone();
+        self.tasks.spawn(async move {
+            let page = outbox.fetch(cursors).await;
+            if page.is_err() {
+                sleep(SERVICE_PAUSE).await;
+            }
+            Event::Fetched(fetches, page)
+        });
+    }
+
+    fn attempt(&mut self, now: Instant) {
+        for (index, route) in self.routes.iter_mut().enumerate() {
+            while let Some(endpoint) = route.endpoint.clone()
+                && let Some(attempt) = route.queue.next_attempt(now)
+            {
+                self.tasks.spawn(async move {
+                    let outcome = endpoint.attempt(&attempt.message).await;
+                    Event::Attempted(index, attempt, outcome, now.elapsed())
+                });
+            }
+        }
+    }
+
+    /// Answers collect while a report is running, so batches grow with the load and need no timer.
+    fn report(&mut self) {
+        for (index, route) in self.routes.iter_mut().enumerate().filter(|(_, route)| !route.is_reporting) {
+            let Some(report) = route.queue.next_report() else { continue };
+            route.is_reporting = true;
+            let (outbox, answers) = (self.outbox.clone(), report.iter().map(|(_, answer)| answer.clone()).collect());
+            self.tasks.spawn(async move {
+                let settled = outbox.answer(answers).await;
+                if !settled.as_ref().is_ok_and(|settled| settled.contains(&true)) {
+                    sleep(SERVICE_PAUSE).await;
+                }
+                Event::Reported(index, report, settled)
+            });
+        }
+    }
+
+    /// Waits for an event, and handles all that have arrived. It is cancel-safe.
+    async fn handle_events(&mut self) {
+        let mut next = self.tasks.join_next().await;
+        while let Some(event) = next {
+            self.handle(event.expect("a task of the worker has panicked"), Instant::now());
+            next = self.tasks.try_join_next();
+        }
+    }
+
+    fn handle(&mut self, event: Event, now: Instant) {
+        match event {
+            Event::Polled => (self.is_polling, self.is_stale) = (false, true),
+            Event::Fetched(fetches, Ok(page)) => {
+                self.is_fetching = false;
+                self.distribute(fetches, page, now);
+            }
+            Event::Fetched(_, Err(error)) => {
+                // A worker that is cut off would not learn of a pause, or of its successor's progress.
+                self.is_fetching = false;
+                self.routes.iter_mut().for_each(|route| route.queue.rescan(now));
+                self.metrics.service_errors.inc();
+                self.warn("cannot fetch messages".to_owned(), &error.to_string(), now);
+            }
+            Event::Attempted(index, attempt, outcome, took) => {
+                let (route, id) = (&mut self.routes[index], attempt.message.key.id);
+                let verdict = route.queue.finish(attempt, outcome, now, rand::random());
+                route.series.count(&verdict, took);
+                let (subject, cause) = match verdict {
+                    Verdict::Answered => return,
+                    Verdict::Retried(cause) => (format!("will retry a message to {}", route.destination.name), cause),
+                    Verdict::GivenUp(cause) => (format!("a message to {} has failed", route.destination.name), cause),
+                };
+                self.warn(subject, &format!("id {id}: {cause}"), now);
+            }
+            Event::Reported(index, report, settled) => {
+                let route = &mut self.routes[index];
+                route.is_reporting = false;
+                route.queue.reported(report, settled.as_deref().unwrap_or_default());
+                let cause = match settled {
+                    Ok(settled) if settled.contains(&true) => return,
+                    Ok(_) => "the service is busy or above its quota".to_owned(),
+                    Err(error) => error.to_string(),
+                };
+                self.metrics.service_errors.inc();
+                self.warn("cannot report answers".to_owned(), &cause, now);
+            }
+            Event::Loaded(index, secrets, endpoint) => {
+                let route = &mut self.routes[index];
+                let Destination { name, url, .. } = &route.destination;
+                (self.log)(&match &endpoint {
+                    Ok(_) => format!("messages to {name} go to {url}"),
+                    Err(problem) => format!("messages to {name} wait: {problem}"),
+                });
+                route.series.usable.set(endpoint.is_ok().into());
+                route.endpoint = endpoint.ok();
+                self.load(index, Some(secrets));
+            }
+        }
+    }
+
+    /// Gives each queue its part of a page.
+    fn distribute(&mut self, fetches: Vec<(usize, Fetch)>, mut page: Page, now: Instant) {
+        let mut messages = std::mem::take(&mut page.messages);
+        let before = std::mem::replace(&mut self.page, page);
+        if self.page.is_paused != before.is_paused {
+            (self.log)(if before.is_paused { "resumed" } else { "paused until `lockstep outbox resume`" });
+        }
+        if self.page.generation != before.generation {
+            return self.routes.iter_mut().for_each(|route| route.queue.rescan(now));
+        }
+        if self.page.revision != before.revision {
+            self.routes.iter_mut().for_each(|route| route.queue.wake());
+        }
+        for (index, fetch) in fetches {
+            let Route { destination, queue, .. } = &mut self.routes[index];
+            let own = messages.extract_if(.., |(message, _)| message.destination == destination.name);
+            let ready = own.filter_map(|(message, state)| match state {
+                MessageState::Ready(ticket) => Some((ticket, message)),
+                _ => None,
+            });
+            queue.fetched(fetch, ready.collect(), self.page.is_full, now);
+        }
+    }
+
+    fn warn(&mut self, subject: String, cause: &str, now: Instant) {
+        if self.logged_at.get(&subject).is_none_or(|at| now >= *at + LOG_INTERVAL) {
+            (self.log)(&format!("{subject}: {cause}"));
+            self.logged_at.insert(subject, now);
+        }
+    }
+}
