@@ -7,13 +7,15 @@ use lockstep_types::FailureCode;
 use crate::probe::{Call, Effects};
 use crate::report::{Cause, Mismatch, Origin, Subject, Value};
 
-/// Returns the reply, the first key, the first event and the first timer that differ. Both calls started from the same
-/// state.
+/// Returns the reply, and the first key, event, message, timer and backfill that differ. Both calls started from the
+/// same state.
 pub(crate) fn calls(expected: &Call, actual: &Call) -> Vec<Mismatch> {
     let reply = Mismatch::between(Subject::Reply, Value::from(&expected.result), Value::from(&actual.result));
     let (expected, actual) = (&expected.effects, &actual.effects);
-    let event = events(expected.events.iter(), actual.events.iter());
-    [reply, writes(expected, actual), event, timers(expected, actual)].into_iter().flatten().collect()
+    let [event, message] = outputs(&[expected], &[actual]);
+    let mismatches =
+        [reply, writes(expected, actual), event, message, timers(expected, actual), backfills(expected, actual)];
+    mismatches.into_iter().flatten().collect()
 }
 
 fn writes(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
@@ -37,17 +39,26 @@ fn timers(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
     Some(Mismatch::new(Subject::Timer(name.clone()), value(expected), value(actual)))
 }
 
-/// Returns the first event that differs.
-pub(crate) fn events<'a>(
-    mut expected: impl Iterator<Item = &'a (String, Bytes)>,
-    mut actual: impl Iterator<Item = &'a (String, Bytes)>,
-) -> Option<Mismatch> {
-    let value = |event: Option<&(String, Bytes)>| {
-        event.cloned().map_or(Value::Absent, |(topic, payload)| Value::Event { topic, payload })
+fn backfills(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
+    expected.backfills.keys().chain(actual.backfills.keys()).find_map(|name| {
+        let prefix = |effects: &Effects| Value::of_key(effects.backfills.get(name));
+        Mismatch::between(Subject::Backfill(name.clone()), prefix(expected), prefix(actual))
+    })
+}
+
+/// Returns the first event and the first message that differ between two series of calls.
+pub(crate) fn outputs(expected: &[&Effects], actual: &[&Effects]) -> [Option<Mismatch>; 2] {
+    let events = |calls: &[&Effects]| {
+        calls.iter().flat_map(|it| it.events.clone()).map(|(topic, payload)| Value::Event { topic, payload }).collect()
     };
-    let pairs = std::iter::from_fn(|| Some((expected.next(), actual.next())).filter(|pair| *pair != (None, None)));
-    let (number, (expected, actual)) = (1..).zip(pairs).find(|(_, (expected, actual))| expected != actual)?;
-    Some(Mismatch::new(Subject::Event(number), value(expected), value(actual)))
+    let messages = |calls: &[&Effects]| calls.iter().flat_map(|it| it.messages.clone()).map(Value::Message).collect();
+    [lists(Subject::Event, [expected, actual].map(events)), lists(Subject::Message, [expected, actual].map(messages))]
+}
+
+fn lists(subject: fn(usize) -> Subject, [expected, actual]: [Vec<Value>; 2]) -> Option<Mismatch> {
+    let index = (0..expected.len().max(actual.len())).find(|index| expected.get(*index) != actual.get(*index))?;
+    let value = |list: &[Value]| list.get(index).cloned().unwrap_or(Value::Absent);
+    Some(Mismatch::new(subject(index + 1), value(&expected), value(&actual)))
 }
 
 /// Returns the first key that differs.

@@ -1,9 +1,12 @@
 //! Renders a report as JSON (`docs/reference/machine-test.md#read-the-result-from-a-program`). Nothing is shortened.
 
+use lockstep_machine::Outgoing;
 use lockstep_types::Failure;
 use serde_json::{Value as Json, json};
 
-use crate::report::{CallKind, Cause, Change, Difference, Mismatch, Origin, Problem, Report, Subject, Upgrade, Value};
+use crate::report::{
+    CallKind, Cause, Change, Difference, Mismatch, Origin, Problem, Report, Sent, Subject, Upgrade, Value,
+};
 use crate::text::explanation;
 
 impl Report {
@@ -31,12 +34,30 @@ impl Report {
                 "highest": self.peak.as_ref().map_or(0, |peak| peak.steps),
                 "call": self.peak.as_ref().map(|peak| origin(&peak.origin)),
             },
+            "messages": Json::from_iter(self.messages.iter().map(sent)),
             "difference": self.difference.as_ref().map(difference),
             "problems": Json::from_iter(self.problems.iter().map(problem)),
             "upgrade": self.upgrade.as_ref().map(upgrade),
             "warnings": self.warnings,
         })
     }
+}
+
+fn sent(sent: &Sent) -> Json {
+    let (call, message) = (origin(&sent.origin), message(&sent.message));
+    json!({ "id": sent.id, "call": call, "message": message, "answerLine": sent.answer_line })
+}
+
+fn message(Outgoing { destination, request, order_key, tag }: &Outgoing) -> Json {
+    json!({
+        "destination": destination,
+        "method": request.method,
+        "path": request.path,
+        "headers": request.headers,
+        "body": bytes(&request.body),
+        "orderKey": bytes(order_key),
+        "tag": bytes(tag),
+    })
 }
 
 fn difference(difference: &Difference) -> Json {
@@ -91,6 +112,14 @@ fn origin(origin: &Origin) -> Json {
         CallKind::Query => json!({ "kind": "query", "line": line, "text": text }),
         CallKind::Timer(name) => json!({ "kind": "timer", "line": line, "text": text, "timer": bytes(name) }),
         CallKind::Migration => json!({ "kind": "migration" }),
+        CallKind::Description => json!({ "kind": "description" }),
+        CallKind::Answer(destination, id) => {
+            json!({ "kind": "answer", "line": line, "text": text, "destination": destination, "id": id })
+        }
+        CallKind::Backfill(name, key) => {
+            let key = key.as_deref().map(bytes);
+            json!({ "kind": "backfill", "line": line, "text": text, "backfill": name, "key": key })
+        }
     }
 }
 
@@ -99,6 +128,8 @@ fn mismatch(mismatch: &Mismatch) -> Json {
         Subject::Reply => json!({ "subject": "reply" }),
         Subject::Key(key) => json!({ "subject": "key", "key": bytes(key) }),
         Subject::Event(number) => json!({ "subject": "event", "event": number }),
+        Subject::Message(number) => json!({ "subject": "message", "message": number }),
+        Subject::Backfill(name) => json!({ "subject": "backfill", "backfill": name }),
         Subject::Timer(name) => json!({ "subject": "timer", "timer": bytes(name) }),
     };
     object["expected"] = value(&mismatch.expected);
@@ -112,6 +143,7 @@ fn value(value: &Value) -> Json {
         Value::Bytes(content) => bytes(content),
         Value::Failure(reason) => json!({ "failure": failure(reason) }),
         Value::Event { topic, payload } => json!({ "topic": topic, "payload": bytes(payload) }),
+        Value::Message(sent) => message(sent),
         Value::Delay(milliseconds) => json!({ "delayMs": milliseconds }),
         Value::Cancelled => json!({ "cancelled": true }),
     }

@@ -45,14 +45,15 @@ use std::sync::Arc;
 
 use lockstep_machine::{Code, StateMachine, Unavailable};
 use lockstep_types::Failure;
+use lockstep_types::outbox::Declaration;
 use thiserror::Error;
 
-use crate::probe::Probe;
+use crate::probe::{Mode, Probe};
 use crate::reference::Reference;
 pub use crate::report::{
-    CallKind, Cause, Change, Difference, Mismatch, Origin, Peak, Problem, Report, Subject, Totals, Upgrade, Value,
+    CallKind, Cause, Change, Difference, Mismatch, Origin, Peak, Problem, Report, Sent, Subject, Totals, Upgrade, Value,
 };
-pub use crate::requests::{Action, Line, ParseError, Requests};
+pub use crate::requests::{Action, Answer, Line, ParseError, Requests};
 
 /// The number of reference calls after which [`Seeds::Auto`] starts no further seed. The slowest language needs 1.5 ms
 /// for each of them.
@@ -81,6 +82,8 @@ pub struct Options {
     pub seeds: Seeds,
     /// The code that the tested code is to replace (`--against`).
     pub against: Option<Code>,
+    /// The destinations to which the machine may send messages.
+    pub declaration: Declaration,
 }
 
 /// The reason why a test could not run. Faults of the machine are in the [`Report`] instead.
@@ -96,6 +99,9 @@ pub enum Error {
     /// The old code's migration failed on an empty service, so there is nothing to compare with.
     #[error("cannot activate the old code: {0}")]
     OldCode(Failure),
+    /// The line with this number answers for a destination that is not declared.
+    #[error("line {0} of the requests names the destination {1:?}, which the project's resource does not declare")]
+    UnknownDestination(usize, String),
     /// The machine rejected a snapshot of its own state.
     #[error("cannot restore a snapshot: {0}")]
     Snapshot(String),
@@ -125,8 +131,15 @@ pub fn test(
 }
 
 fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options: &Options) -> Result<Report, Error> {
+    for line in requests.lines() {
+        if let Action::Answer(Answer { destination, .. }) = &line.action
+            && options.declaration.destination(destination).is_none()
+        {
+            return Err(Error::UnknownDestination(line.number, destination.clone()));
+        }
+    }
     let probe = Probe::new(machine);
-    let empty = reference::upload(probe.sandbox(), code)?;
+    let empty = reference::upload(&probe, probe.sandbox(), code, &options.declaration)?;
     let seeds = match options.seeds {
         Seeds::Auto => 1..=AUTO_SEEDS,
         Seeds::One(seed) => seed..=seed,
@@ -135,7 +148,7 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
     let mut report = Report::new(code, requests, *seeds.start());
     let mut calls = 0;
     for seed in seeds {
-        let reference = Reference::run(&probe, empty.clone().with_seed(seed), code, requests.lines())?;
+        let reference = Reference::run(&probe, Mode::ISOLATED, empty.clone().with_seed(seed), code, requests.lines())?;
         report.seeds += 1;
         report.add_reference(&reference, seed, false);
         report.difference = replica::simulate(&probe, &reference, seed, &mut report.totals)?;
@@ -149,7 +162,7 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
         // Code that cannot start on an empty service has no replies to compare.
         _ if report.problems.iter().any(|problem| problem.origin.kind == CallKind::Migration) => {}
         Some(old) if old.id == code.id => report.warn("the old code is the same as the new code".into()),
-        Some(old) => upgrade::check(&probe, old, code, requests, &mut report)?,
+        Some(old) => upgrade::check(&probe, old, code, &options.declaration, requests, &mut report)?,
         None => {}
     }
     Ok(report)

@@ -4,10 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use lockstep_machine::{Code, Context, Instance, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable};
-use lockstep_types::{Command, Failure, FailureCode, Outcome};
+use lockstep_machine::machine::Entry;
+use lockstep_machine::{
+    Code, Context, Instance, Outgoing, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable,
+};
+use lockstep_types::outbox::Answer;
+use lockstep_types::{Caller, CodeId, Failure, FailureCode, Outcome};
 
 use crate::report::CallKind;
+
+/// The sequence number after which [`Mode::backfill_calls`] counts. No other call reaches it.
+const BACKFILL_SEQUENCE: u64 = 1 << 32;
+
+/// A request or a query.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub caller: Caller,
+    pub body: Bytes,
+}
 
 /// One execution of a call.
 #[derive(Clone, Debug)]
@@ -23,6 +37,16 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Returns the name under which the executor reports a failure of this call, if it retries the call like a timer.
+    fn timer(&self) -> Option<Bytes> {
+        match &self.kind {
+            CallKind::Timer(name) => Some(name.clone()),
+            CallKind::Answer(destination, id) => Some(format!("answer {destination}/{id}").into()),
+            CallKind::Backfill(name, _) => Some(format!("backfill {name}").into()),
+            CallKind::Request | CallKind::Query | CallKind::Migration | CallKind::Description => None,
+        }
+    }
+
     /// Applies the executor's verdict. It can still fail a call that the machine completed, as for an oversized reply.
     fn settle(&mut self, result: Result<Bytes, Failure>) {
         if result.is_err() {
@@ -39,6 +63,9 @@ pub(crate) struct Effects {
     pub events: Vec<(String, Bytes)>,
     /// The new delay of each timer, or `None` if the call cancelled it.
     pub timers: BTreeMap<Bytes, Option<u64>>,
+    pub messages: Vec<Outgoing>,
+    /// The prefix of each backfill that the call started.
+    pub backfills: BTreeMap<String, Bytes>,
 }
 
 /// The values of a key before and after a call.
@@ -63,6 +90,8 @@ impl Effects {
             writes,
             events: transaction.events().iter().map(|(topic, data)| (topic.clone(), data.clone().into())).collect(),
             timers: transaction.timers().iter().map(|(name, delay)| (name.clone().into(), *delay)).collect(),
+            messages: transaction.messages().to_vec(),
+            backfills: transaction.backfills().iter().cloned().map(|(name, prefix)| (name, prefix.into())).collect(),
         }
     }
 }
@@ -75,6 +104,26 @@ pub(crate) struct Mode {
     /// The context counts one more activation and one more call than there were. A run without an upgrade then gets the
     /// same sequence numbers and random numbers as a run with one.
     pub as_if_upgraded: bool,
+    /// The number of calls of backfills so far, if they are numbered apart. How many keys a version converts then has
+    /// no effect on the contexts of the other calls.
+    pub backfill_calls: Option<u64>,
+}
+
+impl Mode {
+    pub const ISOLATED: Mode = Mode { isolated: true, as_if_upgraded: false, backfill_calls: None };
+
+    /// Returns the context that the machine gets for the next call.
+    fn context(&mut self, kind: &CallKind, context: &Context) -> Context {
+        let shift = u64::from(self.as_if_upgraded);
+        let sequence = match (kind, &mut self.backfill_calls) {
+            (CallKind::Backfill(..), Some(calls)) => {
+                *calls += 1;
+                BACKFILL_SEQUENCE + *calls
+            }
+            (_, calls) => context.sequence + shift - calls.unwrap_or(0),
+        };
+        Context { sequence, version: context.version + shift, ..*context }
+    }
 }
 
 /// The machine under test. Clones share the recording.
@@ -89,6 +138,8 @@ struct Recording {
     mode: Mode,
     calls: Vec<Call>,
     unavailable: Option<Unavailable>,
+    /// Whether each code is an application. Only an instance can tell, and creating one is slow.
+    applications: BTreeMap<CodeId, bool>,
 }
 
 impl Probe {
@@ -105,38 +156,51 @@ impl Probe {
         self.recording().mode = mode;
     }
 
-    /// Applies a block, and returns its calls and outcomes. `callers` are the positions of the commands that reach the
-    /// machine, which excludes ticks and retries.
+    pub fn mode(&self) -> Mode {
+        self.recording().mode
+    }
+
+    pub fn is_application(&self, code: &Code) -> Result<bool, Unavailable> {
+        let known = self.recording().applications.get(&code.id).copied();
+        let is_application =
+            known.map_or_else(|| self.machine.instantiate(Some(code)).map(|it| it.is_application()), Ok)?;
+        self.recording().applications.insert(code.id, is_application);
+        Ok(is_application)
+    }
+
+    /// Applies a block of encoded commands, and returns its calls and outcomes. `requests` are the positions of the
+    /// requests and activations, without retries.
     pub fn block(
         &self,
         sandbox: &mut Sandbox,
-        commands: &[Command],
-        callers: &[usize],
+        commands: &[Bytes],
+        requests: &[usize],
     ) -> Result<(Vec<Call>, Vec<Outcome>), Unavailable> {
-        let applied = sandbox.block(commands);
+        let applied = sandbox.encoded_block(commands);
         let mut calls = self.take_calls()?;
-        let mut outcomes = callers.iter().map(|position| &applied.outcomes[*position]);
-        for call in &mut calls {
-            let failure = match &call.kind {
-                CallKind::Timer(name) => {
-                    applied.failed_timers.iter().find(|timer| timer.name == name).map(|timer| &timer.failure)
-                }
-                _ => match outcomes.next() {
-                    Some(Outcome::Failed { failure }) => Some(failure),
-                    _ => None,
-                },
-            };
-            if let Some(failure) = failure {
+        let requested = calls.iter_mut().filter(|call| matches!(call.kind, CallKind::Request | CallKind::Migration));
+        for (call, position) in requested.zip(requests) {
+            if let Outcome::Failed { failure } = &applied.outcomes[*position] {
                 call.settle(Err(failure.clone()));
+            }
+        }
+        // A failure ends the batch of a backfill, so it belongs to the last call with its name.
+        for timer in applied.failed_timers {
+            if let Some(call) = calls.iter_mut().rfind(|call| call.timer().as_ref() == Some(&timer.name)) {
+                call.settle(Err(timer.failure));
             }
         }
         Ok((calls, applied.outcomes))
     }
 
     /// Serves queries from one reader, as a replica does for queries at the same height.
-    pub fn queries(&self, sandbox: &Sandbox, queries: &[&Bytes]) -> Result<Vec<Call>, Unavailable> {
+    pub fn queries(&self, sandbox: &Sandbox, queries: &[&Request]) -> Result<Vec<Call>, Unavailable> {
         let mut reader = sandbox.executor().reader()?;
-        let results: Vec<_> = queries.iter().map(|query| reader.query(query)).collect();
+        let serve = |query: &&Request| {
+            reader.set_caller(&query.caller);
+            reader.query(&query.body)
+        };
+        let results: Vec<_> = queries.iter().map(serve).collect();
         let mut calls = self.take_calls()?;
         calls.iter_mut().zip(results).for_each(|(call, result)| call.settle(result));
         Ok(calls)
@@ -155,7 +219,15 @@ impl Probe {
 
 impl StateMachine for Probe {
     fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
-        Ok(Box::new(Probed { probe: self.clone(), code: code.cloned(), instance: None, calls: 0 }))
+        let is_application = code.map_or(Ok(false), |code| self.is_application(code))?;
+        Ok(Box::new(Probed {
+            probe: self.clone(),
+            code: code.cloned(),
+            is_application,
+            caller: Caller::ANONYMOUS,
+            instance: None,
+            calls: 0,
+        }))
     }
 
     fn check(&self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
@@ -177,6 +249,8 @@ impl StateMachine for Probe {
 struct Probed {
     probe: Probe,
     code: Option<Code>,
+    is_application: bool,
+    caller: Caller,
     instance: Option<Box<dyn Instance>>,
     calls: usize,
 }
@@ -191,10 +265,8 @@ impl Probed {
         context: &Context,
         call: impl FnOnce(&mut dyn Instance, &Context) -> Executed,
     ) -> Result<Bytes, Failure> {
-        let mode = self.probe.recording().mode;
-        let shift = u64::from(mode.as_if_upgraded);
-        let context = Context { sequence: context.sequence + shift, version: context.version + shift, ..*context };
-        if mode.isolated {
+        let context = self.probe.recording().mode.context(&kind, context);
+        if self.probe.mode().isolated {
             (self.instance, self.calls) = (None, 0);
         }
         let instance = match self.instance.take().map_or_else(|| self.probe.machine.instantiate(self.code.as_ref()), Ok)
@@ -205,6 +277,7 @@ impl Probed {
                 return Err(FailureCode::NoCode.into());
             }
         };
+        instance.set_caller(&self.caller);
         let before = instance.steps();
         let (result, effects, written) = call(&mut **instance, &context);
         let steps = instance.steps().saturating_sub(before);
@@ -236,6 +309,14 @@ impl Probed {
 }
 
 impl Instance for Probed {
+    fn is_application(&self) -> bool {
+        self.is_application
+    }
+
+    fn set_caller(&mut self, caller: &Caller) {
+        self.caller = caller.clone();
+    }
+
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
         self.record_write(CallKind::Request, context, transaction, |instance, context, transaction| {
             instance.apply(context, request, transaction)
@@ -254,6 +335,40 @@ impl Instance for Probed {
             instance.on_timer(context, name, transaction).map(|()| Bytes::new())
         });
         result.map(drop)
+    }
+
+    fn on_answer(
+        &mut self,
+        context: &Context,
+        answer: &Answer,
+        tag: &[u8],
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        let kind = CallKind::Answer(answer.destination.clone(), answer.key.id);
+        let result = self.record_write(kind, context, transaction, |instance, context, transaction| {
+            instance.on_answer(context, answer, tag, transaction).map(|()| Bytes::new())
+        });
+        result.map(drop)
+    }
+
+    fn backfill(
+        &mut self,
+        context: &Context,
+        name: &str,
+        entry: Option<Entry<'_>>,
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        let kind = CallKind::Backfill(name.into(), entry.map(|(key, _)| Bytes::copy_from_slice(key)));
+        let result = self.record_write(kind, context, transaction, |instance, context, transaction| {
+            instance.backfill(context, name, entry, transaction).map(|()| Bytes::new())
+        });
+        result.map(drop)
+    }
+
+    fn describe(&mut self, context: &Context, store: &Store) -> Result<Bytes, Failure> {
+        self.record(CallKind::Description, context, |instance, context| {
+            (instance.describe(context, store), Effects::default(), 0)
+        })
     }
 
     fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {

@@ -2,17 +2,19 @@
 
 use bytes::Bytes;
 use lockstep_machine::{Code, Sandbox};
+use lockstep_types::control::Control;
 use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
-use lockstep_types::{Command, Failure};
+use lockstep_types::outbox::{Declaration, Message};
+use lockstep_types::{Caller, Command, Failure, FeatureLevel};
 
 use crate::Error;
-use crate::probe::{Call, Mode, Probe};
+use crate::probe::{Call, Mode, Probe, Request};
 use crate::report::Origin;
-use crate::requests::{Action, Line};
+use crate::requests::{Action, Answer, Line};
 
 /// The number of deadlines at which one wait stops. A timer that repeats every millisecond would otherwise turn a wait
 /// of one day into 86 million calls.
-pub(crate) const DEADLINES_PER_WAIT: usize = 1_000;
+const DEADLINES_PER_WAIT: usize = 1_000;
 
 /// The command that fires the timers that are due. [`Sandbox::skip`] has already advanced the clock.
 pub(crate) const TICK: Command = Command::Tick { elapsed: 0 };
@@ -21,8 +23,10 @@ pub(crate) const TICK: Command = Command::Tick { elapsed: 0 };
 #[derive(Clone, Debug)]
 pub(crate) enum Input {
     Activate(Command),
-    Request(Bytes),
-    Query(Bytes),
+    Request(Request),
+    Query(Request),
+    /// The encoded command with which a worker reports an answer.
+    Answer(Bytes),
     /// This many milliseconds pass, and then the timers fire that are due.
     Tick(u64),
 }
@@ -51,12 +55,19 @@ pub(crate) struct Reference<'a> {
     /// The state after the last entry.
     pub end: Sandbox,
     pub entries: Vec<Entry<'a>>,
-    /// The numbers of the lines whose waits exceeded [`DEADLINES_PER_WAIT`].
-    pub hurried: Vec<usize>,
+    /// The mode of the probe after the last entry.
+    pub mode: Mode,
+    /// The reasons why lines did less than they say.
+    pub warnings: Vec<String>,
 }
 
-/// Stores code in a service without activating it.
-pub(crate) fn upload(mut sandbox: Sandbox, code: &Code) -> Result<Sandbox, Error> {
+/// Stores code in a service without activating it. An application also gets its feature level and its destinations.
+pub(crate) fn upload(
+    probe: &Probe,
+    mut sandbox: Sandbox,
+    code: &Code,
+    declaration: &Declaration,
+) -> Result<Sandbox, Error> {
     let packed = Bytes::from(code.chunks.concat());
     if !(1..=PACKED_CODE_BYTES_MAX).contains(&packed.len()) || !code.limits.is_valid() {
         return Err(Error::InvalidCode);
@@ -64,16 +75,19 @@ pub(crate) fn upload(mut sandbox: Sandbox, code: &Code) -> Result<Sandbox, Error
     for chunk in Command::upload(code.id, &packed, CODE_CHUNK_BYTES) {
         sandbox.command(chunk).map_err(|_| Error::InvalidCode)?;
     }
+    if probe.is_application(code)? {
+        sandbox.control(&Control::Declare(declaration.clone())).expect("an admin may declare destinations");
+    }
     Ok(sandbox)
 }
 
 impl<'a> Reference<'a> {
     /// Activates code that `start` stores, and runs the lines if the migration succeeds.
-    pub fn run(probe: &Probe, start: Sandbox, code: &Code, lines: &'a [Line]) -> Result<Self, Error> {
+    pub fn run(probe: &Probe, mode: Mode, start: Sandbox, code: &Code, lines: &'a [Line]) -> Result<Self, Error> {
         let expected_version = start.executor().machine_status().deployment.version;
         let activate = Command::ActivateCode { id: code.id, limits: code.limits, expected_version };
-        let mut reference = Reference { end: start.clone(), start, entries: Vec::new(), hurried: Vec::new() };
-        probe.set_mode(Mode { isolated: true, as_if_upgraded: false });
+        let mut reference = Reference { end: start.clone(), start, entries: Vec::new(), mode, warnings: Vec::new() };
+        probe.set_mode(mode);
         reference.execute(probe, None, Input::Activate(activate))?;
         reference.run_lines(probe, lines)?;
         Ok(reference)
@@ -81,7 +95,7 @@ impl<'a> Reference<'a> {
 
     /// Runs more lines on the same code, with the contexts that they would have after an upgrade.
     pub fn run_as_if_upgraded(&mut self, probe: &Probe, lines: &'a [Line]) -> Result<(), Error> {
-        probe.set_mode(Mode { isolated: true, as_if_upgraded: true });
+        probe.set_mode(Mode { as_if_upgraded: true, ..self.mode });
         self.run_lines(probe, lines)
     }
 
@@ -104,11 +118,32 @@ impl<'a> Reference<'a> {
             return Ok(());
         }
         lines.iter().try_for_each(|line| match &line.action {
-            Action::Call(request) => self.execute(probe, Some(line), Input::Request(request.clone())),
-            Action::Query(query) => self.execute(probe, Some(line), Input::Query(query.clone())),
+            Action::Call(request) => self.execute(probe, Some(line), Input::Request(self.request(line, request))),
+            Action::Query(query) => self.execute(probe, Some(line), Input::Query(self.request(line, query))),
             Action::Wait(milliseconds) => self.wait(probe, line, *milliseconds),
-            Action::Upgrade => Ok(()),
-        })
+            Action::Answer(answer) => self.answer(probe, line, answer),
+            Action::Upgrade | Action::Caller(_) => Ok(()),
+        })?;
+        self.mode = probe.mode();
+        Ok(())
+    }
+
+    fn request(&self, line: &Line, body: &Bytes) -> Request {
+        // Below that level, a leader leaves the caller out too.
+        let has_callers = self.end.executor().feature_level() >= FeatureLevel::CLOCKS;
+        Request { caller: if has_callers { line.caller.clone() } else { Caller::ANONYMOUS }, body: body.clone() }
+    }
+
+    /// Answers a message. Finding none is no error, because another seed or the other version may send it.
+    fn answer(&mut self, probe: &Probe, line: &'a Line, answer: &Answer) -> Result<(), Error> {
+        let is_meant =
+            |it: &Message| it.destination == answer.destination && answer.id.is_none_or(|id| id == it.key.id);
+        let Some(message) = self.end.ready_messages().into_iter().find(is_meant) else {
+            self.warnings.push(format!("line {} answers nothing, because no such message is ready", line.number));
+            return Ok(());
+        };
+        let report = Control::Answer(vec![message.answer(answer.result.clone())]);
+        self.execute(probe, Some(line), Input::Answer(Caller::ADMIN.wrap(report.encode())))
     }
 
     /// Lets time pass, and stops at each deadline on the way.
@@ -118,7 +153,10 @@ impl<'a> Reference<'a> {
             let until_timer = self.end.executor().next_timer().map_or(u64::MAX, |micros| micros.div_ceil(1000));
             let mut step = until_timer.min(remaining);
             if deadlines >= DEADLINES_PER_WAIT && step < remaining {
-                self.hurried.push(line.number);
+                self.warnings.push(format!(
+                    "line {} passes over {DEADLINES_PER_WAIT} timer deadlines, so the later ones fired late",
+                    line.number
+                ));
                 step = remaining;
             }
             deadlines += usize::from(step > 0);
@@ -131,12 +169,15 @@ impl<'a> Reference<'a> {
     fn execute(&mut self, probe: &Probe, line: Option<&'a Line>, input: Input) -> Result<(), Error> {
         let sandbox = &mut self.end;
         let calls = match &input {
-            Input::Activate(command) => probe.block(sandbox, std::slice::from_ref(command), &[0])?.0,
-            Input::Request(body) => probe.block(sandbox, &[Command::Plain { body: body.clone() }], &[0])?.0,
+            Input::Activate(command) => probe.block(sandbox, &[command.encode()], &[0])?.0,
+            Input::Request(Request { caller, body }) => {
+                probe.block(sandbox, &[caller.wrap(Command::Plain { body: body.clone() }.encode())], &[0])?.0
+            }
+            Input::Answer(command) => probe.block(sandbox, std::slice::from_ref(command), &[])?.0,
             Input::Query(query) => probe.queries(sandbox, &[query])?,
             Input::Tick(milliseconds) => {
                 sandbox.skip(*milliseconds);
-                probe.block(sandbox, &[TICK], &[])?.0
+                probe.block(sandbox, &[TICK.encode()], &[])?.0
             }
         };
         self.entries.push(Entry { line, input, calls });

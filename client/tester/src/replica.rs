@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use lockstep_machine::Sandbox;
-use lockstep_types::{Command, Outcome};
+use lockstep_types::{Caller, Command, Outcome};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use crate::probe::{Call, Mode, Probe};
-use crate::reference::{Entry, Reference};
+use crate::probe::{Call, Mode, Probe, Request};
+use crate::reference::{Entry, Input, Reference};
 use crate::report::{CallKind, Cause, Difference, Mismatch, Origin, Subject, Totals, Value};
 use crate::schedule::{Block, Step, Style, schedule};
 use crate::{Error, compare};
@@ -52,9 +51,14 @@ struct Replica<'a> {
 
 impl Replica<'_> {
     fn run(mut self, style: Style, random: &mut Xoshiro256PlusPlus) -> Result<Option<Difference>, Error> {
-        let opened = self.sandbox.block(&[Command::OpenSession { nonce: [0; 16] }]);
+        let first_caller = self.reference.entries.iter().find_map(|entry| match &entry.input {
+            Input::Request(request) => Some(&request.caller),
+            _ => None,
+        });
+        let owner = first_caller.unwrap_or(&Caller::ANONYMOUS);
+        let opened = self.sandbox.encoded_block(&[owner.wrap(Command::OpenSession { nonce: [0; 16] }.encode())]);
         let Outcome::SessionOpened { session } = opened.outcomes[0] else { unreachable!("opening cannot fail") };
-        let steps = schedule(&self.reference.entries, style, session, random);
+        let steps = schedule(&self.reference.entries, style, session, owner, random);
         let mut pick = || (0..FAULTS).map(|_| random.random_range(1..=steps.len())).collect::<BTreeSet<usize>>();
         let (mut snapshots, mut crashes) = (pick(), pick());
         self.totals.replicas += 1;
@@ -92,7 +96,7 @@ impl Replica<'_> {
 
     fn apply(&mut self, block: &Block) -> Result<Option<Difference>, Error> {
         self.sandbox.skip(block.wait);
-        let (calls, outcomes) = self.probe.block(&mut self.sandbox, &block.commands, &block.callers)?;
+        let (calls, outcomes) = self.probe.block(&mut self.sandbox, &block.commands, &block.requests)?;
         self.totals.blocks += 1;
         self.totals.retries += block.retries.len() as u64;
         let difference = self.compare_calls(block.entries.iter().copied(), &calls);
@@ -101,9 +105,9 @@ impl Replica<'_> {
             .or_else(|| retries.find_map(|(position, entry)| self.compare_retry(*entry, &outcomes[*position]))))
     }
 
-    fn read(&mut self, queries: &[(usize, Bytes)]) -> Result<Option<Difference>, Error> {
-        let bodies: Vec<&Bytes> = queries.iter().map(|(_, query)| query).collect();
-        let calls = self.probe.queries(&self.sandbox, &bodies)?;
+    fn read(&mut self, queries: &[(usize, Request)]) -> Result<Option<Difference>, Error> {
+        let requests: Vec<&Request> = queries.iter().map(|(_, query)| query).collect();
+        let calls = self.probe.queries(&self.sandbox, &requests)?;
         Ok(self.compare_calls(queries.iter().map(|(entry, _)| *entry), &calls))
     }
 

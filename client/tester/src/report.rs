@@ -1,15 +1,15 @@
 //! The result of a test, as data.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
-use lockstep_machine::Code;
+use lockstep_machine::{Code, Outgoing};
 use lockstep_types::{CodeId, CodeLimits, Failure, FailureCode};
 
 use crate::probe::Call;
-use crate::reference::{DEADLINES_PER_WAIT, Reference};
+use crate::reference::Reference;
 use crate::requests::{Action, Requests};
-use crate::text::Shown;
+use crate::text::{Shown, phase};
 
 /// The result of a test. `Display` renders it for a terminal, and [`Report::to_json`] for programs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,13 +25,15 @@ pub struct Report {
     pub queries: usize,
     /// The number of requests and queries that the machine answered with an error of its own, in the first seed.
     pub rejected: usize,
+    /// The messages that the machine sent, in the first seed.
+    pub messages: Vec<Sent>,
     /// The first seed that ran.
     pub first_seed: u64,
     /// The number of consecutive seeds that ran.
     pub seeds: u64,
     /// The work of the simulated replicas.
     pub totals: Totals,
-    /// The request, query or timer that took the most steps in a new instance.
+    /// The call that took the most steps in a new instance, apart from those of the activation.
     pub peak: Option<Peak>,
     /// The first call that a replica executed differently from the reference run.
     pub difference: Option<Difference>,
@@ -41,6 +43,20 @@ pub struct Report {
     pub upgrade: Option<Upgrade>,
     /// The reasons why the test shows less than it could.
     pub warnings: Vec<String>,
+}
+
+/// A message that the machine sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sent {
+    /// Its id.
+    pub id: u64,
+    /// The call that sent it.
+    pub origin: Origin,
+    /// Its contents.
+    pub message: Outgoing,
+    /// The number of the line that answered it.
+    pub answer_line: Option<usize>,
 }
 
 /// The work of all simulated replicas together.
@@ -73,6 +89,12 @@ pub enum CallKind {
     Timer(Bytes),
     /// The migration.
     Migration,
+    /// The description of the routes.
+    Description,
+    /// The handler of the answer to the message with this destination and id.
+    Answer(String, u64),
+    /// The backfill with this name, for a key or for its end.
+    Backfill(String, Option<Bytes>),
 }
 
 /// A call and the line that caused it.
@@ -81,7 +103,7 @@ pub enum CallKind {
 pub struct Origin {
     /// The kind of call.
     pub kind: CallKind,
-    /// The number of the line. For a timer, that is the wait during which it fired. A migration has no line.
+    /// The number of the line. For a timer or a backfill, that is the wait during which it ran. An activation has none.
     pub line: Option<usize>,
     /// The text of the line.
     pub text: Bytes,
@@ -107,7 +129,7 @@ pub struct Difference {
     pub after_upgrade: bool,
     /// The call.
     pub origin: Origin,
-    /// The reply, the first key, the first event and the first timer, each if it differs.
+    /// The reply, and the first key, event, message, timer and backfill, each if it differs.
     pub mismatches: Vec<Mismatch>,
     /// The likely cause.
     pub cause: Cause,
@@ -156,15 +178,19 @@ pub enum Subject {
     Event(usize),
     /// The change to the timer with this name.
     Timer(Bytes),
+    /// The message at this position among those of the call, from 1.
+    Message(usize),
+    /// The prefix with which the call started the backfill with this name.
+    Backfill(String),
 }
 
 /// One side of a [`Mismatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Value {
-    /// There is no such key or event, or the call did not change the timer.
+    /// There is no such key, event or message, or the call did not change the timer or start the backfill.
     Absent,
-    /// A reply, or the value of a key.
+    /// A reply, the value of a key, or the prefix of a backfill.
     Bytes(Bytes),
     /// The call failed.
     Failure(Failure),
@@ -179,9 +205,11 @@ pub enum Value {
     Delay(u64),
     /// The call cancelled the timer.
     Cancelled,
+    /// A message.
+    Message(Outgoing),
 }
 
-/// A call that trapped or exceeded a limit, or a timer or migration that failed for any reason.
+/// A request or query that trapped or exceeded a limit, or another call that failed for any reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
@@ -213,7 +241,7 @@ pub struct Upgrade {
     pub state_changes: Vec<Change>,
 }
 
-/// A line whose reply or events differ between two runs.
+/// A line whose reply, events or messages differ between two runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
@@ -221,7 +249,7 @@ pub struct Change {
     pub line: usize,
     /// Its text.
     pub text: Bytes,
-    /// The reply and the first event, each if it differs.
+    /// The reply, the first event and the first message, each if it differs.
     pub mismatches: Vec<Mismatch>,
 }
 
@@ -250,6 +278,7 @@ impl Report {
             requests: actions().filter(|action| matches!(action, Action::Call(_))).count(),
             queries: actions().filter(|action| matches!(action, Action::Query(_))).count(),
             rejected: 0,
+            messages: Vec::new(),
             first_seed,
             seeds: 0,
             totals: Totals::default(),
@@ -271,17 +300,38 @@ impl Report {
                 if known.insert(identity(&origin)) {
                     self.problems.push(Problem { seed, after_upgrade, origin, failure: failure.clone() });
                 }
-            } else if call.kind != CallKind::Migration && call.steps > self.peak.as_ref().map_or(0, |peak| peak.steps) {
+            } else if origin.line.is_some() && call.steps > self.peak.as_ref().map_or(0, |peak| peak.steps) {
                 self.peak = Some(Peak { origin, steps: call.steps });
             }
         }
-        for line in &reference.hurried {
-            self.warn(format!(
-                "line {line} passes over {DEADLINES_PER_WAIT} timer deadlines, so the later ones fired late"
-            ));
-        }
+        reference.warnings.iter().for_each(|warning| self.warn(warning.clone()));
+        self.check_backfills(reference, after_upgrade);
         if seed == self.first_seed && !after_upgrade && reference.is_activated() {
+            self.add_messages(reference);
             self.check_coverage(reference);
+        }
+    }
+
+    /// Lists the messages of a run that began on an empty service, whose ids therefore count from 1.
+    fn add_messages(&mut self, reference: &Reference<'_>) {
+        for (entry, call) in reference.calls() {
+            let origin = entry.origin(call);
+            if let CallKind::Answer(_, id) = call.kind
+                && let Some(sent) = self.messages.get_mut(id as usize - 1)
+            {
+                sent.answer_line = sent.answer_line.or(origin.line);
+            }
+            for message in call.effects.messages.iter().cloned() {
+                let id = self.messages.len() as u64 + 1;
+                self.messages.push(Sent { id, origin: origin.clone(), message, answer_line: None });
+            }
+        }
+    }
+
+    fn check_backfills(&mut self, reference: &Reference<'_>, after_upgrade: bool) {
+        for backfill in reference.end.executor().view().outbox_status().backfills.iter().filter(|it| !it.is_failing) {
+            let (name, phase) = (&backfill.name, phase(after_upgrade));
+            self.warn(format!("the backfill {name} did not end{phase}; add a line such as @wait 1s after its start"));
         }
     }
 
@@ -301,8 +351,17 @@ impl Report {
         } else if succeeded < 2 {
             self.warn("fewer than two requests succeeded, which is too few to find state in a global variable".into());
         }
-        let timers = reference.end.executor().machine_status().timers;
-        if timers > 0 && !reference.calls().any(|(_, call)| matches!(call.kind, CallKind::Timer(_))) {
+        if let Some(first) = self.messages.first()
+            && self.messages.iter().all(|sent| sent.answer_line.is_none())
+        {
+            let name = &first.message.destination;
+            self.warn(format!("the machine sent messages, but got no answer; add a line such as @answer {name} 200"));
+        }
+        // Backfills and failed answers have timers too, so the service's count would not do.
+        let timers: HashMap<_, _> = reference.calls().flat_map(|(_, call)| &call.effects.timers).collect();
+        if timers.values().any(|delay| delay.is_some())
+            && !reference.calls().any(|(_, call)| matches!(call.kind, CallKind::Timer(_)))
+        {
             self.warn("the machine set timers, but none fired; add a line such as @wait 1h".into());
         }
     }

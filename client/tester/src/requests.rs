@@ -5,6 +5,8 @@
 
 use bytes::Bytes;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
+use lockstep_types::outbox::{HttpResponse, REASON_BYTES_MAX, is_name};
+use lockstep_types::{Caller, CallerRole};
 use serde::de::IgnoredAny;
 use thiserror::Error;
 
@@ -20,7 +22,7 @@ pub struct Requests {
     lines: Vec<Line>,
 }
 
-/// A line that is neither blank nor a comment.
+/// A line that is not blank, a comment or a header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Line {
@@ -30,6 +32,8 @@ pub struct Line {
     pub text: Bytes,
     /// The meaning.
     pub action: Action,
+    /// The caller that the last `@caller` has named.
+    pub caller: Caller,
 }
 
 /// The meaning of a line.
@@ -44,6 +48,22 @@ pub enum Action {
     Wait(u64),
     /// Marks the point at which the new code replaces the old code.
     Upgrade,
+    /// Names the caller of the requests and queries that follow.
+    Caller(Caller),
+    /// Ends the delivery of a message.
+    Answer(Answer),
+}
+
+/// What a line answers in place of a destination.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Answer {
+    /// The name of the destination.
+    pub destination: String,
+    /// The id of the message, or `None` for the oldest one that is ready.
+    pub id: Option<u64>,
+    /// The response, or the reason why the delivery was given up.
+    pub result: Result<HttpResponse, String>,
 }
 
 /// The reason why a requests file is invalid.
@@ -64,7 +84,7 @@ impl Requests {
     /// A line is invalid, or the file has neither a request nor a query.
     pub fn parse(file: &[u8]) -> Result<Requests, ParseError> {
         let mut lines: Vec<Line> = Vec::new();
-        let text = decode(file)?;
+        let (text, mut caller) = (decode(file)?, Caller::ANONYMOUS);
         for (number, text) in (1..).zip(split_lines(&text)) {
             // Files that were concatenated have a byte order mark on later lines too.
             let text = text.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
@@ -72,13 +92,24 @@ impl Requests {
                 continue;
             }
             let error = |message| ParseError { line: Some(number), message };
+            if let ("@header", header) = first_word(text) {
+                add_header(lines.last_mut(), header).map_err(error)?;
+                continue;
+            }
             let action = parse_line(text).map_err(error)?;
+            match &action {
+                Action::Caller(next) => caller = next.clone(),
+                Action::Call(_) if caller.role() == CallerRole::Read => {
+                    return Err(error("a caller with the role read can send only queries".into()));
+                }
+                _ => {}
+            }
             if action == Action::Upgrade
                 && let Some(first) = lines.iter().find(|line| line.action == Action::Upgrade)
             {
                 return Err(error(format!("a file can have only one @upgrade, and line {} has one", first.number)));
             }
-            lines.push(Line { number, text: Bytes::copy_from_slice(text.as_bytes()), action });
+            lines.push(Line { number, text: Bytes::copy_from_slice(text.as_bytes()), action, caller: caller.clone() });
         }
         match lines.iter().any(|line| matches!(line.action, Action::Call(_) | Action::Query(_))) {
             true => Ok(Requests { lines }),
@@ -134,21 +165,81 @@ fn parse_line(text: &str) -> Result<Action, String> {
         check_json(text)?;
         return body(text.into()).map(Action::Call);
     }
-    let (directive, argument) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
-    let argument = argument.trim_start();
+    let (directive, argument) = first_word(text);
     match directive {
         "@call" => body(argument.into()).map(Action::Call),
         "@query" => body(argument.into()).map(Action::Query),
         "@call-hex" => body(parse_hex(argument)?).map(Action::Call),
         "@query-hex" => body(parse_hex(argument)?).map(Action::Query),
         "@wait" => parse_duration(argument).map(Action::Wait),
+        "@caller" => parse_caller(argument).map(Action::Caller),
+        "@answer" => parse_answer(argument, |text| parse_response(text).map(Ok)),
+        "@fail" => parse_answer(argument, |text| parse_reason(text).map(Err)),
         "@upgrade" if argument.is_empty() => Ok(Action::Upgrade),
         "@upgrade" => Err("@upgrade takes no argument; name the old code with --against".into()),
         _ => Err(format!(
-            "unknown directive {}; use @call, @query, @call-hex, @query-hex, @wait or @upgrade",
+            "unknown directive {}; use @call, @query, @call-hex, @query-hex, @caller, @answer, @header, @fail, \
+             @wait or @upgrade",
             Shown::new(directive.as_bytes())
         )),
     }
+}
+
+/// Splits a text into its first word and the rest.
+fn first_word(text: &str) -> (&str, &str) {
+    text.split_once(char::is_whitespace).map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
+}
+
+fn parse_caller(text: &str) -> Result<Caller, String> {
+    let (role, name) = first_word(text);
+    match CallerRole::OF_CLIENTS.into_iter().find(|known| known.name() == role) {
+        _ if name.len() > Caller::NAME_BYTES_MAX => Err(format!("a name has at most {} bytes", Caller::NAME_BYTES_MAX)),
+        Some(role) if name.is_empty() == (role == CallerRole::Anonymous) => Ok(Caller::new(name, role)),
+        _ => {
+            Err("@caller needs anonymous, or the role read, write or admin and a name, as in @caller write ada".into())
+        }
+    }
+}
+
+/// Parses `DESTINATION` or `DESTINATION/ID`, and leaves the rest of the text to `result`.
+fn parse_answer(
+    text: &str,
+    result: impl Fn(&str) -> Result<Result<HttpResponse, String>, String>,
+) -> Result<Action, String> {
+    let (message, rest) = first_word(text);
+    let (destination, id) = message.split_once('/').map_or((message, None), |(name, id)| (name, Some(id)));
+    match id.map(str::parse).transpose() {
+        Ok(id) if is_name(destination) => {
+            Ok(Action::Answer(Answer { destination: destination.into(), id, result: result(rest)? }))
+        }
+        _ => Err("name a destination or one of its messages, as in payments or payments/2".into()),
+    }
+}
+
+fn parse_response(text: &str) -> Result<HttpResponse, String> {
+    let (status, body) = first_word(text);
+    let status = status.parse().map_err(|_| "@answer needs a destination and a status, as in @answer payments 200")?;
+    let response = HttpResponse::new(status, Vec::new(), body.to_owned());
+    response.check()?;
+    Ok(response)
+}
+
+fn parse_reason(text: &str) -> Result<String, String> {
+    match text.len() {
+        1..=REASON_BYTES_MAX => Ok(text.into()),
+        _ => Err(format!("@fail needs a destination and a reason of at most {REASON_BYTES_MAX} bytes")),
+    }
+}
+
+/// Adds a header to the response on the previous line.
+fn add_header(previous: Option<&mut Line>, text: &str) -> Result<(), String> {
+    let Some(Line { action: Action::Answer(Answer { result: Ok(response), .. }), .. }) = previous else {
+        return Err("@header must follow an @answer".into());
+    };
+    let header = text.split_once(':').filter(|(name, _)| !name.is_empty() && !name.contains(char::is_whitespace));
+    let (name, value) = header.ok_or("@header needs a name and a value, as in @header Location: /charges/7")?;
+    response.headers.push((name.to_ascii_lowercase(), value.trim_start().into()));
+    Ok(response.check()?)
 }
 
 fn check_json(text: &str) -> Result<(), String> {

@@ -5,10 +5,11 @@
 use bytes::Bytes;
 use lockstep_machine::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX};
 use lockstep_types::limits::{BLOCK_BYTES_MAX, BLOCK_COMMANDS_MAX, SESSION_WINDOW};
-use lockstep_types::{Command, SessionId};
+use lockstep_types::{Caller, Command, SessionId};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
+use crate::probe::Request;
 use crate::reference::{Entry, Input, TICK};
 
 /// The number of calls that a block may have. Each may have one retry in its own block and one in the next.
@@ -32,18 +33,19 @@ pub(crate) struct Style {
 pub(crate) enum Step {
     Block(Block),
     /// Queries that share an instance.
-    Read(Vec<(usize, Bytes)>),
+    Read(Vec<(usize, Request)>),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Block {
     /// The milliseconds that pass before the block.
     pub wait: u64,
-    pub commands: Vec<Command>,
+    /// The encoded commands.
+    pub commands: Vec<Bytes>,
     /// The entries that the block executes.
     pub entries: Vec<usize>,
-    /// The positions of the commands that reach the machine.
-    pub callers: Vec<usize>,
+    /// The positions of the requests and activations, without retries.
+    pub requests: Vec<usize>,
     /// The position of each command that is a retry, and its entry.
     pub retries: Vec<(usize, usize)>,
     request_bytes: usize,
@@ -53,13 +55,13 @@ pub(crate) struct Block {
 
 impl Block {
     fn is_full(&self) -> bool {
-        self.callers.len() >= BLOCK_CALLS_MAX
+        self.entries.len() >= BLOCK_CALLS_MAX
             || self.request_bytes >= BLOCK_REQUEST_BYTES
             || self.output_bytes >= BLOCK_OUTPUT_BYTES
             || self.steps >= BLOCK_STEPS_MAX
     }
 
-    fn retry(&mut self, entry: usize, command: Command) {
+    fn retry(&mut self, entry: usize, command: Bytes) {
         self.retries.push((self.commands.len(), entry));
         self.commands.push(command);
     }
@@ -70,8 +72,10 @@ struct Scheduler<'a> {
     steps: Vec<Step>,
     block: Block,
     /// The requests of the open block that the client sends again in the next one.
-    unanswered: Vec<(usize, Command)>,
+    unanswered: Vec<(usize, Bytes)>,
     session: SessionId,
+    /// The only caller that may use the session.
+    owner: &'a Caller,
     /// The last sequence number of the session.
     sequence: u64,
     /// The last sequence number before the open block.
@@ -80,11 +84,12 @@ struct Scheduler<'a> {
     acknowledged: u64,
 }
 
-/// Returns a schedule for a replica on which `session` is open.
+/// Returns a schedule for a replica on which `owner` has opened `session`.
 pub(crate) fn schedule(
     entries: &[Entry<'_>],
     style: Style,
     session: SessionId,
+    owner: &Caller,
     random: &mut Xoshiro256PlusPlus,
 ) -> Vec<Step> {
     let mut scheduler = Scheduler {
@@ -93,6 +98,7 @@ pub(crate) fn schedule(
         block: Block::default(),
         unanswered: Vec::new(),
         session,
+        owner,
         sequence: 0,
         sequence_before: 0,
         acknowledged: 0,
@@ -117,10 +123,14 @@ impl Scheduler<'_> {
                 // A tick must be first in its block, and a long wait would make an idempotency key expire.
                 self.drain();
                 self.block.wait = *milliseconds;
-                self.block.commands.push(TICK);
+                self.block.commands.push(TICK.encode());
             }
-            Input::Activate(command) => self.add_caller(command.clone()),
-            Input::Request(body) => self.add_request(index, body.clone()),
+            Input::Activate(command) => self.add_first_attempt(command.encode()),
+            Input::Request(request) => self.add_request(index, request.clone()),
+            Input::Answer(command) => {
+                self.block.request_bytes += command.len();
+                self.block.commands.push(command.clone());
+            }
         }
         self.block.entries.push(index);
         self.block.output_bytes += entry.calls.iter().map(|call| call.bytes).sum::<usize>();
@@ -130,7 +140,7 @@ impl Scheduler<'_> {
         }
     }
 
-    fn add_query(&mut self, index: usize, query: &Bytes) {
+    fn add_query(&mut self, index: usize, query: &Request) {
         if !self.block.entries.is_empty() {
             self.end_block();
         }
@@ -142,20 +152,21 @@ impl Scheduler<'_> {
         }
     }
 
-    fn add_request(&mut self, index: usize, body: Bytes) {
+    fn add_request(&mut self, index: usize, Request { caller, body }: Request) {
         // A large request has no room for a retry in a block.
         let is_small = body.len() < BLOCK_REQUEST_BYTES;
         self.block.request_bytes += body.len();
         let command = match self.random.random_range(0..3) {
-            0 if is_small && self.sequence < self.acknowledged + SESSION_WINDOW => {
+            0 if is_small && caller == *self.owner && self.sequence < self.acknowledged + SESSION_WINDOW => {
                 self.sequence += 1;
                 let Scheduler { session, sequence, acknowledged, .. } = *self;
                 Command::Execute { session, sequence, acknowledged, body }
             }
             1 if is_small => Command::Idempotent { key: index.to_string().into(), body },
-            _ => return self.add_caller(Command::Plain { body }),
+            _ => return self.add_first_attempt(caller.wrap(Command::Plain { body }.encode())),
         };
-        self.add_caller(command.clone());
+        let command = caller.wrap(command.encode());
+        self.add_first_attempt(command.clone());
         match self.random.random_range(0..4) {
             0 => self.block.retry(index, command),
             1 => self.unanswered.push((index, command)),
@@ -163,8 +174,8 @@ impl Scheduler<'_> {
         }
     }
 
-    fn add_caller(&mut self, command: Command) {
-        self.block.callers.push(self.block.commands.len());
+    fn add_first_attempt(&mut self, command: Bytes) {
+        self.block.requests.push(self.block.commands.len());
         self.block.commands.push(command);
     }
 

@@ -2,7 +2,12 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::report::{CallKind, Cause, Change, Difference, Mismatch, Origin, Problem, Report, Subject, Upgrade, Value};
+use bytes::Bytes;
+use lockstep_machine::Outgoing;
+
+use crate::report::{
+    CallKind, Cause, Change, Difference, Mismatch, Origin, Problem, Report, Sent, Subject, Upgrade, Value,
+};
 
 /// The number of bytes of a value that are shown.
 const SHOWN_BYTES: usize = 160;
@@ -65,6 +70,10 @@ fn count<N: Display + PartialEq + From<u8>>(number: N, one: &str, many: &str) ->
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         summary(f, self)?;
+        if !self.messages.is_empty() {
+            writeln!(f, "\nThe machine sent {}:", count(self.messages.len(), "message", "messages"))?;
+            list(f, &self.messages, sent)?;
+        }
         self.difference.iter().try_for_each(|found| difference(f, found))?;
         if !self.problems.is_empty() {
             writeln!(f, "\n{} failed:", count(self.problems.len(), "call", "calls"))?;
@@ -102,6 +111,23 @@ fn summary(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
         let percent = 100.0 * steps as f64 / limit as f64;
         writeln!(f, "Steps:     at most {steps} of {limit} ({percent:.1}%), in {}", name(&peak.origin))
     })
+}
+
+fn sent(f: &mut Formatter<'_>, Sent { id, origin, message, answer_line }: &Sent) -> fmt::Result {
+    let answer = answer_line.map_or("not answered".into(), |line| format!("answered on line {line}"));
+    writeln!(f, "  {}/{id} from {}, {answer}", message.destination, name(origin))?;
+    writeln!(f, "    {}", Shown::new(&message_text(message)))
+}
+
+/// Returns all parts of a message but its destination, without escapes.
+fn message_text(Outgoing { request, order_key, tag, .. }: &Outgoing) -> Bytes {
+    let words = [request.method.as_bytes(), request.path.as_bytes(), &request.body];
+    let mut text = Vec::from_iter(words.into_iter().filter(|word| !word.is_empty())).join(&b' ');
+    let labels = [("order key", &order_key[..]), ("tag", tag)].into_iter().filter(|(_, value)| !value.is_empty());
+    for (name, value) in labels.chain(request.headers.iter().map(|(name, value)| (&**name, value.as_bytes()))) {
+        text.extend([b" [", name.as_bytes(), b": ", value, b"]"].concat());
+    }
+    text.into()
 }
 
 fn difference(f: &mut Formatter<'_>, difference: &Difference) -> fmt::Result {
@@ -148,8 +174,10 @@ fn problem(f: &mut Formatter<'_>, problem: &Problem) -> fmt::Result {
 
 fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgrade) -> fmt::Result {
     match upgrade.changes.len() {
-        0 => writeln!(f, "\nThe new code changes no reply and no event.")?,
-        lines => writeln!(f, "\nThe new code changes the replies or events of {}:", count(lines, "line", "lines"))?,
+        0 => writeln!(f, "\nThe new code changes no reply, event or message.")?,
+        lines => {
+            writeln!(f, "\nThe new code changes the replies, events or messages of {}:", count(lines, "line", "lines"))?
+        }
     }
     list(f, &upgrade.changes, |f, found| change(f, found, ["old code:", "new code:"]))?;
 
@@ -177,13 +205,16 @@ fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fm
         Subject::Reply => writeln!(f, "    reply")?,
         Subject::Key(key) => writeln!(f, "    key {}", Shown::new(key))?,
         Subject::Event(number) => writeln!(f, "    event {number}")?,
+        Subject::Message(number) => writeln!(f, "    message {number}")?,
+        Subject::Backfill(name) => writeln!(f, "    prefix of the backfill {name}")?,
         Subject::Timer(name) => writeln!(f, "    timer {}", Shown::new(name))?,
     }
     // Two long values must not look the same after they are shortened.
-    let common = content(&mismatch.expected).iter().zip(content(&mismatch.actual)).take_while(|(a, b)| a == b).count();
+    let common =
+        content(&mismatch.expected).into_iter().zip(content(&mismatch.actual)).take_while(|(a, b)| a == b).count();
     let start = if common + CONTEXT_BYTES > SHOWN_BYTES { common - CONTEXT_BYTES } else { 0 };
     labels.iter().zip([&mismatch.expected, &mismatch.actual]).try_for_each(|(label, value)| {
-        let shown = Shown { bytes: content(value), start, length: SHOWN_BYTES };
+        let shown = Shown { bytes: &content(value), start, length: SHOWN_BYTES };
         write!(f, "      {label:<10} ")?;
         match value {
             Value::Absent => writeln!(f, "(none)"),
@@ -191,6 +222,7 @@ fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fm
             Value::Failure(failure) if failure.detail.is_empty() => writeln!(f, "({})", failure.code.name()),
             Value::Failure(failure) => writeln!(f, "({}) {shown}", failure.code.name()),
             Value::Event { topic, .. } => writeln!(f, "{topic} {shown}"),
+            Value::Message(message) => writeln!(f, "{} {shown}", message.destination),
             Value::Delay(milliseconds) => writeln!(f, "set to {milliseconds} ms"),
             Value::Cancelled => writeln!(f, "cancelled"),
         }
@@ -198,11 +230,12 @@ fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fm
 }
 
 /// Returns the user's bytes in a value.
-fn content(value: &Value) -> &[u8] {
+fn content(value: &Value) -> Bytes {
     match value {
-        Value::Bytes(bytes) | Value::Event { payload: bytes, .. } => bytes,
-        Value::Failure(failure) => &failure.detail,
-        Value::Absent | Value::Delay(_) | Value::Cancelled => &[],
+        Value::Bytes(bytes) | Value::Event { payload: bytes, .. } => bytes.clone(),
+        Value::Message(message) => message_text(message),
+        Value::Failure(failure) => failure.detail.clone(),
+        Value::Absent | Value::Delay(_) | Value::Cancelled => Bytes::new(),
     }
 }
 
@@ -221,9 +254,13 @@ fn name(origin: &Origin) -> String {
         CallKind::Query => format!("the query{line}"),
         CallKind::Timer(name) => format!("the timer {}{line}", Shown::new(name)),
         CallKind::Migration => "the migration".into(),
+        CallKind::Description => "the description of the routes".into(),
+        CallKind::Answer(destination, id) => format!("the answer to {destination}/{id}{line}"),
+        CallKind::Backfill(name, Some(key)) => format!("the backfill {name} at the key {}{line}", Shown::new(key)),
+        CallKind::Backfill(name, None) => format!("the end of the backfill {name}{line}"),
     }
 }
 
-fn phase(after_upgrade: bool) -> &'static str {
+pub(crate) fn phase(after_upgrade: bool) -> &'static str {
     if after_upgrade { " on the old code's state" } else { "" }
 }

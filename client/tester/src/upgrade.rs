@@ -1,13 +1,15 @@
 //! Compares new code with the code that it is to replace, and tests the upgrade itself.
 //!
 //! There are three runs: the old code alone, the new code alone, and the old code followed by the new code. All three
-//! give a line the same context. Stores are not compared, because a new version may change their format.
+//! give a line the same context. Stores and the calls of backfills are not compared, because a new version may change
+//! the format of the state.
 
 use std::collections::BTreeMap;
 
 use lockstep_machine::Code;
+use lockstep_types::outbox::Declaration;
 
-use crate::probe::{Call, Probe};
+use crate::probe::{Call, Mode, Probe};
 use crate::reference::{Reference, upload};
 use crate::report::{CallKind, Change, Mismatch, Report, Subject, Upgrade, Value};
 use crate::requests::{Action, Line, Requests};
@@ -18,26 +20,32 @@ pub(crate) fn check(
     probe: &Probe,
     old: &Code,
     new: &Code,
+    declaration: &Declaration,
     requests: &Requests,
     report: &mut Report,
 ) -> Result<(), Error> {
     let seed = report.difference.as_ref().map_or(report.first_seed, |difference| difference.seed);
     let lines = requests.lines();
     let (before, after) = lines.split_at(upgrade_point(lines));
-    let start = |code| Reference::run(probe, upload(probe.sandbox().with_seed(seed), code)?, code, before);
+    let run =
+        |mode, state, code, lines| Reference::run(probe, mode, upload(probe, state, code, declaration)?, code, lines);
+    let comparable = Mode { backfill_calls: Some(0), ..Mode::ISOLATED };
+    let start = |code| run(comparable, probe.sandbox().with_seed(seed), code, before);
 
     let mut old_run = start(old)?;
     if let Some(failure) = old_run.migration_failure() {
         return Err(Error::OldCode(failure.clone()));
     }
-    let upgraded = Reference::run(probe, upload(old_run.end.clone(), new)?, new, after)?;
+    let upgraded = run(old_run.mode, old_run.end.clone(), new, after)?;
+    // The replicas number all calls together, as a service does.
+    let reference = run(Mode::ISOLATED, old_run.end.clone(), new, after)?;
     old_run.run_as_if_upgraded(probe, after)?;
     let mut new_run = start(new)?;
     new_run.run_as_if_upgraded(probe, after)?;
 
-    report.add_reference(&upgraded, seed, true);
+    report.add_reference(&reference, seed, true);
     if report.difference.is_none() {
-        report.difference = replica::simulate(probe, &upgraded, seed, &mut report.totals)?;
+        report.difference = replica::simulate(probe, &reference, seed, &mut report.totals)?;
         report.difference.iter_mut().for_each(|difference| difference.after_upgrade = true);
     }
     report.upgrade = Some(Upgrade {
@@ -60,7 +68,8 @@ fn upgrade_point(lines: &[Line]) -> usize {
     })
 }
 
-/// Returns the lines at which clients see a difference between two runs. A run whose migration failed has no lines.
+/// Returns the lines at which clients or destinations see a difference between two runs. A run whose migration failed
+/// has no lines.
 fn changes(expected: &Reference<'_>, actual: &Reference<'_>, lines: &[Line]) -> Vec<Change> {
     if !expected.is_activated() || !actual.is_activated() {
         return Vec::new();
@@ -70,8 +79,8 @@ fn changes(expected: &Reference<'_>, actual: &Reference<'_>, lines: &[Line]) -> 
         let [expected, actual] =
             [&expected, &actual].map(|calls| calls.get(&line.number).map_or(&[][..], Vec::as_slice));
         let reply = Mismatch::between(Subject::Reply, reply(expected), reply(actual));
-        let [expected, actual] = [expected, actual].map(|calls| calls.iter().flat_map(|call| &call.effects.events));
-        let mismatches = reply.into_iter().chain(compare::events(expected, actual)).collect();
+        let [expected, actual] = [expected, actual].map(|calls| Vec::from_iter(calls.iter().map(|call| &call.effects)));
+        let mismatches = reply.into_iter().chain(compare::outputs(&expected, &actual).into_iter().flatten()).collect();
         Change { line: line.number, text: line.text.clone(), mismatches }
     });
     changes.filter(|change| !change.mismatches.is_empty()).collect()
@@ -80,14 +89,16 @@ fn changes(expected: &Reference<'_>, actual: &Reference<'_>, lines: &[Line]) -> 
 fn calls_by_line<'a>(reference: &'a Reference<'_>) -> BTreeMap<usize, Vec<&'a Call>> {
     let mut calls: BTreeMap<usize, Vec<&Call>> = BTreeMap::new();
     for (entry, call) in reference.calls() {
-        if let Some(line) = entry.line {
+        if let Some(line) = entry.line
+            && !matches!(call.kind, CallKind::Backfill(..))
+        {
             calls.entry(line.number).or_default().push(call);
         }
     }
     calls
 }
 
-/// Returns the reply to a line. A wait has none.
+/// Returns the reply to a line. A wait or an answer has none.
 fn reply(calls: &[&Call]) -> Value {
     let answered = calls.first().filter(|call| matches!(call.kind, CallKind::Request | CallKind::Query));
     answered.map_or(Value::Absent, |call| Value::from(&call.result))

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use lockstep_guests::{failing_migration, global_counter, migrating_probe, probe};
-use lockstep_tester::{CallKind, Cause, Options, Report, Seeds, Subject};
+use lockstep_tester::{CallKind, Cause, Report, Seeds, Subject};
 use lockstep_types::{CodeLimits, FailureCode};
 use lockstep_wasm::{Module, WasmMachine};
 use serde_json::json;
 
-use crate::machine::{parts, requests, text};
+use crate::machine::{options, parts, requests, text};
 
-fn run(file: &[u8], against: Option<&[u8]>, script: &str) -> Report {
+pub fn run(file: &[u8], against: Option<&[u8]>, script: &str) -> Report {
     let machine = WasmMachine::new(lockstep_wasm::Options::default());
     let load = |file| {
         let code = Module::from_file(file).expect("a component").code(CodeLimits::default());
         machine.load(&code).expect("the code compiles");
         code
     };
-    let (code, mut options) = (load(file), Options::default());
+    let (code, mut options) = (load(file), options());
     (options.seeds, options.against) = (Seeds::Count(3), against.map(load));
     lockstep_tester::test(Arc::new(machine), &code, &requests(script), &options).expect("the test runs")
 }

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use lockstep_machine::{Code, Context, Instance, StateMachine, Store, Transaction, Unavailable};
+use lockstep_machine::machine::Entry;
+use lockstep_machine::{Code, Context, Instance, Outgoing, StateMachine, Store, Transaction, Unavailable};
 use lockstep_tester::{Error, Mismatch, Options, Report, Requests, Seeds, Subject, Value};
+use lockstep_types::outbox::{Declaration, Destination, HttpRequest};
 use lockstep_types::{CodeId, CodeLimits, Digest, Failure, FailureCode};
 
 #[derive(Debug, Default)]
@@ -88,6 +90,11 @@ impl Instance for Running {
                 transaction.emit("global".into(), global)?;
             }
             "global-timer" => transaction.set_timer(b"idle".into(), self.global)?,
+            "global-message" => {
+                let request = HttpRequest::new("PUT", "/n", Vec::new(), global);
+                transaction.send(Outgoing { destination: "bank".into(), request, order_key: vec![], tag: vec![] })?;
+            }
+            "global-backfill" => transaction.start_backfill("all".into(), global)?,
             "entropy" => return Ok(self.entropy.fetch_add(1, Ordering::Relaxed).to_string().into()),
             "leak" if self.global > 0 => return Err(FailureCode::OutOfMemory.into()),
             "collect" if self.global > 0 => return Err(FailureCode::OutOfSteps.into()),
@@ -127,10 +134,28 @@ impl Instance for Running {
         match (&*self.version, transaction.store().get(b"total").map(|total| total.to_bytes())) {
             ("broken", _) | ("picky", Some(_)) => return Err(Failure::rejected("cannot migrate")),
             ("moved-with-migration", Some(total)) => transaction.put(b"sum", total)?,
+            ("application-with-backfill", _) => transaction.start_backfill("all".into(), Vec::new())?,
             ("warm", _) => self.global = 7,
             _ => {}
         }
         Ok(())
+    }
+
+    fn is_application(&self) -> bool {
+        self.version.starts_with("application")
+    }
+
+    fn backfill(
+        &mut self,
+        _: &Context,
+        _: &str,
+        entry: Option<Entry<'_>>,
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        match entry {
+            Some((b"z", _)) => Err(Failure::rejected("cannot convert")),
+            _ => transaction.emit("converted".into(), Vec::new()),
+        }
     }
 
     fn steps(&self) -> u64 {
@@ -149,8 +174,14 @@ pub fn requests(script: &str) -> Requests {
     Requests::parse(script.split(';').map(str::trim).map(line).collect::<String>().as_bytes()).expect("a valid script")
 }
 
-pub fn try_run(version: &str, against: Option<&str>, seeds: Seeds, script: &str) -> Result<Report, Error> {
+pub fn options() -> Options {
     let mut options = Options::default();
+    options.declaration = Declaration::new(vec![Destination::new("bank", false)], Vec::new());
+    options
+}
+
+pub fn try_run(version: &str, against: Option<&str>, seeds: Seeds, script: &str) -> Result<Report, Error> {
+    let mut options = options();
     (options.seeds, options.against) = (seeds, against.map(code));
     lockstep_tester::test(Arc::new(Scripted::default()), &code(version), &requests(script), &options)
 }

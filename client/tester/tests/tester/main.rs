@@ -1,5 +1,6 @@
 //! Tests of the tester, with native machines that have known faults and with real components.
 
+mod applications;
 mod components;
 mod determinism;
 mod machine;

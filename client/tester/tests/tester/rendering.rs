@@ -54,7 +54,7 @@ fn json_has_the_difference() {
 fn upgrade_shows_both_values() {
     let report = upgrade("v1", "moved", "add 3; @query total");
     let expected = "
-The new code changes no reply and no event.
+The new code changes no reply, event or message.
 
 Upgrade after line 1: the migration succeeded, but the old state changes 1 line:
   line 2: @query total

@@ -1,6 +1,7 @@
 //! The format of the requests file.
 
 use lockstep_tester::{Action, Requests};
+use lockstep_types::outbox::HttpResponse;
 use proptest::prelude::*;
 
 const FILE: &str = r#"# A comment
@@ -63,6 +64,15 @@ fn errors_name_the_line_and_the_cause() {
         ("@wait 99999999999999999999d", "at most 3650d"),
         ("@call-hex 0", "is odd"),
         ("@call-hex 0x00", "'x' is not a hexadecimal digit"),
+        ("@caller ada", "the role read, write or admin and a name"),
+        ("@caller admin", "the role read, write or admin and a name"),
+        ("@caller system x", "the role read, write or admin and a name"),
+        (&format!("@caller write {}", "x".repeat(257)), "at most 256 bytes"),
+        ("@answer 200", "a destination and a status"),
+        ("@answer bank/x 200", "one of its messages"),
+        ("@answer bank 20", "from 100 to 999"),
+        ("@fail bank", "a reason"),
+        ("@header A: b", "must follow an @answer"),
         ("@upgrade old.wasm", "takes no argument"),
         ("@upgrade", "line 1 has one"),
         (&format!("@call {}", "x".repeat((1 << 20) + 1)), "the limit is 1048576"),
@@ -70,6 +80,19 @@ fn errors_name_the_line_and_the_cause() {
         let error = error(format!("@upgrade\r\n\r\n{line}\r\n{{}}"));
         assert!(error.starts_with("line 3: ") && error.contains(cause), "{error}");
     }
+}
+
+#[test]
+fn reader_cannot_send_a_request() {
+    assert_eq!(error("@caller read ada\n@query 1\n1"), "line 3: a caller with the role read can send only queries");
+}
+
+#[test]
+fn headers_join_their_answer() {
+    let requests = Requests::parse(b"1\n@answer bank/7 201 a b\n@header Location: /a:b").expect("a valid file");
+    let Action::Answer(answer) = &requests.lines()[1].action else { panic!("{requests:?}") };
+    let response = HttpResponse::new(201, vec![("location".into(), "/a:b".into())], "a b");
+    assert_eq!((&*answer.destination, answer.id, &answer.result), ("bank", Some(7), &Ok(response)));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use lockstep_wasm::{STACK_BYTES, WasmMachine};
 
 use super::project;
 use crate::CliError;
+use crate::commands::outbox::declaration;
 use crate::files::module;
 use crate::output::{Output, progress};
 use crate::values::positive;
@@ -61,6 +62,7 @@ fn test(args: &TestArgs) -> Result<Report, CliError> {
     let spinner = progress::spinner("compiling");
     let mut options = Options::default();
     options.seeds = args.seed.map(Seeds::One).or(args.seeds.map(Seeds::Count)).unwrap_or_default();
+    options.declaration = declaration(&project::destinations()?, Vec::new());
     options.against = args.against.as_deref().map(load).transpose()?;
     let code = load(&path)?;
     spinner.set_prefix("testing");
