@@ -13,8 +13,8 @@ import { Answer } from "./messages.ts";
 import { complete } from "./promises.ts";
 import { describeRoutes } from "./routes.ts";
 
-/** The file and line that each line of the bundle came from. It is empty for the SDK and for packages. */
-declare const lockstepOrigins: string[];
+/** The file and line that each line of the bundle came from. It leaves out the SDK and packages. */
+declare const lockstepOrigins: Record<number, string>;
 
 // The default of ten frames can end inside the SDK, before the machine's own code.
 Error.stackTraceLimit = 64;

@@ -27,6 +27,18 @@ Math.random = () => running?.random() ?? random();
 // A machine's local time is UTC, whatever computer runs its tests.
 process.env.TZ = "UTC";
 
+// Without a date, these methods would read the computer's clock.
+const formats = Intl.DateTimeFormat.prototype;
+const { format, formatToParts } = Object.getOwnPropertyDescriptors(formats);
+formats.formatToParts = function (date = Date.now()) {
+  return formatToParts.value?.call(this, date) ?? [];
+};
+Object.defineProperty(formats, "format", {
+  get() {
+    return (date = Date.now()) => format.get?.call(this)(date);
+  },
+});
+
 // A listener could not keep the test runner from treating a call's unhandled rejection as its own failure.
 process.emit = new Proxy(process.emit, {
   apply(emit, self, values) {

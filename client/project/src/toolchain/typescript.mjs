@@ -31,6 +31,8 @@ const CORRECTIONS = [
     "$1 return new lockstepAsync.AsyncGenerator(__await, generator.apply(__this, __arguments));",
   ],
   [/^(var __yieldStar = \(value\) => \{)$/m, "$1 return lockstepAsync.yieldStar(value);"],
+  // esbuild also applies the second to ordinary generators, which `prepareGenerators` has marked.
+  [/__yieldStar\((\s*)lockstepOrdinary\(/g, "($1("],
   // `for await` and `using` keep an error in a `var`, and would throw it again in the next round of an outer loop.
   [/, (more\d*), (temp\d*), (error\d*); \1 = !\(\2 = /g, ", $1 = false, $2, $3 = null; $1 = !($2 = "],
   [/(__callDispose\d*\(_stack\d*, _error\d*, (_hasError\d*))\)/g, "$1, $2 = false)"],
@@ -44,13 +46,15 @@ const CORRECTIONS = [
 const USES_HELPERS = "async function* lockstepUsesHelpers() { yield* []; }";
 
 // `return value` awaits the value in an async generator, but esbuild omits that step, and so would leave a `try` block
-// early. This adds the `await`, and no line.
-function awaitReturns(code) {
+// early. This adds the `await`, marks each `yield*` of an ordinary generator, and adds no line.
+function prepareGenerators(code) {
   const insertions = [];
   const nodes = [[require("acorn").parse(code, { ecmaVersion: "latest", sourceType: "module" }), false]];
   for (const [node, isInside] of nodes) {
     if (isInside && node.type === "ReturnStatement" && node.argument) {
       insertions.push([node.argument.start, "await ("], [node.argument.end, ")"]);
+    } else if (!isInside && node.type === "YieldExpression" && node.delegate) {
+      insertions.push([node.start + "yield*".length, " lockstepOrdinary("], [node.end, ")"]);
     }
     const encloses = node.type.includes("Function") ? node.async && node.generator : isInside;
     for (const child of Object.values(node).flat()) if (child?.type) nodes.push([child, encloses]);
@@ -109,7 +113,7 @@ async function addWebApis(code) {
 
 async function bundle() {
   const linked = webPackages ? await addWebApis(await link()) : await link();
-  const source = runsPromises ? awaitReturns(linked) : linked;
+  const source = runsPromises ? prepareGenerators(linked) : linked;
   // The SDK's promises.ts explains why async functions must become generators.
   const { code, map } = await require("esbuild").transform(source + USES_HELPERS, {
     format: "esm",
@@ -131,6 +135,16 @@ function origins(code, map) {
   });
 }
 
+// Removes the SDK's comments and indentation, but no line. QuickJS keeps the source in memory, and the size of that
+// memory counts when an instance starts.
+function compact(code, map) {
+  const compactLine = (line, index) => {
+    const isSdk = map.findEntry(index, line.length).originalSource?.startsWith("lockstep/");
+    return isSdk ? line.replace(/^ +(\/\*\*.*\*\/$|\* .*(?<!\*\/)$)?/, "") : line;
+  };
+  return code.split("\n").map(compactLine).join("\n");
+}
+
 // Replaces the bundle's lines in a stack trace with the project's.
 function explain(message, lines) {
   return message.replace(/^: /, "").replace(/\n +at .*\.js:(\d+):\d+\)?/g, (_, line) => {
@@ -142,7 +156,8 @@ let lines = [];
 try {
   const { code, map } = await bundle();
   lines = origins(code, map);
-  const jsSource = `${code}\nglobalThis.lockstepOrigins = ${JSON.stringify(lines)};\n`;
+  const ownLines = Object.fromEntries(Object.entries(lines).filter(([, origin]) => origin));
+  const jsSource = `${compact(code, map)}\nglobalThis.lockstepOrigins = ${JSON.stringify(ownLines)};\n`;
   const { component } = await require("componentize-qjs").componentize({
     witPath,
     jsSource,

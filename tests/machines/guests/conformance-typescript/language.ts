@@ -69,6 +69,16 @@ export const LANGUAGE: Record<string, () => unknown> = {
     await stopped.return(fail());
     return steps.join();
   },
+  "ordinary delegation"() {
+    function* inner(): Generator<number, number> {
+      yield* new Set([1, 2]);
+      return 3;
+    }
+    function* outer(): Generator<number> {
+      yield* [yield* inner()];
+    }
+    return [...outer()];
+  },
   "forgotten step": () => void numbers().throw(new Error("oops")),
   async "loop after failure"() {
     const results = [];
