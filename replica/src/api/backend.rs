@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use lockstep_client::SavedReceipt;
 use lockstep_machine::{MachineKind, Transaction};
 use lockstep_types::ServiceId;
 use lockstep_wire::Refusal;
@@ -36,6 +37,18 @@ impl Backend {
     /// Returns true if unsigned requests are refused.
     pub(crate) fn needs_signatures(&self) -> bool {
         matches!(self, Backend::Replica(ingress) if ingress.process.args.is_byzantine())
+    }
+
+    /// Returns a backend for one call, which keeps that call's receipt. Only a gateway has receipts.
+    pub(crate) fn keeping_receipts(&self) -> Option<Self> {
+        let Backend::Gateway(gateway) = self else { return None };
+        Some(Backend::Gateway(Arc::new(gateway.keeping_receipts())))
+    }
+
+    /// Takes the receipt from a backend that [keeps](Self::keeping_receipts) it.
+    pub(crate) fn take_receipt(&self) -> Option<SavedReceipt> {
+        let Backend::Gateway(gateway) = self else { return None };
+        gateway.take_receipt()
     }
 
     /// Starts a stream of events. Its first batch is empty, and its last item is an error.
@@ -75,6 +88,15 @@ impl Context<'_> {
         match backend {
             Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.read(body).await,
             Backend::Gateway(gateway) => Box::pin(gateway.read(body, timeout)).await,
+        }
+    }
+
+    /// Reads the active code's description of its routes.
+    pub async fn description(&self) -> Result<Bytes, CallError> {
+        let Context { backend, access, account, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.description().await,
+            Backend::Gateway(gateway) => Box::pin(gateway.description(timeout)).await,
         }
     }
 

@@ -1,11 +1,11 @@
 //! Tests of the gateway, and of the client library behind it, in front of four real Byzantine replicas.
 
 use futures::FutureExt;
-use lockstep_client::{Activation, Client, ClientOptions, Credentials};
+use lockstep_client::{Activation, Client, ClientOptions, Credentials, SavedReceipt};
 use lockstep_proof::{AdminPin, SecretKey, Signer};
 use lockstep_replica::Gateway;
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{CodeLimits, Genesis};
+use lockstep_types::{CodeLimits, Failure, Genesis, Outcome};
 use lockstep_wasm::Module;
 use lockstep_wire::v1::client_client::ClientClient;
 use lockstep_wire::v1::key_value_client::KeyValueClient;
@@ -99,6 +99,28 @@ async fn plain_client_call_with_a_key_executes_once() {
     assert_eq!(client.kv().put("colour", "green").await, Ok(3));
 }
 
+async fn returns_receipts(gateway: &Running, genesis: &Genesis) {
+    let post = async |request: &str, key: &str, body: &str| {
+        let (key, length) = (format!("Idempotency-Key: {key}"), format!("Content-Length: {}", body.len()));
+        let headers = ["Lockstep-Receipt: true", &key, &length];
+        send_to(&gateway.address, request, &headers, body.as_bytes()).await.json().await
+    };
+    let proven = |response: &serde_json::Value| {
+        let receipt = SavedReceipt::from_json(response["receipt"].to_string()).expect("a receipt");
+        receipt.verify(genesis).expect("a valid receipt").outcome
+    };
+    let (call, query, rejected) = tokio::join!(
+        post("POST /v1/call", "a", "echo one"),
+        post("POST /v1/query", "b", "echo two"),
+        post("POST /v1/call", "c", "reject three"),
+    );
+    assert_eq!([&call["reply"], &query["reply"], &rejected["detail"]], ["one", "two", "three"]);
+    let outcomes = [Ok("one".into()), Ok("two".into()), Err(Failure::rejected("three"))].map(Outcome::from);
+    assert_eq!([&call, &query, &rejected].map(proven), outcomes);
+    let reused = post("POST /v1/call", "a", "echo four").await;
+    assert_eq!((&reused["code"], reused.get("receipt")), (&json!("key_reused"), None));
+}
+
 #[tokio::test]
 async fn deployed_machine_is_called_and_watched() {
     let mut service = Service::stopped(4);
@@ -127,6 +149,10 @@ async fn deployed_machine_is_called_and_watched() {
     assert_eq!(send_to(&gateway.address, "GET /v1/events?after=2", &[], b"").await.error().await, "400 unknown_event");
     let foreign = send_to(&gateway.address, "GET /v1/status", &["Origin: http://site.example"], b"").await;
     assert_eq!(foreign.error().await, "403 forbidden_origin");
+
+    let document = send_to(&gateway.address, "GET /v1/openapi.json", &[], b"").await.json().await;
+    assert_eq!(document["openapi"], "3.1.0");
+    returns_receipts(&gateway, admin.genesis()).await;
 
     let event = loop {
         if let Some(event) = events.message().await.expect("no error").expect("a batch").events.pop() {

@@ -96,6 +96,38 @@ async fn call_and_query_pass_bytes_through() {
 }
 
 #[tokio::test]
+async fn named_route_is_the_same_request_as_its_envelope() {
+    let service = with_probe(1).await;
+    // The probe rejects JSON, but the idempotency key shows whether two requests have the same bytes.
+    for (path, body, expected) in [
+        ("/v1/call/a%20b", "[1.0, 2]", "422 rejected"),
+        ("/v1/call", r#"{"a b":[1.0, 2]}"#, "422 rejected"),
+        ("/v1/call/a%20b", "[1.0,2]", "409 key_reused"),
+        ("/v1/query/a%20b", "", "422 rejected"),
+    ] {
+        let response = post(&service.replicas[0], path, &["Idempotency-Key: k"], body.as_bytes()).await;
+        assert_eq!(response.error().await, expected, "{path} {body}");
+    }
+    let document = send(&service.replicas[0], "GET /v1/openapi.json", &[], b"").await.json().await;
+    assert_eq!(document["paths"]["/v1/call"]["post"]["operationId"], "call");
+}
+
+#[tokio::test]
+async fn late_call_is_refused_with_the_time_of_the_server() {
+    let service = with_probe(1).await;
+    let call = async |deadline: u64| {
+        post(&service.replicas[0], "/v1/call", &[&format!("Lockstep-Deadline: {deadline}")], b"increment").await
+    };
+    let refusal = call(0).await.json().await;
+    assert_eq!(refusal["may_have_executed"], false);
+    let now = refusal["server_time_ms"].as_u64().expect("the time");
+    for deadline in [now, now + 3_600_000] {
+        assert_eq!(call(deadline).await.error().await, "412 deadline_out_of_range");
+    }
+    assert_eq!(call(now + 59_000).await.bytes().await, b"1");
+}
+
+#[tokio::test]
 async fn http2_serves_the_same_routes() {
     let service = with_probe(1).await;
     let address = service.replicas[0].client_address();
@@ -133,6 +165,11 @@ async fn bad_request_gets_a_json_error_and_changes_nothing() {
         ("/v1/call", &["Content-Encoding: gzip"], "increment", "415 invalid_request"),
         ("/v1/call", &["Origin: https://site.example"], "increment", "403 forbidden_origin"),
         ("/v1/call", &["Origin: null"], "increment", "403 forbidden_origin"),
+        ("/v1/call", &["Lockstep-Receipt: true"], "increment", "400 invalid_request"),
+        ("/v1/call", &["Lockstep-Deadline: soon"], "increment", "400 invalid_request"),
+        ("/v1/call/a", &[], r#"{},"b":{}"#, "400 invalid_request"),
+        ("/v1/call/a", &[], &"1".repeat(REQUEST_BYTES_MAX), "413 request_too_large"),
+        ("/v1/call/a/b", &[], "{}", "404 not_found"),
         ("/v1/calls", &[], "increment", "404 not_found"),
         (
             "/lockstep.v1.Machine/Call",

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
-use lockstep_client::{Client, ClientError, MachineError, WatchError as ClientWatchError, WatchOptions};
+use lockstep_client::{Client, ClientError, MachineError, SavedReceipt, WatchError as ClientWatchError, WatchOptions};
 use lockstep_machine::MachineKind;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{Genesis, MachineStatus, ServiceId};
@@ -31,7 +31,7 @@ const EVENTS_TIMEOUT: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Offers the plain gRPC calls and the HTTP API of a service with the Byzantine fault model.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Gateway {
     client: Client,
     genesis: Genesis,
@@ -67,6 +67,14 @@ impl Gateway {
         self.client.invalid_receipts()
     }
 
+    pub(super) fn keeping_receipts(&self) -> Self {
+        Gateway { client: self.client.keeping_receipts().expect("a gateway has credentials"), ..self.clone() }
+    }
+
+    pub(super) fn take_receipt(&self) -> Option<SavedReceipt> {
+        self.client.take_receipt()
+    }
+
     pub(super) fn accepting(&self, requested: Option<ServiceId>) -> Result<MachineKind, Refusal> {
         let ours = self.genesis.service;
         match requested.filter(|requested| *requested != ours) {
@@ -81,6 +89,10 @@ impl Gateway {
     pub(super) async fn read(&self, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         check_size(&body)?;
         self.client.with_timeout(timeout).machine().query(body).await.map_err(call_error)
+    }
+
+    pub(super) async fn description(&self, timeout: Duration) -> Result<Bytes, CallError> {
+        self.client.with_timeout(timeout).machine().description().await.map_err(call_error)
     }
 
     pub(super) async fn write(&self, key: Option<Bytes>, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {

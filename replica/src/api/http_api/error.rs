@@ -57,7 +57,12 @@ impl ApiError {
         ApiError::of_query(error).with("may_have_executed", may_have_executed)
     }
 
-    fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
+    /// Returns whether the error is the request's result, and does not only describe this attempt.
+    pub fn is_final(&self) -> bool {
+        matches!(self.status.as_u16(), 422 | 500 | 507) && self.json["may_have_executed"] == false
+    }
+
+    pub fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
         self.json[field] = value.into();
         self
     }

@@ -1,15 +1,20 @@
 //! The HTTP API on the client port (`docs/reference/http-api.md`): its routes, calls, queries and status.
 
 mod body;
+mod deadline;
 mod error;
 mod events;
+mod named;
+mod openapi;
 mod origin;
+mod receipts;
 
 use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use jiff::Timestamp;
 use lockstep_machine::MachineKind;
 use lockstep_types::MachineStatus;
 use lockstep_types::kv::KvRequest;
@@ -25,19 +30,23 @@ use crate::net::budget::Account;
 use error::ApiError;
 
 const JSON: &str = "application/json";
+const CALL: &str = "/v1/call";
+const QUERY: &str = "/v1/query";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
     Call,
     Query,
     Events,
+    OpenApi,
     Status,
 }
 
-const ROUTES: [(Method, &str, Route); 4] = [
-    (Method::POST, "/v1/call", Route::Call),
-    (Method::POST, "/v1/query", Route::Query),
+const ROUTES: [(Method, &str, Route); 5] = [
+    (Method::POST, CALL, Route::Call),
+    (Method::POST, QUERY, Route::Query),
     (Method::GET, "/v1/events", Route::Events),
+    (Method::GET, "/v1/openapi.json", Route::OpenApi),
     (Method::GET, HttpApi::STATUS, Route::Status),
 ];
 
@@ -113,7 +122,8 @@ impl HttpApi {
 
     async fn route(&self, request: &Parts, body: Body, account: &Account) -> Result<Response<Body>, ApiError> {
         origin::check(request).map_err(|reason| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", reason))?;
-        let Some((method, _, route)) = ROUTES.into_iter().find(|(_, path, _)| *path == request.uri.path()) else {
+        let (path, name) = named::split(request.uri.path());
+        let Some((method, _, route)) = ROUTES.into_iter().find(|(_, known, _)| *known == path) else {
             return Err(wrong_route(StatusCode::NOT_FOUND, "not_found", "no such path"));
         };
         if request.method != method {
@@ -124,14 +134,18 @@ impl HttpApi {
         }
         let access = Access::of(&request.extensions);
         if let Backend::Replica(ingress) = &self.backend {
-            access.admit(ingress, request.uri.path())?;
+            access.admit(ingress, path)?;
         }
         match route {
-            Route::Call | Route::Query | Route::Events if self.backend.needs_signatures() => {
+            Route::Call | Route::Query | Route::Events | Route::OpenApi if self.backend.needs_signatures() => {
                 Err(ApiError::new(StatusCode::FORBIDDEN, "signature_required", unsigned::UNSIGNED_REQUEST))
             }
-            Route::Call | Route::Query => self.execute(route, request, body, account).await,
+            Route::Call | Route::Query => self.execute(route, name, request, body, account).await,
             Route::Events => events::serve(&self.backend, request, account).await,
+            Route::OpenApi => {
+                let description = context(&self.backend, request, account).description().await;
+                Ok(json_response(StatusCode::OK, &openapi::document(&description.map_err(ApiError::of_query)?)?))
+            }
             Route::Status => match &self.backend {
                 Backend::Replica(ingress) => Self::status(ingress, access),
                 Backend::Gateway(gateway) => Ok(Self::gateway_status(gateway).await),
@@ -142,27 +156,38 @@ impl HttpApi {
     async fn execute(
         &self,
         route: Route,
+        name: Option<&str>,
         request: &Parts,
         body: Body,
         account: &Account,
     ) -> Result<Response<Body>, ApiError> {
-        let (body, _charge) = body::read(&request.headers, body, account).await?;
+        let (mut body, _charge) = body::read(&request.headers, body, account).await?;
+        if let Some(name) = name {
+            body = named::request(name, &body)?;
+        }
         if self.backend.accepting(None)? == MachineKind::KeyValue && KvRequest::decode(body.clone()).is_err() {
             return Err(ApiError::invalid(
                 "this service runs the built-in key-value store, whose requests are binary; \
                  use `lockstep put` and `lockstep get`, or the gRPC service lockstep.v1.KeyValue",
             ));
         }
-        let (access, request_id) = (Access::of(&request.extensions), metadata::request_id(&request.headers));
-        let call = Context { backend: &self.backend, access, account, timeout: ingress::timeout_of(0), request_id };
-        let reply = if route == Route::Query {
-            call.read(body).await.map_err(ApiError::of_query)?
+        let proving = receipts::backend(&request.headers, &self.backend)?;
+        let mut call = context(proving.as_ref().unwrap_or(&self.backend), request, account);
+        // Nothing may wait between this check and the call, whose timeout enforces the deadline from then on.
+        if let Some(remaining) = deadline::remaining(&request.headers, Timestamp::now)? {
+            call.timeout = call.timeout.min(remaining);
+        }
+        let result = if route == Route::Query {
+            call.read(body).await.map_err(ApiError::of_query)
         } else {
             let key = idempotency::key(&request.headers).map_err(ApiError::invalid)?;
             let has_key = key.is_some();
-            call.write(key, body).await.map_err(|error| ApiError::of_write(error, has_key))?
+            call.write(key, body).await.map_err(|error| ApiError::of_write(error, has_key))
         };
-        Ok(response(StatusCode::OK, content_type(&reply), reply))
+        match proving {
+            Some(backend) => Ok(receipts::response(result, backend.take_receipt())),
+            None => result.map(|reply| response(StatusCode::OK, content_type(&reply), reply)),
+        }
     }
 
     /// Describes this replica from its last published state, without asking the leader.
@@ -199,6 +224,11 @@ impl HttpApi {
     }
 }
 
+fn context<'a>(backend: &'a Backend, request: &'a Parts, account: &'a Account) -> Context<'a> {
+    let (access, request_id) = (Access::of(&request.extensions), metadata::request_id(&request.headers));
+    Context { backend, access, account, timeout: ingress::timeout_of(0), request_id }
+}
+
 fn machine_json(machine: &MachineStatus) -> Value {
     json!({
         "feature_level": machine.feature_level.get(),
@@ -213,7 +243,7 @@ fn machine_json(machine: &MachineStatus) -> Value {
 
 fn wrong_route(status: StatusCode, code: &'static str, problem: &str) -> ApiError {
     let routes = ROUTES.map(|(method, path, _)| format!("{method} {path}")).join(", ");
-    ApiError::new(status, code, format!("{problem}; the routes are {routes}"))
+    ApiError::new(status, code, format!("{problem}; the routes are {routes}, POST {CALL}/ROUTE, POST {QUERY}/ROUTE"))
 }
 
 pub(super) fn response(status: StatusCode, content_type: &'static str, bytes: Bytes) -> Response<Body> {
