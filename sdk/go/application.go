@@ -103,8 +103,8 @@ func (c *Context) Send(destination string, message Message) uint64 {
 	return c.live().(ApplicationHost).Send(destination, message.completed())
 }
 
-// StartBackfill makes Lockstep run one of [Application.Backfills] on each key that starts with the prefix, between other
-// calls. It replaces a running backfill of the same name.
+// StartBackfill makes Lockstep run one of [Application.Backfills] on each key that starts with the prefix, between
+// other calls. It replaces a running backfill of the same name.
 func (c *Context) StartBackfill(name, prefix string) {
 	c.live().(ApplicationHost).StartBackfill(name, prefix)
 }

@@ -1,4 +1,4 @@
-//! Finds the version of the machine world that a project implements. Its copy of the SDK may be older than this program.
+//! Finds the version of the machine world that a project implements. Its copy of the SDK may be an old one.
 
 use std::fs;
 use std::path::Path;

@@ -78,7 +78,7 @@ pub trait Machine {
         Ok(())
     }
 
-    /// Returns the JSON from which a service makes its OpenAPI document. With the feature `schemars`, `Routes` builds it.
+    /// Returns the JSON for the service's OpenAPI document. With the feature `schemars`, `Routes` builds it.
     fn describe() -> String {
         "{}".to_owned()
     }

@@ -24,7 +24,7 @@ pub fn files(language: Language, example: Example, name: &str) -> Vec<(String, V
         (".gitignore".to_owned(), format!("/*.wasm\n/.lockstep/\n{ignored}").into()),
     ];
     for (path, content) in below(&format!("examples/machines/{example}-{language}/")) {
-        // With the suffix, no name collides with a keyword or a standard package. The quotes keep `no` a string in YAML.
+        // With the suffix, no name collides with a keyword or a standard package. Quotes keep `no` a string in YAML.
         let text = String::from_utf8_lossy(content)
             .replace(&format!("{example}-machine"), &format!("{name}-machine"))
             .replace(&format!("name: {example}\n"), &format!("name: \"{name}\"\n"));
