@@ -85,7 +85,7 @@ OPERATIONS: dict[str, Callable[..., object]] = {
     "header": lambda context, name, value: context.send("payments", headers={name: value}),
     "body": lambda context, text: context.send("payments", body=text),
     "post": lambda context, text: context.send("payments", json={"text": text}, tag="json"),
-    "backfill": Context.start_backfill,
+    "backfill": lambda context, name, prefix="": context.start_backfill(name, prefix),
     "print": lambda _, text: print(text, 1),
     "logging": lambda _, text: logging.getLogger("bank").warning(text),
     "now": lambda _: datetime.now(timezone.utc).strftime("%Y-%m-%dT%H:%M:%S"),
