@@ -388,8 +388,8 @@ spec:
                 properties:
                   clients:
                     description: >-
-                      The sources that may reach the client port, besides the operator, the replicas
-                      and the service's backup pods.
+                      The sources that may reach the client port, besides the operator and the
+                      service's own pods.
                     items:
                       description: >-
                         NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
@@ -2192,6 +2192,131 @@ spec:
                         - key
                         - name
                         type: object
+                      destinations:
+                        description: |-
+                          The HTTP APIs to which the machine may send messages. The operator runs a worker that delivers them. A change
+                          restarts that worker, but no replica. The messages to a removed destination stay in the state.
+                        items:
+                          description: An HTTP API to which the machine may send messages.
+                          properties:
+                            concurrency:
+                              default: 64
+                              description: The number of requests that may be in flight, from 1 to 1024.
+                              format: int32
+                              type: integer
+                              x-kubernetes-validations:
+                              - message: concurrency must be from 1 to 1024; the default is 64
+                                rule: self >= 1 && self <= 1024
+                            headersSecret:
+                              description: |-
+                                A Secret in this namespace whose every key is sent as a header. It needs the label lockstep.dev/delivery-for
+                                with the name of this service.
+                              maxLength: 253
+                              nullable: true
+                              type: string
+                              x-kubernetes-validations:
+                              - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                            name:
+                              description: The name that the machine passes to send.
+                              maxLength: 63
+                              type: string
+                              x-kubernetes-validations:
+                              - message: name must consist of letters, digits, '-', '_' and '.', such as payments
+                                rule: self.matches('^[-._a-zA-Z0-9]+$')
+                            retry:
+                              default:
+                                initialDelay: 1s
+                                maxDelay: 5m
+                              description: When the worker repeats a failed attempt.
+                              properties:
+                                initialDelay:
+                                  default: 1s
+                                  description: >-
+                                    The delay after the first attempt, from 1ms to 24h. It doubles with each
+                                    further one.
+                                  maxLength: 16
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: a delay must be a whole number with the unit ms, s, m or h, from 1ms to 24h
+                                    rule: self.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(self) <= duration('24h')
+                                maxAttempts:
+                                  description: >-
+                                    The number of attempts after which the worker gives up and tells the machine.
+                                    By default it never gives up.
+                                  format: int32
+                                  nullable: true
+                                  type: integer
+                                  x-kubernetes-validations:
+                                  - message: maxAttempts must be at least 1; omit it to retry without a limit
+                                    rule: self >= 1
+                                maxDelay:
+                                  default: 5m
+                                  description: The longest delay, from 1ms to 24h.
+                                  maxLength: 16
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: a delay must be a whole number with the unit ms, s, m or h, from 1ms to 24h
+                                    rule: self.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(self) <= duration('24h')
+                              type: object
+                              x-kubernetes-validations:
+                              - message: initialDelay must not exceed maxDelay; their defaults are 1s and 5m
+                                rule: "!self.initialDelay.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') || !self.maxDelay.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') || duration(self.initialDelay) <= duration(self.maxDelay)"
+                            timeout:
+                              default: 30s
+                              description: The time that one attempt may take, from 1ms to 1h.
+                              maxLength: 16
+                              type: string
+                              x-kubernetes-validations:
+                              - message: >-
+                                  timeout must be a whole number with the unit ms, s, m or h, from 1ms to 1h; the
+                                  default is 30s
+                                rule: self.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(self) <= duration('1h')
+                            tlsSecret:
+                              description: |-
+                                A Secret in this namespace with the destination's CA in ca.crt, and optionally a client certificate in tls.crt
+                                and tls.key. It needs the same label as headersSecret, and an https URL.
+                              maxLength: 253
+                              nullable: true
+                              type: string
+                              x-kubernetes-validations:
+                              - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                            type:
+                              description: |-
+                                HTTP: a message arrives at least once. Lockstep: the destination is another Lockstep service, which executes a
+                                message exactly once. Defaults to Lockstep if the URL's path is /v1/call or is under it, and otherwise to HTTP.
+                              enum:
+                              - HTTP
+                              - Lockstep
+                              type: string
+                            url:
+                              description: >-
+                                The URL to which a message's path is appended, such as
+                                `https://api.example.com/v1`.
+                              maxLength: 1024
+                              type: string
+                              x-kubernetes-validations:
+                              - message: >-
+                                  url must be http:// or https:// with a host and optionally a port and a path,
+                                  such as https://api.example.com/v1; it can have no query, and credentials belong
+                                  in headersSecret
+                                rule: >-
+                                  self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:.]+\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[-._~%!$&()*+,;=:@/a-zA-Z0-9]*)?$')
+                          required:
+                          - name
+                          - url
+                          type: object
+                          x-kubernetes-validations:
+                          - message: "tlsSecret needs a url with https://: change the url, or remove tlsSecret"
+                            rule: "!has(self.tlsSecret) || self.url.startsWith('https://')"
+                        maxItems: 32
+                        type: array
+                        x-kubernetes-validations:
+                        - message: a service can have at most 32 destinations
+                          rule: self.size() <= 32
+                        - message: "two destinations have the same name: rename or remove one"
+                          rule: self.size() > 32 || self.all(a, self.exists_one(b, a.name == b.name))
                       limits:
                         default:
                           memory: 64Mi
@@ -2421,9 +2546,9 @@ spec:
                           - message: role must be read, write or admin
                             rule: self in ['read', 'write', 'admin']
                         secretName:
-                          description: >-
-                            The name of the Secret, in this namespace. It gets the entries tls.crt, tls.key
-                            and ca.crt.
+                          description: |-
+                            The name of the Secret, in this namespace. It gets the entries tls.crt, tls.key and ca.crt. It is also the
+                            common name in the certificate, which a WebAssembly machine sees as the name of its caller.
                           maxLength: 253
                           type: string
                           x-kubernetes-validations:
@@ -2484,6 +2609,16 @@ spec:
                           The Secret for the operator, its Jobs and the kubectl plugin, with the same entries. Its certificate needs the
                           URI lockstep://NAMESPACE/NAME/admin, and the usage client auth.
                         maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                          rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                      delivery:
+                        description: |-
+                          The Secret for the delivery worker of a service with destinations, with the same entries. Its certificate needs
+                          the common name lockstep-delivery, the URI lockstep://NAMESPACE/NAME/write, and the usage client auth.
+                        maxLength: 253
+                        nullable: true
                         type: string
                         x-kubernetes-validations:
                         - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
@@ -2601,7 +2736,8 @@ spec:
                   do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
                   for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
                   backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
-                  LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone.
+                  LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
+                  only with destinations: the worker runs and has what it needs for each of them.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

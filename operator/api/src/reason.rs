@@ -239,6 +239,18 @@ reasons! {
         ActivationInterrupted: "Three or more attempts to upload or activate the code did not finish."
             => "Run `why`, and check that no other client is uploading code.",
     }
+    "Delivery of messages" {
+        DestinationsNotDeclared: "The service has not accepted the destinations, so new code and a restore wait."
+            => "Upgrade `spec.image` and bring all members up. The operator retries.",
+        DeliveryPaused: "The service was restored, or an administrator has paused its delivery."
+            => "Review the messages, and [resume](../operations/delivery.md#resume-after-a-restore).",
+        DestinationSecretUnusable: "A destination's Secret is missing, empty or not labelled, so its messages wait."
+            => "[Create and label it](../operations/delivery.md#add-a-destination).",
+        WorkerKeyRevoked: "A Byzantine service no longer accepts the key of its delivery worker."
+            => "[Replace the key](../operations/delivery.md#replace-the-workers-credentials).",
+        WorkerDown: "The delivery worker's pod does not start, or keeps exiting."
+            => "Fix the error in the message. Kubernetes restarts the pod.",
+    }
     "Normal states" {
         AllReplicasReady: "All voters are ready and their pods are up to date.",
         QuorumReady: "Enough voters are ready for requests to commit.",
@@ -274,6 +286,8 @@ reasons! {
         WaitingForReplicas: "No ready replica reports which code is active.",
         FetchingCode: "The operator is fetching the code from its source and uploading it.",
         CompilingCode: "The replicas are compiling the code, and will then activate it.",
+        WaitingToDeliver: "The delivery worker is starting, or the service is not available.",
+        WorkerRunning: "The delivery worker runs. Whether the destinations answer shows in the backlog.",
     }
     "Events" {
         Unavailable: "Requests stopped committing.",

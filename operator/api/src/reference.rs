@@ -15,13 +15,14 @@ pub const FILE: &str = "docs/reference/resource.md";
 pub const TROUBLESHOOTING_FILE: &str = "docs/reference/troubleshooting.md";
 
 /// The condition types, and when each is true.
-const CONDITIONS: [(&str, &str); 10] = [
+const CONDITIONS: [(&str, &str); 11] = [
     ("Ready", "every replica is up to date and ready, and the code of the spec is active"),
     ("Available", "requests commit: a quorum of the voters is ready"),
     ("FaultTolerant", "one more replica may fail and requests still commit"),
     ("Progressing", "the operator is making a change, or is waiting during one"),
     ("Degraded", "something is wrong; the message gives the cause and the options"),
     ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
+    ("Delivering", "the delivery worker runs and has what it needs; present only with destinations"),
     ("ReplicaFaulty", "a member is proven to have signed conflicting votes; present only for a Byzantine service"),
     ("BackedUp", "the newest backup is recent and verified, and so is the archive; present only with `spec.backup`"),
     ("Spread", "no node or zone holds more voters than the service can lose; absent if it tolerates no failure"),
@@ -79,7 +80,8 @@ explains. For an alert or an error message, see the [runbooks](runbooks.md).
 
 A condition's message names the objects involved. With several problems, `Degraded` lists them all and has the reason of
 the first. `Ready` and `Progressing` take their reason from the operator's current action or wait. Problems of backups
-appear only in `BackedUp`, and those of nodes and zones only in `Spread` and `LeaderInPreferredZone`.
+appear only in `BackedUp`, those of the delivery worker in `Delivering`, and those of nodes and zones in `Spread` and
+`LeaderInPreferredZone`.
 "
     );
     for (topic, reasons) in Reason::TOPICS {
@@ -93,7 +95,7 @@ appear only in `BackedUp`, and those of nodes and zones only in `Spread` and `Le
     }
     text + "\nThe operator also emits an event, with the same reason, when `Degraded` becomes true or changes its \
             reason, when it\ntakes a step towards new code, for each activation, for new evidence against a \
-            member, and for a new problem of nodes\nand zones.\n"
+            member, and for a new problem of\ndelivery, nodes and zones.\n"
 }
 
 /// Appends the sections about `ReplicatedServiceBackup`.

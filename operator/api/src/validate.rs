@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use kube::CustomResourceExt;
 use kube::core::cel::Validator;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::backup::ReplicatedServiceBackup;
 use crate::{ReplicatedService, crd, resource};
@@ -51,6 +51,16 @@ pub fn validate_resource_update(
 /// The API server's message for each violated rule, in schema order.
 pub fn validate_backup(backup: &ReplicatedServiceBackup) -> Result<(), Vec<String>> {
     check_against(&crd::backup_definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"], backup, None)
+}
+
+/// Checks destinations that are not part of a resource.
+pub(crate) fn validate_destinations(destinations: &[resource::Destination]) -> Result<(), Vec<String>> {
+    let schema = json!({"type": "object", "properties": {"destinations": destinations_schema()}});
+    check_against(&schema, &json!({"destinations": destinations}), None)
+}
+
+pub(crate) fn destinations_schema() -> &'static Value {
+    ["spec", "stateMachine", "wasm", "destinations"].iter().fold(schema(), |parent, name| &parent["properties"][name])
 }
 
 fn check<T: Serialize>(service: &T, old: Option<&T>) -> Result<(), Vec<String>> {

@@ -6,9 +6,9 @@
 mod structure;
 mod yaml;
 
-use crate::validate::validate_resource;
+use crate::validate::{destinations_schema, validate_destinations, validate_resource};
 use crate::{GROUP, KIND, ReplicatedService, VERSION, resource};
-use yaml::Node;
+use yaml::{Node, Yaml};
 
 /// A valid resource from a file.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,13 +51,12 @@ pub fn parse_resource(yaml: &str) -> Result<resource::ReplicatedService, Vec<Str
 /// One message for each problem: invalid YAML, no single service, a field that is unknown, missing or of the wrong
 /// type, or a violated rule.
 pub fn parse_file(yaml: &str, name: Option<&str>) -> Result<Parsed, Vec<String>> {
-    // Files that were concatenated have a byte order mark on later lines too.
-    let yaml = yaml.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
+    let yaml = without_marks(yaml);
     let objects = yaml::objects(&yaml).map_err(|error| vec![error])?;
     // For a single object, the error of `select` says the same.
     let skipped: Vec<String> = objects.iter().filter(|_| objects.len() > 1).filter_map(describe_unknown_type).collect();
     let object = select(&objects, name).map_err(|error| [vec![error], skipped.clone()].concat())?;
-    let (value, findings) = structure::check(&yaml, object);
+    let (value, findings) = structure::check(&yaml, object, structure::full_schema(), "");
     if !findings.errors.is_empty() {
         return Err(findings.errors);
     }
@@ -67,6 +66,29 @@ pub fn parse_file(yaml: &str, name: Option<&str>) -> Result<Parsed, Vec<String>>
     let service = serde_json::from_value(value).map_err(|error| vec![format!("not a ReplicatedService: {error}")])?;
     validate_resource(&service)?;
     Ok(Parsed { service, warnings: [skipped, findings.warnings].concat() })
+}
+
+/// Parses and validates a list of destinations in YAML or JSON, or those of the only `ReplicatedService` in a file.
+///
+/// # Errors
+/// As for [`parse_file`].
+pub fn parse_destinations(yaml: &str) -> Result<Vec<resource::Destination>, Vec<String>> {
+    let yaml = without_marks(yaml);
+    let objects = yaml::objects(&yaml).map_err(|error| vec![error])?;
+    let [list @ Node { value: Yaml::List(_), .. }] = &objects[..] else {
+        return parse_resource(&yaml).map(|service| service.spec.destinations().to_vec());
+    };
+    let (value, findings) = structure::check(&yaml, list, destinations_schema(), "destinations");
+    if !findings.errors.is_empty() {
+        return Err(findings.errors);
+    }
+    let destinations: Vec<_> = serde_json::from_value(value).map_err(|error| vec![error.to_string()])?;
+    validate_destinations(&destinations).map(|()| destinations)
+}
+
+/// Removes byte order marks. Files that were concatenated have them on later lines too.
+fn without_marks(yaml: &str) -> String {
+    yaml.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n")
 }
 
 /// Describes an object of Lockstep's API group whose kind or version does not exist.

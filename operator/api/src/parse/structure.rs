@@ -21,15 +21,15 @@ pub(super) struct Findings {
     pub warnings: Vec<String>,
 }
 
-/// Converts `object`, which was read from `text`. The JSON is incomplete if there are errors.
-pub(super) fn check(text: &str, object: &Node) -> (Value, Findings) {
+/// Converts `node`, which was read from `text` and is the field at `path`. The JSON is incomplete if there are errors.
+pub(super) fn check(text: &str, node: &Node, schema: &Value, path: &str) -> (Value, Findings) {
     let mut checker = Checker { text, findings: Findings::default() };
-    let value = checker.convert(object, full_schema(), &Field { path: String::new(), line: 0 });
+    let value = checker.convert(node, schema, &Field { path: path.to_owned(), line: 0 });
     (value, checker.findings)
 }
 
 /// Returns the CRD's schema with the fields that the API server adds to every resource.
-fn full_schema() -> &'static Value {
+pub(super) fn full_schema() -> &'static Value {
     static SCHEMA: OnceLock<Value> = OnceLock::new();
     SCHEMA.get_or_init(|| {
         let generator = SchemaSettings::openapi3().with(|settings| settings.inline_subschemas = true).into_generator();
@@ -159,6 +159,7 @@ impl Checker<'_> {
         for name in required.filter(|name| !converted.contains_key(*name)) {
             let line = fields.iter().find(|(key, _)| key.value == name).map_or(0, |(key, _)| key.referenced.line());
             let example = match &field.path {
+                path if path.contains("destinations[") => "machines/orders-python/service",
                 path if path.starts_with("spec.stateMachine.wasm") => "bank",
                 path if path.starts_with("spec.backup") || path.starts_with("spec.restore.store") => "backup",
                 _ => "kv",

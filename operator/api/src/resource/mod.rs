@@ -7,6 +7,7 @@
 mod backup;
 mod client_limits;
 mod consensus;
+mod destination;
 mod etcd;
 mod fault_model;
 mod pod;
@@ -18,11 +19,12 @@ mod store;
 mod tls;
 mod wasm;
 
-pub use crate::parse::{Parsed, parse_file, parse_resource as parse};
+pub use crate::parse::{Parsed, parse_destinations, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
 pub use backup::{ArchiveStatus, BACKUP_OF_LABEL, BackupSettings, BackupSummary};
 pub use client_limits::ClientLimits;
 pub use consensus::ConsensusSettings;
+pub use destination::{DELIVERY_FOR_LABEL, DELIVERY_OF_LABEL, DELIVERY_WORKER, Destination, DestinationType, Retry};
 pub use etcd::EtcdSettings;
 pub use fault_model::{ADMIN_KEY_ENTRY, FaultModel, GENESIS_ENTRY, admin_key_secret};
 pub use pod::{PodSettings, SecurityContext};

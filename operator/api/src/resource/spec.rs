@@ -191,6 +191,11 @@ pub struct Spec {
 }
 
 impl Spec {
+    /// Returns the destinations. A built-in machine has none.
+    pub fn destinations(&self) -> &[super::Destination] {
+        self.state_machine.wasm.as_ref().map_or(&[], |wasm| &wasm.destinations)
+    }
+
     /// Returns `quota` as a number of bytes, or `None` for the automatic quota.
     ///
     /// # Errors

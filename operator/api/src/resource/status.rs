@@ -90,7 +90,8 @@ pub struct Status {
     /// do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
     /// for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
     /// backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
-    /// LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone.
+    /// LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
+    /// only with destinations: the worker runs and has what it needs for each of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

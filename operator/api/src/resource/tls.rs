@@ -148,6 +148,13 @@ pub struct TlsSecrets {
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub admin: String,
+
+    /// The Secret for the delivery worker of a service with destinations, with the same entries. Its certificate needs
+    /// the common name lockstep-delivery, the URI lockstep://NAMESPACE/NAME/write, and the usage client auth.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    #[x_kube(validation = rules::OBJECT_NAME)]
+    pub delivery: Option<String>,
 }
 
 /// A client certificate that the operator keeps in a Secret.
@@ -156,7 +163,8 @@ pub struct TlsSecrets {
 #[x_kube(validation = rules::ADMIN_UNLIMITED)]
 #[non_exhaustive]
 pub struct ClientCertificate {
-    /// The name of the Secret, in this namespace. It gets the entries tls.crt, tls.key and ca.crt.
+    /// The name of the Secret, in this namespace. It gets the entries tls.crt, tls.key and ca.crt. It is also the
+    /// common name in the certificate, which a WebAssembly machine sees as the name of its caller.
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub secret_name: String,
@@ -185,7 +193,7 @@ impl ClientCertificate {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct NetworkPolicySettings {
-    /// The sources that may reach the client port, besides the operator, the replicas and the service's backup pods.
+    /// The sources that may reach the client port, besides the operator and the service's own pods.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub clients: Vec<NetworkPolicyPeer>,

@@ -3,6 +3,7 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Destination;
 use crate::quantity::Amount;
 use crate::{rules, schema};
 
@@ -28,6 +29,13 @@ pub struct Wasm {
     /// The resources that the code may use. A request that exceeds a limit fails, and its writes are rolled back.
     #[serde(default)]
     pub limits: Limits,
+
+    /// The HTTP APIs to which the machine may send messages. The operator runs a worker that delivers them. A change
+    /// restarts that worker, but no replica. The messages to a removed destination stay in the state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    #[x_kube(validation = rules::destination::COUNT, validation = rules::destination::UNIQUE)]
+    pub destinations: Vec<Destination>,
 }
 
 /// One key of a ConfigMap in the resource's namespace.

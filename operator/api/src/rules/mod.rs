@@ -7,6 +7,7 @@
 //! Some CRD fields use CEL rules in place of enums. A rule's message can say how to fix the value.
 
 pub mod backup;
+pub mod destination;
 
 /// A CEL expression that must hold, and the message shown when it does not.
 pub type Rule = (&'static str, &'static str);
