@@ -9,6 +9,7 @@
 //! Changing the pod template restarts the replicas of every service when the operator is upgraded. A test pins the
 //! hashes of the objects, so that this cannot happen by accident.
 
+pub mod command_pod;
 mod metadata;
 mod network;
 mod pod;
@@ -35,10 +36,10 @@ use crate::model::object::{HASH, NO_PRUNING, Object};
 use crate::model::observed::tls::TlsMode;
 use crate::model::validate::Service;
 
-pub use metadata::{POD_NAME_LABEL, selector_text};
-use metadata::{int, meta, replica_selector};
+pub use metadata::{POD_NAME_LABEL, meta, selector_text};
+use metadata::{int, replica_selector};
 pub use pod::template as pod_template;
-pub use pod::{CLIENT_PORT, CONTAINER, PEER_PORT, TOKEN_KEY};
+pub use pod::{CLIENT_PORT, CONTAINER, METRICS_PORT, PEER_PORT, TOKEN_KEY};
 pub use policy::network_policy;
 pub use set::ClaimTemplate;
 pub use tls::certificate_secret;

@@ -7,6 +7,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use lockstep_api::resource::DELIVERY_OF_LABEL;
 
 use super::metadata::{label_selector, meta};
 use super::pod::{CLIENT_PORT, METRICS_PORT, PEER_PORT};
@@ -24,9 +25,10 @@ pub fn network_policy(service: &Service, operator: &str) -> Option<NetworkPolicy
         ..pods(label("app.kubernetes.io/name", MANAGER))
     };
     let clients = [operator, replicas.clone(), pods(label("lockstep.dev/backup-of", &service.name))];
+    let worker = (!service.destinations.is_empty()).then(|| pods(label(DELIVERY_OF_LABEL, &service.name)));
     let sources = [
         (PEER_PORT, vec![replicas]),
-        (CLIENT_PORT, clients.into_iter().chain(settings.clients).collect()),
+        (CLIENT_PORT, clients.into_iter().chain(worker).chain(settings.clients).collect()),
         (METRICS_PORT, settings.metrics),
     ];
     // A rule without sources would admit everybody.

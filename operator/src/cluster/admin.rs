@@ -1,4 +1,4 @@
-//! The admin calls that change a service: its members, its quota and its code.
+//! The admin calls that change a service: its members, its quota, its code and its destinations.
 //!
 //! In the crash model, they go to one replica with the admin certificate or the token. In the Byzantine model, they are
 //! signed with the admin key, go to any replica that cooperates, and count only with a receipt.
@@ -6,8 +6,11 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use lockstep_client::outbox::{Declaration, Outbox, OutboxStatus};
+use lockstep_client::proof::PublicKey;
 use lockstep_client::{
-    Activation, AdminClient, Client, ClientError, ClientOptions, Credentials, Routes, SignedAdmin, SignedAdminError,
+    Activation, AdminClient, Client, ClientError, ClientOptions, Credentials, MachineError, Routes, SignedAdmin,
+    SignedAdminError,
 };
 use lockstep_types::{Change, CodeId, CodeLimits, Epoch};
 
@@ -18,6 +21,8 @@ use crate::model::validate::Service;
 
 /// The timeout for setting the quota in the crash model. It is short because the call delays the rest of the reconcile.
 const QUOTA_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for a call about the outbox, which is short for the same reason.
+const OUTBOX_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before a signed activation is repeated because the service is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -82,21 +87,60 @@ impl Admin {
         }
     }
 
+    /// Returns the state of the outbox.
+    pub async fn outbox_status(&self) -> Result<OutboxStatus, Error> {
+        self.outbox()?.status().await.map_err(outbox_error)
+    }
+
+    /// Replaces the destinations and the workers, which raises the feature level. Idempotent.
+    pub async fn declare(&self, declaration: Declaration) -> Result<(), Error> {
+        self.outbox()?.declare(declaration).await.map_err(outbox_error)
+    }
+
+    /// Returns the authorized client keys. The crash model has none.
+    pub async fn client_keys(&self) -> Result<Vec<PublicKey>, Error> {
+        let Some(admin) = self.client()?.with_timeout(OUTBOX_TIMEOUT).signed_admin() else { return Ok(vec![]) };
+        admin.client_keys().await.map_err(signed_error)
+    }
+
+    /// Authorizes or revokes a client key of a Byzantine service. Idempotent.
+    pub async fn set_authorized(&self, key: PublicKey, is_authorized: bool) -> Result<(), Error> {
+        let Connection::Signed(admin) = self.connect()? else { return Ok(()) };
+        let result = if is_authorized { admin.add_client_key(key).await } else { admin.revoke_client_key(key).await };
+        result.map_err(signed_error)
+    }
+
     fn connect(&self) -> Result<Connection, Error> {
         match self {
             Admin::Direct(link) => link.connect().map(Connection::Direct).map_err(Error::Replica),
-            Admin::Signed(links, credentials) => {
-                let addresses: Vec<_> = links.iter().map(|link| link.address.clone()).collect();
-                // The client gets every pod, and must not connect to any other address that a replica suggests.
-                let routes = addresses.iter().filter_map(|address| Some((address.clone(), address.parse().ok()?)));
-                let routes = Routes::new(routes).exclusive();
-                let routes = links.first().map_or(routes.clone(), |link| link.secure(routes));
-                let options = ClientOptions { routes, ..ClientOptions::new(&addresses) };
-                let client = Client::connect_signed(options, Credentials::clone(credentials));
-                let admin = client.map_err(|error| signed_error(error.into()))?.signed_admin();
-                Ok(Connection::Signed(admin.expect("the client has credentials")))
-            }
+            Admin::Signed(..) => Ok(Connection::Signed(self.client()?.signed_admin().expect("it has credentials"))),
         }
+    }
+
+    fn client(&self) -> Result<Client, Error> {
+        let links = match self {
+            Admin::Direct(link) => std::slice::from_ref(link),
+            Admin::Signed(links, _) => links,
+        };
+        let addresses: Vec<_> = links.iter().map(|link| link.address.clone()).collect();
+        // The client must not connect to any other address that a replica suggests.
+        let routes = addresses.iter().filter_map(|address| Some((address.clone(), address.parse().ok()?)));
+        let routes = Routes::new(routes).exclusive();
+        let routes = links.first().map_or(routes.clone(), |link| link.secure(routes));
+        let options = ClientOptions { routes, ..ClientOptions::new(&addresses) };
+        match self {
+            Admin::Direct(_) => Client::connect(options).map_err(|error| outbox_error(error.into())),
+            Admin::Signed(_, credentials) => Client::connect_signed(options, Credentials::clone(credentials))
+                .map_err(|error| signed_error(error.into())),
+        }
+    }
+
+    fn outbox(&self) -> Result<Outbox, Error> {
+        let outbox = self.client()?.with_timeout(OUTBOX_TIMEOUT).machine().outbox();
+        Ok(match self {
+            Admin::Direct(Link { token: Some(token), .. }) => outbox.with_admin_token(token),
+            Admin::Direct(_) | Admin::Signed(..) => outbox,
+        })
     }
 }
 
@@ -115,5 +159,17 @@ fn signed_error(error: SignedAdminError) -> Error {
             Error::Signed("no replica confirmed it in time".to_owned())
         }
         other => Error::Signed(other.to_string()),
+    }
+}
+
+/// Keeps the text of a timeout out of the status, as [`signed_error`] does.
+fn outbox_error(error: MachineError) -> Error {
+    match error {
+        MachineError::ChangeUnconfirmed { .. }
+        | MachineError::Client(ClientError::NeverSent { .. } | ClientError::Unanswered { .. }) => {
+            tracing::warn!(error = ?error.to_string(), "request about the outbox timed out");
+            Error::Outbox("no replica confirmed it in time".to_owned())
+        }
+        other => Error::Outbox(other.to_string()),
     }
 }

@@ -14,7 +14,8 @@ use serde_json::json;
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::conditions::{
-    AVAILABLE, BACKED_UP, CODE_ACTIVE, DEGRADED, LEADER_IN_PREFERRED_ZONE, PROGRESSING, READY, REPLICA_FAULTY, SPREAD,
+    AVAILABLE, BACKED_UP, CODE_ACTIVE, DEGRADED, DELIVERING, LEADER_IN_PREFERRED_ZONE, PROGRESSING, READY,
+    REPLICA_FAULTY, SPREAD,
 };
 use crate::decide::Action;
 use crate::model::drift;
@@ -165,7 +166,8 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
         changes.retain(|(_, other, _)| *other != reason);
         changes.push((EventType::Warning, reason, message));
     }
-    let problems = [BACKED_UP, SPREAD, LEADER_IN_PREFERRED_ZONE].map(|type_| new_problem(type_, before, after));
+    let problems =
+        [BACKED_UP, DELIVERING, SPREAD, LEADER_IN_PREFERRED_ZONE].map(|type_| new_problem(type_, before, after));
     changes.extend(problems.into_iter().flatten().map(|(reason, message)| (EventType::Warning, reason, message)));
     for repair in [Reason::StateRebuilt, Reason::CorruptionRepaired] {
         let message = |status: &Status| {
@@ -226,7 +228,7 @@ async fn record(context: &Context, reference: &ObjectReference, event: &Event) {
 
 /// Returns the reason and the message of a warning, if a condition that should hold has a new problem.
 fn new_problem(type_: &str, before: &Status, after: &Status) -> Option<(String, String)> {
-    let normal = [Reason::NoBackup, Reason::WaitingToMoveLeader].map(Reason::as_str);
+    let normal = [Reason::NoBackup, Reason::WaitingToMoveLeader, Reason::WaitingToDeliver].map(Reason::as_str);
     let problem = after.condition(type_).filter(|it| it.status != "True" && !normal.contains(&it.reason.as_str()))?;
     let is_known = before.condition(type_).is_some_and(|known| known.reason == problem.reason);
     (!is_known).then(|| (problem.reason.clone(), problem.message.clone()))

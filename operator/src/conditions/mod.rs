@@ -45,6 +45,8 @@ pub const BACKED_UP: &str = "BackedUp";
 pub const REPLICA_FAULTY: &str = "ReplicaFaulty";
 /// The condition that the code and the limits of the spec are active. Only WebAssembly services have it.
 pub const CODE_ACTIVE: &str = "CodeActive";
+/// The condition that a worker can deliver to every destination. Only services with destinations have it.
+pub const DELIVERING: &str = "Delivering";
 /// The condition that no node or zone holds more voters than the service can lose.
 pub const SPREAD: &str = "Spread";
 /// The condition that the leader runs in the preferred zone. Only services that prefer one have it.
@@ -152,7 +154,7 @@ pub fn invalid(previous: &Status, generation: Option<i64>, invalid: &Invalid, no
     let mut list = List::new(&previous.conditions, generation, now);
     let text = invalid.to_string();
     list.push(READY, false, invalid.reason(), &text);
-    for type_ in [AVAILABLE, FAULT_TOLERANT] {
+    for type_ in [AVAILABLE, FAULT_TOLERANT, DELIVERING] {
         // The replicas keep running, but they were not observed, so these conditions stay as they are.
         list.keep(type_);
     }

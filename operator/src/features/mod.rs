@@ -10,6 +10,7 @@
 
 pub mod backup;
 pub mod code;
+mod delivery;
 pub mod network_policy;
 mod quota;
 pub mod tls;
@@ -21,6 +22,7 @@ use lockstep_api::resource::ReplicatedService;
 
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
+use crate::cluster::namespace::Cluster;
 use crate::decide::{self, Decision};
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
@@ -33,6 +35,7 @@ pub struct Features {
     pub tls: tls::Store,
     policy: network_policy::Policy,
     code: code::Driver,
+    delivery: delivery::Delivery,
     backup: backup::State,
     zones: zones::Pace,
 }
@@ -48,6 +51,7 @@ pub struct Advanced {
     pub quota: Option<Problem>,
     pub restore: Option<backup::restore::Report>,
     pub code: Option<code::Progress>,
+    pub delivery: Option<delivery::Progress>,
     pub backups: backup::Report,
     pub zones: zones::Placement,
 }
@@ -78,19 +82,26 @@ impl Features {
     ) -> Advanced {
         // A refusal is expected while replicas start or are upgraded.
         let quota = quota::step(service, observed).await.filter(|_| *decision == Decision::Converged);
-        let restore = backup::restore::step(context, service, observed, &mut self.backup).await;
-        // The restored state brings its own code, and a service with code is not empty.
+        let was_declared = self.delivery.is_declared(service);
+        let restore = backup::restore::step(context, service, observed, was_declared, &mut self.backup).await;
         let is_restoring = restore.as_ref().is_some_and(|restore| restore.is_unfinished());
-        let code = if is_restoring { None } else { self.code.step(context, service, observed, now) };
+        let cluster = Cluster { context, service };
+        let delivery = self.delivery.step(&cluster, observed, self.tls.secrets(), is_restoring, now).await;
+        let is_declared = self.delivery.is_declared(service);
+        // The restored state brings its own code, and a service with code is not empty.
+        let code = if is_restoring { None } else { self.code.step(context, service, observed, is_declared, now) };
         let backups = backup::step(context, service, observed, is_restoring, &mut self.backup).await;
         // A change of the leader would interrupt an import or an upload.
         let is_idle = *decision == Decision::Converged && !is_restoring && !self.code.is_busy();
         let zones = zones::step(context, resource, service, observed, is_idle, &mut self.zones, now).await;
-        Advanced { quota, restore, code, backups, zones }
+        Advanced { quota, restore, code, delivery, backups, zones }
     }
 
     /// Returns the delay after which a feature needs its next step, if no watch event marks its progress.
     pub fn recheck(&self) -> Option<Duration> {
-        self.code.recheck().into_iter().chain(self.backup.recheck).chain(self.zones.recheck()).min()
+        [self.code.recheck(), self.delivery.recheck(), self.backup.recheck, self.zones.recheck()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod admin_key;
 pub mod code;
+pub mod command_pod;
 pub mod drift;
 pub mod history;
 pub mod node;

@@ -25,6 +25,8 @@ pub struct Settings {
     pub replica_secret: String,
     /// The Secret with the admin certificate.
     pub admin_secret: String,
+    /// The Secret with the delivery worker's certificate. `None` without a worker, or if the user has named none.
+    pub delivery_secret: Option<String>,
     /// The lifetime of an issued certificate.
     pub lifetime: Duration,
     /// The value of `caGeneration`.
@@ -37,7 +39,7 @@ pub struct Settings {
 
 impl Settings {
     /// Reads the field of a resource that has passed the CRD's rules.
-    pub fn read(namespace: &str, name: &str, field: Option<&TlsSettings>) -> Result<Self, String> {
+    pub fn read(namespace: &str, name: &str, field: Option<&TlsSettings>, has_worker: bool) -> Result<Self, String> {
         let spec = field.cloned().unwrap_or_default();
         let duration = |field: &str, text: &str| {
             let parsed = text.parse::<SignedDuration>().and_then(Duration::try_from);
@@ -47,6 +49,8 @@ impl Settings {
             Some(secrets) => (secrets.replica.clone(), secrets.admin.clone()),
             None => (resource::replica_tls_secret(name), resource::admin_tls_secret(name)),
         };
+        let issued = Some(format!("{name}.lockstep-delivery"));
+        let delivery_secret = spec.secrets.as_ref().map_or(issued, |secrets| secrets.delivery.clone());
         Ok(Settings {
             is_explicit: field.is_some(),
             is_issuer: spec.secrets.is_none(),
@@ -56,6 +60,7 @@ impl Settings {
             ca_secret: resource::ca_secret(name),
             replica_secret,
             admin_secret,
+            delivery_secret: delivery_secret.filter(|_| has_worker),
             lifetime: duration("certificateLifetime", &spec.certificate_lifetime)?,
             generation: spec.ca_generation,
             overlap: duration("caOverlap", &spec.ca_overlap)?,
@@ -74,9 +79,14 @@ impl Settings {
         Identity::client(self.service.clone(), Role::Admin)
     }
 
+    /// Returns the identity of the delivery worker.
+    pub fn delivery_identity(&self) -> Identity {
+        Identity::client(self.service.clone(), Role::Write)
+    }
+
     /// Returns the names of the Secrets that hold a certificate of a replica or a client.
     pub fn holder_secrets(&self) -> impl Iterator<Item = &String> {
         let clients = self.clients.iter().map(|client| &client.secret_name);
-        [&self.replica_secret, &self.admin_secret].into_iter().chain(clients)
+        [&self.replica_secret, &self.admin_secret].into_iter().chain(&self.delivery_secret).chain(clients)
     }
 }

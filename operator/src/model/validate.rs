@@ -52,6 +52,8 @@ pub struct Service {
     pub machine: String,
     /// The WebAssembly code. `None` for a built-in state machine.
     pub code: Option<Wanted>,
+    /// The APIs to which the code may send messages.
+    pub destinations: Vec<lockstep_api::resource::Destination>,
     /// The settings of the machine Etcd. They are empty for other machines.
     pub etcd: EtcdSettings,
     pub consensus: ConsensusSettings,
@@ -146,6 +148,11 @@ impl Service {
         lockstep_api::resource::admin_key_secret(&self.name)
     }
 
+    /// Returns the name of the Secret that holds the key of a Byzantine service's delivery worker.
+    pub fn delivery_key_name(&self) -> String {
+        format!("{}.lockstep-delivery-key", self.name)
+    }
+
     /// Returns the command with which an administrator replaces the replica of this ordinal.
     pub fn replace_command(&self, ordinal: usize) -> String {
         format!("kubectl delete -n {} pvc/{} pod/{}", self.namespace, self.claim_name(ordinal), self.pod_name(ordinal))
@@ -218,7 +225,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
     let name = meta.name.clone().ok_or_else(|| missing("name"))?;
     let namespace = meta.namespace.clone().ok_or_else(|| missing("namespace"))?;
     Ok(Service {
-        tls: tls_settings::Settings::read(&namespace, &name, spec.tls.as_ref())
+        tls: tls_settings::Settings::read(&namespace, &name, spec.tls.as_ref(), !spec.destinations().is_empty())
             .map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         network_policy: spec.network_policy.clone(),
         name,
@@ -232,6 +239,7 @@ pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Ser
         },
         machine: spec.state_machine.builtin.clone(),
         code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        destinations: spec.destinations().to_vec(),
         consensus: spec.consensus.clone().unwrap_or_default(),
         client_memory_bytes: client_limits.memory_bytes().map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         client_limits,

@@ -11,11 +11,11 @@ use lockstep_api::resource::{ArchiveStatus, BackupSettings};
 use serde_json::Value;
 
 use super::archiver::Archiver;
-use super::cluster::Cluster;
 use super::job::{self, Found, Progress};
 use super::plan::Step;
 use super::task::Task;
 use crate::cluster::error::Error;
+use crate::cluster::namespace::Cluster;
 use crate::model::object::controller;
 use crate::model::validate::Service;
 

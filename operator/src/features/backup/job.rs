@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde_json::{Value, json};
 
-use super::pod::{self, CONTAINER, typed};
+use super::pod;
 use super::task::Task;
+use crate::build::command_pod::typed;
+use crate::model::command_pod::{CONTAINER, START_GRACE, age, is_pending, last_error, start_problem, termination};
 use crate::model::drift;
 use crate::model::object::HASH;
 use crate::model::problem::quoted;
@@ -18,8 +20,6 @@ use crate::model::validate::Service;
 const ATTEMPTS: i32 = 3;
 /// The time after which Kubernetes ends a Job.
 const DEADLINE: Duration = Duration::from_secs(21_600);
-/// The time for which a pod may be missing or pending before that is reported.
-pub const START_GRACE: Duration = Duration::from_secs(30);
 /// The time after which a backup fails if its pod has not started.
 pub const START_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -124,62 +124,5 @@ pub fn held_up<'a>(job: &'a Job, pods: &'a [Pod]) -> Option<&'a ObjectMeta> {
     match pods.last() {
         None => Some(&job.metadata),
         Some(pod) => is_pending(pod).then_some(&pod.metadata),
-    }
-}
-
-/// Returns true if the pod's containers have not started.
-pub fn is_pending(pod: &Pod) -> bool {
-    pod.status.as_ref().and_then(|status| status.phase.as_deref()).is_none_or(|phase| phase == "Pending")
-}
-
-/// Returns the time since an object was created.
-pub fn age(object: &ObjectMeta, now: &Time) -> Duration {
-    let created = object.creation_timestamp.as_ref().unwrap_or(now);
-    now.0.duration_since(created.0).try_into().unwrap_or_default()
-}
-
-fn container(pod: &Pod) -> Option<&ContainerStatus> {
-    pod.status.as_ref()?.container_statuses.iter().flatten().find(|container| container.name == CONTAINER)
-}
-
-fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
-    container(pod)?.state.as_ref()?.terminated.as_ref()
-}
-
-/// Returns the error with which the pod's command has last exited.
-pub fn last_error(pod: &Pod) -> Option<String> {
-    let container = container(pod)?;
-    let ended = termination(pod).or_else(|| container.last_state.as_ref()?.terminated.as_ref())?;
-    let message = ended.message.as_deref().unwrap_or_default();
-    let report: Value = serde_json::from_str(message).unwrap_or_default();
-    Some(match (report["error"].as_str(), message.lines().rfind(|line| !line.trim().is_empty())) {
-        _ if ended.reason.as_deref() == Some("OOMKilled") => {
-            "the pod exceeded its memory limit; raise it in spec.pod.resources".to_owned()
-        }
-        (Some(error), _) => quoted(error),
-        _ if message.contains("unrecognized subcommand") => {
-            format!("image {} is too old for backups and restores; upgrade spec.image", container.image)
-        }
-        _ if message.starts_with("error: unexpected argument") => {
-            let error = quoted(message.lines().next().unwrap_or_default());
-            format!("image {} is too old for a field of the spec; upgrade spec.image ({error})", container.image)
-        }
-        // The parser of the arguments puts its error first, and advice last.
-        _ if message.starts_with("error: ") => quoted(message.lines().next().unwrap_or_default()),
-        (None, Some(line)) => quoted(line),
-        (None, None) => format!("the command exited with code {}", ended.exit_code),
-    })
-}
-
-/// Returns the reason why a pod cannot start, if its status has one. The text stays the same while Kubernetes retries.
-pub fn start_problem(pod: &Pod) -> Option<String> {
-    let container = container(pod)?;
-    let waiting = container.state.as_ref()?.waiting.as_ref()?;
-    match waiting.reason.as_deref()? {
-        "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
-            Some(format!("image {} cannot be pulled", container.image))
-        }
-        "CreateContainerConfigError" => waiting.message.as_deref().map(quoted),
-        _ => None,
     }
 }

@@ -35,11 +35,11 @@ use lockstep_api::resource::BackupSummary;
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::metrics::Metrics;
+use crate::cluster::namespace::{Cluster, explain};
 use crate::cluster::report;
 use crate::model::observed::Observed;
 use crate::model::validate::Service;
 use archiver::Archiver;
-use cluster::Cluster;
 pub use health::Health;
 use plan::Step;
 
@@ -88,10 +88,7 @@ pub async fn step(
     if service.backup.is_none() && service.status.backup.is_none() && !context.backups.has_unfinished(service) {
         return Report::default();
     }
-    let has_quorum = service.recorded.as_ref().is_some_and(|genesis| {
-        observed.members_are_known(genesis)
-            && observed.ready(genesis) >= observed.members(genesis).configuration.quorum()
-    });
+    let has_quorum = service.recorded.as_ref().is_some_and(|genesis| observed.has_quorum(genesis));
     let is_available = has_quorum && !is_restoring && !service.is_stopped();
     run(&Cluster { context, service }, is_available, &report::now(), state).await
 }
@@ -113,9 +110,7 @@ async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut 
     };
     let health = match (advanced, archiver) {
         (Ok(backups), Ok(archiver)) => health::assess(service, settings, &summary, &backups, archiver, now),
-        (Err(error), _) | (_, Err(error)) => {
-            Health { reason: Reason::BackupsUnavailable, message: cluster::explain(&error) }
-        }
+        (Err(error), _) | (_, Err(error)) => Health { reason: Reason::BackupsUnavailable, message: explain(&error) },
     };
     Report { summary: Some(summary), health: Some(health) }
 }
@@ -144,7 +139,7 @@ async fn advance(
             state.recheck = None;
             // A manual backup of a service without `spec.backup` has no other place for the error.
             let started = current.filter(|backup| backup.phase() != Phase::Pending);
-            let note: Option<Step> = started.and_then(|backup| plan::note(backup, Some(cluster::explain(&error))));
+            let note: Option<Step> = started.and_then(|backup| plan::note(backup, Some(explain(&error))));
             cluster.carry_out(&backups, note.into_iter().collect()).await.and(Err(error))
         }
         Ok(()) | Err(_) => Ok(backups),

@@ -11,18 +11,17 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
-use lockstep_client::ReportSet;
 use lockstep_types::Genesis;
 use serde_json::json;
 
-use super::cluster::{Cluster, explain};
 use super::job::{self, Found, Progress};
-use super::pod::typed;
 use super::task::Task;
 use super::{AFTER_STEP, State};
+use crate::build::command_pod::typed;
 use crate::build::restore::{is_awaiting, recorded_phase};
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
+use crate::cluster::namespace::{Cluster, explain};
 use crate::model::object::{HASH, annotation, controller};
 use crate::model::observed::Observed;
 use crate::model::problem::quoted;
@@ -66,27 +65,46 @@ fn job_name(service: &Service) -> String {
 }
 
 /// Takes the next step without waiting for anything. Returns `None` for a service without a restore.
-pub async fn step(context: &Context, service: &Service, observed: &Observed, state: &mut State) -> Option<Report> {
+///
+/// The Job starts only once the service `knows_destinations`, because restored timers may send messages at once.
+pub async fn step(
+    context: &Context,
+    service: &Service,
+    observed: &Observed,
+    knows_destinations: bool,
+    state: &mut State,
+) -> Option<Report> {
     state.recheck = None;
     let recorded = service.status.restore.clone().filter(|status| status.phase == RestorePhase::Completed);
     let completed = recorded.map(|status| Report { status, is_stuck: false });
     if completed.as_ref().map_or(service.restore.is_none(), |_| state.restore_job_is_gone) {
         return completed;
     }
-    let result = run(&Cluster { context, service }, observed, &crate::cluster::report::now(), state).await;
+    let result =
+        run(&Cluster { context, service }, observed, knows_destinations, &crate::cluster::report::now(), state).await;
     Some(result.unwrap_or_else(|error| {
         let finished = || is_finished(service, observed).then(|| Report::new(RestorePhase::Completed, None));
         completed.or_else(finished).unwrap_or_else(|| Report::stuck(RestorePhase::Pending, explain(&error)))
     }))
 }
 
-async fn run(cluster: &Cluster<'_>, observed: &Observed, now: &Time, state: &mut State) -> Result<Report, Error> {
+async fn run(
+    cluster: &Cluster<'_>,
+    observed: &Observed,
+    knows_destinations: bool,
+    now: &Time,
+    state: &mut State,
+) -> Result<Report, Error> {
     let (service, name) = (cluster.service, job_name(cluster.service));
     let found = cluster.job(&name, now).await?;
     let (report, change) = plan(service, observed, found.as_ref());
     state.restore_job_is_gone = found.is_none() && recorded_phase(service) == Some(RestorePhase::Completed);
     let recheck = if change.is_some() { Some(AFTER_STEP) } else { found.as_ref().map(Found::recheck) };
     match change {
+        Some(Change::Start(_)) if !knows_destinations => {
+            let message = "waiting until the destinations are declared; see the condition Delivering";
+            return Ok(Report::new(RestorePhase::Pending, Some(message.to_owned())));
+        }
         Some(Change::Start(mut job)) => {
             if let Some(volume) = service.restore.as_ref().and_then(|restore| restore.volume.as_ref()) {
                 let replicas = cluster.pods("app.kubernetes.io/name=lockstep,app.kubernetes.io/component=replica");
@@ -118,10 +136,7 @@ pub fn follow_claim(job: &mut Job, claim: &str, pods: &[Pod]) {
 /// Returns true if a voter reports that the import has finished. A Byzantine service needs f+1 of them.
 fn is_finished(service: &Service, observed: &Observed) -> bool {
     let Some(genesis) = &service.recorded else { return false };
-    let reports = || observed.details.reports.values().filter(|report| report.status.service == Some(genesis.service));
-    let report_of = |id| reports().find(|report| report.status.replica == id);
-    let voters = ReportSet::voters(&observed.members(genesis).configuration, report_of);
-    voters.confirm(|report| report.restore.as_ref().is_some_and(|restore| restore.finished))
+    observed.voters_confirm(genesis, |report| report.restore.as_ref().is_some_and(|restore| restore.finished))
 }
 
 /// Returns the state of the restore, and the change to its Job.

@@ -35,6 +35,8 @@ pub enum Progress {
     Unknown,
     /// The service does not store the code, and the spec names no source.
     WaitingForUpload,
+    /// The service does not know the destinations of the spec yet.
+    WaitingForDestinations,
     /// The operator is fetching the code from this source and uploading it.
     Fetching(Source),
     /// The replicas are compiling the code, and will then activate it.
@@ -50,6 +52,7 @@ impl Progress {
             Progress::Active => Reason::CodeActivated,
             Progress::Unknown => Reason::WaitingForReplicas,
             Progress::WaitingForUpload => Reason::WaitingForUpload,
+            Progress::WaitingForDestinations => Reason::DestinationsNotDeclared,
             Progress::Fetching(_) => Reason::FetchingCode,
             Progress::Compiling => Reason::CompilingCode,
             Progress::Failed(problem) => problem.cause.reason(),
@@ -65,6 +68,9 @@ impl Progress {
             Progress::WaitingForUpload => format!(
                 "the service does not have code {id}; run: kubectl lockstep machine upload FILE -s {name} -n {namespace}"
             ),
+            Progress::WaitingForDestinations => {
+                format!("code {id} waits for its destinations; see the condition Delivering")
+            }
             Progress::Fetching(source) => format!("fetching code {id} from {source} and uploading it"),
             Progress::Compiling => format!("the replicas are compiling code {id}"),
             Progress::Failed(problem) => problem.message.clone(),

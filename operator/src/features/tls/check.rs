@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use k8s_openapi::api::core::v1::Secret;
 use lockstep_api::reason::Reason;
+use lockstep_api::resource::DELIVERY_WORKER;
 use lockstep_tls::{CA_FILE, CERTIFICATE_FILE, CertificateInfo, Identity, KEY_FILE, Material, Pem, Port, TlsError};
 
 use super::store::{Secrets, entry};
@@ -92,6 +93,21 @@ fn holder(secrets: &Secrets, name: &str, identity: &Identity, now: SystemTime) -
 /// Checks that a replica can start with the replicas' Secret.
 pub fn replica(service: &Service, secrets: &Secrets, now: SystemTime) -> Result<Holder, Unusable> {
     holder(secrets, &service.tls.replica_secret, &service.tls.replica_identity(), now)
+}
+
+/// Checks the delivery worker's certificate, and returns the name of its Secret.
+pub fn worker_certificate<'a>(service: &'a Service, secrets: &Secrets, now: SystemTime) -> Result<&'a str, Problem> {
+    let unnamed = || invalid("the delivery worker needs a certificate; set spec.tls.secrets.delivery".into()).problem;
+    let name = service.tls.delivery_secret.as_ref().ok_or_else(unnamed)?;
+    let worker = holder(secrets, name, &service.tls.delivery_identity(), now).map_err(|it| it.problem)?;
+    let need = if worker.material.certificate().common_name != DELIVERY_WORKER {
+        format!("the common name {DELIVERY_WORKER}")
+    } else if replica(service, secrets, now).is_ok_and(|replica| worker.can_call(&replica, now).is_err()) {
+        "the replicas' CA and the usage client auth".to_owned()
+    } else {
+        return Ok(name);
+    };
+    Err(invalid(format!("the certificate in Secret {name} needs {need}")).problem)
 }
 
 /// Checks the Secrets of the replicas and the admin, each by itself, against each other, and against the running pods.

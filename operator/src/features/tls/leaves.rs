@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use lockstep_api::resource::ClientCertificate;
+use lockstep_api::resource::{ClientCertificate, DELIVERY_WORKER};
 use lockstep_tls::{Grant, Identity, IdentityError};
 
 use crate::model::validate::Service;
@@ -12,6 +12,8 @@ use crate::model::validate::Service;
 pub struct Leaf {
     /// The name of the Secret.
     pub secret: String,
+    /// The common name, which a machine sees as the name of its caller.
+    pub name: String,
     /// The holder.
     pub identity: Identity,
     /// The DNS names and IP addresses, in order.
@@ -22,19 +24,22 @@ pub struct Leaf {
 /// entry does not make the whole resource invalid, because that would stop all renewals.
 pub fn leaves(service: &Service) -> (Vec<Leaf>, Vec<String>) {
     let settings = &service.tls;
-    let client = |secret: &String, identity| Leaf { secret: secret.clone(), identity, hosts: vec![] };
+    let leaf =
+        |secret: &str, name: &str, identity| Leaf { secret: secret.into(), name: name.into(), identity, hosts: vec![] };
     let mut leaves = vec![
-        Leaf { secret: settings.replica_secret.clone(), identity: settings.replica_identity(), hosts: hosts(service) },
-        client(&settings.admin_secret, settings.admin_identity()),
+        Leaf { hosts: hosts(service), ..leaf(&settings.replica_secret, &service.name, settings.replica_identity()) },
+        leaf(&settings.admin_secret, &service.name, settings.admin_identity()),
     ];
-    let reserved = [settings.ca_secret.clone(), service.token_name(), service.admin_key_name()];
+    leaves.extend(settings.delivery_secret.iter().map(|it| leaf(it, DELIVERY_WORKER, settings.delivery_identity())));
+    let reserved =
+        [settings.ca_secret.clone(), service.token_name(), service.admin_key_name(), service.delivery_key_name()];
     let mut invalid = vec![];
     for entry in &settings.clients {
         let name = &entry.secret_name;
         let is_used = reserved.contains(name) || leaves.iter().any(|leaf| leaf.secret == *name);
         match grant(entry) {
             _ if is_used => invalid.push(format!("the service uses the name {name} for another Secret; change it")),
-            Ok(grant) => leaves.push(client(name, Identity::client(settings.service.clone(), grant))),
+            Ok(grant) => leaves.push(leaf(name, name, Identity::client(settings.service.clone(), grant))),
             Err(error) => invalid.push(format!("{name}: {error}")),
         }
     }

@@ -35,10 +35,10 @@ use crate::model::observed::Observed;
 use crate::model::observed::tls::{Contact, Seen, TlsMode};
 use crate::model::problem::Problem;
 use crate::model::validate::Service;
+pub use check::worker_certificate;
 pub use mode::is_enabled;
 use plan::{Loaded, Plan};
-use store::Secrets;
-pub use store::Store;
+pub use store::{Secrets, Store};
 
 /// The result of one reconcile's work on TLS.
 #[derive(Debug, Default)]

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use lockstep_api::quantity::Amount;
+use lockstep_client::{ReportSet, StatusReport};
 use lockstep_types::{Configuration, Deployment, Genesis, NotReadyCode, ReplicaId, ServiceId, View};
 
 use crate::model::admin_key::AdminKey;
@@ -418,6 +419,19 @@ impl Observed {
     /// Returns the number of ready voters.
     pub fn ready(&self, genesis: &Genesis) -> usize {
         self.pods.keys().filter(|ordinal| self.is_ready(**ordinal, genesis)).count()
+    }
+
+    /// Returns true if `claim` holds for the report of a voter. A Byzantine service needs f+1 of them.
+    pub fn voters_confirm(&self, genesis: &Genesis, claim: impl Fn(&StatusReport) -> bool) -> bool {
+        let reports = || self.details.reports.values().filter(|report| report.status.service == Some(genesis.service));
+        let report_of = |id| reports().find(|report| report.status.replica == id);
+        let voters = ReportSet::voters(&self.members(genesis).configuration, report_of);
+        voters.confirm(claim)
+    }
+
+    /// Returns true if enough voters are ready for requests to commit.
+    pub fn has_quorum(&self, genesis: &Genesis) -> bool {
+        self.members_are_known(genesis) && self.ready(genesis) >= self.members(genesis).configuration.quorum()
     }
 
     /// Returns true if at most one voter is missing from the ready voters in pods other than `ordinal`.

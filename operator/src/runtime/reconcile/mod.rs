@@ -122,7 +122,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     }
 
     // 8. Advance.
-    let Advanced { quota, restore, code, backups, zones } =
+    let Advanced { quota, restore, code, delivery, backups, zones } =
         state.features.advance(context, &resource, &service, &observed, &decision, now).await;
 
     // 9. Report.
@@ -130,7 +130,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let obstacles = find_obstacles(context, &service, &observed, &subject, state, now).await;
     let status = {
         let reports: &[&dyn Report] =
-            &[&code, &restore, &backups, &obstacles, &observed.byzantine, &quota, &tls, &policy, &zones];
+            &[&code, &restore, &delivery, &backups, &obstacles, &observed.byzantine, &quota, &tls, &policy, &zones];
         conditions::status(&service, &observed, &subject, history.last_error.as_deref(), reports, &report::now())
     };
     if matches!(&*subject, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)) {

@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::*;
 use crate::cluster::fake_api::{FakeApi, Reply};
+use crate::cluster::namespace::Cluster;
 use crate::conditions;
 use crate::decide::Decision;
-use crate::features::backup::cluster::Cluster;
 use crate::features::backup::plan::{self, Step};
 use crate::features::backup::{self, Report, State, archiver};
 use crate::model::observed::Observed;
@@ -31,9 +31,19 @@ fn writes(api: &FakeApi) -> Vec<String> {
 async fn service_without_backups_causes_no_request() {
     let (api, service, mut state) = (FakeApi::new(|_: &str, _: &str| Reply::Forbidden), with(""), State::default());
     let (context, observed) = (api.context(), Observed::default());
-    assert_eq!(backup::restore::step(&context, &service, &observed, &mut state).await, None);
+    assert_eq!(backup::restore::step(&context, &service, &observed, true, &mut state).await, None);
     assert_eq!(backup::step(&context, &service, &observed, false, &mut state).await.health, None);
     assert_eq!(api.requests(), []);
+}
+
+#[tokio::test]
+async fn restore_starts_only_after_the_destinations_are_declared() {
+    let (service, observed) = (with("restore: {S3}"), conditions::tests::observed(3));
+    for (is_declared, expected) in [(false, &[][..]), (true, &["POST jobs"])] {
+        let api = FakeApi::new(|_: &str, _: &str| Reply::NotFound);
+        backup::restore::step(&api.context(), &service, &observed, is_declared, &mut State::default()).await;
+        assert_eq!(writes(&api), expected);
+    }
 }
 
 #[tokio::test]

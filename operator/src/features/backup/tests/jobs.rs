@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::features::backup::archiver;
+use crate::build::command_pod::typed;
+use crate::cluster::deployment;
 use crate::features::backup::job::{self, Progress};
-use crate::features::backup::pod::typed;
 
 fn pod(phase: &str, state: Value) -> Pod {
     let container =
@@ -70,7 +70,7 @@ fn job_is_stuck_only_with_a_pending_or_rejected_pod() {
 
 #[test]
 fn archiver_is_down_if_it_exits_or_stays_unavailable() {
-    let problem = |pod: &Pod, clock| archiver::problem(&Default::default(), Some(pod), Some("no node"), &at(clock));
+    let problem = |pod: &Pod, clock| deployment::problem(&Default::default(), Some(pod), Some("no node"), &at(clock));
     assert_eq!(problem(&exited(1, r#"{"error": "access denied"}"#), "08:00:05").as_deref(), Some("access denied"));
     let pending = pod("Pending", json!({}));
     assert_eq!((problem(&pending, "08:00:05"), problem(&pending, "08:02")), (None, Some("no node".into())));

@@ -9,9 +9,9 @@ use lockstep_types::{FaultModel, Genesis};
 use serde_json::json;
 
 use super::*;
+use crate::build::command_pod::typed;
 use crate::decide::Decision;
 use crate::features::backup::job::{Found, Progress};
-use crate::features::backup::pod::typed;
 use crate::features::backup::restore::{Change, Report, follow_claim, plan};
 use crate::model::observed::Observed;
 use crate::{build, conditions};

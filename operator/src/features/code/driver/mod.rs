@@ -56,11 +56,14 @@ enum Plan {
 
 impl Driver {
     /// Takes the next step without waiting for anything. Returns `None` for a built-in state machine.
+    ///
+    /// An attempt starts only once the service `knows_destinations`, because even a migration may send messages.
     pub fn step(
         &mut self,
         context: &Context,
         service: &Service,
         observed: &Observed,
+        knows_destinations: bool,
         now: Instant,
     ) -> Option<Progress> {
         let wanted = service.code.as_ref()?;
@@ -87,6 +90,10 @@ impl Driver {
             Plan::Report(progress) => {
                 self.recheck = self.idle_delay(&progress, now);
                 progress
+            }
+            Plan::Start(_) if !knows_destinations => {
+                self.recheck = None;
+                Progress::WaitingForDestinations
             }
             Plan::Start(source) => {
                 let fetcher = Fetcher { client: context.client.clone(), namespace: service.namespace.clone() };

@@ -96,7 +96,8 @@ fn backoff_doubles_up_to_a_limit() {
 /// Steps until no attempt is running.
 async fn settle(driver: &mut Driver, context: &Context, service: &Service, now: Instant) -> &'static str {
     loop {
-        let progress = driver.step(context, service, &observed(&running(OLD)), now).expect("a WebAssembly service");
+        let progress =
+            driver.step(context, service, &observed(&running(OLD)), true, now).expect("a WebAssembly service");
         if driver.task.is_none() {
             return progress.reason().as_str();
         }
@@ -121,12 +122,19 @@ async fn failed_fetch_is_retried_after_its_backoff_or_a_change_of_the_spec() {
 }
 
 #[tokio::test]
+async fn code_waits_for_its_destinations() {
+    let (context, mut driver) = (FakeApi::new(|_: &str, _: &str| Reply::NotFound).context(), Driver::default());
+    let progress = driver.step(&context, &wasm_service(CONFIG_MAP), &observed(&running(OLD)), false, Instant::now());
+    assert_eq!((progress, driver.is_busy()), (Some(Progress::WaitingForDestinations), false));
+}
+
+#[tokio::test]
 async fn active_or_unknown_code_starts_nothing() {
     let (context, service) = (FakeApi::new(|_: &str, _: &str| Reply::NotFound).context(), wasm_service(CONFIG_MAP));
     for (observed, expected) in [(observed(&running(NEW)), Progress::Active), (Observed::default(), Progress::Unknown)]
     {
         let mut driver = Driver::default();
-        assert_eq!(driver.step(&context, &service, &observed, Instant::now()), Some(expected));
+        assert_eq!(driver.step(&context, &service, &observed, true, Instant::now()), Some(expected));
         assert!(driver.task.is_none() && driver.recheck().is_none());
     }
 }

@@ -249,7 +249,7 @@ impl Planner<'_> {
             }
         }
         let validity = Validity::starting(self.now, self.service.tls.lifetime);
-        let issued = ca.authority.issue(&leaf.identity, &leaf.hosts, validity)?;
+        let issued = ca.authority.issue_named(&leaf.name, &leaf.identity, &leaf.hosts, validity)?;
         Ok(Pem { certificate: ca.chain(&issued.certificate), key: issued.key.into(), ca: ca.bundle() })
     }
 
@@ -257,6 +257,7 @@ impl Planner<'_> {
     fn matches(&self, holder: &Holder, leaf: &Leaf) -> bool {
         let certificate = holder.material.certificate();
         *holder.material.identity() == leaf.identity
+            && certificate.common_name == leaf.name
             && certificate.hosts == leaf.hosts
             && certificate.check_time(self.now).is_ok()
             && lifetime(certificate) <= self.service.tls.lifetime

@@ -1,0 +1,115 @@
+//! The requests with which features read and write objects of their own.
+
+use std::fmt::Debug;
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use kube::core::NamespaceResourceScope;
+use kube::{Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::cluster::context::Context;
+use crate::cluster::error::Error;
+use crate::cluster::events;
+use crate::model::command_pod::{START_GRACE, age};
+use crate::model::object::MANAGER;
+use crate::model::problem::quoted;
+use crate::model::validate::Service;
+
+/// A kind of object in a namespace.
+pub trait Namespaced:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + Serialize + DeserializeOwned
+{
+}
+
+impl<K> Namespaced for K where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + Serialize + DeserializeOwned
+{
+}
+
+/// The namespace of one service.
+pub struct Cluster<'a> {
+    /// The operator's clients.
+    pub context: &'a Context,
+    /// The service.
+    pub service: &'a Service,
+}
+
+impl Cluster<'_> {
+    /// Returns the endpoint of a kind.
+    pub fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self) -> Api<K> {
+        Api::namespaced(self.context.client.clone(), &self.service.namespace)
+    }
+
+    /// Returns the pods that match a label selector, oldest first.
+    pub async fn pods(&self, selector: &str) -> Result<Vec<Pod>, Error> {
+        let list = self.api::<Pod>().list(&ListParams::default().labels(selector)).await;
+        let mut pods = list.map_err(Error::kube("failed to list pods"))?.items;
+        pods.sort_by_key(ResourceExt::creation_timestamp);
+        Ok(pods)
+    }
+
+    /// Returns the newest warning about an object that has had its time to start.
+    pub async fn warning(&self, object: Option<&ObjectMeta>, now: &Time) -> Option<String> {
+        let object = object.filter(|object| age(object, now) >= START_GRACE)?;
+        events::newest_event(self.context, self.service, object, events::is_warning).await
+    }
+
+    /// Reads an object.
+    pub async fn get<K: Namespaced>(&self, name: &str) -> Result<Option<K>, Error> {
+        self.api::<K>().get_opt(name).await.map_err(failed::<K>("read", name))
+    }
+
+    /// Creates an object.
+    pub async fn create<K: Namespaced>(&self, object: &K) -> Result<(), Error> {
+        self.context.metrics.count_write_of(&K::kind(&()));
+        let created = self.api::<K>().create(&as_manager(), object).await;
+        created.map(drop).map_err(failed::<K>("create", &object.name_any()))
+    }
+
+    /// Creates or updates an object by server-side apply.
+    pub async fn apply<K: Namespaced>(&self, object: &K) -> Result<(), Error> {
+        self.context.metrics.count_write_of(&K::kind(&()));
+        let (name, parameters) = (object.name_any(), PatchParams::apply(MANAGER).force());
+        let applied = self.api::<K>().patch(&name, &parameters, &Patch::Apply(object)).await;
+        applied.map(drop).map_err(failed::<K>("apply", &name))
+    }
+
+    /// Deletes an object and what it owns. It need not exist.
+    pub async fn delete<K: Namespaced>(&self, name: &str) -> Result<(), Error> {
+        self.context.metrics.count_write_of(&K::kind(&()));
+        match self.api::<K>().delete(name, &DeleteParams::background()).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+            result => result.map(drop).map_err(failed::<K>("delete", name)),
+        }
+    }
+}
+
+/// Returns the parameters of a write by the operator.
+pub fn as_manager() -> PostParams {
+    PostParams { field_manager: Some(MANAGER.to_owned()), ..Default::default() }
+}
+
+/// Returns a function for `map_err` that names the request.
+pub fn failed<K: Namespaced>(verb: &str, name: &str) -> impl Fn(kube::Error) -> Error + use<K> {
+    Error::kube(&format!("failed to {verb} {} {name}", K::kind(&())))
+}
+
+/// Describes an error, with the remedy if the installation predates backups.
+pub fn explain(error: &Error) -> String {
+    let remedy = match error {
+        Error::Kube { message, source } => match &**source {
+            kube::Error::Api(status) if status.code == 404 && message.contains("list") => {
+                "; upgrade charts/lockstep-crds, which installs the CRD"
+            }
+            kube::Error::Api(status) if status.code == 403 && status.message.contains(" cannot ") => {
+                "; upgrade charts/lockstep, which grants the permission"
+            }
+            _ => "",
+        },
+        _ => "",
+    };
+    format!("{}{remedy}", quoted(&error.to_string()))
+}

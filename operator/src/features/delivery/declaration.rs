@@ -1,0 +1,110 @@
+//! Tells the service its destinations and its worker.
+//!
+//! The operator authorizes only a key that it has just generated, and stores it afterwards. A key that an
+//! administrator has revoked therefore stays revoked, whatever happens to the spec, the status or the operator. A new
+//! key is declared before it is authorized, so the attempt after an interrupted one finds and revokes it.
+
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::DELIVERY_WORKER;
+use lockstep_client::StatusReport;
+use lockstep_client::outbox::{Declaration, Destination};
+use lockstep_client::proof::{PublicKey, SecretKey, Signer};
+use lockstep_types::FaultModel;
+
+use super::key::KeySecret;
+use crate::cluster::admin::Admin;
+use crate::cluster::namespace::Cluster;
+use crate::model::observed::Observed;
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
+
+/// How the service knows its worker.
+#[derive(Clone, Copy, Debug)]
+pub enum Worker {
+    /// There is none.
+    Absent,
+    /// By the name in its certificate.
+    Named,
+    /// By the key in its Secret.
+    StoredKey(PublicKey),
+    /// By a key that only this process has.
+    NewKey(PublicKey),
+}
+
+/// A change to the service.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Call {
+    Revoke(PublicKey),
+    Declare(Declaration),
+    Authorize(PublicKey),
+}
+
+/// Returns what the replicas learn about the destinations of the spec.
+pub fn destinations(service: &Service) -> Vec<Destination> {
+    service.destinations.iter().map(|it| Destination::new(&it.name, it.is_lockstep())).collect()
+}
+
+/// Returns true if the voters report destinations. Adopted volumes can have some that the spec never had.
+pub fn is_reported(service: &Service, observed: &Observed) -> bool {
+    let has_any = |it: &StatusReport| it.outbox.as_ref().is_some_and(|it| !it.declaration.destinations.is_empty());
+    service.recorded.as_ref().is_some_and(|genesis| observed.voters_confirm(genesis, has_any))
+}
+
+/// Returns the calls that lead from the declaration that was `found` to that of the spec.
+pub fn plan(service: &Service, found: &Declaration, worker: Worker) -> Vec<Call> {
+    let workers = match worker {
+        // The last key stays on record, so that its successor can revoke it.
+        Worker::Absent if service.fault_model == FaultModel::Byzantine => found.workers.clone(),
+        Worker::Absent => vec![],
+        Worker::Named => vec![DELIVERY_WORKER.to_owned()],
+        Worker::StoredKey(key) | Worker::NewKey(key) => vec![key.to_string()],
+    };
+    let wanted = Declaration::new(destinations(service), workers);
+    let declare = (wanted != *found).then_some(Call::Declare(wanted));
+    let Worker::NewKey(key) = worker else { return Vec::from_iter(declare) };
+    let former = found.workers.iter().filter_map(|name| name.parse().ok());
+    former.map(Call::Revoke).chain(declare).chain([Call::Authorize(key)]).collect()
+}
+
+/// Carries out the [`plan`]. Returns the decision of an administrator that keeps the worker from delivering, if any.
+pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed, admin: &Admin) -> Result<Option<Problem>, Problem> {
+    let service @ Service { name, namespace, .. } = cluster.service;
+    // Old replicas would reject the call. A report alone may be outdated or false.
+    let has_outbox = observed.details.reports.values().any(|report| report.outbox.is_some());
+    let status = if has_outbox { admin.outbox_status().await? } else { Default::default() };
+    let declare = |worker| carry_out(service, admin, plan(service, &status.declaration, worker));
+    if service.destinations.is_empty() {
+        return declare(Worker::Absent).await.map(|()| None);
+    }
+    if service.fault_model == FaultModel::Byzantine {
+        let secret = KeySecret::read(cluster).await?;
+        let key = secret.key.clone().unwrap_or_else(SecretKey::generate);
+        let public = key.public_key();
+        declare(if secret.key.is_some() { Worker::StoredKey(public) } else { Worker::NewKey(public) }).await?;
+        secret.store(cluster, observed, &key).await?;
+        if !admin.client_keys().await?.contains(&public) {
+            let command = format!("kubectl delete secret {} -n {namespace}", service.delivery_key_name());
+            let message = format!("the worker's key {public} is revoked; to get a new one, run: {command}");
+            return Ok(Some(Problem { reason: Reason::WorkerKeyRevoked, message }));
+        }
+    } else {
+        declare(Worker::Named).await?;
+    }
+    let message = format!(
+        "delivery is paused, after a restore or by an administrator; review the messages, and run: kubectl lockstep \
+         outbox resume -s {name} -n {namespace}"
+    );
+    Ok(status.is_paused.then_some(Problem { reason: Reason::DeliveryPaused, message }))
+}
+
+async fn carry_out(service: &Service, admin: &Admin, calls: Vec<Call>) -> Result<(), Problem> {
+    for call in calls {
+        match &call {
+            Call::Revoke(key) => admin.set_authorized(*key, false).await?,
+            Call::Declare(declaration) => admin.declare(declaration.clone()).await?,
+            Call::Authorize(key) => admin.set_authorized(*key, true).await?,
+        }
+        tracing::info!(service = %service.name, namespace = %service.namespace, ?call, "changed the delivery");
+    }
+    Ok(())
+}

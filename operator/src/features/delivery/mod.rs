@@ -1,0 +1,158 @@
+//! Gets the messages of a machine delivered to the destinations of its spec.
+//!
+//! The operator tells the service the names of the destinations and of the worker ([`declaration`]), and runs that
+//! [`worker`] with the URLs and the [`secrets`]. In a Byzantine service, the worker has a [`key`] of its own. Nothing
+//! here is part of the replicas' pod template, and nothing resumes a paused delivery.
+//!
+//! A service without destinations causes no request. The condition Delivering outlives the last destination until the
+//! worker and the declaration are gone, so that an operator that restarts in between still removes them.
+
+mod declaration;
+mod key;
+mod secrets;
+mod worker;
+
+use std::time::{Duration, Instant};
+
+use lockstep_api::reason::Reason;
+use lockstep_client::outbox::Destination;
+
+use crate::cluster::admin::Admin;
+use crate::cluster::error::Error;
+use crate::cluster::namespace::{Cluster, explain};
+use crate::conditions::{DELIVERING, Draft, READY, Report};
+use crate::features::tls;
+use crate::model::observed::Observed;
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
+
+/// The least time between two checks of an unchanged service. A check reads every Secret, and commits blocks in a
+/// Byzantine service.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The same while the worker starts, which no watch event marks.
+const SOON: Duration = Duration::from_secs(1);
+
+/// What the operator remembers about the delivery of one service.
+#[derive(Debug, Default)]
+pub struct Delivery {
+    /// The destinations that the service has last confirmed.
+    declared: Vec<Destination>,
+    last: Option<Check>,
+}
+
+/// A check, which holds for `interval` unless its `inputs` change.
+#[derive(Debug)]
+struct Check {
+    time: Instant,
+    interval: Duration,
+    /// The generation of the spec, the number of ready voters, and whether the service is restoring.
+    inputs: (Option<i64>, usize, bool),
+    progress: Progress,
+}
+
+/// What keeps messages from being delivered, with the most important first.
+#[derive(Clone, Debug)]
+pub struct Progress {
+    obstacles: Vec<Problem>,
+    is_declared: bool,
+}
+
+impl Report for Progress {
+    fn write(&self, Draft { list, .. }: &mut Draft<'_>) {
+        let Some((first, others)) = self.obstacles.split_first() else {
+            return list.push(DELIVERING, true, Reason::WorkerRunning, "the worker is running");
+        };
+        list.push(DELIVERING, false, first.reason, &first.message);
+        others.iter().for_each(|other| list.amend(DELIVERING, None, &other.message));
+        // Calls that send to an undeclared destination fail. Every other obstacle only delays messages.
+        if !self.is_declared && list.holds(READY) {
+            list.push(READY, false, Reason::DestinationsNotDeclared, &first.message);
+        }
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        Problem { reason: Reason::ActionFailed, message: explain(&error) }
+    }
+}
+
+impl Delivery {
+    /// Returns true if the service is known to have every destination of its spec.
+    pub fn is_declared(&self, service: &Service) -> bool {
+        declaration::destinations(service).iter().all(|destination| self.declared.contains(destination))
+    }
+
+    /// Returns the delay after which the service should be reconciled again.
+    pub fn recheck(&self) -> Option<Duration> {
+        self.last.as_ref().map(|last| last.interval).filter(|interval| *interval == SOON)
+    }
+
+    /// Takes the next steps. Returns `None` for a service that has no destinations and nothing left of earlier ones.
+    pub async fn step(
+        &mut self,
+        cluster: &Cluster<'_>,
+        observed: &Observed,
+        certificates: &tls::Secrets,
+        is_restoring: bool,
+        now: Instant,
+    ) -> Option<Progress> {
+        let service = cluster.service;
+        let had_destinations = self.last.is_some() || service.status.condition(DELIVERING).is_some();
+        if service.destinations.is_empty() && !had_destinations && !declaration::is_reported(service, observed) {
+            return None;
+        }
+        let ready = service.recorded.as_ref().map_or(0, |genesis| observed.ready(genesis));
+        let inputs = (service.generation, ready, is_restoring);
+        if let Some(last) = self.last.as_ref().filter(|it| it.inputs == inputs && now < it.time + it.interval) {
+            return Some(last.progress.clone());
+        }
+
+        let mut obstacles = Vec::from_iter(self.declare(cluster, observed, is_restoring).await.err());
+        // The worker follows the spec also while the service is down.
+        if service.recorded.is_some() && !is_restoring {
+            let result = worker::reconcile(cluster, certificates, &mut obstacles).await;
+            obstacles.extend(result.err());
+        }
+        obstacles.sort_by_key(|obstacle| obstacle.reason == Reason::WaitingToDeliver);
+
+        let interval = if obstacles == [worker::starting()] { SOON } else { CHECK_INTERVAL };
+        let is_gone = service.destinations.is_empty() && obstacles.is_empty();
+        let progress = Progress { obstacles, is_declared: self.is_declared(service) };
+        self.last = (!is_gone).then_some(Check { time: now, interval, inputs, progress });
+        self.last.as_ref().map(|last| last.progress.clone())
+    }
+
+    /// Brings the service's side in line with the spec. Fails unless the service then gives messages to the worker.
+    async fn declare(&mut self, cluster: &Cluster<'_>, observed: &Observed, is_restoring: bool) -> Result<(), Problem> {
+        let (service, wanted) = (cluster.service, declaration::destinations(cluster.service));
+        let admin = admin(service, observed)?;
+        // A call without an answer may still have removed the others.
+        self.declared.retain(|destination| wanted.contains(destination));
+        let result = declaration::reconcile(cluster, observed, &admin).await;
+        let obstacle = result.map_err(|problem| match problem.reason {
+            Reason::ActionFailed if !self.is_declared(service) => Problem {
+                reason: Reason::DestinationsNotDeclared,
+                message: format!("the destinations are not declared: {}", problem.message),
+            },
+            _ => problem,
+        })?;
+        self.declared = wanted;
+        is_restoring.then(|| waiting("the restore has not completed")).or(obstacle).map_or(Ok(()), Err)
+    }
+}
+
+/// Returns the means to call the service. Without a quorum, a call would only hold up the reconcile.
+fn admin(service: &Service, observed: &Observed) -> Result<Admin, Problem> {
+    let genesis = service.recorded.as_ref().filter(|genesis| observed.has_quorum(genesis) && !service.is_stopped());
+    let pod = genesis.and_then(|genesis| observed.leader(genesis).or_else(|| Some(observed.replicas().next()?.0)));
+    let pod = pod.ok_or_else(|| waiting("the service is not available"))?;
+    Admin::new(service, observed, pod).ok_or_else(|| waiting("the operator lacks the admin's credentials"))
+}
+
+fn waiting(message: &str) -> Problem {
+    Problem { reason: Reason::WaitingToDeliver, message: message.to_owned() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,140 @@
+//! The Deployment that runs `lockstep deliver`.
+
+use std::time::SystemTime;
+
+use k8s_openapi::api::apps::v1::Deployment;
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::{DELIVERY_OF_LABEL, TlsLevel};
+use lockstep_client::proof::{PublicKey, Signer};
+use lockstep_types::FaultModel;
+use serde_json::json;
+
+use super::key::KeySecret;
+use super::{secrets, waiting};
+use crate::build::METRICS_PORT;
+use crate::build::command_pod::{self, CommandPod, typed};
+use crate::cluster::deployment::{Companion, Health};
+use crate::cluster::namespace::Cluster;
+use crate::cluster::report;
+use crate::features::tls;
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
+
+const WORKER: Companion = Companion { component: "delivery", label: DELIVERY_OF_LABEL, min_ready_seconds: 1 };
+/// The pod's annotation that becomes the file of destinations. A ConfigMap would need a further permission, and its
+/// URLs could change before the mounted Secrets do.
+const DESTINATIONS: &str = "lockstep.dev/destinations";
+/// The pod's annotation with its public key, which restarts the worker when the key is replaced.
+const KEY: &str = "lockstep.dev/worker-key";
+const SETTINGS: &str = "/etc/lockstep/delivery";
+const SECRETS: &str = "/etc/lockstep/secrets";
+/// The time for which the pod stays on a lost node. The default of Kubernetes would stop delivery for five minutes.
+const LOST_NODE_SECONDS: i64 = 30;
+
+/// What the worker shows the replicas. With neither, it needs the admin token.
+struct Identity<'a> {
+    /// The Secret with its certificate.
+    certificate: Option<&'a str>,
+    key: Option<PublicKey>,
+}
+
+/// Returns the obstacle of a worker that will run soon.
+pub fn starting() -> Problem {
+    waiting("the worker is starting")
+}
+
+/// Creates, updates or deletes the Deployment. Adds to the `obstacles` what the worker lacks.
+pub async fn reconcile(
+    cluster: &Cluster<'_>,
+    certificates: &tls::Secrets,
+    obstacles: &mut Vec<Problem>,
+) -> Result<(), Problem> {
+    let (service, mut desired) = (cluster.service, None);
+    if !service.destinations.is_empty() && !service.is_stopped() {
+        let (secrets, unusable) = secrets::check(cluster).await?;
+        obstacles.extend(unusable);
+        match identity(cluster, certificates).await {
+            Ok(identity) => desired = Some(build(service, &identity, &secrets)),
+            Err(problem) if problem.reason == Reason::ActionFailed => return Err(problem),
+            // A worker that stayed as it is would keep the Secrets that have since lost their label.
+            Err(problem) => obstacles.extend(Some(problem).filter(|problem| !obstacles.contains(problem))),
+        }
+    }
+    match WORKER.reconcile(cluster, desired, &report::now()).await? {
+        Health::Absent | Health::Running => Ok(()),
+        Health::Starting => Err(starting()),
+        Health::Down(cause) => {
+            let message = format!("the worker {} is down: {cause}", WORKER.name(service));
+            Err(Problem { reason: Reason::WorkerDown, message })
+        }
+    }
+}
+
+async fn identity<'a>(cluster: &Cluster<'a>, certificates: &tls::Secrets) -> Result<Identity<'a>, Problem> {
+    let service = cluster.service;
+    let certificate = match service.status.tls.as_ref().ok_or_else(starting)?.clients {
+        TlsLevel::Plaintext => None,
+        _ => Some(tls::worker_certificate(service, certificates, SystemTime::now())?),
+    };
+    if service.fault_model != FaultModel::Byzantine {
+        return Ok(Identity { certificate, key: None });
+    }
+    let key = KeySecret::read(cluster).await?.key.ok_or_else(|| waiting("the worker has no key yet"))?;
+    Ok(Identity { certificate, key: Some(key.public_key()) })
+}
+
+fn build(service: &Service, identity: &Identity<'_>, secrets: &[&str]) -> Deployment {
+    let mut pod = CommandPod::new(service, vec!["deliver".to_owned()]);
+    pod.reserve_little();
+    pod.add_replicas(service, "10s");
+    add_identity(&mut pod, service, identity);
+    add_destinations(&mut pod, secrets);
+    add_supervision(&mut pod);
+
+    let labels = command_pod::labels(service, WORKER.component, WORKER.label);
+    let mut template = pod.finish(service, labels.clone());
+    let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
+    annotations.insert(DESTINATIONS.to_owned(), json!(service.destinations).to_string());
+    annotations.extend(identity.key.map(|key| (KEY.to_owned(), key.to_string())));
+    WORKER.build(service, labels, template)
+}
+
+fn add_identity(pod: &mut CommandPod, service: &Service, identity: &Identity<'_>) {
+    if let Some(secret) = identity.certificate {
+        pod.add_certificate(secret);
+    }
+    if identity.key.is_some() {
+        let directory = pod.add_secret("key", &service.delivery_key_name());
+        pod.add_option("credentials", &directory);
+    } else if identity.certificate.is_none() {
+        pod.add_token(service);
+    }
+}
+
+fn add_destinations(pod: &mut CommandPod, secrets: &[&str]) {
+    let field = json!({"apiVersion": "v1", "fieldPath": format!("metadata.annotations['{DESTINATIONS}']")});
+    let items = json!([{"path": "destinations.json", "fieldRef": field}]);
+    pod.mount("destinations", SETTINGS, true, json!({"downwardAPI": {"items": items}}));
+    pod.add_option("destinations", &format!("{SETTINGS}/destinations.json"));
+    pod.add_option("secrets", SECRETS);
+    for (index, name) in secrets.iter().enumerate() {
+        // A Secret that is deleted later must not keep the pod from starting.
+        let source = json!({"secretName": name, "optional": true, "defaultMode": pod.secret_mode()});
+        pod.mount(&format!("secret-{index}"), &format!("{SECRETS}/{name}"), true, json!({"secret": source}));
+    }
+}
+
+/// Lets Prometheus watch the worker, and Kubernetes replace it.
+fn add_supervision(pod: &mut CommandPod) {
+    pod.add_option("metrics-listen", &format!("0.0.0.0:{METRICS_PORT}"));
+    let get = json!({"path": "/healthz", "port": METRICS_PORT});
+    let probe = |period: i32| typed(json!({"httpGet": get, "periodSeconds": period, "timeoutSeconds": 5}));
+    let container = &mut pod.0.containers[0];
+    container.ports = typed(json!([{"name": "metrics", "containerPort": METRICS_PORT, "protocol": "TCP"}]));
+    (container.readiness_probe, container.liveness_probe) = (probe(2), probe(10));
+    for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
+        let toleration =
+            json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS});
+        pod.0.tolerations.get_or_insert_default().push(typed(toleration));
+    }
+}
