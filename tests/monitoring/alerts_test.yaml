@@ -381,3 +381,47 @@ tests:
           - { labels: '{alertname="LockstepStateNearQuota"}', value: 1 }
       # A service without a quota reports 0.
       - { expr: 'ALERTS{alertname="LockstepStateNearQuota"}', eval_time: 25m, exp_samples: [] }
+
+  - name: one destination is down, and the handler fails on the answers of another
+    interval: 1m
+    input_series:
+      - series: 'lockstep_outbox_paused{namespace="apps",service="kv",pod="kv-0"}'
+        values: "0x30"
+      - series: 'lockstep_outbox_messages{namespace="apps",service="kv",pod="kv-0",destination="down"}'
+        values: "5x30"
+      - series: 'lockstep_outbox_oldest_message_age_seconds{namespace="apps",service="kv",pod="kv-0",destination="down"}'
+        values: "0+60x20 0x9"
+      - series: 'lockstep_outbox_oldest_message_age_seconds{namespace="apps",service="kv",pod="kv-0",destination="up"}'
+        values: "2x30"
+      - series: 'lockstep_outbox_unhandled_answers{namespace="apps",service="kv",pod="kv-0",destination="up"}'
+        values: "1x2 0x8 1x8 0x9"
+    promql_expr_test:
+      - expr: 'count by (alertname, destination) (ALERTS{alertstate="firing",service="kv"})'
+        eval_time: 14m
+        exp_samples: []
+      - expr: 'count by (alertname, destination) (ALERTS{alertstate="firing",service="kv"})'
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="LockstepOutboxBacklog",destination="down"}', value: 1 }
+          - { labels: '{alertname="LockstepAnswersUnhandled",destination="up"}', value: 1 }
+      - expr: 'count by (alertname, destination) (ALERTS{alertstate="firing",service="kv"})'
+        eval_time: 25m
+        exp_samples: []
+
+  - name: a paused service fires one alert, and only while it has messages
+    interval: 1m
+    input_series:
+      - series: 'lockstep_outbox_paused{namespace="apps",service="kv",pod="kv-0"}'
+        values: "1x40"
+      - series: 'lockstep_outbox_messages{namespace="apps",service="kv",pod="kv-0",destination="a"}'
+        values: "0x19 3x20"
+      - series: 'lockstep_outbox_oldest_message_age_seconds{namespace="apps",service="kv",pod="kv-0",destination="a"}'
+        values: "0x19 900+60x20"
+    promql_expr_test:
+      - expr: 'count by (alertname, destination) (ALERTS{alertstate="firing",service="kv"})'
+        eval_time: 19m
+        exp_samples: []
+      - expr: 'count by (alertname, destination) (ALERTS{alertstate="firing",service="kv"})'
+        eval_time: 37m
+        exp_samples:
+          - { labels: '{alertname="LockstepOutboxPaused"}', value: 1 }

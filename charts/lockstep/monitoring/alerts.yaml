@@ -235,6 +235,43 @@ groups:
           description: >-
             Pod {{ $labels.pod }} reports that something has expired, filled up or drifted too far, or that nothing commits.
           runbook_url: docs/reference/runbooks.md#locksteplimitreached
+  - name: lockstep-outbox
+    rules:
+      - alert: LockstepOutboxBacklog
+        expr: >-
+          max by (namespace, service, destination) (lockstep_outbox_oldest_message_age_seconds{namespace=~".*"}
+          unless on (namespace, service, pod) lockstep_outbox_paused{namespace=~".*"} == 1) > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Messages of {{ $labels.namespace }}/{{ $labels.service }} are waiting"
+          description: >-
+            The oldest message to {{ $labels.destination }} was sent {{ $value | humanizeDuration }} ago.
+          runbook_url: docs/reference/runbooks.md#lockstepoutboxbacklog
+      - alert: LockstepOutboxPaused
+        expr: >-
+          max by (namespace, service) (lockstep_outbox_messages{namespace=~".*"}
+          and on (namespace, service, pod) lockstep_outbox_paused{namespace=~".*"} == 1) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The delivery of {{ $labels.namespace }}/{{ $labels.service }} is paused"
+          description: >-
+            The service was restored or paused, and its messages wait until an administrator resumes the delivery.
+          runbook_url: docs/reference/runbooks.md#lockstepoutboxpaused
+      - alert: LockstepAnswersUnhandled
+        expr: >-
+          max by (namespace, service, destination) (lockstep_outbox_unhandled_answers{namespace=~".*"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The machine of {{ $labels.namespace }}/{{ $labels.service }} fails on answers"
+          description: >-
+            The handler has failed on {{ $value }} answers from {{ $labels.destination }}.
+          runbook_url: docs/reference/runbooks.md#lockstepanswersunhandled
   - name: lockstep-disk
     rules:
       - alert: LockstepLogDamaged

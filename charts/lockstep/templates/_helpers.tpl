@@ -52,7 +52,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   resources: [replicatedservices/status]
   verbs: [update, patch]
 # The operator creates the resources of scheduled backups, and deletes them once they are pruned. Jobs take, verify,
-# prune and restore backups, and a Deployment archives blocks. Both are read by name.
+# prune and restore backups, and Deployments archive blocks and deliver messages. Both are read by name.
 - apiGroups: [lockstep.dev]
   resources: [replicatedservicebackups]
   verbs: [list, watch, create, delete]
@@ -83,7 +83,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get]
-# Each service's admin token, certificates and pull secret are read by name. Secrets are never listed or watched.
+# Each service's credentials and the Secrets that its resource names are read by name, and never listed or watched.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch{{ if $enforced }}, delete{{ end }}]

@@ -31,6 +31,37 @@ spec:
         - sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_instance]
           targetLabel: service
 ---
+# Scrapes their delivery workers.
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ include "lockstep.fullname" . }}-delivery
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- with $monitoring.podMonitor.labels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- include "lockstep.labels" . | nindent 4 }}
+spec:
+  namespaceSelector:
+    {{- if .Values.watchNamespace }}
+    matchNames: [{{ .Values.watchNamespace }}]
+    {{- else }}
+    any: true
+    {{- end }}
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: lockstep
+      app.kubernetes.io/component: delivery
+      app.kubernetes.io/managed-by: lockstep-operator
+  podMetricsEndpoints:
+    - port: metrics
+      path: /metrics
+      interval: {{ $monitoring.podMonitor.interval }}
+      relabelings:
+        - sourceLabels: [__meta_kubernetes_pod_label_lockstep_dev_delivery_of]
+          targetLabel: service
+---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
