@@ -1,4 +1,4 @@
-# The clients of the `unary`, `bank` and `etcd` tests. tests/e2e/run builds this image with tests/cluster/image.
+# The pods of the `unary`, `bank`, `etcd` and `orders` tests. tests/e2e/run builds it with tests/cluster/image.
 FROM scratch
 COPY e2e /e2e
 USER 65532:65532

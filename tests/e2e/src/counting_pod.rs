@@ -37,7 +37,12 @@ pub struct CountingPod {
 impl CountingPod {
     /// Creates the pod without waiting for it.
     pub async fn start(scope: &Scope, name: &'static str, arguments: &[&str]) -> Result<Self> {
-        scope.apply(&pod(name, CLIENT_IMAGE, arguments, "")).await?;
+        Self::start_with(scope, name, arguments, "").await
+    }
+
+    /// Like [`Self::start`], with `more` appended to the manifest.
+    pub async fn start_with(scope: &Scope, name: &'static str, arguments: &[&str], more: &str) -> Result<Self> {
+        scope.apply(&pod(name, CLIENT_IMAGE, arguments, more)).await?;
         Ok(CountingPod { scope: scope.clone(), name })
     }
 

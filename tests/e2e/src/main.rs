@@ -12,11 +12,13 @@ mod etcd_client;
 mod failure;
 mod forward;
 mod process;
+mod provider;
 mod recovery;
 mod registry;
 mod s3;
 mod scope;
 mod service;
+mod shopper;
 mod teller;
 mod tests;
 mod unary;
@@ -59,6 +61,14 @@ async fn main() -> ExitCode {
         && flag == etcd_client::FLAG
     {
         return counting_pod::exit(etcd_client::run(address).await);
+    }
+    if let [flag, endpoints, credentials @ ..] = arguments.as_slice()
+        && flag == shopper::FLAG
+    {
+        return counting_pod::exit(shopper::run(endpoints, credentials.first()).await);
+    }
+    if arguments == [provider::FLAG] {
+        return counting_pod::exit(provider::serve().await);
     }
     if arguments.iter().any(|argument| argument == "--list") {
         TESTS.iter().for_each(|test| println!("{:<16} {:?}  {}", test.name, test.suite, test.description));

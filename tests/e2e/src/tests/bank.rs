@@ -58,7 +58,7 @@ pub async fn run(scope: &Scope) -> Result {
     service.until_equal(WITHIN).await.map(drop)
 }
 
-async fn kill_leader(service: &Service) -> Result<Pod> {
+pub async fn kill_leader(service: &Service) -> Result<Pod> {
     let (leader, _) = wait::until("a leader", WITHIN, async || service.leader().await).await?;
     let name = format!("{}/{}", service.scope.namespace, leader.name);
     service.scope.cluster.control(&["signal", &name, "KILL"]).await?;

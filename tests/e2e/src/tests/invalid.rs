@@ -1,6 +1,6 @@
 //! The API server rejects invalid resources with a message that says how to fix them.
 
-use lockstep_api::rules;
+use lockstep_api::rules::{self, destination};
 
 use crate::scope::Scope;
 use crate::service::{Service, manifest};
@@ -14,6 +14,7 @@ pub async fn run(scope: &Scope) -> Result {
         manifest.replace(from, to)
     };
     let wasm = |more: &str| with("builtin: KeyValue", &format!("wasm: {{sha256: {}, {more}}}", "a".repeat(64)));
+    let sending = |more: &str| wasm(&format!("destinations: [{{name: a, url: 'http://a', {more}}}]"));
     let etcd = |settings: &str| manifest("kv", 3, &format!("  etcd: {{{settings}}}")).replace("KeyValue", "Etcd");
     let long = "n".repeat(rules::NAME_MAX + 1);
     for (what, manifest, rule) in [
@@ -47,6 +48,12 @@ pub async fn run(scope: &Scope) -> Result {
         ("no registry", wasm("oci: {reference: team/bank}"), rules::OCI_REFERENCE.1),
         ("too few steps", wasm("limits: {steps: 1}"), rules::WASM_STEPS.1),
         ("too much memory", wasm("limits: {memory: 2Gi}"), rules::WASM_MEMORY.1),
+        ("a password in a URL", sending("").replace("//a", "//user:secret@a"), destination::URL.1),
+        ("a slash in a destination's name", sending("").replace("name: a", "name: a/b"), destination::NAME.1),
+        ("a destination twice", sending("}, {name: a, url: 'http://b'"), destination::UNIQUE.1),
+        ("a certificate without TLS", sending("tlsSecret: a"), destination::TLS.1),
+        ("a timeout that is too long", sending("timeout: 2h"), destination::TIMEOUT.1),
+        ("a first delay above the longest", sending("retry: {initialDelay: 6m}"), destination::DELAYS_ORDERED.1),
         ("a name that is too long", manifest(&long, 3, ""), rules::NAME_LENGTH.1),
         ("a name that is not a DNS label", manifest("a.b", 3, ""), rules::NAME_DNS.1),
         ("an invalid size", with("100Mi", "lots"), rules::SIZE_QUANTITY.1),

@@ -21,6 +21,7 @@ mod kubectl;
 mod namespaced;
 mod node_lost;
 mod operator;
+mod orders;
 mod quiet;
 mod ready;
 mod recover;
@@ -296,6 +297,20 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(bank::run(scope)),
+    },
+    Test {
+        name: "orders",
+        description: "each order is charged once through a failing provider, a killed leader and worker, and new code",
+        suite: Suite::Main,
+        concurrent: false,
+        run: |scope, _| Box::pin(orders::run(scope, false)),
+    },
+    Test {
+        name: "byzantine-orders",
+        description: "a Byzantine service charges each order once, and its worker's revoked key stays revoked",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(orders::run(scope, true)),
     },
     Test {
         name: "etcd",
