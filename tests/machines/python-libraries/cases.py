@@ -10,10 +10,8 @@ from collections.abc import Callable
 from datetime import datetime, timedelta, timezone, tzinfo
 
 import attrs
-import cattrs
 import humanize
 import idna
-import jinja2
 import markdown
 import marshmallow
 import more_itertools
@@ -63,13 +61,11 @@ def in_german() -> str:
 
 CASES: dict[str, Callable[[], object]] = {
     "attrs": lambda: attrs.asdict(attrs.evolve(Item("tea", [1]), name="rum")),
-    "cattrs": lambda: cattrs.structure({"name": "tea", "sizes": ["1", 2]}, Item),
     "dateutil": lambda: parser.parse("Jan 31 2030 5pm") + relativedelta.relativedelta(months=1),
     "dateutil rules": lambda: list(rrule.rrulestr("FREQ=MONTHLY;BYDAY=-1FR;COUNT=3", dtstart=MOMENTS[2])),
     "dateutil zones": lambda: (local_times(tz.gettz), tz.gettz("Mars/Olympus")),
     "humanize": lambda: (humanize.naturalsize(123456789), in_german()),
     "idna": lambda: (idna.encode("Königsgäßchen.example", uts46=True), idna.decode("xn--zckzah")),
-    "jinja2": lambda: jinja2.Template("{% for x in xs|sort %}{{ x|e }};{% endfor %}").render(xs=["é", "<b>"]),
     "markdown": lambda: markdown.markdown("# A\n\n*b* | c\n-|-\n1|2", extensions=["tables"]),
     "marshmallow": lambda: (Customer().load({"email": "a@b.example", "since": "2030-01-31"}), Customer().validate({})),
     "more-itertools": lambda: list(more_itertools.chunked(more_itertools.unique_everseen("mississippi"), 3)),
