@@ -208,6 +208,30 @@ kinds! {
         CapacityLogged "capacities logged",
         DiskFull "calls refused for low disk space",
     }
+    /// Events of runs with applications.
+    APPLICATIONS {
+        CallerSeen "requests whose caller an application saw",
+        CallerLeftOut "callers left out below feature level 5",
+        ActivationEarly "applications refused below feature level 5",
+        KeyOfOtherCaller "idempotency keys of another caller refused",
+        MessageSent "messages sent",
+        MessageWaited "messages that waited for an earlier one",
+        MessageCancelled "messages cancelled",
+        MessageDiscarded "messages discarded",
+        MessageExecuted "messages executed by a Lockstep destination",
+        MessageRecalled "copies of a message answered from its lane",
+        MessageLate "late copies of a message refused",
+        AnswerHandled "answers handled",
+        AnswerRepeated "repeated answers ignored",
+        AnswerPostponed "answers refused by a full block",
+        AnswerKept "answers kept after their handler failed",
+        ControlDenied "control requests of strangers refused",
+        DeliveryPaused "pauses of delivery",
+        WorkerCrash "workers crashed with messages",
+        BackfillContinued "backfills continued in a later block",
+        BackfillFailed "calls of a backfill failed",
+        BackfillEnded "backfills ended",
+    }
     /// Events of runs with the etcd machine.
     ETCD {
         Revision "writes that added a revision",
@@ -304,8 +328,8 @@ const SHARED: &[Kind] = &[
     Kind::ClientCrash,
 ];
 
-/// The kinds of the other groups that runs with the etcd machine must cause too.
-const SHARED_WITH_ETCD: &[Kind] = &[
+/// The kinds of the other groups that runs with the etcd machine or with applications must cause too.
+const ANY_MACHINE: &[Kind] = &[
     Kind::Commit,
     Kind::AnsweredFromTable,
     Kind::HandOver,
@@ -329,7 +353,8 @@ fn groups(scenario: Scenario) -> &'static [(&'static str, &'static [Kind])] {
         Scenario::Byzantine | Scenario::Collusion | Scenario::OldKeys => {
             &[("both models", SHARED), ("Byzantine model", Kind::BYZANTINE)]
         }
-        Scenario::Etcd => &[("any machine", SHARED_WITH_ETCD), ("etcd machine", Kind::ETCD)],
+        Scenario::Etcd => &[("any machine", ANY_MACHINE), ("etcd machine", Kind::ETCD)],
+        Scenario::Application => &[("any machine", ANY_MACHINE), ("applications", Kind::APPLICATIONS)],
         Scenario::Chaos | Scenario::Life | Scenario::Short => &[
             ("ordinary", Kind::ORDINARY),
             ("faults", Kind::FAULTS),

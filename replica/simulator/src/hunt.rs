@@ -14,7 +14,7 @@ const ROUNDS: [u64; 5] = [10, 100, 1_000, 3_000, 10_000];
 const DIRECTED: u64 = 1_000;
 
 /// Searches for each bug whose name contains `part`, with `jobs` threads and at most `max_seeds` seeds per bug, and
-/// prints the results as a table. The bugs of the Byzantine model and of the etcd machine get their own scenarios.
+/// prints the results as a table. A bug that affects only some services gets their scenario.
 ///
 /// Returns true if at least one bug matches and each was either found or has a directed test.
 pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool {
@@ -33,6 +33,7 @@ pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool
                 Scope::Any => scenario,
                 Scope::Byzantine => Scenario::Byzantine,
                 Scope::Etcd => Scenario::Etcd,
+                Scope::Application => Scenario::Application,
             };
             let Some((seed, violation)) = first_violation(scenario, from, round, jobs) else { return true };
             let Bug { name, wrong, origin, .. } = bug;

@@ -29,7 +29,8 @@
 //! 4. All replicas must converge on the same log and state before a deadline.
 //!
 //! Two in five seeds add the [`machine`] workload: uploads and activations of code, timers, events, idempotency keys,
-//! background tasks of any duration, and members that are upgraded from an old release.
+//! background tasks of any duration, and members that are upgraded from an old release. In
+//! [`Scenario::Application`], its code also sees callers, sends messages and runs backfills.
 //!
 //! This page describes runs of the crash model. In [`etcd`] runs, the same world has the etcd machine, with watches and
 //! leases. The [`byzantine`] module has its own world and checks.
@@ -63,6 +64,8 @@
 //! - **Machines.** Outcomes, queries, events and each replica's code and status equal those of an independent model. In
 //!   simulated time, no timer fires early and no idempotency key is forgotten early. The feature level rises only if
 //!   every member supports it, and slow execution alone causes no election.
+//! - **Applications.** The code sees the true caller. A message keeps its key and its order, has one effect at a
+//!   Lockstep destination, and stays until its answer is handled. The outbox drains.
 //! - **Bounded queues.** The output that a replica holds back for a hung disk does not grow over time.
 //! - **Liveness.** Phases 3 and 4 finish before their deadlines, and every timer fires.
 //!

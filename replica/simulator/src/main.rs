@@ -20,7 +20,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "\
 usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B]
-                [--life | --short | --etcd | --byzantine | --collude | --old-keys]
+                [--life | --short | --etcd | --application | --byzantine | --collude | --old-keys]
                 [--check-determinism K] [--keep-going] [--jobs J]
        simulate --campaign N [--seeds A..B] [--jobs J]
        simulate --hunt PART [--seeds 0..B] [--short] | --planted NAME …      (built with --cfg planted)
@@ -34,6 +34,7 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B]
   --life                 use long runs: thousands of commits, and every replica is replaced
   --short                use short runs: about a thousand events each
   --etcd                 use runs with the etcd machine, its watches and its leases
+  --application          use runs with callers, messages, delivery workers and backfills
   --byzantine            use short runs of the Byzantine model, with up to f faulty replicas
   --collude              use such runs with f+1 colluding replicas, which must break agreement
   --old-keys             use such runs with a quorum of old keys, which must deceive an isolated client
@@ -55,8 +56,8 @@ const RAREST_COVERAGE_SEEDS: u64 = 20_000;
 const SHORT_COVERAGE_SEEDS: u64 = 20_000;
 /// The same threshold for seeds of the Byzantine model.
 const BYZANTINE_COVERAGE_SEEDS: u64 = 2_000;
-/// The same threshold for seeds with the etcd machine.
-const ETCD_COVERAGE_SEEDS: u64 = 200;
+/// The same threshold for seeds with the etcd machine or with applications.
+const WORKLOAD_COVERAGE_SEEDS: u64 = 200;
 
 struct Arguments {
     seeds: Range<u64>,
@@ -82,6 +83,7 @@ impl Arguments {
             Scenario::Life => " LIFE=1",
             Scenario::Short => " SHORT=1",
             Scenario::Etcd => " ETCD=1",
+            Scenario::Application => " APPLICATION=1",
             Scenario::Byzantine => " BYZANTINE=1",
             Scenario::Collusion => " COLLUDE=1",
             Scenario::OldKeys => " OLD_KEYS=1",
@@ -167,7 +169,7 @@ fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<Str
     let enough = match scenario {
         Scenario::Chaos | Scenario::Life => COVERAGE_SEEDS,
         Scenario::Short | Scenario::Collusion | Scenario::OldKeys => SHORT_COVERAGE_SEEDS,
-        Scenario::Etcd => ETCD_COVERAGE_SEEDS,
+        Scenario::Etcd | Scenario::Application => WORKLOAD_COVERAGE_SEEDS,
         Scenario::Byzantine => BYZANTINE_COVERAGE_SEEDS,
     };
     let is_required = |kind: &Kind| !RAREST.contains(kind) || stats.seeds >= RAREST_COVERAGE_SEEDS;
@@ -218,6 +220,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             "--life" => parsed.scenario = Scenario::Life,
             "--short" => parsed.scenario = Scenario::Short,
             "--etcd" => parsed.scenario = Scenario::Etcd,
+            "--application" => parsed.scenario = Scenario::Application,
             "--byzantine" => parsed.scenario = Scenario::Byzantine,
             "--collude" => parsed.scenario = Scenario::Collusion,
             "--old-keys" => parsed.scenario = Scenario::OldKeys,
@@ -274,7 +277,7 @@ fn prepare_campaign(arguments: &mut Arguments, count: u64) -> Result<Origin, Str
             "--campaign needs a normal build and complete plans; use --seeds with --without or planted bugs".to_owned()
         );
     }
-    if arguments.scenario.is_byzantine() || arguments.scenario == Scenario::Etcd || arguments.keep_going {
+    if !matches!(arguments.scenario, Scenario::Chaos | Scenario::Life | Scenario::Short) || arguments.keep_going {
         return Err("--campaign runs only short seeds, and stops at the first violation; use --seeds".to_owned());
     }
     let origin = Ledger::CAMPAIGN.origin(machine::describe(".".as_ref()))?;

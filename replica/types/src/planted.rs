@@ -29,6 +29,8 @@ pub enum Scope {
     Byzantine,
     /// Only a service with the etcd machine.
     Etcd,
+    /// Only a service whose code sends messages.
+    Application,
 }
 
 const fn bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
@@ -41,6 +43,10 @@ const fn byzantine_bug(name: &'static str, wrong: &'static str, rule: &'static s
 
 const fn etcd_bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
     Bug { scope: Scope::Etcd, ..bug(name, wrong, origin) }
+}
+
+const fn outbox_bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
+    Bug { scope: Scope::Application, ..bug(name, wrong, origin) }
 }
 
 impl Bug {
@@ -128,6 +134,12 @@ pub const BUGS: &[Bug] = &[
     bug("busy-leader-fenced", "a slow task makes the leader step down", "protocol rule: execution"),
     bug("shrinking-refused", "a state above its quota refuses deletes too", "protocol rule: quota"),
     bug("quota-not-restored", "restoring a snapshot drops the explicit quota", "protocol rule: quota"),
+    // Messages.
+    outbox_bug("order-key-ignored", "messages with one order key are ready at the same time", "rule: outbox"),
+    outbox_bug("queue-not-released", "an answer does not make the next message of its queue ready", "rule: outbox"),
+    outbox_bug("late-message-executed", "a receiver executes a late copy of an earlier message", "rule: lanes"),
+    outbox_bug("failed-answer-dropped", "an answer is lost if its handler fails", "rule: outbox"),
+    outbox_bug("answered-message-kept", "a message stays after its answer was handled", "rule: outbox"),
     // The etcd machine.
     etcd_bug("etcd-progress-first", "a progress notification overtakes events", "etcd#15220"),
     etcd_bug("etcd-gap-ignored", "watches skip compacted events that the hub has not read", "rule: watches"),

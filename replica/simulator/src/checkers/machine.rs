@@ -4,16 +4,18 @@
 //! The *floor* of a request is the highest height that any replica had applied when the request arrived. A command must
 //! take effect above its floor, and a read must see at least its floor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lockstep_engine::AppliedBlock;
+use lockstep_machine::MachineView;
+use lockstep_types::control::Control;
 use lockstep_types::{
-    Command, Digest, Failure, FailureCode, Height, MachineEvent, MachineStatus, Outcome, SessionId, View, block,
+    Caller, Command, Digest, Failure, FailureCode, Height, MachineEvent, MachineStatus, Outcome, SessionId, View, block,
 };
 
 use super::machine_model::{BlockResult, MachineModel, State, Wait};
-use super::{Violation, require};
+use super::{Violation, outbox, require};
 use crate::Micros;
 use crate::counters::{Counters, Kind};
 use crate::machine::{MachinePlan, Reading};
@@ -75,8 +77,9 @@ impl MachineChecker {
         let commands = block::decode_body(applied.body.clone()).expect("an applied block is valid");
         let is_tick_only = matches!(&*commands, [only] if matches!(Command::decode(&**only), Ok(Command::Tick { .. })));
         counters.add_many(Kind::IdleTick, is_tick_only.into());
-        let BlockResult { outcomes, failures, failed_timers, waits, counters: counted } =
+        let BlockResult { outcomes, failures, failed_timers, waits, counters: counted, violation } =
             self.model.apply(commands, &applied.executed);
+        violation.map_or(Ok(()), Err)?;
         counters.merge(&counted);
         for (command, outcome) in outcomes {
             self.outcomes.entry(command).or_default().push((height, outcome));
@@ -115,6 +118,37 @@ impl MachineChecker {
         self.model.quota.explicit.is_some()
     }
 
+    pub fn runs_application(&self) -> bool {
+        self.model.runs_application()
+    }
+
+    pub fn has_destinations(&self) -> bool {
+        self.model.application.declaration.is_some()
+    }
+
+    pub fn is_paused(&self) -> bool {
+        self.model.application.is_paused
+    }
+
+    /// Returns whether a failing handler waits for a retry longer than the first delay.
+    pub fn backs_off(&self) -> bool {
+        self.model.backs_off()
+    }
+
+    /// Returns the destination and the id of each message in the outbox.
+    pub fn backlog(&self) -> Vec<(String, u64)> {
+        let messages = self.model.application.messages.iter().zip(1..);
+        messages
+            .filter(|(sent, _)| sent.removed_in.is_none())
+            .map(|(sent, id)| (sent.message.destination.clone(), id))
+            .collect()
+    }
+
+    /// Checks the messages in a view of the state at `height`.
+    pub fn check_outbox(&mut self, view: &MachineView, height: Height) -> Result<(), Violation> {
+        outbox::check(&mut self.model.application.messages, view, height)
+    }
+
     /// Returns the status after the block at `height`, which a replica has applied.
     pub fn status_at(&self, height: Height) -> &MachineStatus {
         &self.model.history[height.get() as usize].status
@@ -126,7 +160,13 @@ impl MachineChecker {
     }
 
     /// Checks the outcome of a command. Commands of a session are checked here only if they fail.
-    pub fn check_outcome(&self, command: &Command, outcome: &Outcome, floor: Height) -> Result<(), Violation> {
+    pub fn check_outcome(
+        &self,
+        caller: &Caller,
+        command: &Command,
+        outcome: &Outcome,
+        floor: Height,
+    ) -> Result<(), Violation> {
         if let Command::Execute { session, sequence, .. } | Command::Resolve { session, sequence } = command {
             let expected =
                 self.failures.get(&(*session, *sequence)).cloned().map(|failure| Outcome::Failed { failure });
@@ -145,11 +185,30 @@ impl MachineChecker {
             }
             _ => None,
         };
-        let known =
-            [command].into_iter().chain(&refusal).filter_map(|form| self.outcomes.get(&form.encode())).flatten();
-        let possible: Vec<&Outcome> = known.filter(|(height, _)| *height > floor).map(|(_, outcome)| outcome).collect();
+        let forms = [command].into_iter().chain(&refusal);
+        let possible: Vec<_> = forms.flat_map(|form| self.outcomes_of(caller, form.encode(), floor)).collect();
         require!(possible.contains(&outcome), OUTCOMES, "{command} gets {outcome:?}, which is not among {possible:?}");
         Ok(())
+    }
+
+    /// Checks the outcome of a control request.
+    pub fn check_control(
+        &self,
+        caller: &Caller,
+        control: &Control,
+        outcome: &Outcome,
+        floor: Height,
+    ) -> Result<(), Violation> {
+        let possible = self.outcomes_of(caller, control.encode(), floor);
+        require!(possible.contains(&outcome), OUTCOMES, "{control:?} gets {outcome:?}, not one of {possible:?}");
+        Ok(())
+    }
+
+    /// Returns the outcomes of an encoded command above a floor. The leader may have left its caller out.
+    fn outcomes_of(&self, caller: &Caller, command: Bytes, floor: Height) -> Vec<&Outcome> {
+        let forms = BTreeSet::from([caller.wrap(command.clone()), command]);
+        let known = forms.iter().filter_map(|form| self.outcomes.get(form)).flatten();
+        known.filter(|(height, _)| *height > floor).map(|(_, outcome)| outcome).collect()
     }
 
     /// Checks a read that failed. That happens only before the first activation.
@@ -164,13 +223,18 @@ impl MachineChecker {
     }
 
     /// Checks the reply to a query.
-    pub fn check_reading(&self, reply: &[u8], floor: Height) -> Result<(), Violation> {
+    pub fn check_reading(&self, caller: &Caller, reply: &[u8], floor: Height) -> Result<(), Violation> {
         let reading = Reading::decode(reply).expect("the machine answers a query with a reading");
         let height = reading.height;
         require!(height >= floor, "linearizable", "a query that began at {floor} sees {height}");
         let State { status, ledger, program, .. } = &self.model.history[height.get() as usize];
         let version = status.deployment.version;
-        let expected = program.map(|program| Reading { height, ledger: *ledger, tag: program.tag, version });
+        let expected = program.map(|program| Reading {
+            height,
+            ledger: ledger ^ self.model.caller_mark(program, caller),
+            tag: program.tag,
+            version,
+        });
         require!(Some(reading) == expected, "queries match the machine model", "{reading:?} is not {expected:?}");
         Ok(())
     }

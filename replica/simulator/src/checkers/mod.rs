@@ -12,6 +12,7 @@
 //! | `etcd` | receipts, keys, leases and watches, in runs with the etcd machine |
 //! | `machine`, `machine_model` | code, timers, events and idempotency keys, in runs with the machine workload |
 //! | `membership` | the committed configuration |
+//! | `outbox` | the messages that replicas show, in runs with applications |
 //! | `quorums` | the quorum behind each new view, commit and read |
 //! | `signed` | the ballots and the blocks of the Byzantine model |
 
@@ -23,6 +24,7 @@ mod machine;
 mod machine_model;
 mod membership;
 mod model;
+mod outbox;
 mod quorums;
 pub(crate) mod signed;
 

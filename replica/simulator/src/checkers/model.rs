@@ -103,6 +103,11 @@ impl Model {
         live.map(|(key, found)| ENTRY_OVERHEAD + (key.len() + size_of::<u64>() + found.value.len()) as u64).sum()
     }
 
+    /// Iterates over the keys that exist, in order.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.keys().filter(|key| self.version(key) > 0)
+    }
+
     /// Returns the current version of a key, or 0 if the key does not exist.
     pub fn version(&self, key: &Bytes) -> u64 {
         self.value(key, self.position).map_or(0, |value| value.version)

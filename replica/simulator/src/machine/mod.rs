@@ -4,6 +4,7 @@
 //! executes a [`Script`] itself. Each script, timer and migration extends a *ledger*, a hash of all such calls that
 //! succeeded. A call that fails has done all of its writes first, so any effect that survives it shows in the ledger.
 
+pub(crate) mod application;
 mod plan;
 mod script;
 
@@ -12,11 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use lockstep_machine::machine::Entry;
 use lockstep_machine::{
     Code, Context, Instance, KeyValueWithFaults, Retention, StateMachine, Store, Transaction, Unavailable,
 };
-use lockstep_types::{CodeId, Failure, FeatureLevel};
+use lockstep_types::outbox::Answer;
+use lockstep_types::{Caller, CodeId, Failure, FeatureLevel};
 
+use application::{BACKFILL, BACKFILL_PREFIX, Errand, caller_mark, message};
 pub use plan::MachinePlan;
 pub(crate) use script::{Effects, Program, Query, Reading, Script, TimerName, extend_ledger, topic};
 
@@ -56,7 +60,13 @@ impl TestMachine {
 impl StateMachine for TestMachine {
     fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
         let program = code.map_or(Ok(Program::BUILT_IN), |code| self.compile(code))?;
-        Ok(Box::new(TestInstance { program, key_value: self.key_value.instantiate(None)?, steps: 0 }))
+        Ok(Box::new(TestInstance {
+            program,
+            is_application: self.plan.is_application(program),
+            caller: Caller::ANONYMOUS,
+            key_value: self.key_value.instantiate(None)?,
+            steps: 0,
+        }))
     }
 
     fn runs_code(&self) -> bool {
@@ -83,6 +93,8 @@ impl StateMachine for TestMachine {
 
 struct TestInstance {
     program: Program,
+    is_application: bool,
+    caller: Caller,
     key_value: Box<dyn Instance>,
     steps: u64,
 }
@@ -103,14 +115,30 @@ impl TestInstance {
             Some((name, None)) => transaction.cancel_timer(vec![name.0])?,
             None => {}
         }
+        match effects.errand.filter(|_| self.is_application) {
+            Some(Errand::Send(to, order_key)) => {
+                _ = transaction.send(message(to, order_key, read_ledger(transaction.store())))?
+            }
+            Some(Errand::Backfill) => transaction.start_backfill(BACKFILL.into(), BACKFILL_PREFIX.into())?,
+            None => {}
+        }
         if effects.fails { Err(Failure::rejected(ledger)) } else { Ok(ledger.into()) }
+    }
+
+    /// Handles an answer or a key of the backfill, at which only an application can succeed.
+    fn run_job(&mut self, effects: Effects, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
+        self.run(Effects { fails: effects.fails || !self.is_application, ..effects }, context, transaction).map(drop)
+    }
+
+    fn caller_mark(&self) -> u64 {
+        if self.is_application { caller_mark(&self.caller) } else { 0 }
     }
 }
 
 impl Instance for TestInstance {
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
         if let Some(Script(effects)) = Script::decode(request) {
-            return self.run(effects, context, transaction);
+            return self.run(Effects { label: effects.label ^ self.caller_mark(), ..effects }, context, transaction);
         }
         let reply = self.key_value.apply(context, request, transaction)?;
         self.program.judge(request).map(|()| reply)
@@ -122,7 +150,7 @@ impl Instance for TestInstance {
         };
         self.steps += steps;
         let (height, version) = (context.height, context.version);
-        Ok(Reading { height, ledger: read_ledger(store), tag: self.program.tag, version }.encode())
+        Ok(Reading { height, ledger: read_ledger(store) ^ self.caller_mark(), tag: self.program.tag, version }.encode())
     }
 
     fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
@@ -131,6 +159,35 @@ impl Instance for TestInstance {
 
     fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
         self.run(self.program.migration(), context, transaction).map(drop)
+    }
+
+    fn is_application(&self) -> bool {
+        self.is_application
+    }
+
+    fn set_caller(&mut self, caller: &Caller) {
+        self.caller = caller.clone();
+    }
+
+    fn on_answer(
+        &mut self,
+        context: &Context,
+        answer: &Answer,
+        tag: &[u8],
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        let effects = Effects::of_answer(answer.key.id, tag, answer.result.as_ref().ok(), context.sequence);
+        self.run_job(effects, context, transaction)
+    }
+
+    fn backfill(
+        &mut self,
+        context: &Context,
+        _name: &str,
+        entry: Option<Entry<'_>>,
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        self.run_job(Effects::of_backfill(entry.map(|(key, _)| key), context.sequence), context, transaction)
     }
 
     fn steps(&self) -> u64 {

@@ -5,9 +5,10 @@ use std::fmt;
 use lockstep_machine::Retention;
 use lockstep_types::FeatureLevel;
 
-use crate::Micros;
+use super::Program;
 use crate::plan::{Faults, Link, Plan, Scenario};
 use crate::random::Random;
+use crate::{Micros, SECOND};
 
 const MILLISECOND: Micros = 1_000;
 
@@ -38,7 +39,7 @@ pub struct MachinePlan {
     pub call: Micros,
     /// The mean interval between two uploads or activations.
     pub deploy: Micros,
-    /// The percentage of replicas that start with a release that supports only the base feature level.
+    /// The percentage of replicas that start with a release that supports only [`Self::old_level`].
     pub old_releases: u64,
     /// The number of events in the history.
     pub events: u64,
@@ -48,12 +49,23 @@ pub struct MachinePlan {
     pub key_age: (Micros, Micros),
     /// Whether an administrator changes the quota, and the disks run out of space.
     pub is_cramped: bool,
+    /// Whether requests have callers, and all programs but the first are applications.
+    pub has_applications: bool,
 }
 
 impl MachinePlan {
     /// Returns the feature level of a new service.
     pub fn initial_level(&self) -> FeatureLevel {
         if self.runs_code { FeatureLevel::MACHINES } else { FeatureLevel::BASE }
+    }
+
+    /// Returns the highest feature level of an old release.
+    pub fn old_level(&self) -> FeatureLevel {
+        if self.has_applications { FeatureLevel::IMPORTS } else { FeatureLevel::BASE }
+    }
+
+    pub(crate) fn is_application(&self, program: Program) -> bool {
+        self.has_applications && program != Program::ALL[0]
     }
 
     /// Returns the limits on events and idempotency keys.
@@ -68,7 +80,7 @@ impl Plan {
     /// without this workload has the same events as if the workload did not exist.
     pub fn with_machine(mut self, seed: u64) -> Self {
         let mut random = Random::new(seed ^ SALT);
-        if self.etcd.is_some() || !random.percent(40) {
+        if self.etcd.is_some() || self.machine.is_some() || !random.percent(40) {
             return self;
         }
         let runs_code = random.percent(75);
@@ -86,6 +98,33 @@ impl Plan {
             keys: random.pick(&[3, 10, 30]),
             key_age: random.pick(&[(100 * MILLISECOND, 500 * MILLISECOND), (500 * MILLISECOND, 60_000 * MILLISECOND)]),
             is_cramped: random.percent(35),
+            has_applications: false,
+        });
+        self
+    }
+
+    /// Converts a short plan for [`Scenario::Application`]. It has no quota, because the model knows no message's size.
+    pub(crate) fn into_application(mut self, random: &mut Random) -> Self {
+        self.scenario = Scenario::Application;
+        self.chaos = random.between(3, 6) * SECOND;
+        let spacing = random.pick(&[1, 3, 7]);
+        self.faults.outages().into_iter().flatten().for_each(|mean| *mean *= spacing);
+        // The outbox makes snapshots larger.
+        (self.snapshots.serve_bytes_per_second, self.micros_per_kib) = (None, self.micros_per_kib.min(100));
+        self.machine = Some(MachinePlan {
+            runs_code: true,
+            is_calm: false,
+            task: random.pick(&[(10, 100), (100, 2_000), (1_000, 10_000)]),
+            slow_tasks: random.pick(&[0, 0, 2]),
+            compile: random.pick(&[0, self.second / 5, self.second]),
+            call: self.second / 8,
+            deploy: random.pick(&[SECOND / 2, 2 * SECOND]),
+            old_releases: random.pick(&[0, 0, 50]),
+            events: 3,
+            keys: 30,
+            key_age: (100 * MILLISECOND, 500 * MILLISECOND),
+            is_cramped: false,
+            has_applications: true,
         });
         self
     }
@@ -109,6 +148,9 @@ impl fmt::Display for MachinePlan {
         match self.runs_code {
             true => write!(f, "uploaded code, {slow_tasks} % slow tasks, compiling up to {compile} µs")?,
             false => write!(f, "built-in machine, {old_releases} % old releases")?,
+        }
+        if self.has_applications {
+            write!(f, ", applications, {old_releases} % old releases")?;
         }
         f.write_str(if self.is_cramped { ", quotas and low disks" } else { "" })?;
         write!(f, ", {events} events, {keys} idempotency keys{}", if self.is_calm { ", calm" } else { "" })

@@ -5,6 +5,8 @@ use lockstep_machine::Code;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{CodeId, DecodeError, Digest, Failure, Height};
 
+use super::application::Errand;
+
 /// The first bytes of a script and of a query. No key-value request starts with them.
 const SCRIPT: u8 = 0xf0;
 const QUERY: u8 = 0xf1;
@@ -59,12 +61,19 @@ impl Program {
 
     pub fn migration(self) -> Effects {
         let timer = Some((TimerName(0), Some(100)));
-        Effects { label: u64::MAX, steps: 0, events: 1, timer, fails: self.migration_fails }
+        Effects {
+            label: u64::MAX,
+            steps: 0,
+            events: 1,
+            timer,
+            errand: Some(Errand::Backfill),
+            fails: self.migration_fails,
+        }
     }
 }
 
 /// What a call does in addition to extending the ledger.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Effects {
     /// Identifies the call in the ledger.
     pub label: u64,
@@ -73,6 +82,7 @@ pub(crate) struct Effects {
     pub events: u8,
     /// A timer, with the delay in milliseconds to set it to, or `None` to cancel it.
     pub timer: Option<(TimerName, Option<u64>)>,
+    pub errand: Option<Errand>,
     /// Whether it fails at its end.
     pub fails: bool,
 }
@@ -89,7 +99,14 @@ impl TimerName {
     /// times.
     pub fn effects(self, sequence: u64) -> Effects {
         let timer = (self.0 == 1).then_some((TimerName(2), Some(0)));
-        Effects { label: self.0.into(), steps: 0, events: 1, timer, fails: self.0 == 3 && sequence.is_multiple_of(3) }
+        Effects {
+            label: self.0.into(),
+            steps: 0,
+            events: 1,
+            timer,
+            errand: None,
+            fails: self.0 == 3 && sequence.is_multiple_of(3),
+        }
     }
 }
 
@@ -99,9 +116,10 @@ pub(crate) struct Script(pub Effects);
 
 impl Script {
     pub fn encode(self) -> Bytes {
-        let Effects { label, steps, events, timer, fails } = self.0;
+        let Effects { label, steps, events, timer, errand, fails } = self.0;
+        let errand = Errand::ALL.iter().position(|known| Some(*known) == errand).map_or(0, |index| index as u8 + 1);
         let mut out = Writer::default();
-        out.u8(SCRIPT).u64(label).u64(steps).u8(events).u8(fails.into());
+        out.u8(SCRIPT).u64(label).u64(steps).u8(events).u8(errand << 1 | u8::from(fails));
         if let Some((name, delay_ms)) = timer {
             out.u8(name.0);
             delay_ms.map(|delay_ms| out.u64(delay_ms));
@@ -112,11 +130,14 @@ impl Script {
     /// Returns `None` for any other request.
     pub fn decode(request: &[u8]) -> Option<Script> {
         let mut reader = Reader::new(request.strip_prefix(&[SCRIPT])?);
+        let (label, steps) = (reader.u64("label").ok()?, reader.u64("steps").ok()?);
+        let (events, flags) = (reader.u8("events").ok()?, reader.u8("errand and failure").ok()?);
         Some(Script(Effects {
-            label: reader.u64("label").ok()?,
-            steps: reader.u64("steps").ok()?,
-            events: reader.u8("events").ok()?,
-            fails: reader.u8("fails").ok()? != 0,
+            label,
+            steps,
+            events,
+            errand: usize::from(flags >> 1).checked_sub(1).map(|index| Errand::ALL[index]),
+            fails: flags & 1 != 0,
             timer: reader.u8("timer").ok().map(|name| (TimerName(name), reader.u64("delay").ok())),
         }))
     }

@@ -32,6 +32,8 @@ pub enum Scenario {
     Short,
     /// A run of up to 10 seconds with the etcd machine, its watches and its leases.
     Etcd,
+    /// A run of up to 6 seconds whose machine workload has callers, messages and backfills.
+    Application,
     /// A short run of the Byzantine model with up to f faulty replicas.
     Byzantine,
     /// The control for [`Scenario::Byzantine`]: f+1 replicas collude, which must break agreement.
@@ -245,6 +247,7 @@ impl Plan {
             Scenario::Life => plan.into_life(random),
             Scenario::Short => plan.into_short(random),
             Scenario::Etcd => plan.into_short(random).into_etcd(random),
+            Scenario::Application => plan.into_short(random).into_application(random),
             Scenario::Byzantine => plan.into_short(random).into_byzantine(random),
             Scenario::Collusion => plan.into_short(random).into_byzantine(random).into_collusion(),
             Scenario::OldKeys => plan.into_short(random).into_byzantine(random).into_collusion().into_old_keys(),

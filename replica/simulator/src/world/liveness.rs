@@ -202,7 +202,7 @@ impl World {
         });
         let waiting = self.clients.iter().any(|client| !client.open.is_empty() || client.session.resolving() > 0);
         let intact = members.iter().all(|replica| self.is_intact(*replica));
-        let is_busy = self.operation.is_some() || self.has_timers() || !self.etcd_backlog().is_empty();
+        let is_busy = self.operation.is_some() || self.has_machine_work() || !self.etcd_backlog().is_empty();
         if !equal || !intact || waiting || is_busy {
             self.after(self.plan.second / 10, Event::CheckConvergence);
             return Ok(());
@@ -255,6 +255,8 @@ impl World {
                 client.session.id().map_or("none".to_owned(), |id| id.to_string())
             ));
         }
+        let backlog = self.checkers.machine.iter().flat_map(MachineChecker::backlog);
+        lines.extend(backlog.map(|(destination, id)| format!("{destination}/{id} is in the outbox")));
         lines.extend(self.etcd_backlog());
         lines.join("\n  ")
     }

@@ -28,7 +28,7 @@ impl World {
         let operation = match &requester.operation {
             ClientOperation::Command(command) => {
                 self.trace.line(self.now, format_args!("c{}→{} {command}", requester.client, slot(target)));
-                Operation::Command(command.encode())
+                Operation::Command(self.client_caller(requester.client).wrap(command.encode()))
             }
             ClientOperation::Read { body } => {
                 match requester.client {

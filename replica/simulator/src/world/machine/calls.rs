@@ -7,10 +7,12 @@
 use std::fmt;
 
 use lockstep_machine::BLOCK_STEPS_MAX;
+use lockstep_types::outbox::DeliveryKey;
 use lockstep_types::{CodeId, CodeLimits};
 
 use super::*;
-use crate::machine::{Effects, Program, Query, Script, TimerName};
+use crate::machine::application::Errand;
+use crate::machine::{Effects, Query, Script, TimerName};
 
 /// The steps of a script or a query. A few of them end a task early, or use up the budget of a block.
 const STEPS: [u64; 8] = [0, 0, 0, 0, 0, 0, BLOCK_STEPS_MAX / 10, BLOCK_STEPS_MAX];
@@ -22,10 +24,34 @@ const RECENT_KEYS: usize = 8;
 /// A request of the workload.
 #[derive(Clone, Debug)]
 pub(in crate::world) enum Call {
-    Command(Command),
-    Query(Query),
+    Command(Caller, Command),
+    Control(Caller, Control),
+    Query(Caller, Query),
     /// The barrier with which this watcher starts on a replica.
     Barrier(usize),
+    /// The barrier after which this worker reads messages from the replica's view.
+    Fetch(usize),
+    /// A call whose outcome goes to this worker.
+    OfWorker(usize, Box<Call>),
+}
+
+impl From<Command> for Call {
+    fn from(command: Command) -> Self {
+        Call::Command(Caller::ANONYMOUS, command)
+    }
+}
+
+impl Call {
+    fn operation(&self) -> Operation {
+        match self {
+            Call::Command(caller, command) => Operation::Command(caller.wrap(command.encode())),
+            Call::Control(caller, control) => Operation::Command(caller.wrap(control.encode())),
+            Call::Query(caller, query) if *caller == Caller::ANONYMOUS => Operation::Read(query.encode()),
+            Call::Query(caller, query) => Operation::ReadAs(Box::new((caller.clone(), query.encode()))),
+            Call::Barrier(_) | Call::Fetch(_) => Operation::Barrier,
+            Call::OfWorker(_, call) => call.operation(),
+        }
+    }
 }
 
 impl World {
@@ -36,7 +62,7 @@ impl World {
         let (target, count) = (self.victim(), self.workload.keys);
         let key = match self.random.below(10) {
             0..3 => {
-                let call = Call::Query(Query { steps: self.random.pick(&STEPS) });
+                let call = Call::Query(self.any_caller(), Query { steps: self.random.pick(&STEPS) });
                 return self.schedule(0, WorkloadEvent::Arrive { target, call });
             }
             3 if count > 0 => count - 1 - self.random.below(count.min(RECENT_KEYS) as u64) as usize,
@@ -45,36 +71,39 @@ impl World {
                 count
             }
         };
-        let body = self.script().encode();
-        self.send_command(0, target, Command::Idempotent { key: (key as u32).to_be_bytes().to_vec().into(), body });
+        let script = self.script();
+        let command = Command::Idempotent { key: (key as u32).to_be_bytes().to_vec().into(), body: script.encode() };
+        for caller in self.callers_of(script) {
+            self.send_call(0, target, Call::Command(caller, command.clone()));
+        }
     }
 
     fn script(&mut self) -> Script {
         // A machine that starts at the base feature level may not use events or timers.
-        let runs_code = self.machine_plan().runs_code;
+        let MachinePlan { runs_code, has_applications, .. } = self.machine_plan();
         let name = TimerName(self.random.below(TimerName::COUNT.into()) as u8);
         Script(Effects {
             label: self.random.number(),
             steps: self.random.pick(&STEPS),
             events: if runs_code { self.random.below(4) as u8 } else { 0 },
             timer: (runs_code && self.random.percent(50)).then(|| (name, self.random.pick(&DELAYS_MS))),
+            errand: (has_applications && self.random.percent(60)).then(|| self.random.pick(&Errand::ALL)),
             fails: self.random.percent(20),
         })
     }
 
-    /// Takes the next step toward the first activation. Every attempt uses the same chunks, so they do not conflict.
-    pub(super) fn deploy_first_code(&mut self) {
-        self.schedule(self.plan.second / 4, WorkloadEvent::Deploy);
-        let (program, target) = (Program::ALL[0], self.victim());
+    /// Takes the next step toward a program's activation. Every attempt uses the same chunks, so they do not conflict.
+    pub(super) fn work_toward(&mut self, program: Program) {
+        let (target, expected_version) = (self.victim(), self.machine_checker().status().deployment.version);
         let mut delay = 0;
         if self.machine_checker().status().deployment.stored(program.id()).is_none() {
             for command in Command::upload(program.id(), &program.code(), 32) {
-                self.schedule(0, WorkloadEvent::Arrive { target, call: Call::Command(command) });
+                self.schedule(0, WorkloadEvent::Arrive { target, call: command.into() });
             }
             delay = self.plan.second / 8;
         }
-        let command = Command::ActivateCode { id: program.id(), limits: CodeLimits::default(), expected_version: 0 };
-        self.schedule(delay, WorkloadEvent::Arrive { target, call: Call::Command(command) });
+        let command = Command::ActivateCode { id: program.id(), limits: CodeLimits::default(), expected_version };
+        self.schedule(delay, WorkloadEvent::Arrive { target, call: command.into() });
     }
 
     /// Uploads a program and activates it, or activates code that the service holds.
@@ -90,7 +119,7 @@ impl World {
             None => self.upload(target),
         };
         let limits = CodeLimits { steps: self.random.pick(&[1_000, 2_000]), ..CodeLimits::default() };
-        self.send_command(delay, target, Command::ActivateCode { id, limits, expected_version });
+        self.send_call(delay, target, Command::ActivateCode { id, limits, expected_version }.into());
     }
 
     /// Sends the chunks of a program, but sometimes not the last one. Returns its id and the duration of the upload.
@@ -102,16 +131,16 @@ impl World {
         }
         let mut delay = 0;
         for chunk in chunks {
-            self.send_command(delay, target, chunk);
+            self.send_call(delay, target, chunk.into());
             delay += self.random.below(self.plan.second / 5);
         }
         (program.id(), delay)
     }
 
-    /// Sends a command after `delay`. Some commands are sent again, soon or much later, to any replica.
-    pub(super) fn send_command(&mut self, mut delay: Micros, mut target: usize, command: Command) {
+    /// Sends a call after `delay`. Some calls are sent again, soon or much later, to any replica.
+    pub(super) fn send_call(&mut self, mut delay: Micros, mut target: usize, call: Call) {
         loop {
-            self.schedule(delay, WorkloadEvent::Arrive { target, call: Call::Command(command.clone()) });
+            self.schedule(delay, WorkloadEvent::Arrive { target, call: call.clone() });
             if !self.random.percent(30) {
                 return;
             }
@@ -123,8 +152,8 @@ impl World {
     /// Passes a call to a replica's engine. An old release does not have these calls.
     pub(super) fn deliver_call(&mut self, target: usize, call: Call) -> Result<(), Violation> {
         let may_be_late = match &call {
-            Call::Command(Command::SetQuota { bytes }) => bytes.is_none(),
-            _ => self.lacks_code(),
+            Call::Command(_, Command::SetQuota { bytes }) => bytes.is_none(),
+            _ => self.lacks_code() || self.machine_plan().has_applications,
         };
         let is_late = self.phase != Phase::Chaos && !may_be_late;
         let is_up = matches!(self.hosts[target].state, State::Up { .. });
@@ -132,11 +161,7 @@ impl World {
             return Ok(());
         }
         self.trace.line(self.now, format_args!("caller→{} {call}", slot(target)));
-        let operation = match &call {
-            Call::Command(command) => Operation::Command(command.encode()),
-            Call::Query(query) => Operation::Read(query.encode()),
-            Call::Barrier(_) => Operation::Barrier,
-        };
+        let operation = call.operation();
         let (deadline, host) = (self.local(target).plus(4 * self.plan.second), &mut self.hosts[target]);
         host.next_token += 1;
         let token = Token(host.next_token);
@@ -153,15 +178,29 @@ impl World {
     ) -> Result<bool, Violation> {
         let Some((call, floor)) = self.hosts[replica].runtime.calls.remove(&token) else { return Ok(false) };
         self.trace.line(self.now, format_args!("{}→caller {call}: {answer:?}", slot(replica)));
-        match (&call, answer) {
-            (Call::Command(command), Answer::Outcome(outcome)) => {
-                self.machine_checker().check_outcome(command, outcome, floor)?;
+        self.take_answer(replica, &call, answer, floor).map(|()| true)
+    }
+
+    fn take_answer(&mut self, replica: usize, call: &Call, answer: &Answer, floor: Height) -> Result<(), Violation> {
+        match (call, answer) {
+            (Call::Command(caller, command), Answer::Outcome(outcome)) => {
+                self.machine_checker().check_outcome(caller, command, outcome, floor)?;
             }
-            (Call::Query(_), Answer::Read(reply)) => {
+            (Call::Control(caller, control), Answer::Outcome(outcome)) => {
+                self.machine_checker().check_control(caller, control, outcome, floor)?;
+            }
+            (Call::OfWorker(worker, call), Answer::Outcome(outcome)) => {
+                self.take_answer(replica, call, answer, floor)?;
+                self.workload.workers[*worker].on_outcome(call, outcome);
+            }
+            (Call::Fetch(worker), Answer::Read(_)) => {
+                self.workload.workers[*worker].fetch(&self.hosts[replica].runtime.view)
+            }
+            (Call::Query(caller, _), Answer::Read(reply)) => {
                 self.counters.add(Kind::Queried);
-                self.machine_checker().check_reading(reply, floor)?;
+                self.machine_checker().check_reading(caller, reply, floor)?;
             }
-            (Call::Query(_), Answer::Outcome(LogOutcome::Failed { failure })) => {
+            (Call::Query(..), Answer::Outcome(LogOutcome::Failed { failure })) => {
                 self.machine_checker().check_failed_read(failure, floor)?;
             }
             (Call::Barrier(watcher), Answer::Read(_)) => self.attach_watcher(*watcher, replica, floor)?,
@@ -172,15 +211,18 @@ impl World {
                 return Err(Violation { property: "one answer per request", detail });
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Checks the failure of a request from a session client or from the monitor.
     pub(in crate::world) fn check_failure(&self, waiting: &Waiting, outcome: &LogOutcome) -> Result<(), Violation> {
         let LogOutcome::Failed { failure } = outcome else { return Ok(()) };
         require!(self.plan.machine.is_some(), "replies match the model", "the built-in machine fails: {failure}");
+        let caller = self.client_caller(waiting.requester.client);
         match &waiting.requester.operation {
-            ClientOperation::Command(command) => self.machine_checker().check_outcome(command, outcome, waiting.height),
+            ClientOperation::Command(command) => {
+                self.machine_checker().check_outcome(&caller, command, outcome, waiting.height)
+            }
             ClientOperation::Read { .. } => self.machine_checker().check_failed_read(failure, waiting.height),
         }
     }
@@ -189,9 +231,18 @@ impl World {
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Call::Command(Command::Idempotent { key, .. }) => write!(f, "request with key {key:x}"),
-            Call::Command(command) => command.fmt(f),
-            Call::Query(_) => f.write_str("query"),
+            Call::Command(_, Command::Idempotent { key, .. }) if let Some(key) = DeliveryKey::parse(key) => {
+                write!(f, "message {key}")
+            }
+            Call::Command(_, Command::Idempotent { key, .. }) => write!(f, "request with key {key:x}"),
+            Call::Command(_, command) => command.fmt(f),
+            Call::Control(_, Control::Answer(answers)) => {
+                write!(f, "answers to {:?}", Vec::from_iter(answers.iter().map(|it| it.key.id)))
+            }
+            Call::Control(_, control) => write!(f, "{control:?}"),
+            Call::Fetch(worker) => write!(f, "fetch of worker {worker}"),
+            Call::OfWorker(worker, call) => write!(f, "{call} of worker {worker}"),
+            Call::Query(..) => f.write_str("query"),
             Call::Barrier(watcher) => write!(f, "barrier of w{watcher}"),
         }
     }

@@ -7,21 +7,30 @@
 //! | `calls` | keyed requests, queries, uploads and activations |
 //! | `space` | changes of the quota, and measurements of disks that run out of space |
 //! | `watchers` | clients that follow the events |
+//! | `callers` | the identities of clients, in runs with applications |
+//! | `admin` | their administrator, who declares destinations and interferes with delivery |
+//! | `workers` | their delivery workers and destinations |
 
+mod admin;
+mod callers;
 mod calls;
 mod runtime;
 mod space;
 mod watchers;
+mod workers;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use lockstep_engine::{Outgoing, Task};
+use lockstep_types::control::Control;
+use lockstep_types::{Caller, CallerRole};
 
 use super::*;
-use crate::machine::MachinePlan;
+use crate::machine::{MachinePlan, Program};
 use calls::Call;
 pub(super) use runtime::Runtime;
 use watchers::{WATCHERS, Watcher};
+use workers::{WORKERS, Worker};
 
 /// The state of the workload.
 #[derive(Default)]
@@ -31,6 +40,7 @@ pub(super) struct Workload {
     /// The number of idempotency keys that have been used.
     keys: usize,
     watchers: [Watcher; WATCHERS],
+    workers: [Worker; WORKERS],
     /// The replicas whose next process still runs the old release.
     old_releases: Vec<usize>,
     /// In a calm run, the view in which the first code was activated.
@@ -57,6 +67,10 @@ pub(super) enum WorkloadEvent {
     Deploy,
     /// A watcher moves to another replica.
     Watch { watcher: usize },
+    /// A delivery worker takes its next step.
+    Work { worker: usize },
+    /// The administrator of an application takes the next step.
+    Administer,
     /// A replica is restarted with the new release.
     Upgrade { replica: usize },
     /// An administrator changes the quota, or the space on a disk changes.
@@ -75,6 +89,8 @@ impl WorkloadEvent {
             WorkloadEvent::Executed { replica, .. } | WorkloadEvent::Measure { replica } => Some((*replica, 2)),
             WorkloadEvent::Call
             | WorkloadEvent::Deploy
+            | WorkloadEvent::Work { .. }
+            | WorkloadEvent::Administer
             | WorkloadEvent::Squeeze
             | WorkloadEvent::MeasureAll
             | WorkloadEvent::Watch { .. }
@@ -92,6 +108,10 @@ impl World {
         if plan.is_cramped {
             self.schedule(self.plan.second, WorkloadEvent::Squeeze);
             self.schedule(1, WorkloadEvent::MeasureAll);
+        }
+        if plan.has_applications {
+            self.schedule(self.plan.second, WorkloadEvent::Administer);
+            (0..WORKERS).for_each(|worker| self.schedule(1, WorkloadEvent::Work { worker }));
         }
         (0..WATCHERS).for_each(|watcher| self.schedule(1, WorkloadEvent::Watch { watcher }));
         for replica in 0..self.hosts.len() {
@@ -112,8 +132,13 @@ impl World {
             WorkloadEvent::Upgrade { replica } => return self.upgrade(replica),
             WorkloadEvent::Measure { replica } => return self.measure(replica),
             WorkloadEvent::MeasureAll => self.measure_all(),
+            WorkloadEvent::Work { worker } => self.work(worker),
+            WorkloadEvent::Administer => self.administer(),
             // The liveness checks need code, and a service that is otherwise idle.
-            WorkloadEvent::Deploy if self.lacks_code() => self.deploy_first_code(),
+            WorkloadEvent::Deploy if self.lacks_code() => {
+                self.schedule(self.plan.second / 4, WorkloadEvent::Deploy);
+                self.work_toward(Program::ALL[0]);
+            }
             _ if self.phase != Phase::Chaos => {}
             WorkloadEvent::Call => self.start_call(),
             WorkloadEvent::Squeeze => self.squeeze(),
@@ -123,9 +148,12 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether a timer has yet to fire. The run does not end before it has.
-    pub(super) fn has_timers(&self) -> bool {
-        self.checkers.machine.as_ref().is_some_and(|machine| machine.status().timers > 0)
+    /// Returns whether a timer has yet to fire, or a message to be answered. The run does not end before that.
+    pub(super) fn has_machine_work(&self) -> bool {
+        self.checkers
+            .machine
+            .as_ref()
+            .is_some_and(|machine| machine.status().timers > 0 || !machine.backlog().is_empty())
     }
 
     fn lacks_code(&self) -> bool {

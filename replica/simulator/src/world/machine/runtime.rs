@@ -56,6 +56,12 @@ impl World {
         self.check_calm(progress.view)?;
         self.count_machine(replica, output);
         if let Some(view) = output.view.take() {
+            if self.machine_plan().has_applications && !self.hosts[replica].is_halted() {
+                self.checkers
+                    .machine
+                    .iter_mut()
+                    .try_for_each(|checker| checker.check_outbox(&view, progress.applied))?;
+            }
             self.hosts[replica].runtime.view = *view;
             self.notify_watchers(replica)?;
         }
@@ -158,7 +164,11 @@ impl World {
 
     /// Returns the highest feature level that a replica's release supports.
     pub(in crate::world) fn supported_level(&self, replica: usize) -> FeatureLevel {
-        if self.workload.old_releases.contains(&replica) { FeatureLevel::BASE } else { FeatureLevel::LATEST }
+        if self.workload.old_releases.contains(&replica) {
+            self.machine_plan().old_level()
+        } else {
+            FeatureLevel::LATEST
+        }
     }
 
     /// Ends a replica's process, so that the next one runs the new release.

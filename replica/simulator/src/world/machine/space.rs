@@ -21,7 +21,7 @@ impl World {
         match self.random.below(8) {
             0..5 => {
                 let bytes = NonZeroU64::new(self.random.pick(&[0, 0, 1, size, size + 300]));
-                self.send_command(0, target, Command::SetQuota { bytes });
+                self.send_call(0, target, Command::SetQuota { bytes }.into());
             }
             _ if self.workload.low_disk.is_none() => {
                 let (segments, affects_all) = self.random.pick(&SHORTAGES);
@@ -38,7 +38,7 @@ impl World {
         // The clients can finish only without a quota.
         if self.phase != Phase::Chaos && self.machine_checker().has_explicit_quota() {
             let target = self.victim();
-            self.schedule(0, WorkloadEvent::Arrive { target, call: Call::Command(Command::SetQuota { bytes: None }) });
+            self.schedule(0, WorkloadEvent::Arrive { target, call: Command::SetQuota { bytes: None }.into() });
         }
     }
 

@@ -4,6 +4,8 @@
 //! The model executes each committed block once and keeps the result at every height. A call that fails is never
 //! applied to it, so it needs no rollback.
 
+mod application;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -11,16 +13,23 @@ use lockstep_machine::{
     BLOCK_STEPS_MAX, KEY_GROWTH_MAX, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, TICK_MAX, TIMER_RETRY_MS,
 };
 use lockstep_types::command::required_level;
+use lockstep_types::control::Control;
+use lockstep_types::outbox::DeliveryKey;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{
-    CodeId, CodeLimits, CodeUpload, Command, Digest, FailedMigration, Failure, FailureCode, FeatureLevel, Height,
-    Invalid, MachineEvent, MachineStatus, Outcome, Quota, SessionId, StagedCode,
+    Caller, CodeId, CodeLimits, CodeUpload, Command, Digest, FailedMigration, Failure, FailureCode, FeatureLevel,
+    Height, Invalid, MachineEvent, MachineStatus, Outcome, Quota, SessionId, StagedCode, caller,
 };
 
+use super::Violation;
 use super::model::Model;
 use crate::Micros;
 use crate::counters::{Counters, Kind};
 use crate::machine::{Effects, LEDGER, MachinePlan, Program, Script, TimerName, extend_ledger, topic};
+use application::Application;
+
+/// The steps that failing timers may take for each microsecond of a tick.
+const FAILED_STEPS_PER_MICRO: u64 = 500;
 
 /// What clients and hosts can observe at one height.
 #[derive(Clone, Debug)]
@@ -45,7 +54,7 @@ pub(super) struct MachineModel {
     clock: Micros,
     /// The number of calls so far.
     sequence: u64,
-    timers: BTreeMap<TimerName, Timer>,
+    timers: BTreeMap<Alarm, Timer>,
     /// The remembered idempotency keys, oldest first.
     keys: VecDeque<Key>,
     /// The height at which each idempotency key was last executed.
@@ -59,7 +68,24 @@ pub(super) struct MachineModel {
     has_level_5: bool,
     /// The steps of the current block.
     steps: u64,
+    /// The caller of the current command.
+    caller: Caller,
+    pub application: Application,
     result: BlockResult,
+}
+
+/// What a timer is for. The order is that of the timers' names, which decides between equal deadlines.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Alarm {
+    Timer(TimerName),
+    Answer { name: String, id: u64 },
+    Backfill,
+}
+
+impl Alarm {
+    fn answer(destination: &str, id: u64) -> Self {
+        Alarm::Answer { name: format!("{destination}/{id}"), id }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +101,8 @@ struct Timer {
 struct Key {
     name: Bytes,
     request: Digest,
+    /// The caller, if an application executed the request.
+    owner: Option<Caller>,
     outcome: Outcome,
     since: Micros,
 }
@@ -89,6 +117,7 @@ pub(super) struct BlockResult {
     pub failed_timers: usize,
     pub waits: Vec<Wait>,
     pub counters: Counters,
+    pub violation: Option<Violation>,
 }
 
 /// A span of real time that must have passed since an earlier block was proposed.
@@ -118,6 +147,8 @@ impl MachineModel {
             quota: Quota::default(),
             has_level_5: false,
             steps: 0,
+            caller: Caller::ANONYMOUS,
+            application: Application::default(),
             result: BlockResult::default(),
         }
     }
@@ -127,12 +158,15 @@ impl MachineModel {
         self.steps = 0;
         self.has_level_5 |= commands.contains(&Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }.encode());
         for encoded in commands {
-            let outcome = match Command::decode(encoded.clone()).expect("the simulator sends only valid commands") {
+            let (name, role, command) = caller::split(&encoded);
+            self.caller = Caller::new(name, role);
+            let outcome = match Command::decode(encoded.slice_ref(command)) {
                 _ if required_level(&encoded) > self.state.status.feature_level => {
                     self.count(Kind::LevelTooLow);
                     Some(Outcome::Invalid { reason: Invalid::Malformed })
                 }
-                command => self.command(command, &mut executed),
+                Ok(command) => self.command(command, &mut executed),
+                Err(_) => Some(self.control(Control::decode(command).expect("all commands are valid")).into()),
             };
             self.result.outcomes.extend(outcome.map(|outcome| (encoded, outcome)));
         }
@@ -158,6 +192,9 @@ impl MachineModel {
             }
             Command::Resolve { session, sequence } => _ = self.advance_session(session, sequence),
             Command::Plain { body } => return self.request(&body).err().map(|failure| Outcome::Failed { failure }),
+            Command::Idempotent { key, body } if let Some(key) = DeliveryKey::parse(&key) => {
+                return Some(self.receive(key, &body));
+            }
             Command::Idempotent { key, body } => {
                 return Some(self.idempotent_request(key, Digest::of(&body), Some(body)));
             }
@@ -226,7 +263,9 @@ impl MachineModel {
     fn request(&mut self, request: &Bytes) -> Result<Bytes, Failure> {
         self.check_budget()?;
         let Some(program) = self.state.program else { return self.refuse(Kind::NoCode, FailureCode::NoCode) };
-        if let Some(Script(effects)) = Script::decode(request) {
+        if let Some(script @ Script(mut effects)) = Script::decode(request) {
+            self.check_caller(script);
+            effects.label ^= self.caller_mark(program, &self.caller);
             return self.call(program, self.state.status.deployment.version, effects, self.bytes());
         }
         self.sequence += 1;
@@ -267,13 +306,16 @@ impl MachineModel {
         let entry = [effects.label, program.tag.into(), self.sequence, self.clock, version];
         let ledger = extend_ledger(self.state.ledger, entry);
         let output = Bytes::copy_from_slice(&ledger.to_le_bytes());
+        let errand = effects.errand.filter(|_| self.plan.is_application(program));
+        errand.map_or(Ok(()), |errand| self.check_errand(errand))?;
         if effects.fails {
             self.count(Kind::RolledBack);
             return Err(Failure::rejected(output));
         }
-        let timers = match effects.timer {
+        let timer = effects.timer.map(|(name, delay_ms)| (Alarm::Timer(name), delay_ms));
+        let timers = match &timer {
             Some((name, delay)) => {
-                self.timers.len() + usize::from(delay.is_some()) - usize::from(self.timers.contains_key(&name))
+                self.timers.len() + usize::from(delay.is_some()) - usize::from(self.timers.contains_key(name))
             }
             None => self.timers.len(),
         };
@@ -283,20 +325,37 @@ impl MachineModel {
             let sequence = self.events.len() as u64 + 1;
             self.events.push(MachineEvent { sequence, topic: topic(index), payload: output.clone() });
         }
-        match effects.timer {
+        match timer {
             Some((name, Some(delay_ms))) => self.set_timer(name, delay_ms),
             Some((name, None)) => _ = self.timers.remove(&name),
             None => {}
+        }
+        if let Some(errand) = errand {
+            self.start_errand(errand);
         }
         Ok(output)
     }
 
     // Timers.
 
-    fn set_timer(&mut self, name: TimerName, delay_ms: u64) {
+    fn set_timer(&mut self, name: Alarm, delay_ms: u64) {
         let delay = delay_ms * 1_000;
         self.timers
             .insert(name, Timer { deadline: self.clock + delay.max(1), delay, set_in: self.height(), retry: None });
+    }
+
+    /// Sets a timer again after its handler has failed.
+    fn retry(&mut self, name: Alarm, doublings: u8) {
+        let retry = self.has_level_5.then_some((self.state.status.deployment.version, doublings));
+        self.result.failed_timers += 1;
+        self.set_timer(name.clone(), TIMER_RETRY_MS << doublings);
+        self.timers.entry(name).and_modify(|it| it.retry = retry);
+    }
+
+    /// Returns whether a handler has failed more than once, and last with the active code.
+    pub fn backs_off(&self) -> bool {
+        let version = self.state.status.deployment.version;
+        self.timers.values().any(|timer| timer.retry > Some((version, 0)))
     }
 
     fn tick(&mut self, elapsed: Micros) {
@@ -313,22 +372,26 @@ impl MachineModel {
             (timer.deadline <= clock || is_outdated(timer))
                 && (timer.retry.is_none() || clock / RETRY_INTERVAL > interval)
         };
-        while let Some((&name, &timer)) =
+        let mut failed_steps = 0;
+        while let Some((name, &timer)) =
             self.timers.iter().filter(|(_, it)| is_due(it)).min_by_key(|(_, it)| (it.retry, it.deadline))
         {
-            let before = self.bytes();
+            let (name, before, steps) = (name.clone(), self.bytes(), self.steps);
             self.timers.remove(&name);
             self.count(Kind::TimerFired);
             let micros = if is_outdated(&timer) { 0 } else { timer.delay };
             self.result.waits.push(Wait { property: "no timer fires early", since: timer.set_in, micros });
             let program = self.state.program.expect("only code sets timers");
-            if self.call(program, version, name.effects(self.sequence + 1), before).is_err() {
+            let result = match name {
+                Alarm::Timer(name) => self.call(program, version, name.effects(self.sequence + 1), before).map(drop),
+                Alarm::Answer { id, .. } => self.handle_answer(id),
+                Alarm::Backfill => self.run_backfill(),
+            };
+            if result.is_err() {
                 self.count(Kind::TimerFailed);
-                self.result.failed_timers += 1;
-                let doublings = timer.retry.map_or(0, |(_, doublings)| RETRY_DOUBLINGS_MAX.min(doublings + 1));
-                self.set_timer(name, TIMER_RETRY_MS << doublings);
-                self.timers.entry(name).and_modify(|it| it.retry = self.has_level_5.then_some((version, doublings)));
-                if timer.retry.is_some() {
+                self.retry(name, timer.retry.map_or(0, |(_, doublings)| RETRY_DOUBLINGS_MAX.min(doublings + 1)));
+                failed_steps += self.steps - steps;
+                if timer.retry.is_some() || failed_steps > elapsed * FAILED_STEPS_PER_MICRO {
                     return;
                 }
             }
@@ -342,6 +405,9 @@ impl MachineModel {
         if let Some(key) = self.keys.iter().find(|key| key.name == name) {
             if key.request != request {
                 return self.refuse(Kind::KeyReused, FailureCode::KeyReused).into();
+            }
+            if key.owner.as_ref().is_some_and(|owner| *owner != self.caller) {
+                return self.refuse(Kind::KeyOfOtherCaller, FailureCode::KeyReused).into();
             }
             let outcome = key.outcome.clone();
             self.count(Kind::KeyRecalled);
@@ -364,7 +430,8 @@ impl MachineModel {
                 let property = "a key is remembered for its minimum age";
                 self.result.waits.push(Wait { property, since, micros: self.plan.key_age.0 });
             }
-            self.keys.push_back(Key { name, request, outcome: outcome.clone(), since: self.clock });
+            let owner = self.runs_application().then(|| self.caller.clone());
+            self.keys.push_back(Key { name, request, owner, outcome: outcome.clone(), since: self.clock });
         }
         outcome
     }
@@ -417,8 +484,11 @@ impl MachineModel {
             return self.refuse(Kind::NoCode, FailureCode::NoCode);
         };
         self.check_budget()?;
+        let program = Program::ALL.into_iter().find(|program| program.id() == id).expect("the code was uploaded");
+        if self.plan.is_application(program) && !self.has_level_5 {
+            return self.refuse(Kind::ActivationEarly, FailureCode::Busy);
+        }
         if !is_active {
-            let program = Program::ALL.into_iter().find(|program| program.id() == id).expect("the code was uploaded");
             if let Err(failure) = self.call(program, deployment.version + 1, program.migration(), u64::MAX) {
                 self.count(Kind::MigrationFailed);
                 self.state.status.deployment.failed = Some(FailedMigration { id, limits, failure: failure.clone() });

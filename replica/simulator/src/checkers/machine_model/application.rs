@@ -1,0 +1,184 @@
+//! The model of callers, messages, their answers and the backfill.
+
+use lockstep_types::CallerRole;
+use lockstep_types::outbox::{Declaration, HttpResponse};
+
+use super::*;
+use crate::checkers::outbox::Sent;
+use crate::machine::application::{BACKFILL_BATCH, BACKFILL_PREFIX, Errand, caller_mark, message};
+
+/// The state that only applications use.
+#[derive(Debug, Default)]
+pub(in crate::checkers) struct Application {
+    pub declaration: Option<Declaration>,
+    pub is_paused: bool,
+    pub messages: Vec<Sent>,
+    /// The outcome of every message that the service has executed as the receiver, by lane and id.
+    received: BTreeMap<(Option<u8>, u64), Outcome>,
+    /// The last key that the backfill has converted.
+    converted: Option<Bytes>,
+}
+
+impl MachineModel {
+    pub fn runs_application(&self) -> bool {
+        self.state.program.is_some_and(|program| self.plan.is_application(program))
+    }
+
+    /// Returns what a program adds to the ledger for a caller.
+    pub fn caller_mark(&self, program: Program, caller: &Caller) -> u64 {
+        if self.plan.is_application(program) { caller_mark(caller) } else { 0 }
+    }
+
+    /// Checks that the log still has the caller of a script, if an application executes it.
+    pub(super) fn check_caller(&mut self, script: Script) {
+        if self.plan.has_applications && script.has_named_caller() {
+            match (self.runs_application(), self.caller.role()) {
+                (true, CallerRole::Anonymous) => {
+                    self.violate("an application sees its caller", format!("{script:?} is anonymous"))
+                }
+                (true, _) => self.count(Kind::CallerSeen),
+                (false, CallerRole::Anonymous) => self.count(Kind::CallerLeftOut),
+                (false, _) => {}
+            }
+        }
+    }
+
+    fn violate(&mut self, property: &'static str, detail: String) {
+        self.result.violation = Some(Violation { property, detail: format!("{detail} at {}", self.height()) });
+    }
+
+    pub(super) fn check_errand(&self, errand: Errand) -> Result<(), Failure> {
+        match (errand, &self.application.declaration) {
+            (Errand::Send(to, _), None) => Err(Failure {
+                code: FailureCode::Trapped,
+                detail: format!("cannot send: unknown destination {to:?}").into(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn start_errand(&mut self, errand: Errand) {
+        let Errand::Send(to, order_key) = errand else {
+            self.application.converted = None;
+            return self.set_timer(Alarm::Backfill, 0);
+        };
+        let (message, sent_in) = (message(to, order_key, self.state.ledger), self.height());
+        let mut open = self.application.messages.iter().filter(|sent| sent.awaits_answer()).map(|sent| &sent.message);
+        if !order_key.is_empty() && open.any(|it| it.destination == to && it.order_key == message.order_key) {
+            self.count(Kind::MessageWaited);
+        }
+        self.count(Kind::MessageSent);
+        self.application.messages.push(Sent { message, sent_in, answer: None, removed_in: None, key: None });
+    }
+
+    pub(super) fn control(&mut self, control: Control) -> Result<Bytes, Failure> {
+        let mut workers = self.application.declaration.iter().flat_map(|declaration| &declaration.workers);
+        let is_worker = matches!(control, Control::Answer(_)) && workers.any(|name| name == self.caller.name());
+        if !is_worker && self.caller.role() != CallerRole::Admin {
+            return self.refuse(Kind::ControlDenied, FailureCode::NotAuthorized);
+        }
+        let reply = |is_done: bool| Ok(vec![u8::from(is_done)].into());
+        match control {
+            Control::Answer(answers) => {
+                return Ok(answers.into_iter().map(|it| u8::from(self.answer(it.key.id, it.result.ok()))).collect());
+            }
+            Control::Declare(declaration) => self.application.declaration = Some(declaration),
+            Control::Pause(is_paused) => {
+                self.result.counters.add_many(Kind::DeliveryPaused, is_paused.into());
+                self.application.is_paused = is_paused;
+            }
+            Control::Cancel(_, id) if !self.sent(id).awaits_answer() => return reply(false),
+            Control::Cancel(_, id) => match self.answer(id, None) {
+                true => self.count(Kind::MessageCancelled),
+                false => return Err(FailureCode::Busy.into()),
+            },
+            Control::Discard(_, id) if self.sent(id).removed_in.is_some() => return reply(false),
+            Control::Discard(destination, id) => {
+                self.count(Kind::MessageDiscarded);
+                self.timers.remove(&Alarm::answer(&destination, id));
+                self.sent(id).removed_in = Some(self.height());
+            }
+            Control::CancelBackfill(_) => return reply(self.timers.remove(&Alarm::Backfill).is_some()),
+            Control::ForgetSender(_) => unreachable!("the only sender is alive"),
+        }
+        reply(true)
+    }
+
+    fn sent(&mut self, id: u64) -> &mut Sent {
+        &mut self.application.messages[id as usize - 1]
+    }
+
+    /// Returns false if the answer must be reported again.
+    fn answer(&mut self, id: u64, response: Option<HttpResponse>) -> bool {
+        if !self.sent(id).awaits_answer() {
+            self.count(Kind::AnswerRepeated);
+        } else if self.steps >= BLOCK_STEPS_MAX / 2 {
+            self.count(Kind::AnswerPostponed);
+            return false;
+        } else {
+            self.sent(id).answer = Some((self.height(), response));
+            if self.handle_answer(id).is_err() {
+                self.count(Kind::AnswerKept);
+                let alarm = Alarm::answer(&self.sent(id).message.destination, id);
+                self.retry(alarm, 0);
+            }
+        }
+        true
+    }
+
+    pub(super) fn handle_answer(&mut self, id: u64) -> Result<(), Failure> {
+        let (sequence, sent) = (self.sequence + 1, self.sent(id));
+        let (_, response) = sent.answer.as_ref().expect("the message has an answer");
+        let effects = Effects::of_answer(id, &sent.message.tag, response.as_ref(), sequence);
+        self.call_job(effects)?;
+        self.count(Kind::AnswerHandled);
+        self.sent(id).removed_in = Some(self.height());
+        Ok(())
+    }
+
+    pub(super) fn run_backfill(&mut self) -> Result<(), Failure> {
+        for _ in 0..BACKFILL_BATCH {
+            let is_left =
+                |key: &&Bytes| key.starts_with(BACKFILL_PREFIX) && Some(*key) > self.application.converted.as_ref();
+            let key = self.key_values.keys().find(is_left).cloned();
+            self.call_job(Effects::of_backfill(key.as_deref(), self.sequence + 1))
+                .inspect_err(|_| self.count(Kind::BackfillFailed))?;
+            if key.is_none() {
+                self.count(Kind::BackfillEnded);
+                return Ok(());
+            }
+            self.application.converted = key;
+        }
+        self.count(Kind::BackfillContinued);
+        self.set_timer(Alarm::Backfill, 0);
+        Ok(())
+    }
+
+    fn call_job(&mut self, effects: Effects) -> Result<(), Failure> {
+        let effects = Effects { fails: effects.fails || !self.runs_application(), ..effects };
+        let program = self.state.program.expect("only code leaves jobs");
+        self.call(program, self.state.status.deployment.version, effects, u64::MAX).map(drop)
+    }
+
+    /// Executes the first copy of a message that the service has sent to itself.
+    pub(super) fn receive(&mut self, key: DeliveryKey, body: &Bytes) -> Outcome {
+        let DeliveryKey { id, lane, .. } = key;
+        if self.application.received.range((lane, id + 1)..=(lane, u64::MAX)).next().is_some() {
+            if self.sent(id).awaits_answer() {
+                self.violate("a message has exactly one effect", format!("{key} was overtaken before its answer"));
+            }
+            return self.refuse(Kind::MessageLate, FailureCode::KeyReused).into();
+        }
+        if let Err(failure) = self.check_budget() {
+            return Outcome::Failed { failure };
+        }
+        if let Some(outcome) = self.application.received.get(&(lane, id)).cloned() {
+            self.count(Kind::MessageRecalled);
+            return outcome;
+        }
+        self.count(Kind::MessageExecuted);
+        let outcome: Outcome = self.request(body).into();
+        self.application.received.insert((lane, id), outcome.clone());
+        outcome
+    }
+}
