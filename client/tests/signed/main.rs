@@ -2,6 +2,7 @@
 
 mod epochs;
 mod fake;
+mod vectors;
 #[path = "../../session/tests/signed/service.rs"]
 mod service;
 

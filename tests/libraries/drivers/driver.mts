@@ -1,0 +1,57 @@
+/** Gives the tests the TypeScript library. `Driver` in ../processes.py describes the protocol. */
+
+import { createInterface } from "node:readline";
+import { Client, type EventStream, type MachineEvent } from "lockstep-client";
+
+interface Command {
+  do: string;
+  route: string;
+  body?: unknown;
+  key?: string;
+  count: number;
+  topic: string;
+  after?: number;
+}
+
+const settings = JSON.parse(process.argv[2]);
+const client = new Client(settings.endpoints, settings);
+let stream: EventStream | undefined;
+let events: AsyncIterator<MachineEvent>;
+
+async function perform({ do: action, route, body, key, count, topic, after }: Command): Promise<unknown> {
+  const results: unknown[] = [];
+  const caller = async (): Promise<void> => {
+    while (count-- > 0) results.push(await client.call(route, body));
+  };
+  switch (action) {
+    case "call":
+      return client.call(route, body, { key });
+    case "query":
+      return client.query(route, body);
+    case "relay":
+      return client.call(route, await client.query(route));
+    case "load":
+      await Promise.all(Array.from({ length: 8 }, caller));
+      return results;
+    case "watch":
+      stream = await client.events({ topic, after });
+      events = stream[Symbol.asyncIterator]();
+      return stream.position;
+    default:
+      while (results.length < count) {
+        const event: MachineEvent = (await events.next()).value;
+        results.push([event.sequence, event.topic, event.payload.toString("hex")]);
+      }
+      return results;
+  }
+}
+
+for await (const line of createInterface(process.stdin)) {
+  const result = await perform(JSON.parse(line)).then(
+    (ok) => ({ ok }),
+    ({ name, message, code, detail, key }) => ({ error: name, text: message, code, detail, key }),
+  );
+  console.log(JSON.stringify(result));
+}
+stream?.close();
+client.close();

@@ -1,0 +1,44 @@
+"""Gives the tests the Python library. `Driver` in ../processes.py describes the protocol."""
+
+import json
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from lockstep_client import Client, EventStream, LockstepError
+
+settings = json.loads(sys.argv[1])
+client = Client(settings["endpoints"], tls=settings.get("tls"), timeout=settings["timeoutMs"] / 1000)
+streams: list[EventStream] = []
+
+
+def perform(command: dict[str, Any]) -> object:
+    route, body = command.get("route", ""), command.get("body")
+    match command["do"]:
+        case "call":
+            return client.call(route, body, key=command.get("key"))
+        case "query":
+            return client.query(route, body)
+        case "relay":
+            return client.call(route, client.query(route))
+        case "load":
+            with ThreadPoolExecutor(8) as pool:
+                return list(pool.map(lambda _: client.call(route, body), range(command["count"])))
+        case "watch":
+            streams.append(client.events(command["topic"], after=command.get("after")))
+            return streams[-1].position
+        case _:
+            events = [next(streams[-1]) for _ in range(command["count"])]
+            return [[event.sequence, event.topic, event.payload.hex()] for event in events]
+
+
+with client:
+    for line in sys.stdin:
+        try:
+            result = {"ok": perform(json.loads(line))}
+        except (LockstepError, ValueError) as error:
+            fields = {name: getattr(error, name, None) for name in ("code", "detail", "key")}
+            result = {"error": type(error).__name__, "text": str(error), **fields}
+        print(json.dumps(result), flush=True)
+    for stream in streams:
+        stream.close()

@@ -1,0 +1,135 @@
+"""The rules of docs/reference/http-api.md#write-a-client, against scripted responses."""
+
+import json
+import socket
+import time
+from collections.abc import Iterator
+
+import pytest
+from processes import DRIVERS, Driver
+from scripted import Scripted, error, response
+
+OK = response(200, 12345)
+NO_LEADER = error(503, "no_leader")
+STREAM = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n"
+UNCERTAIN = [
+    b"",
+    OK[:-1],
+    error(504, "deadline", may_have_executed=True),
+    error(500, "internal", may_have_executed=True),
+    response(500, b"<html>"),
+    response(502, []),
+]
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Scripted]:
+    with Scripted() as server:
+        yield server
+
+
+@pytest.fixture(scope="module", params=DRIVERS)
+def client(request: pytest.FixtureRequest, server: Scripted) -> Iterator[Driver]:
+    with Driver(request.param, [server.address]) as client:
+        yield client
+
+
+def test_retry_has_the_same_key_and_the_next_call_another(server: Scripted, client: Driver) -> None:
+    for failure in [NO_LEADER, *UNCERTAIN]:
+        server.play(failure, OK)
+        assert [client.ok("call"), client.ok("call")] == [12345, 12345]
+        first, retry, following = (request.headers["Idempotency-Key"] for request in server.requests)
+        assert first == retry != following
+        assert {request.body for request in server.requests} == {b'{"r":{}}'}
+
+
+def test_only_a_recorded_result_settles_an_uncertain_call(server: Scripted, client: Driver) -> None:
+    for status, code in [(409, "key_reused"), (403, "permission_denied")]:
+        server.play(NO_LEADER, error(status, code))
+        assert client.fails("RefusedError", "call")["code"] == code
+        for failure in UNCERTAIN:
+            server.play(failure, NO_LEADER, error(status, code))
+            assert client.fails("UnknownOutcomeError", "call")["key"] == server.requests[0].headers["Idempotency-Key"]
+    for status, code in [(422, "rejected"), (500, "of_a_later_release"), (507, "quota_exceeded")]:
+        server.play(b"", error(status, code, detail_base64="G1sySg=="))
+        failure = client.fails("MachineError", "call")
+        assert (failure["code"], failure["detail"]) == (code, "\x1b[2J")
+        assert "\x1b" not in failure["text"]
+
+
+def test_http_library_hides_no_attempt_on_a_reused_connection(server: Scripted, client: Driver) -> None:
+    server.play(OK.replace(b"close", b"keep-alive"), b"", error(409, "key_reused"))
+    client.ok("call")
+    client.fails("UnknownOutcomeError", "call")
+
+
+def test_redirect_is_not_followed(server: Scripted, client: Driver) -> None:
+    server.play(response(307, b"").replace(b"Connection", b"Location: /other\r\nConnection"), OK)
+    assert client.fails("RefusedError", "query")["code"] == "unexpected_response"
+
+
+def test_values_stay_exact(server: Scripted, client: Driver) -> None:
+    value = [2**64 + 1, -(2**53) - 1, 0.12345678901234566, '"12345678901234567890', "größe\u2028😀"]
+    server.play(response(200, value), OK)
+    client.ok("relay")
+    assert json.loads(server.requests[1].body) == {"r": value}
+    server.play(response(200, b"text"))
+    client.fails("ReplyError", "call")
+
+
+def test_bad_request_is_not_sent(server: Scripted, client: Driver) -> None:
+    server.play(OK)
+    for key in ["", "a b", "a\n", '"a"', "é", "k" * 256]:
+        client.send("call", key=key)
+        assert "visible ASCII" in client.receive()["text"]
+    assert client.fails("RefusedError", "call", body="x" * 2**20)["code"] == "request_too_large"
+    assert server.requests == []
+
+
+def test_stream_resumes_after_its_last_complete_message(server: Scripted, client: Driver) -> None:
+    large = "é\u2028" * 50_000
+    server.play(
+        STREAM + b"id: 4\n\n",
+        STREAM + b'id: 4\n\n: idle\n\nid: 5\ndata: {"topic":"a","payload_base64":"/wA="}\n\nid: 7\n\nid: 8\n',
+        NO_LEADER,
+        STREAM + b'id: 7\n\nid: 8\ndata: {"topic":"b","payload":"%s"}\n\nevent: error\ndata: {}\n\n' % large.encode(),
+        error(410, "compacted"),
+    )
+    assert client.ok("watch", topic="a&b") == 4
+    assert client.ok("next", count=2) == [[5, "a", "ff00"], [8, "b", large.encode().hex()]]
+    assert client.fails("RefusedError", "next", count=1)["code"] == "compacted"
+    resumed = [request.path.removeprefix("/v1/events?topic=a%26b") for request in server.requests]
+    assert resumed == ["", "&after=4", "&after=7", "&after=7", "&after=8"]
+
+
+def test_deadline_follows_only_the_servers_clock(language: str, server: Scripted) -> None:
+    with Driver(language, [server.address]) as client:
+        previous, started = 0, time.monotonic()
+        for clock in [9 * 10**12, 10**12]:
+            server.play(error(412, "deadline_out_of_range", server_time_ms=clock), OK)
+            client.ok("call")
+            refused, corrected = (int(request.headers["Lockstep-Deadline"]) for request in server.requests)
+            life = pytest.approx(30_000, abs=1000 * (time.monotonic() - started + 1))
+            assert (refused - previous, corrected - clock) == (life, life)
+            previous = clock
+
+
+def test_timeout_says_whether_the_call_may_have_arrived(language: str) -> None:
+    with socket.socket() as port:
+        port.bind(("127.0.0.1", 0))
+        with Driver(language, [f"127.0.0.1:{port.getsockname()[1]}"], timeoutMs=700) as client:
+            assert "refused" in client.fails("UnavailableError", "call")["text"].lower()
+            port.listen()
+            client.fails("UnknownOutcomeError", "call")
+            client.fails("UnavailableError", "query")
+
+
+def test_unsafe_settings_are_refused(language: str, server: Scripted, capfd: pytest.CaptureFixture[str]) -> None:
+    for endpoints, settings, message in [
+        ([], {}, "at least one endpoint"),
+        ([server.address], {"timeoutMs": 61_000}, "at most a minute"),
+        ([f"http://{server.address}"], {"tls": "."}, "an https URL"),
+        ([server.address], {"tls": "missing"}, "ca.crt"),
+    ]:
+        Driver(language, endpoints, **settings).process.communicate()
+        assert message in capfd.readouterr().err
