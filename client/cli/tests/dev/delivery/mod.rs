@@ -90,6 +90,10 @@ impl App {
         let mut command = crate::program();
         command.args(shlex::split(line).unwrap()).current_dir(self.dir.path());
         command.env("LOCKSTEP_ENDPOINTS", format!("127.0.0.1:{}", self.base));
+        if self.spec == byzantine() {
+            // A command finds these by itself only while a replica responds.
+            command.env("LOCKSTEP_CREDENTIALS", ".lockstep/app/credentials");
+        }
         command
     }
 
