@@ -28,7 +28,7 @@ test-status: ## shows which steps of make test-long are outstanding
 image: ## builds the container image as target/image.tar (and in Docker, if it is running)
 	@tests/cluster/build-image
 
-dist: ## creates the CLI archive, the charts, install.yaml and checksums in target/dist; option: IMAGE=repository:tag
+dist: ## creates the CLI archive, the client libraries, the charts, install.yaml and checksums in target/dist; option: IMAGE=repository:tag
 	@LOCKSTEP_DIST_IMAGE='$(IMAGE)' packaging/dist
 
 kind: ## runs the operator and an example on a local kind cluster; needs Docker, kind, kubectl and Helm
@@ -52,10 +52,11 @@ mutants: ## removes each consensus rule in turn and checks that its golden scrip
 exhaustive: ## explores all states of three replicas within bounds (3 minutes, 2.2 GiB)
 	LOCKSTEP_TO_THE_END=1 cargo test --release -p lockstep-consensus --test exhaustive -- --nocapture --test-threads 1
 
-simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 BYZANTINE=1 COLLUDE=1 OLD_KEYS=1 TRACE=1 SHRINK=1 PLANTED=name
+simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 APPLICATION=1 BYZANTINE=1 COLLUDE=1 OLD_KEYS=1 TRACE=1 SHRINK=1 PLANTED=name
 	@$(if $(PLANTED),RUSTFLAGS="--cfg planted") cargo run --quiet --profile $(PROFILE) -p lockstep-simulator $(if $(PLANTED),--target-dir $(PLANTED_DIR)) -- \
 		$(if $(filter command%,$(origin SEEDS)),--seeds $(SEEDS),--seed $(SEED)) $(if $(LIFE),--life) $(if $(SHORT),--short) \
-		$(if $(ETCD),--etcd) $(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) $(if $(OLD_KEYS),--old-keys) \
+		$(if $(ETCD),--etcd) $(if $(APPLICATION),--application) \
+		$(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) $(if $(OLD_KEYS),--old-keys) \
 		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 
 campaign: ## runs SEEDS=100000 new short seeds and adds them to the totals in docs/internals/testing.md
@@ -114,7 +115,7 @@ bench-scaling: ## varies keys, value size, clients and replicas, and measures re
 soak: ## runs a large service under load through snapshots and faults; options: MIB=4096 MINUTES=30
 	@QUICK=$(QUICK) tests/bench/soak $(if $(MIB),--mebibytes $(MIB)) $(if $(MINUTES),--seconds $$(($(MINUTES) * 60)))
 
-bench-machines: ## compares WebAssembly machines with the built-in one, and that with the released version
+bench-machines: ## measures WebAssembly machines, delivery and the Go client; option: PARTS="guests delivery go-client"
 	@QUICK=$(QUICK) tests/bench/machines
 
 bench-tls: ## compares required TLS on the client and peer ports with plaintext

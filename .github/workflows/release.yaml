@@ -74,9 +74,9 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: files-${{ matrix.platform }}
-          path: target/dist/*.tar.gz
+          path: target/dist/*-${{ matrix.platform }}.tar.gz
           if-no-files-found: error
-      # The charts and install.yaml do not depend on the platform.
+      # The charts, the libraries and install.yaml do not depend on the platform.
       - if: matrix.platform == 'linux-amd64'
         uses: actions/upload-artifact@v4
         with:
@@ -84,6 +84,7 @@ jobs:
           path: |
             target/dist/*.tgz
             target/dist/install.yaml
+            target/dist/lockstep?client-*
           if-no-files-found: error
 
   # This job waits for the files, so that a tag whose programs do not build publishes nothing.
@@ -122,7 +123,7 @@ jobs:
             --label "org.opencontainers.image.revision=$GITHUB_SHA" \
             --label "org.opencontainers.image.version=$VERSION" .
       - name: Push the charts
-        run: for chart in "$RUNNER_TEMP"/charts/*.tgz; do helm push "$chart" "oci://$REPOSITORY/charts"; done
+        run: for chart in "$RUNNER_TEMP"/charts/lockstep{,-crds}-"$VERSION".tgz; do helm push "$chart" "oci://$REPOSITORY/charts"; done
 
   release:
     name: Publish the release

@@ -123,6 +123,8 @@ lacks_jq() { installed_by_root jq jq; }
 
 lacks_pgrep() { program pgrep procps; }
 
+lacks_openssl() { program openssl openssl; }
+
 lacks_cxx() { program c++ build-essential; }
 
 # Prints everything that the steps need and this machine lacks. tests/run defines needs_of.

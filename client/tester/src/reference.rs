@@ -16,8 +16,10 @@ use crate::requests::{Action, Answer, Line};
 /// of one day into 86 million calls.
 const DEADLINES_PER_WAIT: usize = 1_000;
 
-/// The command that fires the timers that are due. [`Sandbox::skip`] has already advanced the clock.
-pub(crate) const TICK: Command = Command::Tick { elapsed: 0 };
+/// Returns the command that ends a wait after [`Sandbox::skip_until_tick`], and fires the timers that are due.
+pub(crate) fn tick(milliseconds: u64) -> Bytes {
+    Command::Tick { elapsed: u64::from(milliseconds > 0) }.encode()
+}
 
 /// An input to the service.
 #[derive(Clone, Debug)]
@@ -176,8 +178,8 @@ impl<'a> Reference<'a> {
             Input::Answer(command) => probe.block(sandbox, std::slice::from_ref(command), &[])?.0,
             Input::Query(query) => probe.queries(sandbox, &[query])?,
             Input::Tick(milliseconds) => {
-                sandbox.skip(*milliseconds);
-                probe.block(sandbox, &[TICK.encode()], &[])?.0
+                sandbox.skip_until_tick(*milliseconds);
+                probe.block(sandbox, &[tick(*milliseconds)], &[])?.0
             }
         };
         self.entries.push(Entry { line, input, calls });

@@ -95,7 +95,7 @@ impl Replica<'_> {
     }
 
     fn apply(&mut self, block: &Block) -> Result<Option<Difference>, Error> {
-        self.sandbox.skip(block.wait);
+        self.sandbox.skip_until_tick(block.wait);
         let (calls, outcomes) = self.probe.block(&mut self.sandbox, &block.commands, &block.requests)?;
         self.totals.blocks += 1;
         self.totals.retries += block.retries.len() as u64;

@@ -10,7 +10,7 @@ use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use crate::probe::Request;
-use crate::reference::{Entry, Input, TICK};
+use crate::reference::{Entry, Input, tick};
 
 /// The number of calls that a block may have. Each may have one retry in its own block and one in the next.
 const BLOCK_CALLS_MAX: usize = BLOCK_COMMANDS_MAX / 4;
@@ -123,7 +123,7 @@ impl Scheduler<'_> {
                 // A tick must be first in its block, and a long wait would make an idempotency key expire.
                 self.drain();
                 self.block.wait = *milliseconds;
-                self.block.commands.push(TICK.encode());
+                self.block.commands.push(tick(*milliseconds));
             }
             Input::Activate(command) => self.add_first_attempt(command.encode()),
             Input::Request(request) => self.add_request(index, request.clone()),

@@ -213,6 +213,13 @@ impl Sandbox {
         self.executor.skip_clock(milliseconds.saturating_mul(1000));
     }
 
+    /// Like [`Sandbox::skip`], but leaves the last microsecond to the next [`Command::Tick`]. Only a tick that moves
+    /// the clock retries failed handlers.
+    pub fn skip_until_tick(&mut self, milliseconds: u64) {
+        self.time_ms = self.time_ms.saturating_add(milliseconds);
+        self.executor.skip_clock(milliseconds.saturating_mul(1000).saturating_sub(1));
+    }
+
     /// Replaces the state with one that is restored from its own snapshot, as after a restart.
     ///
     /// # Errors

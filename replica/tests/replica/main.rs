@@ -40,6 +40,7 @@
 
 mod addresses;
 mod admin;
+mod application;
 mod attacks;
 mod backup;
 mod bystander;

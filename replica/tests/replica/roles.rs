@@ -7,6 +7,7 @@ use http_body_util::Full;
 use lockstep_client::{Client, Credentials, FailureCode, MachineError, WatchError, WatchOptions};
 use lockstep_proof::{AdminPin, Signer};
 use lockstep_tls::Certificates;
+use lockstep_types::control::Inquiry;
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Genesis, ReplicaId};
 use lockstep_wire::v1::admin_client::AdminClient;
@@ -62,6 +63,8 @@ fn table() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("--+-++", "POST /v1/query", get("b/1").into()),
         ("--+-++", "Machine/Watch", empty()),
         ("--+-++", "GET /v1/events", Vec::new()),
+        ("--+-++", "GET /v1/openapi.json", Vec::new()),
+        ("--+-++", "Control/Execute", framed(&v1::MachineRequest { body: Inquiry::Status.encode() })),
 
         ("---+++", "KeyValue/Put", framed(&v1::PutRequest { key: "a/1".into(), ..Default::default() })),
         ("----++", "KeyValue/Put", framed(&v1::PutRequest { key: "b/1".into(), ..Default::default() })),

@@ -84,12 +84,14 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lockstep-operator",
         &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-tls", "lockstep-types", "lockstep-wasm"],
     ),
+    ("lockstep-delivery", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-types"]),
     (
         "lockstep",
         &[
             "lockstep-api",
             "lockstep-backup",
             "lockstep-client",
+            "lockstep-delivery",
             "lockstep-machine",
             "lockstep-project",
             "lockstep-replica",
@@ -114,7 +116,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "lockstep-bench",
-        &["lockstep-client", "lockstep-etcd", "lockstep-tally", "lockstep-tls", "lockstep-types", "lockstep-wire"],
+        &[
+            "lockstep-client",
+            "lockstep-etcd",
+            "lockstep-guests",
+            "lockstep-tally",
+            "lockstep-tls",
+            "lockstep-types",
+            "lockstep-wire",
+        ],
     ),
     ("lockstep-fixtures", &[]),
     (

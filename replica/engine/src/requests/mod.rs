@@ -98,6 +98,13 @@ impl Requests {
         };
     }
 
+    /// Notes the service's feature level. No older release can lead a service that has callers.
+    pub fn observe_level(&mut self, level: FeatureLevel) {
+        if level >= FeatureLevel::CLOCKS && !self.older_peers.is_empty() {
+            self.older_peers.clear();
+        }
+    }
+
     /// Notes that a peer has sent a message.
     #[inline]
     pub fn on_heard(&mut self, now: Moment, from: Slot) {
@@ -114,6 +121,10 @@ impl Requests {
         consensus: &CrashConsensus,
         out: &mut Outbox,
     ) {
+        // The process may have been frozen for longer than the service remembers the request's idempotency key.
+        if deadline < now {
+            return out.reply(token, Answer::Refused(Refusal::Deadline { never_proposed: true }));
+        }
         if !self.pending.has_capacity_for(&operation) {
             return out.reply(token, Answer::Refused(Refusal::Overloaded));
         }

@@ -17,7 +17,7 @@ use lockstep_consensus::{Moment, ReadId, ReadOutcome};
 use lockstep_types::{Height, Slot, planted};
 
 use super::pending::{Pending, RETRY_TIMEOUT};
-use crate::client::{Operation, Token, wire_id};
+use crate::client::{Token, wire_id};
 use crate::execution::ReadyRead;
 use crate::message::PeerMessage;
 use crate::output::{NEVER, Outbox};

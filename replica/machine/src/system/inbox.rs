@@ -2,54 +2,57 @@
 //!
 //! An idempotency key expires, but an outage can last any time. The sender therefore uses a fixed number of
 //! [lanes](DeliveryKey::lane), and this table keeps the last result of each. It needs no clock, and neither a backlog
-//! nor a stuck message makes it grow. Each caller has its own entries, so nobody can advance the lanes of another.
+//! nor a stuck message makes it grow. 
+//!
+//! A stream belongs to the caller of its first message. With entries for each caller, a late copy under a second
+//! identity would execute again. With shared entries, any writer could advance a lane and so suppress messages.
 
 use bytes::Bytes;
-use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::codec::Writer;
 use lockstep_types::outbox::{DeliveryKey, Stream};
 use lockstep_types::quota::ENTRY_OVERHEAD;
-use lockstep_types::{Caller, Digest, FailureCode, LogTime, Outcome, planted};
+use lockstep_types::{Caller, Digest, Failure, FailureCode, LogTime, Outcome, planted};
 
 use super::idempotency::{decode, is_result};
 use super::{Recall, System, key, split_number};
 
 pub(super) const RESULTS: u8 = b'x';
 
-/// The number of callers whose entries for a lane a lookup examines.
-const CALLERS_SEEN: usize = 16;
-/// The size of an entry's key after the stream: the lane and the caller.
-const LANE_AND_CALLER_BYTES: usize = 1 + size_of::<Digest>();
+/// The detail of the failure for another caller. It must never change.
+const OTHER_CALLER: &str = "earlier messages of this sender came from another caller";
 
 /// A message that has arrived in a lane.
 pub(crate) struct Arrival {
     stream: Stream,
     id: u64,
+    caller: Digest,
     entry: Vec<u8>,
 }
 
 impl Arrival {
     /// An upper bound for what a result adds to the state, apart from its reply.
-    pub const OVERHEAD: u64 = 2 * ENTRY_OVERHEAD + 64;
+    pub const OVERHEAD: u64 = 2 * ENTRY_OVERHEAD + 96;
 
     /// Returns `None` for an ordinary idempotency key.
     pub fn of(idempotency_key: &[u8], caller: &Caller) -> Option<Self> {
         let DeliveryKey { stream, id, lane, .. } = DeliveryKey::parse(idempotency_key)?;
-        Some(Arrival { stream, id, entry: key(RESULTS, &[stream.as_bytes(), &[lane?], caller.digest().as_bytes()]) })
+        Some(Arrival { stream, id, entry: key(RESULTS, &[stream.as_bytes(), &[lane?]]), caller: caller.digest() })
     }
 }
 
 impl System {
     pub fn recall_arrival(&self, arrival: &Arrival, request: Digest) -> Recall {
-        let reused = Recall::Refused(FailureCode::KeyReused.into());
-        match self.store.get(&arrival.entry).and_then(|value| decode_result(&value.to_bytes())) {
-            Some((id, first, outcome)) if (id, first) == (arrival.id, request) => return Recall::Executed(outcome),
-            Some((id, ..)) if id >= arrival.id && !planted!("late-message-executed") => return reused,
-            _ => {}
+        let sender = self.store.get(&key(RESULTS, &[arrival.stream.as_bytes()]));
+        if sender.is_some_and(|sender| !sender.ends_with(arrival.caller.as_bytes())) {
+            return Recall::Refused(Failure { code: FailureCode::NotAuthorized, detail: OTHER_CALLER.into() });
         }
-        // The worker may have changed its identity between two attempts.
-        let same_message = [&arrival.id.to_be_bytes()[..], request.as_bytes()].concat();
-        let mut lane = self.under(&arrival.entry[..arrival.entry.len() - size_of::<Digest>()]).take(CALLERS_SEEN);
-        if lane.any(|(_, value)| value.starts_with(&same_message)) { reused } else { Recall::New }
+        match self.store.get(&arrival.entry).and_then(|value| decode_result(&value.to_bytes())) {
+            Some((id, first, outcome)) if (id, first) == (arrival.id, request) => Recall::Executed(outcome),
+            Some((id, ..)) if id >= arrival.id && !planted!("late-message-executed") => {
+                Recall::Refused(FailureCode::KeyReused.into())
+            }
+            _ => Recall::New,
+        }
     }
 
     /// Returns the size of the result that this arrival's will replace.
@@ -60,8 +63,8 @@ impl System {
     pub fn remember_arrival(&mut self, arrival: &Arrival, request: Digest, outcome: &Outcome, time: LogTime) {
         let mut result = Writer::default();
         outcome.write(result.raw(&arrival.id.to_be_bytes()).raw(request.as_bytes()));
-        let last_arrival = (&key(RESULTS, &[arrival.stream.as_bytes()]), time.as_millis().to_le_bytes().to_vec());
-        for (key, value) in [last_arrival, (&arrival.entry, result.finish())] {
+        let sender = [&time.as_millis().to_le_bytes()[..], arrival.caller.as_bytes()].concat();
+        for (key, value) in [(&key(RESULTS, &[arrival.stream.as_bytes()]), sender), (&arrival.entry, result.finish())] {
             self.count_result(
                 arrival.stream,
                 entry_bytes(&value),
@@ -84,8 +87,8 @@ impl System {
 
     pub(super) fn restore_result(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
         let is_valid = |rest: &[u8]| match rest.len() {
-            0 => Reader::decode(&**value, |reader| reader.log_time("time")).is_ok(),
-            LANE_AND_CALLER_BYTES => decode_result(value).is_some_and(|(_, _, outcome)| is_result(&outcome)),
+            0 => value.len() == size_of::<u64>() + size_of::<Digest>(),
+            1 => decode_result(value).is_some_and(|(_, _, outcome)| is_result(&outcome)),
             _ => false,
         };
         let (stream, _) =

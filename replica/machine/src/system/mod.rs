@@ -17,8 +17,8 @@
 //! | `idempotency` | `l`, number | Clock at the first use, and key |
 //! | `import` | `i` | Source digest, parts done, parts, and whether the import has finished |
 //! | `import` | `i`, field | What a running import keeps between its steps |
-//! | `inbox` | `x`, stream | The time of its last message |
-//! | `inbox` | `x`, stream, lane, caller | Id of the last message, digest of its request, and its outcome |
+//! | `inbox` | `x`, stream | The time of its last message, and the digest of its caller |
+//! | `inbox` | `x`, stream, lane | Id of the last message, digest of its request, and its outcome |
 //! | `jobs` | `f`, name | Prefix, last key and number of keys of a backfill |
 //! | `outbox` | `d` | Destinations, workers, pause and generation |
 //! | `outbox` | `n` | The last id and the last ticket |

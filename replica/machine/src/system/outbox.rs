@@ -144,7 +144,13 @@ impl System {
         let ordered = (!order_key.is_empty() && !planted!("order-key-ignored")).then(|| queue_of(0, order_key));
         let is_lockstep =
             self.declaration().and_then(|it| it.destination(destination)).is_some_and(|it| it.is_lockstep);
-        let lane = is_lockstep.then(|| ordered.map_or(id as u8, |queue| queue[0]));
+        let is_in_use = |queue: Queue| self.first_in_queue(&key(QUEUES, &[&queue])).is_some();
+        // If the destination's type has changed, a message still follows the earlier ones with its order key.
+        let lane = match ordered {
+            None => is_lockstep.then_some(id as u8),
+            Some(queue) if is_in_use(queue) => None,
+            Some([lane, ..]) => (is_lockstep || is_in_use(queue_of(1, &[lane]))).then_some(lane),
+        };
         let key = DeliveryKey::new(Stream::of(service, destination), id, lane);
         let record = Record {
             message: Message::new(destination.clone(), key, time, request.clone()),

@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 use lockstep_fixtures::Fixtures;
-use lockstep_machine::{Executor, Export};
+use lockstep_machine::{Executor, Export, Sandbox};
 use lockstep_proof::{Body, Request};
 use lockstep_types::block::{decode_body, encode_body};
-use lockstep_types::{Command, Digest};
+use lockstep_types::control::{Control, Cursor, Inquiry};
+use lockstep_types::outbox::Stream;
+use lockstep_types::{Caller, CallerRole, Command, Digest};
 
 use crate::format_v2::{check_command, chunks, restore};
 use crate::import::source;
-use crate::{renumbering, replays, timers};
+use crate::script::keyed;
+use crate::{callers, inbox, outbox, renumbering, replays, timers};
 
 #[test]
 fn v7_commands_decode() {
@@ -31,7 +34,7 @@ fn v7_execution_yields_the_frozen_states() {
     let summary = |executor: &Executor| (executor.machine_status(), executor.digest());
     let mut retrying = timers::with_failed_timers(timers::deployed(), 3);
     retrying.advance(5_050);
-    for (name, state) in [("renumbered", restored), ("retries", retrying)] {
+    for (name, state) in [("renumbered", restored), ("retries", retrying), ("application", application())] {
         frozen.check(
             name,
             &summary(state.executor()),
@@ -44,4 +47,54 @@ fn v7_execution_yields_the_frozen_states() {
     let decode = |bytes: Vec<u8>| Digest::from_bytes(bytes.try_into().unwrap());
     frozen.check("flooded-digest", &flooded.executor.digest(), |digest| digest.as_bytes().to_vec(), decode);
     frozen.finish();
+}
+
+/// Returns a service with an entry in each table of an application.
+fn application() -> Sandbox {
+    let mut service = outbox::application();
+    service.call("send pay;send pay a;send pay a;send peer;put a nothing;put b fail;backfill v2").unwrap();
+    service.control(&outbox::answer(&service.ready_messages()[0], "fail")).unwrap();
+    service.advance(1);
+    service.call("send other").unwrap_err();
+    service.encoded_block(&[Caller::new("alice", CallerRole::Write).wrap(keyed("key", "caller").encode())]);
+    inbox::deliver(&mut service, "shop", 7, "count");
+    callers::open(&mut service, "alice");
+    service
+}
+
+#[test]
+fn v7_control_requests_decode_and_get_the_frozen_replies() {
+    let (frozen, service, pay) = (Fixtures::of("v7", "control"), application(), Cursor::new("pay", 0, 9));
+    let message = service.ready_messages().remove(0);
+    let changes = vec![
+        outbox::answer(&message, "body"),
+        Control::Answer(vec![message.answer(Err("reason".into()))]),
+        outbox::declare("worker"),
+        Control::Pause(true),
+        Control::Cancel("pay".into(), 1),
+        Control::Discard("pay".into(), 2),
+        Control::ForgetSender(Stream::default()),
+        Control::CancelBackfill("v2".into()),
+    ];
+    let inquiries = vec![Inquiry::Description, Inquiry::Status, Inquiry::Fetch(vec![pay.clone()]), Inquiry::List(pay)];
+    let replies = inquiries.iter().map(|inquiry| service.executor().view().inquire(inquiry).unwrap()).collect();
+    check_list(&frozen, "changes", changes, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
+    check_list(&frozen, "replies", replies, Bytes::clone, |bytes| bytes);
+    frozen.finish();
+}
+
+fn check_list<T: std::fmt::Debug + PartialEq>(
+    frozen: &Fixtures,
+    name: &str,
+    items: Vec<T>,
+    encode: fn(&T) -> Bytes,
+    decode: fn(Bytes) -> T,
+) {
+    frozen.check(
+        name,
+        &items,
+        |items| encode_body(&items.iter().map(encode).collect::<Vec<_>>()).to_vec(),
+        |bytes| decode_body(Bytes::from(bytes)).unwrap().into_iter().map(decode).collect(),
+    );
 }

@@ -1,5 +1,7 @@
 //! Tests of the machine contract: rollback, limits, events, timers, idempotency keys, code, quotas and feature levels.
 
+mod backfills;
+mod callers;
 mod calls;
 mod code;
 mod format_v2;
@@ -9,6 +11,8 @@ mod format_v5;
 mod format_v7;
 mod idempotency;
 mod import;
+mod inbox;
+mod outbox;
 mod quota;
 mod renumbering;
 mod replays;

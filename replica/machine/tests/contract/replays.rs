@@ -23,7 +23,7 @@ pub fn frame(seen: u64, requests: &[Request]) -> Frame {
     Frame::sign(genesis().service, &key(ADMIN), Frame::nonce(Height::new(seen), [7; 16]), 0, &requests).unwrap()
 }
 
-fn block(height: Height, frames: &[Frame], tick: Option<u64>) -> Block {
+pub fn block(height: Height, frames: &[Frame], tick: Option<u64>) -> Block {
     let header = BlockHeader {
         service: genesis().service,
         epoch: Epoch::FIRST,

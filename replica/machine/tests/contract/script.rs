@@ -1,13 +1,18 @@
 //! A state machine whose requests are small scripts, and helpers that drive it.
 //!
 //! A script is a list of operations separated by `;`. The machine's code is the script of its migration, and the name
-//! of a timer is the script of its handler, with `+` for `;`.
+//! of a timer is the script of its handler, with `+` for `;`. Code that starts with `application` is one. The script
+//! for an answer is its body, and the one for a key of a backfill is its value.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{Code, Context, Instance, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable};
-use lockstep_types::{CodeId, CodeLimits, Command, Digest, Failure, FailureCode, Outcome};
+use lockstep_machine::machine::Entry;
+use lockstep_machine::{
+    Code, Context, Instance, Outgoing, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable,
+};
+use lockstep_types::outbox::{Answer, HttpRequest};
+use lockstep_types::{Caller, CodeId, CodeLimits, Command, Digest, Failure, FailureCode, Outcome};
 
 #[derive(Clone, Debug, Default)]
 pub struct Scripted {
@@ -21,7 +26,7 @@ impl StateMachine for Scripted {
         if code == b"unavailable" {
             return Err(Unavailable("compiling".into()));
         }
-        Ok(Box::new(Interpreter { code, steps: 0 }))
+        Ok(Box::new(Interpreter { code, steps: 0, caller: Caller::ANONYMOUS }))
     }
 
     fn runs_code(&self) -> bool {
@@ -36,9 +41,14 @@ impl StateMachine for Scripted {
 struct Interpreter {
     code: Vec<u8>,
     steps: u64,
+    caller: Caller,
 }
 
 impl Interpreter {
+    fn whoami(&self) -> String {
+        format!("{} {}", self.caller.name(), self.caller.role().name())
+    }
+
     fn run(&mut self, context: &Context, script: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
         let mut reply = Vec::new();
         for operation in std::str::from_utf8(script).unwrap().split([';', '+']) {
@@ -63,7 +73,15 @@ impl Interpreter {
                 "reply" => reply = vec![b'x'; number(first)],
                 "version" => reply = [format!("v{} ", context.version).as_bytes(), &self.code].concat(),
                 "sequence" => reply = context.sequence.to_string().into(),
-                "nothing" => {}
+                "caller" => reply = self.whoami().into(),
+                "send" => {
+                    let request = HttpRequest::new("POST", "/", vec![("a".into(), "b".into())], "body");
+                    let message =
+                        Outgoing { destination: first.into(), request, order_key: second.into(), tag: "tag".into() };
+                    reply = transaction.send(message)?.to_string().into();
+                }
+                "backfill" => transaction.start_backfill(first.into(), second.into())?,
+                "nothing" | "application" => {}
                 _ => panic!("unknown operation {operation:?}"),
             }
         }
@@ -77,6 +95,9 @@ impl Instance for Interpreter {
     }
 
     fn query(&mut self, _: &Context, key: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        if key == b"caller" {
+            return Ok(self.whoami().into());
+        }
         store.get(key).map(|value| value.to_bytes()).ok_or_else(|| Failure::rejected("missing"))
     }
 
@@ -86,6 +107,40 @@ impl Instance for Interpreter {
 
     fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
         self.run(context, &self.code.clone(), transaction).map(drop)
+    }
+
+    fn is_application(&self) -> bool {
+        self.code.starts_with(b"application")
+    }
+
+    fn set_caller(&mut self, caller: &Caller) {
+        self.caller = caller.clone();
+    }
+
+    fn on_answer(
+        &mut self,
+        context: &Context,
+        answer: &Answer,
+        tag: &[u8],
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        assert_eq!(tag, b"tag");
+        let script = answer.result.as_ref().map_or(&b"emit failure"[..], |response| &response.body);
+        self.run(context, script, transaction).map(drop)
+    }
+
+    fn backfill(
+        &mut self,
+        context: &Context,
+        _: &str,
+        entry: Option<Entry<'_>>,
+        transaction: &mut Transaction,
+    ) -> Result<(), Failure> {
+        self.run(context, entry.map_or(b"emit done", |(_, value)| value), transaction).map(drop)
+    }
+
+    fn describe(&mut self, _: &Context, _: &Store) -> Result<Bytes, Failure> {
+        Ok(self.code.clone().into())
     }
 
     fn steps(&self) -> u64 {

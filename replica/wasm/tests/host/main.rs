@@ -1,5 +1,6 @@
 //! Tests of the WebAssembly host, through the executor.
 
+mod application;
 mod calls;
 mod compilation;
 mod files;
