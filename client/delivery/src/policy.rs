@@ -12,6 +12,7 @@ const SPACING_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
     pub concurrency: usize,
+    pub timeout: Duration,
     pub initial_delay: Duration,
     pub max_delay: Duration,
     pub max_attempts: Option<u32>,
@@ -21,6 +22,7 @@ impl Policy {
     pub fn of(destination: &Destination) -> Result<Self, String> {
         Ok(Policy {
             concurrency: destination.concurrency.max(1) as usize,
+            timeout: destination.timeout()?,
             initial_delay: destination.retry.initial_delay()?,
             max_delay: destination.retry.max_delay()?,
             max_attempts: destination.retry.max_attempts.map(i32::unsigned_abs),

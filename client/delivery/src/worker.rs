@@ -25,6 +25,8 @@ use crate::secrets::Secrets;
 
 /// The pause after the service has failed a request, or has taken none of the answers.
 const SERVICE_PAUSE: Duration = Duration::from_millis(250);
+/// The longest pause between reports of which the service takes nothing.
+const REPORT_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The pause after a long poll that brought nothing. A faulty replica can end every poll at once.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// The interval at which the Secrets are read.
@@ -58,6 +60,8 @@ struct Route {
     /// `None` while a Secret is unusable. The messages then wait, and use up no attempts.
     endpoint: Option<Arc<Endpoint>>,
     is_reporting: bool,
+    /// The pause if the service takes none of the next answers. It grows, because each report runs their handlers.
+    report_pause: Duration,
     series: Series,
 }
 
@@ -81,7 +85,14 @@ impl Worker {
         let route = |destination: &Destination| {
             let (queue, series) =
                 (Queue::new(Policy::of(destination)?, Instant::now()), metrics.series(&destination.name));
-            Ok(Route { destination: destination.clone(), queue, endpoint: None, is_reporting: false, series })
+            Ok(Route {
+                destination: destination.clone(),
+                queue,
+                endpoint: None,
+                is_reporting: false,
+                report_pause: SERVICE_PAUSE,
+                series,
+            })
         };
         Ok(Worker {
             outbox,
@@ -216,11 +227,14 @@ impl Worker {
         for (index, route) in self.routes.iter_mut().enumerate().filter(|(_, route)| !route.is_reporting) {
             let Some(report) = route.queue.next_report() else { continue };
             route.is_reporting = true;
+            let pause = route.report_pause;
             let (outbox, answers) = (self.outbox.clone(), report.iter().map(|(_, answer)| answer.clone()).collect());
             self.tasks.spawn(async move {
                 let settled = outbox.answer(answers).await;
-                if !settled.as_ref().is_ok_and(|settled| settled.contains(&true)) {
-                    sleep(SERVICE_PAUSE).await;
+                match &settled {
+                    Ok(settled) if settled.contains(&true) => {}
+                    Ok(_) => sleep(pause).await,
+                    Err(_) => sleep(SERVICE_PAUSE).await,
                 }
                 Event::Reported(index, report, settled)
             });
@@ -266,8 +280,14 @@ impl Worker {
                 route.is_reporting = false;
                 route.queue.reported(report, settled.as_deref().unwrap_or_default());
                 let cause = match settled {
-                    Ok(settled) if settled.contains(&true) => return,
-                    Ok(_) => "the service is busy or above its quota".to_owned(),
+                    Ok(settled) if settled.contains(&true) => {
+                        route.report_pause = SERVICE_PAUSE;
+                        return;
+                    }
+                    Ok(_) => {
+                        route.report_pause = REPORT_PAUSE_MAX.min(2 * route.report_pause);
+                        "the service is busy or above its quota".to_owned()
+                    }
                     Err(error) => error.to_string(),
                 };
                 self.metrics.service_errors.inc();

@@ -113,10 +113,10 @@ async fn send_unsigned(
 }
 
 /// Waits until the outbox has probably passed a revision. It asks all replicas, so that a frozen one delays nothing.
-/// In the Byzantine model it believes only f+1 of them, or a faulty one could make the worker fill the log with reads.
+/// In the Byzantine model it believes only a majority, or a faulty one could make the worker fill the log with reads.
 pub(crate) async fn await_outbox(client: &Client, revision: u64) {
     let replicas = client.replicas().await.map(|replicas| replicas.connected).unwrap_or_default();
-    let liars = if client.signing.is_some() { replicas.len().saturating_sub(1) / 3 } else { 0 };
+    let liars = if client.signing.is_some() { replicas.len().saturating_sub(1) / 2 } else { 0 };
     let mut calls = FuturesUnordered::new();
     for mut stub in replicas.iter().map(stub) {
         calls.push(async move { stub.await_outbox(v1::OutboxRevision { revision }).await });

@@ -2,9 +2,9 @@
 
 mod epochs;
 mod fake;
-mod vectors;
 #[path = "../../session/tests/signed/service.rs"]
 mod service;
+mod vectors;
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;

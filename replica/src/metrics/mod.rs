@@ -456,6 +456,8 @@ impl Volume {
 
 #[cfg(test)]
 mod tests {
+    use lockstep_types::outbox::{Destination, OutboxStatus};
+
     use super::*;
 
     #[test]
@@ -492,6 +494,9 @@ mod tests {
         }
         metrics.observe_at_scrape(false, QueuedBytes::default(), None);
         metrics.byzantine.observe_fault(Slot::new(2), lockstep_bft::Fault::BadSignature);
+        let mut outbox = OutboxStatus::default();
+        outbox.declaration.destinations.push(Destination::new("payments", false));
+        metrics.outbox.observe(&outbox);
         lockstep_telemetry::assert_matches_golden(&metrics.page(), "replica");
     }
 

@@ -123,5 +123,7 @@ async fn leader_metrics_report_failures_tolerated() {
     let mut expected = names(&std::fs::read_to_string(file).expect("read the golden file"));
     // This one has a series for each peer that has misbehaved.
     assert!(expected.remove("lockstep_byzantine_peer_faults counter"));
+    // These have one for each destination.
+    expected.retain(|name| !name.starts_with("lockstep_outbox_") || name.contains("paused"));
     assert_eq!(names(&text), expected);
 }

@@ -73,6 +73,7 @@ pub enum Verdict {
 struct Record {
     attempts: u32,
     conflicts: u8,
+    first_conflict: Option<Instant>,
     /// Whether the destination may still be working on an earlier attempt.
     may_be_running: bool,
     /// When to fetch the message again. It is `None` while the worker holds the message or its answer.
@@ -248,6 +249,10 @@ impl Queue {
             Outcome::Conflict(_) if record.may_be_running => {
                 record.conflicts += 1;
                 Setback { cause: "status 409, perhaps because of an earlier attempt".to_owned(), ..Setback::default() }
+            }
+            // During a handover, another worker may have sent the message too.
+            Outcome::Conflict(_) if now < *record.first_conflict.get_or_insert(now) + self.policy.timeout => {
+                Setback { cause: "status 409, perhaps because of another worker".to_owned(), ..Setback::default() }
             }
             Outcome::Conflict(response) => return self.conclude(ticket, message.answer(Ok(response))),
             Outcome::Final(result) => return self.conclude(ticket, message.answer(result)),

@@ -162,6 +162,16 @@ fn conflict_is_an_answer_only_if_no_earlier_attempt_can_be_running() {
 }
 
 #[test]
+fn conflict_with_another_worker_is_not_an_answer() {
+    let mut world = World::new(0);
+    world.run(1, |_| ok());
+    world.send(1);
+    world.run(5, |_| Outcome::Conflict(HttpResponse::new(409, vec![], "")));
+    world.run(600, |_| ok());
+    assert_eq!(world.answers[&1], Ok(200));
+}
+
+#[test]
 fn unreported_answers_are_kept_and_stop_further_attempts() {
     let mut world = World::new(1000);
     let large = Outcome::Final(Ok(HttpResponse::new(200, vec![], vec![0; BODY_BYTES_MAX])));

@@ -3,6 +3,7 @@
 use lockstep_engine::{Answer, Event, Operation};
 use lockstep_machine::{Executor, Export};
 use lockstep_types::kv::{KvReply, KvRequest};
+use lockstep_types::outbox::{DeliveryKey, Stream};
 use lockstep_types::{Change, Command, FeatureLevel, Invalid, Outcome, ReplicaId};
 
 use crate::group::{Group, slot};
@@ -67,6 +68,18 @@ fn silent_or_old_member_keeps_the_level_down() {
 
     group.deliver(leader, Event::PeerConnected(slot(follower), FeatureLevel::LATEST));
     assert_eq!(put_with_key(&mut group, leader), written_once());
+}
+
+#[test]
+fn message_of_another_service_is_refused_until_its_result_can_last() {
+    let (mut group, leader, follower) = group_with_unknown_follower();
+    let key = DeliveryKey::new(Stream::default(), 1, Some(0)).to_string().into();
+    let body = KvRequest::Put { key: "key".into(), value: "value".into() }.encode();
+    let message = Command::Idempotent { key, body }.encode();
+    group.deliver(leader, Event::PeerConnected(slot(follower), FeatureLevel::IMPORTS));
+    assert!(matches!(group.ask(leader, Operation::Command(message.clone())), Answer::Refused(_)));
+    group.deliver(leader, Event::PeerConnected(slot(follower), FeatureLevel::LATEST));
+    assert_eq!(group.ask(leader, Operation::Command(message)), written_once());
 }
 
 #[test]

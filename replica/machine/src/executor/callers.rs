@@ -70,7 +70,8 @@ impl Executor {
         verdict
     }
 
-    /// Returns whether the current caller may use a session, and claims it if it has no owner.
+    /// Returns whether the current caller may use a session, and claims it if it has no owner. Such a session is older
+    /// than the application, so none of its replies depends on a caller. Evicting it would fail calls in an upgrade.
     fn admit(&mut self, session: SessionId, callers: &mut Callers) -> bool {
         if callers.admitted != Some(session) {
             match self.system.owner(session) {

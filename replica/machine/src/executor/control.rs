@@ -78,13 +78,19 @@ impl Run<'_> {
         };
         let Err(failure) = self.handle_answer(&record, answer, self.state_bytes()) else { return true };
         self.tally.failed_timers.push(FailedTimer { name: record.job().to_string().into(), failure });
-        let fits = answer.bytes() as u64 <= self.free_bytes().max(SMALL_ANSWER_BYTES);
+        let fits = answer.bytes() as u64 <= self.room_for_answers();
         if planted!("failed-answer-dropped") {
             self.system.remove_message(&record);
         } else if fits {
             self.system.keep_answer(&record, answer);
         }
         fits
+    }
+
+    /// An answer that is not kept exists only in the worker's memory, so answers may exceed the quota by a sixteenth.
+    fn room_for_answers(&self) -> u64 {
+        let limit = self.system.registers.quota.bytes().map_or(u64::MAX, |quota| quota.saturating_add(quota / 16));
+        limit.saturating_sub(self.state_bytes()).max(SMALL_ANSWER_BYTES)
     }
 
     /// The handler may use the space of the message, so that a backlog which has filled the quota can drain.

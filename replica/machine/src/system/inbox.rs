@@ -2,7 +2,7 @@
 //!
 //! An idempotency key expires, but an outage can last any time. The sender therefore uses a fixed number of
 //! [lanes](DeliveryKey::lane), and this table keeps the last result of each. It needs no clock, and neither a backlog
-//! nor a stuck message makes it grow. 
+//! nor a stuck message makes it grow.
 //!
 //! A stream belongs to the caller of its first message. With entries for each caller, a late copy under a second
 //! identity would execute again. With shared entries, any writer could advance a lane and so suppress messages.
@@ -18,7 +18,12 @@ use super::{Recall, System, key, split_number};
 
 pub(super) const RESULTS: u8 = b'x';
 
-/// The detail of the failure for another caller. It must never change.
+/// The number of streams that one caller may own. Results never expire, so a caller whom the machine rejects could
+/// otherwise fill the quota with them.
+const SENDERS_PER_CALLER: usize = 64;
+
+/// The details of the refusals. They must never change.
+const TOO_MANY_SENDERS: &str = "this caller has brought messages of too many senders";
 const OTHER_CALLER: &str = "earlier messages of this sender came from another caller";
 
 /// A message that has arrived in a lane.
@@ -42,9 +47,17 @@ impl Arrival {
 
 impl System {
     pub fn recall_arrival(&self, arrival: &Arrival, request: Digest) -> Recall {
-        let sender = self.store.get(&key(RESULTS, &[arrival.stream.as_bytes()]));
-        if sender.is_some_and(|sender| !sender.ends_with(arrival.caller.as_bytes())) {
-            return Recall::Refused(Failure { code: FailureCode::NotAuthorized, detail: OTHER_CALLER.into() });
+        let is_owned = |stream: &Stream| {
+            self.store.get(&key(RESULTS, &[stream.as_bytes()])).map(|entry| entry.ends_with(arrival.caller.as_bytes()))
+        };
+        let refuse =
+            |detail: &'static str| Recall::Refused(Failure { code: FailureCode::NotAuthorized, detail: detail.into() });
+        match is_owned(&arrival.stream) {
+            Some(false) => return refuse(OTHER_CALLER),
+            None if self.senders.keys().filter(|it| is_owned(it) == Some(true)).count() >= SENDERS_PER_CALLER => {
+                return refuse(TOO_MANY_SENDERS);
+            }
+            _ => {}
         }
         match self.store.get(&arrival.entry).and_then(|value| decode_result(&value.to_bytes())) {
             Some((id, first, outcome)) if (id, first) == (arrival.id, request) => Recall::Executed(outcome),

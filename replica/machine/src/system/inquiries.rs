@@ -152,7 +152,7 @@ impl MachineView {
 
     fn sender(&self, stream: Stream, bytes: u64) -> Sender {
         let entry = self.store.get(&key(inbox::RESULTS, &[stream.as_bytes()]));
-let last = entry.and_then(|entry| Reader::new(&**entry).log_time("time").ok());
+        let last = entry.and_then(|entry| Reader::new(&**entry).log_time("time").ok());
         let mut sender = Sender::default();
         (sender.stream, sender.bytes, sender.last) = (stream, bytes, last.unwrap_or_default());
         sender

@@ -57,3 +57,15 @@ fn message_waits_until_its_result_fits_the_quota() {
     service.block(&[set_quota(3_000)]);
     assert_eq!(deliver(&mut service, "shop", 1, "put a 1;reply 2000"), replied(&"x".repeat(2_000)));
 }
+
+#[test]
+fn one_caller_cannot_fill_the_state_with_senders() {
+    let mut service = application();
+    let mut is_taken = |caller: &str, stream: u8| {
+        let command = keyed(&DeliveryKey::new(Stream::from_bytes([stream; _]), 1, Some(0)).to_string(), "count");
+        let block = [Caller::new(caller, CallerRole::Write).wrap(command.encode())];
+        matches!(service.encoded_block(&block).outcomes[0], Outcome::Replied { .. })
+    };
+    assert_eq!((0..100).filter(|stream| is_taken("flood", *stream)).count(), 64);
+    assert!(is_taken("flood", 0) && is_taken("shop", 99));
+}

@@ -119,6 +119,14 @@ fn backlog_fills_the_quota_and_can_still_drain() {
 }
 
 #[test]
+fn full_service_keeps_an_answer_on_which_the_handler_fails() {
+    let mut service = application();
+    service.call(["send pay"; 32].join(";")).unwrap();
+    service.block(&[set_quota(service.executor().stats().state_bytes)]);
+    assert!(answer_first(&mut service, &format!("fail {}", "x".repeat(1_000))));
+}
+
+#[test]
 fn answers_leave_half_of_a_block_to_requests() {
     let mut service = application();
     service.call("send pay;send pay").unwrap();

@@ -273,12 +273,14 @@ pub fn required_level(command: &[u8]) -> FeatureLevel {
 /// Returns the feature level to which a leader raises the service for the encoded command, if it can. A caller is no
 /// reason to, because the leader can leave it out.
 pub fn wanted_level(command: &[u8]) -> FeatureLevel {
-    let command = without_caller(command);
-    let has_lane = |key| DeliveryKey::parse(key).is_some_and(|key| key.lane.is_some());
-    match command {
-        [IDEMPOTENT, fields @ ..] if read_key(&mut Reader::new(fields)).is_ok_and(has_lane) => FeatureLevel::CLOCKS,
-        _ => required_level(command),
-    }
+    if has_lane(command) { FeatureLevel::CLOCKS } else { required_level(without_caller(command)) }
+}
+
+/// Returns true if the encoded command is a message from another service.
+#[inline]
+pub fn has_lane(command: &[u8]) -> bool {
+    let [IDEMPOTENT, fields @ ..] = without_caller(command) else { return false };
+    read_key(&mut Reader::new(fields)).ok().and_then(DeliveryKey::parse).is_some_and(|key| key.lane.is_some())
 }
 
 impl<B: ByteString> Command<B> {

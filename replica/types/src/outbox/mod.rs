@@ -90,7 +90,8 @@ impl Declaration {
         let destination = |reader: &mut Reader| Ok(Destination::new(read_name(reader)?, reader.flag("type")?));
         Ok(Declaration {
             destinations: reader.list(DESTINATIONS_MAX, "the number of destinations", destination)?,
-            workers: reader.list(WORKERS_MAX, "the number of workers", |it| it.text(Caller::NAME_BYTES_MAX, "worker"))?,
+            workers: reader
+                .list(WORKERS_MAX, "the number of workers", |it| it.text(Caller::NAME_BYTES_MAX, "worker"))?,
         })
     }
 }

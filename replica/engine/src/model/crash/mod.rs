@@ -63,7 +63,7 @@ impl Crash {
     /// Dispatches requests and then proposes, so that they make it into this poll's block.
     pub fn poll(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
         self.requests.observe_level(cx.execution.summary().level);
-if let Some(read) = self.requests.poll(now, &self.consensus, cx.outbox) {
+        if let Some(read) = self.requests.poll(now, &self.consensus, cx.outbox) {
             self.step(now, Input::Read(read), cx);
         }
         self.propose(now, cx);

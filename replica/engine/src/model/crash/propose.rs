@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_consensus::{Input, Moment};
+use lockstep_types::command::has_lane;
 use lockstep_types::{Command, FeatureLevel, ImportState, planted};
 use lockstep_wal::Disk;
 
@@ -10,7 +11,7 @@ use crate::clock::Reading;
 use crate::consensus::ConsensusView;
 use crate::model::Context;
 use crate::output::NEVER;
-use crate::space::{Admission, Plan, screen};
+use crate::space::{Admission, Plan, Screened, screen};
 
 /// The number of committed blocks that may wait for a background task before the leader stops proposing. Commands then
 /// collect into fewer and larger blocks, and the log cannot run away from a slow machine.
@@ -43,11 +44,16 @@ impl Crash {
                 let machine = &*cx.snapshots.spec().machine;
                 self.requests.screen_queued(|command| screen(command, machine, refusals), cx.outbox);
             }
+            let level = self.next_level(&plan, cx);
+            if level < FeatureLevel::CLOCKS && self.requests.has_queued(FeatureLevel::CLOCKS) {
+                // The key of a message from another service would expire at this level. Its sender tries again.
+                let screen = |command: &Bytes| if has_lane(command) { Screened::Decline } else { Screened::Admit };
+                self.requests.screen_queued(screen, cx.outbox);
+            }
             let takes_queued = plan.admission != Admission::Hold && self.requests.has_queued_commands();
             if !(takes_queued || plan.snapshot || plan.capacity.is_some() || self.is_tick_due(now, cx)) {
                 return;
             }
-            let level = self.next_level(&plan, cx);
             let own = self.leader_commands(now, &plan, level, cx);
             let keeps_callers = level >= FeatureLevel::CLOCKS || !cx.snapshots.spec().machine.runs_code();
             let (body, proposal) = self.requests.next_proposal(own, takes_queued, keeps_callers);
