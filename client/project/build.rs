@@ -1,7 +1,10 @@
-//! Lists the files of the SDKs and the examples, which `src/template` embeds.
+//! Compresses the files of the SDKs and the examples, which `src/template` embeds.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
+
+use flate2::Compression;
+use flate2::write::DeflateEncoder;
 
 const DIRECTORIES: [&str; 2] = ["examples/machines", "sdk"];
 /// What tools leave in those directories, apart from hidden files and components.
@@ -16,7 +19,14 @@ fn main() -> io::Result<()> {
     }
     files.sort();
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
-    fs::write(out.join("files.rs"), format!("embed!{files:?}"))
+    let (mut content, mut index, mut end) = (DeflateEncoder::new(Vec::new(), Compression::best()), Vec::new(), 0);
+    for file in files {
+        let start = end;
+        end += io::copy(&mut fs::File::open(&file)?, &mut content)?;
+        index.push((file, start..end));
+    }
+    fs::write(out.join("content"), content.finish()?)?;
+    fs::write(out.join("files.rs"), format!("&{index:?}"))
 }
 
 /// Skips symbolic links, which lead from the examples to the SDKs.

@@ -234,9 +234,9 @@ fn each_ignored_test_names_a_step_that_selects_it() {
             let step = reason.split_once(": tests/run ").and_then(|(_, step)| step.strip_suffix("\"]"));
             let step = step.unwrap_or_else(|| panic!("the reason for ignoring {test} must end in `: tests/run STEP`"));
             let body = steps.split_once(&format!("\nstep_{step}() ")).and_then(|(_, body)| body.split("\n\n").next());
-            let call = body.and_then(|body| body.split_once("ignored_tests "));
-            let prefix = call.and_then(|(_, arguments)| arguments.split([' ', ';', '\n']).next());
-            assert!(prefix.is_some_and(|prefix| test.starts_with(prefix)), "the step {step} does not select {test}");
+            let calls = body.unwrap_or_default().split("ignored_tests ").skip(1);
+            let mut prefixes = calls.filter_map(|arguments| arguments.split([' ', ';', '\n']).next());
+            assert!(prefixes.any(|prefix| test.starts_with(prefix)), "the step {step} does not select {test}");
             checked += 1;
         }
     }

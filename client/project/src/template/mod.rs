@@ -1,15 +1,22 @@
 //! The files of a new project: an example from `examples/machines`, and a copy of the SDK from `sdk`.
 
+use std::io::Read;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use flate2::read::DeflateDecoder;
+
 use crate::{Example, Language};
 
-macro_rules! embed {
-    ($($path:literal),+) => {
-        &[$(($path, include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../", $path)))),+]
-    };
-}
+/// Paths in the repository and their positions in [`CONTENT`]. `build.rs` lists them.
+static FILES: &[(&str, Range<usize>)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
-/// Paths in the repository and their content. `build.rs` lists them.
-static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
+/// The files are stored compressed, because the kubectl plugin has a size limit.
+static CONTENT: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let (compressed, mut content) = (include_bytes!(concat!(env!("OUT_DIR"), "/content")), Vec::new());
+    DeflateDecoder::new(&compressed[..]).read_to_end(&mut content).expect("build.rs wrote this stream");
+    content
+});
 
 /// Returns the relative paths and the content of a project's files.
 pub fn files(language: Language, example: Example, name: &str) -> Vec<(String, Vec<u8>)> {
@@ -35,7 +42,7 @@ pub fn files(language: Language, example: Example, name: &str) -> Vec<(String, V
 }
 
 fn below(directory: &str) -> impl Iterator<Item = (&'static str, &'static [u8])> {
-    FILES.iter().filter_map(move |(path, content)| Some((path.strip_prefix(directory)?, *content)))
+    FILES.iter().filter_map(move |(path, range)| Some((path.strip_prefix(directory)?, &CONTENT[range.clone()])))
 }
 
 fn readme(language: Language, example: Example, name: &str) -> String {

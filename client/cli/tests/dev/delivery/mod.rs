@@ -159,7 +159,8 @@ fn crash_service_keeps_keys_and_order_through_restarts() {
 }
 
 #[test]
-fn byzantine_service_keeps_keys_and_order_through_restarts() {
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_service_keeps_keys_and_order_through_restarts() {
     keeps_keys_and_order_through_restarts(byzantine());
 }
 
@@ -328,7 +329,8 @@ fn worker_with_a_certificate_delivers_once_declared_and_stops_gracefully() {
 }
 
 #[test]
-fn worker_with_a_key_delivers_once_declared_and_stops_gracefully() {
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_worker_delivers_once_declared_and_stops_gracefully() {
     let app = App::new(byzantine(), &[]);
     let _dev = app.start();
     let key = &app.json("key create worker")["key"];
