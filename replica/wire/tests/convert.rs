@@ -250,5 +250,5 @@ fn reflection_descriptors_list_all_services() {
     let files = prost_types::FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
     let services: Vec<&str> =
         files.file.iter().flat_map(|file| &file.service).filter_map(|service| service.name.as_deref()).collect();
-    assert_eq!(services, ["Client", "KeyValue", "Admin", "Backup", "Peer", "Byzantine", "Machine"]);
+    assert_eq!(services, ["Client", "KeyValue", "Admin", "Backup", "Peer", "Byzantine", "Machine", "Control"]);
 }

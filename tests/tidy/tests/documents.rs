@@ -89,8 +89,9 @@ fn defined<'a>(code: &'a str, name: &str) -> Option<&'a str> {
         let (_, rest) = code.split_once(&variable)?;
         return rest.split_once("default_value_t = ")?.1.split_once(")]").map(|(expression, _)| expression);
     }
-    let (_, rest) = code.split_once(&format!("const {name}: "))?;
-    rest.split_once(" = ")?.1.split_once(';').map(|(expression, _)| expression)
+    // Rust and TypeScript end it with a semicolon, and Python with the line.
+    let constant = Regex::new(&format!(r"const {name}(?:: [^=]+)? = ([^;]+);|\n{name} = (.+)")).expect("valid regex");
+    constant.captures(code).map(|found| found.extract::<1>().1[0])
 }
 
 #[test]
