@@ -167,7 +167,7 @@ fn go_machine_runs_as_the_readme_shows() {
 }
 
 #[test]
-#[ignore = "needs Node.js and a release build: tests/run guides"]
+#[ignore = "needs Node.js and a release build: tests/run machines-long"]
 fn typescript_machine_takes_orders_as_the_guide_shows() {
     follow_all(&document("docs/guides/orders.md", "## Run it locally"), 6);
 }
