@@ -106,7 +106,7 @@ struct Cli {
     freezes: u32,
 
     /// Measure state machines instead; the directory holds the guests bench-LANGUAGE.wasm
-    #[arg(long, value_name = "DIR", requires = "released", conflicts_with_all = ["etcd", "kills", "only", "summary"])]
+    #[arg(long, value_name = "DIR", requires_all = ["released", "earlier"], conflicts_with_all = ["etcd", "kills", "only", "summary"])]
     machines: Option<PathBuf>,
 
     /// Measure required TLS against plaintext instead
@@ -116,6 +116,10 @@ struct Cli {
     /// With --machines: the release build of the released lockstep-replica
     #[arg(long, value_name = "FILE", requires = "machines")]
     released: Option<PathBuf>,
+
+    /// With --machines: the lockstep-replica on which the guest bench-earlier.wasm runs for comparison
+    #[arg(long, value_name = "FILE", requires = "machines")]
+    earlier: Option<PathBuf>,
 
     /// With --machines: the number of keys [default: 100000]
     #[arg(long, value_name = "COUNT", requires = "machines", value_parser = clap::value_parser!(u64).range(1..=KEYS))]
@@ -262,6 +266,7 @@ fn compare_machines(
     let plan = machines::Plan {
         replica: &cli.replica,
         released,
+        earlier: cli.earlier.as_deref().expect("clap requires --earlier with --machines"),
         guests,
         keys: cli.keys.unwrap_or(KEYS),
         rounds: cli.rounds,

@@ -1,5 +1,6 @@
 //! Measures what WebAssembly costs: each language's guest against the built-in machine, and the built-in machine
-//! against that of the released version, which has no WebAssembly.
+//! against that of the released version, which has no WebAssembly. A guest for version 0.1.0 of the world runs on this
+//! commit and on the last one that knew no other version.
 
 mod results;
 
@@ -34,6 +35,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) replica: &'a Path,
     /// The replica of the released version.
     pub(crate) released: &'a Path,
+    /// The last replica that knew only version 0.1.0 of the world.
+    pub(crate) earlier: &'a Path,
     /// The directory of the guests.
     pub(crate) guests: &'a Path,
     pub(crate) keys: u64,
@@ -46,7 +49,7 @@ impl Plan<'_> {
     /// Describes the rounds.
     pub(crate) fn text(&self) -> String {
         format!(
-            "{} rounds with the guests and {} with the released version, on {} keys; each measures every row for {} s \
+            "{} rounds with the guests and {} with each older replica, on {} keys; each measures every row for {} s \
              after a warm-up of {} s. Figures are medians, with min..max in parentheses.",
             self.rounds,
             self.release_rounds(),
@@ -62,7 +65,7 @@ impl Plan<'_> {
     }
 }
 
-/// Runs both comparisons, with their data under `folder`.
+/// Runs the comparisons, with their data under `folder`.
 pub(crate) fn measure(plan: &Plan<'_>, folder: &Path, interrupted: &AtomicBool) -> Result<Results, BenchError> {
     // A missing guest must not end the run after minutes of measuring.
     let read = |language: &'static str| {
@@ -71,11 +74,13 @@ pub(crate) fn measure(plan: &Plan<'_>, folder: &Path, interrupted: &AtomicBool) 
         fs::read(&path).map(|file| (language, Bytes::from(file))).map_err(failed)
     };
     let guests = LANGUAGES.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    let (_, old_guest) = read("earlier")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(io)?;
     let mut bench = Bench { plan, folder, interrupted, runtime, values: Values::new(), loads: 0, repeated: Vec::new() };
-    let [released, current] = bench.compare_with_release()?;
+    let [released, current] = bench.compare_with("released version", plan.released, None)?;
+    let old_guest = bench.compare_with("earlier commit", plan.earlier, Some(&old_guest))?;
     let machines = bench.compare_guests(guests)?;
-    Ok(Results { released, current, machines, repeated: bench.repeated })
+    Ok(Results { released, current, old_guest, machines, repeated: bench.repeated })
 }
 
 struct Bench<'a> {
@@ -97,13 +102,18 @@ struct Service {
 }
 
 impl Bench<'_> {
-    /// Measures both versions on fresh services, one at a time.
-    fn compare_with_release(&mut self) -> Result<[Row; 2], BenchError> {
-        let programs = [self.plan.released, self.plan.replica];
-        let mut rows = ["released version", "this commit"].map(Row::new);
+    /// Measures an older replica and this commit's on fresh services, one at a time.
+    fn compare_with(
+        &mut self,
+        name: &'static str,
+        older: &Path,
+        guest: Option<&Bytes>,
+    ) -> Result<[Row; 2], BenchError> {
+        let programs = [older, self.plan.replica];
+        let mut rows = [name, "this commit"].map(Row::new);
         for round in 1..=self.plan.release_rounds() {
             for index in order(round, rows.len()) {
-                let mut service = self.start(programs[index], 0, None, &mut rows[index])?;
+                let mut service = self.start(programs[index], 0, guest.cloned(), &mut rows[index])?;
                 self.sample(round, &mut service, &mut rows[index])?;
             }
         }

@@ -6,8 +6,8 @@ use crate::samples::Spread;
 
 /// The share of the built-in machine's rate that the Rust guest must reach.
 const GUEST_RATE_MIN: f64 = 0.6;
-/// The share of the released version's rate that the built-in machine must keep.
-const BUILT_IN_RATE_MIN: f64 = 0.95;
+/// The share of an older replica's rate that this commit must keep.
+const KEPT_RATE_MIN: f64 = 0.95;
 /// The MiB by which a replica without WebAssembly may exceed the released version.
 const EXTRA_MEMORY_MAX: f64 = 10.0;
 
@@ -81,6 +81,8 @@ pub(crate) struct Results {
     pub(super) released: Row,
     /// The built-in machine of this commit, in the same rounds.
     pub(super) current: Row,
+    /// A Rust guest for version 0.1.0 of the world, on the earlier replica and on that of this commit.
+    pub(super) old_guest: [Row; 2],
     /// The built-in machine, the Rust guest, and then the other guests.
     pub(super) machines: Vec<Row>,
     /// The errors that caused a measurement to be repeated.
@@ -94,7 +96,7 @@ impl Results {
         conditions.iter().for_each(|condition| line(&mut out, &format!("- {condition}")));
         self.repeated.iter().for_each(|why| line(&mut out, &format!("- A measurement was repeated: {why}")));
         let versions = [&self.released, &self.current];
-        let samples = self.machines.iter().chain(versions).flat_map(|row| &row.samples);
+        let samples = self.machines.iter().chain(versions).chain(&self.old_guest).flat_map(|row| &row.samples);
         let elsewhere = Spread::of(samples.map(|sample| sample.elsewhere));
         let share = percent(elsewhere);
         line(&mut out, &format!("- Idle services and all other processes used {share} of the machine's CPU time."));
@@ -103,7 +105,11 @@ impl Results {
         }
         out.push('\n');
         table(&mut out, &["goal", "target", "measured", ""], self.goals());
-        for (title, rows) in [("machine", self.machines.iter().collect()), ("built-in machine", versions.to_vec())] {
+        for (title, rows) in [
+            ("machine", self.machines.iter().collect()),
+            ("built-in machine", versions.to_vec()),
+            ("0.1.0 guest", self.old_guest.iter().collect()),
+        ] {
             let columns = [
                 title,
                 "requests/s",
@@ -133,20 +139,17 @@ impl Results {
                 verdict(extra.median <= EXTRA_MEMORY_MAX),
             ]
         };
-        let Results { released, current, machines, .. } = self;
+        let Results { released, current, old_guest: [earlier, now], machines, .. } = self;
         vec![
             rate(
                 "Rust guest: rate against the built-in machine",
                 machines[1].rate_against(&machines[0]),
                 GUEST_RATE_MIN,
             ),
-            rate(
-                "built-in machine: rate against the released version",
-                current.rate_against(released),
-                BUILT_IN_RATE_MIN,
-            ),
+            rate("built-in machine: rate against the released version", current.rate_against(released), KEPT_RATE_MIN),
             memory("empty", extra_memory(&current.empty, &released.empty)),
             memory("all keys", extra_memory(&current.filled, &released.filled)),
+            rate("0.1.0 guest: rate against the earlier commit", now.rate_against(earlier), KEPT_RATE_MIN),
         ]
     }
 }
@@ -163,15 +166,22 @@ mod tests {
 
     fn results(rust: f64, current: Row) -> Results {
         let machines = vec![row("built-in", 2000.0, 1, 2), row("Rust", rust, 3, 4), row("Go", 500.0, 5, 6)];
-        Results { released: row("released version", 1000.0, 10, 60), current, machines, repeated: Vec::new() }
+        let old_guest = [row("earlier commit", 1260.0, 3, 4), row("this commit", rust, 3, 4)];
+        Results {
+            old_guest,
+            released: row("released version", 1000.0, 10, 60),
+            current,
+            machines,
+            repeated: Vec::new(),
+        }
     }
 
     #[test]
     fn each_goal_is_met_up_to_its_bound() {
         let missed = |results: Results| results.goals().iter().map(|goal| goal[3] != "met").collect::<Vec<_>>();
-        assert_eq!(missed(results(1200.0, row("", 950.0, 20, 70))), [false; 4]);
-        assert_eq!(missed(results(1190.0, row("", 950.0, 21, 50))), [true, false, true, false]);
-        assert_eq!(missed(results(1200.0, row("", 940.0, 20, 71))), [false, true, false, true]);
+        assert_eq!(missed(results(1200.0, row("", 950.0, 20, 70))), [false; 5]);
+        assert_eq!(missed(results(1190.0, row("", 950.0, 21, 50))), [true, false, true, false, true]);
+        assert_eq!(missed(results(1200.0, row("", 940.0, 20, 71))), [false, true, false, true, false]);
     }
 
     #[test]
