@@ -31,6 +31,7 @@ mod backup;
 mod builder;
 mod client;
 mod connection;
+mod deadline;
 mod denial;
 mod dial;
 mod driver;

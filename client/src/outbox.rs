@@ -8,6 +8,7 @@ use lockstep_types::codec::Reader;
 pub use lockstep_types::control::{BATCH_MAX, Cursor, Page};
 use lockstep_types::control::{Control, Inquiry};
 pub use lockstep_types::outbox::*;
+use lockstep_types::{Caller, CallerRole};
 
 use crate::machine::control;
 use crate::{Client, ClientError, MachineError};
@@ -83,6 +84,12 @@ impl Outbox {
     /// Drops the results that are kept for a service which will send no more. Returns false if there are none.
     pub async fn forget_sender(&self, stream: Stream) -> Result<bool, MachineError> {
         self.change(Control::ForgetSender(stream)).await
+    }
+
+    /// Takes a sender's messages only from the caller with this name and the role write. If they came from another
+    /// caller so far, their results are dropped.
+    pub async fn assign_sender(&self, stream: Stream, caller: &str) -> Result<(), MachineError> {
+        self.change(Control::AssignSender(stream, Caller::new(caller, CallerRole::Write).digest())).await.map(drop)
     }
 
     /// Ends a backfill without telling the machine. Returns false if it is not running.

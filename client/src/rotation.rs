@@ -9,6 +9,8 @@ use lockstep_tls::Certificates;
 use lockstep_types::ServiceId;
 use tonic::transport::Channel;
 
+use crate::deadline::ReplicaClock;
+
 /// A connected replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Replica {
@@ -16,6 +18,7 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     pub(crate) channel: Channel,
+    pub(crate) clock: ReplicaClock,
     /// The replica's connection in the pool, if the replica is believed to lead.
     pub(crate) leader: Option<Target>,
 }

@@ -69,6 +69,25 @@ async fn keyed_call_whose_key_was_not_recorded_is_uncertain() {
 }
 
 #[tokio::test]
+async fn reused_key_does_not_settle_an_earlier_attempt() {
+    // The earlier attempt may have executed before the client's certificate was renamed.
+    let (service, _replicas, client) = start(1);
+    service.machine.fail_next(vec![FailureCode::Busy.into(), FailureCode::KeyReused.into()]);
+    let error = client.machine().call_with_key("k", "body").await.unwrap_err();
+    assert!(!error.is_certain(), "{error}");
+}
+
+#[tokio::test]
+async fn keyed_call_has_a_deadline_by_the_clock_of_the_replica() {
+    let (_service, replicas, client) = start(1);
+    for now in [5_000_000, 9_000_000_000_000, 1_000_000] {
+        replicas[0].faults.clock_ms.store(now, Ordering::Relaxed);
+        assert_eq!(client.machine().call_with_key("k", "body").await.unwrap(), "body");
+        assert!((now..now + 60_000).contains(&replicas[0].faults.deadline_ms.load(Ordering::Relaxed)));
+    }
+}
+
+#[tokio::test]
 async fn keyed_call_is_repeated_on_another_replica() {
     let (service, replicas, client) = start(2);
     let drop_responses = |index: usize, drop| replicas[index].faults.drop_streams.store(drop, Ordering::Relaxed);
@@ -80,6 +99,7 @@ async fn keyed_call_is_repeated_on_another_replica() {
     drop_responses(1, false);
     assert_eq!(client.machine().call_with_key("k", "body").await.unwrap(), "body");
     assert_eq!(service.machine.keys.lock().unwrap().len(), 1);
+    drop_responses(0, false);
     let reused = client.machine().call_with_key("k", "other").await;
     assert_eq!(reused, Err(MachineError::Failed(FailureCode::KeyReused.into())));
 }

@@ -18,6 +18,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::deadline::ReplicaClock;
 use crate::dial::DENIED;
 use crate::endpoint;
 
@@ -64,6 +65,7 @@ impl From<String> for Cause {
 pub(crate) struct Link {
     outbound: Outbound,
     pub(crate) channel: Channel,
+    pub(crate) clock: ReplicaClock,
 }
 
 /// The queue of a connection's stream.
@@ -83,6 +85,10 @@ pub(crate) struct Located {
 }
 
 impl Link {
+    fn new(outbound: Outbound, channel: Channel) -> Self {
+        Link { outbound, channel, clock: ReplicaClock::default() }
+    }
+
     /// Queues requests in as few frames as the size limits allow.
     pub(crate) fn send(&self, requests: Vec<v1::Request>) {
         let Outbound::Plain(frames) = &self.outbound else { return };
@@ -179,7 +185,7 @@ async fn run(
     }
 
     let (frames, outbound) = mpsc::unbounded_channel();
-    let link = Link { outbound: Outbound::Plain(frames), channel };
+    let link = Link::new(Outbound::Plain(frames), channel);
     let _ = events.send(Event::Up { target, link, located });
     let mut request = Request::new(UnboundedReceiverStream::new(outbound));
     request.metadata_mut().insert(limits::ACCEPT_FAILURES, MetadataValue::from_static("true"));

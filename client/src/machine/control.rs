@@ -15,7 +15,7 @@ use lockstep_wire::{limits, v1};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Status};
 
-use super::keyed::{ATTEMPT_TIMEOUT, is_deposed, result_within};
+use super::keyed::{ATTEMPT_TIMEOUT, is_deposed, result_of};
 use super::{MachineError, Retry};
 use crate::client::outcome_of;
 use crate::connection::describe_status;
@@ -80,14 +80,14 @@ async fn send_unsigned(
     let (mut rotation, mut attempt_timeout) = (Rotation::default(), ATTEMPT_TIMEOUT);
     loop {
         if let Some(replica) = rotation.next(client.replicas().await.ok_or(ClientError::Closed)?) {
-            let (mut request, mut stub) = (Request::new(v1::MachineRequest { body: body.clone() }), stub(&replica));
+            let (mut request, stub) = (Request::new(v1::MachineRequest { body: body.clone() }), &stub(&replica));
             let timeout = attempt_timeout.min(retry.remaining());
-            request.set_timeout(timeout);
             if let Some(bearer) = &bearer {
                 request.metadata_mut().insert("authorization", bearer.clone());
             }
+            let call = replica.clock.call(request, timeout, |request| async { stub.clone().execute(request).await });
             let status = tokio::select! {
-                result = result_within(timeout, stub.execute(request)) => match result {
+                result = call => match result.and_then(result_of) {
                     Ok(result) => return result.map_err(MachineError::Failed),
                     Err(status) => status,
                 },

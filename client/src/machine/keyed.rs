@@ -56,6 +56,11 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
                         break;
                     }
                 }
+                // An earlier attempt may have used the key before the client's certificate was renamed.
+                Ok(Err(failure)) if uncertain && failure.code == FailureCode::KeyReused => {
+                    rotation.failed(&replica, failure.to_string());
+                    break;
+                }
                 Ok(Err(failure)) => return Err(MachineError::Failed(failure)),
                 Err(status) if status.code() == Code::PermissionDenied && !uncertain => {
                     return Err(MachineError::Failed(denial::from_status(&status)));
@@ -151,18 +156,12 @@ async fn attempt(
 ) -> Result<Result<Bytes, Failure>, Status> {
     let mut request = Request::new(v1::MachineRequest { body: body.clone() });
     request.metadata_mut().insert("idempotency-key", key.clone());
-    request.set_timeout(timeout);
-    let mut client = MachineClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX);
-    result_within(timeout, client.call(request)).await
+    let stub = &MachineClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX);
+    result_of(replica.clock.call(request, timeout, |request| async { stub.clone().call(request).await }).await?)
 }
 
-/// Waits for a unary call, and returns the result in its response.
-pub(super) async fn result_within(
-    timeout: Duration,
-    call: impl Future<Output = Result<Response<v1::MachineResponse>, Status>>,
-) -> Result<Result<Bytes, Failure>, Status> {
-    let late = |_| Status::deadline_exceeded(format!("no answer within {timeout:.1?}"));
-    match tokio::time::timeout(timeout, call).await.map_err(late)??.into_inner().result {
+pub(super) fn result_of(response: Response<v1::MachineResponse>) -> Result<Result<Bytes, Failure>, Status> {
+    match response.into_inner().result {
         Some(v1::machine_response::Result::Reply(reply)) => Ok(Ok(reply)),
         Some(v1::machine_response::Result::Failure(failure)) => Ok(Err(failure.into())),
         None => Err(Status::internal("the response has no result")),

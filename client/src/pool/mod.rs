@@ -140,7 +140,7 @@ impl Pool {
         let connected = peers.into_iter().filter_map(|(target, Peer { address, state, .. })| {
             let State::Up { link, .. } = state else { return None };
             let (name, leader) = (self.name_of(*address), leader.filter(|leader| leader == target));
-            Some(Replica { name, address: *address, channel: link.channel.clone(), leader })
+            Some(Replica { name, address: *address, channel: link.channel.clone(), clock: link.clock.clone(), leader })
         });
         Replicas {
             connected: connected.collect(),

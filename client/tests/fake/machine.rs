@@ -83,6 +83,16 @@ impl v1::machine_server::Machine for Server {
     /// Echoes the request.
     async fn call(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
         let key = request.metadata().get("idempotency-key").unwrap().to_str().unwrap().to_owned();
+        let now = self.faults.clock_ms.load(Ordering::Relaxed);
+        if let Some(deadline) = request.metadata().get("lockstep-deadline").filter(|_| now > 0) {
+            let deadline = deadline.to_str().unwrap().parse().unwrap();
+            if !(now + 1..=now + 60_000).contains(&deadline) {
+                let mut status = Status::failed_precondition("the deadline is out of range");
+                status.metadata_mut().insert("lockstep-server-time", now.into());
+                return Err(status);
+            }
+            self.faults.deadline_ms.store(deadline, Ordering::Relaxed);
+        }
         if self.faults.silent.load(Ordering::Relaxed) {
             self.faults.requests.fetch_add(1, Ordering::Relaxed);
             std::future::pending::<()>().await;

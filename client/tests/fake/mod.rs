@@ -124,6 +124,10 @@ pub struct Faults {
     pub refuse_ambiguously: AtomicBool,
     /// Executes each frame's requests, then breaks the stream without answering.
     pub drop_streams: AtomicBool,
+    /// The time against which deadlines are checked. At 0 they are ignored, as in old releases.
+    pub clock_ms: AtomicU64,
+    /// The last deadline that was accepted.
+    pub deadline_ms: AtomicU64,
     /// Requests received.
     pub requests: AtomicU64,
     /// Frames received.

@@ -11,12 +11,13 @@
 //! | [`health`], [`scrape`], [`warnings`] | Probes, the page of metrics, and the limits that are near |
 //! | [`gateway`] | The unsigned calls, in a process of its own, through a client that signs |
 //!
-//! They share the [`backend`], and the parsers in [`metadata`], [`idempotency`] and [`call_timeout`].
+//! They share the [`backend`], and the parsers in [`metadata`], [`idempotency`], [`deadline`] and [`call_timeout`].
 
 pub mod admin;
 pub mod backend;
 pub mod backup;
 pub mod call_timeout;
+pub mod deadline;
 pub mod etcd;
 pub mod gateway;
 pub mod grpc;

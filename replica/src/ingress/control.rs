@@ -59,7 +59,16 @@ impl Call<'_> {
         let (running, needed) = (self.ingress.for_admin()?, control.authority());
         let caller = self.authenticate(needed, metadata).await?;
         if running.wasm.is_none() {
-            return Err(invalid("this service runs a built-in state machine, which sends no messages".to_owned()));
+            let Control::ForgetSender(_) = control else {
+                return Err(invalid(
+                    "this service runs a built-in state machine, which has no outbox and no callers".to_owned(),
+                ));
+            };
+            // Only a sender shows that the service already has the feature level for this request.
+            let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
+            if view.outbox_status().senders.is_empty() {
+                return authorize(&view, &caller, needed).map(|()| Ok(Bytes::from_static(&[0])));
+            }
         }
         // The executor decides. This check keeps others out of the log, where they could raise the feature level.
         if running.core.view().is_none_or(|view| view.authority(&caller) < needed) {

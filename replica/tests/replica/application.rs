@@ -5,6 +5,8 @@ use std::time::SystemTime;
 use lockstep_client::outbox::{Cursor, Declaration, Destination, HttpResponse};
 use lockstep_client::{Client, ClientOptions, FailureCode, Machine, MachineError};
 use lockstep_tls::{Certificates, Identity, Pem, Role, Validity};
+use lockstep_types::kv::KvRequest;
+use lockstep_types::outbox::{DeliveryKey, Stream};
 use lockstep_types::{FeatureLevel, Genesis};
 
 use crate::admin::metric;
@@ -85,4 +87,21 @@ async fn only_a_declared_worker_delivers_and_it_survives_the_leader() {
     }
     assert_eq!(alice.query("count").await.unwrap(), "1");
     assert_eq!(worker.status().await.unwrap().backlogs, []);
+}
+
+#[tokio::test]
+async fn key_value_service_can_forget_a_sender() {
+    let mut service = Service::bootstrapped(1).await;
+    let leader = service.leader().await;
+    let (replica, stream) = (&service.replicas[leader], Stream::default());
+    let machine = Client::connect(options(&service)).unwrap().machine();
+    let outbox = machine.outbox().with_admin_token(TOKEN);
+    assert!(!outbox.forget_sender(stream).await.unwrap());
+    assert!(replica.status_report().await.unwrap().machine.is_none_or(|it| it.feature_level < FeatureLevel::CLOCKS));
+
+    let key = DeliveryKey::new(stream, 1, Some(0)).to_string();
+    machine.call_with_key(&key, KvRequest::Get { key: "key".into() }.encode()).await.unwrap();
+    assert_eq!(outbox.status().await.unwrap().senders.len(), 1);
+    assert!(outbox.forget_sender(stream).await.unwrap());
+    assert_eq!(outbox.status().await.unwrap().senders, []);
 }

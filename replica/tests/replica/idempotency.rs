@@ -5,7 +5,7 @@ use std::cell::Cell;
 use futures::future::join_all;
 use lockstep_types::FeatureLevel;
 use lockstep_wire::v1;
-use tonic::{Code, Status};
+use tonic::{Code, IntoRequest, Status};
 
 use crate::peers;
 use crate::probe::{call, call_with_key, exports, logs, machine_status, query, request, text, with_probe};
@@ -50,6 +50,20 @@ async fn retries_across_a_leader_kill_execute_once() {
     assert_eq!(call_with_key(replica, "first", "echo other").await.expect("a quorum is up"), "failed: key_reused");
     assert_eq!(query(replica, "count").await, "81");
     exports(replica, "lockstep_idempotency_keys 81").await;
+}
+
+#[tokio::test]
+async fn call_after_its_deadline_is_not_executed() {
+    let service = with_probe(1).await;
+    let until = async |deadline: u64| {
+        let mut request = request("increment").into_request();
+        request.metadata_mut().insert("lockstep-deadline", deadline.into());
+        service.replicas[0].machine().call(request).await.map(text)
+    };
+    let refusal = until(1).await.expect_err("the deadline has passed");
+    assert_eq!(refusal.code(), Code::FailedPrecondition);
+    let now = refusal.metadata().get("lockstep-server-time").and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
+    assert_eq!(until(now.expect("the time") + 60_000).await.expect("the deadline is ahead"), "1");
 }
 
 #[tokio::test]

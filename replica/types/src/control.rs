@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CONTROL, INQUIRY};
+use crate::ids::Digest;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState, Stream, read_name};
 
@@ -46,6 +47,9 @@ pub enum Control {
     ForgetSender(Stream),
     /// Ends a backfill without telling the machine. The reply is the byte 1, or 0 if it is not running.
     CancelBackfill(String),
+    /// Takes a sender's messages only from the caller with this [digest](crate::Caller::digest), and drops the results
+    /// of any other.
+    AssignSender(Stream, Digest),
 }
 
 impl Control {
@@ -70,6 +74,7 @@ impl Control {
             (out, Control::Discard(destination, id)) => out.u8(5).bytes(destination.as_bytes()).u64(*id),
             (out, Control::ForgetSender(stream)) => out.u8(6).raw(stream.as_bytes()),
             (out, Control::CancelBackfill(name)) => out.u8(7).bytes(name.as_bytes()),
+            (out, Control::AssignSender(stream, caller)) => out.u8(8).raw(stream.as_bytes()).raw(caller.as_bytes()),
         })
     }
 
@@ -83,6 +88,7 @@ impl Control {
             5 => Ok(Control::Discard(read_name(reader)?, reader.u64("message id")?)),
             6 => reader.array("stream").map(Stream::from_bytes).map(Control::ForgetSender),
             7 => read_name(reader).map(Control::CancelBackfill),
+            8 => Ok(Control::AssignSender(Stream::from_bytes(reader.array("stream")?), reader.digest("caller")?)),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }

@@ -7,6 +7,10 @@ pub const PROTOCOL_VERSION: u32 = 1;
 
 /// The metadata entry by which a caller of the `Client` service says that it knows `Response.failure`.
 pub const ACCEPT_FAILURES: &str = "lockstep-accept-failures";
+/// The metadata entry with the time after which a replica must not submit a call, in milliseconds since 1970.
+pub const DEADLINE: &str = "lockstep-deadline";
+/// The metadata entry in which a replica that refuses a [`DEADLINE`] gives its own time.
+pub const SERVER_TIME: &str = "lockstep-server-time";
 
 /// The metadata entry by which a caller of `Byzantine.Submit` says that it accepts receipts that a quorum has signed.
 pub const ACCEPT_QUORUM: &str = "lockstep-accept-quorum";

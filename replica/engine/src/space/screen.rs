@@ -66,7 +66,7 @@ impl Classifier for FrameScreen {
             }
             Ok(Request::Command(Command::UploadCode { .. } | Command::Import(_))) => false,
             // An answer removes its message.
-            Err(_) => Control::matches(request),
+            Err(_) => Control::decode(request).is_ok(),
             Ok(Request::Command(Command::OpenSession { .. }) | Request::ReportCapacity(_)) => true,
             Ok(request) => request.needs_admin(),
         };

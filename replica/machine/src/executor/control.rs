@@ -7,8 +7,8 @@ use lockstep_types::control::Control;
 use lockstep_types::outbox::{Answer, MessageState};
 use lockstep_types::{Failure, FailureCode, planted};
 
-use super::FailedTimer;
 use super::run::Run;
+use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer};
 use crate::system::{Job, Progress, Record};
 use crate::transaction::Transaction;
 
@@ -26,6 +26,10 @@ const BATCH_KEYS: usize = 1024;
 
 impl Run<'_> {
     pub(super) fn control(&mut self, control: &Control) -> Result<Bytes, Failure> {
+        // A built-in machine sends no messages, but it can receive some.
+        if !self.runs_code && !matches!(control, Control::ForgetSender(_)) {
+            return Err(FailureCode::Unsupported.into());
+        }
         if self.system.authority(&self.caller) < control.authority() {
             return Err(FailureCode::NotAuthorized.into());
         }
@@ -58,6 +62,10 @@ impl Run<'_> {
                 true
             }),
             Control::ForgetSender(stream) => self.system.forget_sender(*stream),
+            Control::AssignSender(stream, caller) => {
+                self.system.assign_sender(*stream, *caller, self.context.log_time);
+                true
+            }
             Control::CancelBackfill(name) => self.system.end_backfill(name),
         };
         Ok(vec![u8::from(is_done)].into())
@@ -73,10 +81,14 @@ impl Run<'_> {
         let record = match self.system.message(&answer.destination, answer.key.id) {
             None | Some((_, MessageState::Answered(_))) => return true,
             Some((record, _)) if record.message.key != answer.key => return true,
-            Some(_) if self.is_half_full() => return false,
+            Some(_) if !self.has_budget_for_answers() => return false,
             Some((record, _)) => record,
         };
-        let Err(failure) = self.handle_answer(&record, answer, self.state_bytes()) else { return true };
+        let (steps, bytes) = (self.tally.steps, self.tally.bytes);
+        let handled = self.handle_answer(&record, answer, self.state_bytes());
+        self.tally.answer_steps += self.tally.steps - steps;
+        self.tally.answer_bytes += self.tally.bytes - bytes;
+        let Err(failure) = handled else { return true };
         self.tally.failed_timers.push(FailedTimer { name: record.job().to_string().into(), failure });
         let fits = answer.bytes() as u64 <= self.room_for_answers();
         if planted!("failed-answer-dropped") {
@@ -85,6 +97,13 @@ impl Run<'_> {
             self.system.keep_answer(&record, answer);
         }
         fits
+    }
+
+    /// Answers have a quarter of a block to themselves. Timers could otherwise expire orders whose payment is waiting.
+    fn has_budget_for_answers(&self) -> bool {
+        self.tally.answer_steps < BLOCK_STEPS_MAX / 4
+            && self.tally.answer_bytes < BLOCK_OUTPUT_BYTES_MAX / 4
+            && !self.is_full()
     }
 
     /// An answer that is not kept exists only in the worker's memory, so answers may exceed the quota by a sixteenth.

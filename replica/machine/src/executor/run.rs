@@ -125,6 +125,9 @@ pub(super) struct Tally {
     pub steps: u64,
     /// The size of all writes, events, timers and replies.
     pub bytes: usize,
+    /// The parts of `steps` and `bytes` that newly reported answers have used.
+    pub answer_steps: u64,
+    pub answer_bytes: usize,
     /// The number of retries that an idempotency key answered.
     pub recalled: u32,
     pub failed_timers: Vec<FailedTimer>,
@@ -170,7 +173,7 @@ impl Run<'_> {
                 }
                 Work::Tick { elapsed } => self.tick(*elapsed),
                 Work::Read(read, freshness) => self.read(**read, *freshness, index, reads),
-                Work::Upload { .. } | Work::Activate(_) | Work::Control(_) if !self.runs_code => {
+                Work::Upload { .. } | Work::Activate(_) if !self.runs_code => {
                     done(Err(FailureCode::Unsupported.into()))
                 }
                 Work::Upload { upload, offset, bytes } => done(self.system.upload(**upload, *offset, bytes)),
@@ -367,7 +370,7 @@ impl Run<'_> {
         }
     }
 
-    /// Returns whether timers and answers must leave the rest of the block's budget to its requests.
+    /// Returns whether timers must leave the rest of the block's budget to its requests.
     pub(super) fn is_half_full(&self) -> bool {
         self.tally.steps >= BLOCK_STEPS_MAX / 2 || self.tally.bytes >= BLOCK_OUTPUT_BYTES_MAX / 2
     }

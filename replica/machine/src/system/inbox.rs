@@ -4,8 +4,9 @@
 //! [lanes](DeliveryKey::lane), and this table keeps the last result of each. It needs no clock, and neither a backlog
 //! nor a stuck message makes it grow.
 //!
-//! A stream belongs to the caller of its first message. With entries for each caller, a late copy under a second
-//! identity would execute again. With shared entries, any writer could advance a lane and so suppress messages.
+//! A stream belongs to one caller: the one that an admin assigns, or else that of its first message. With entries for
+//! each caller, a late copy under a second identity would execute again. With shared entries, any writer could advance
+//! a lane and so suppress messages.
 
 use bytes::Bytes;
 use lockstep_types::codec::Writer;
@@ -47,9 +48,7 @@ impl Arrival {
 
 impl System {
     pub fn recall_arrival(&self, arrival: &Arrival, request: Digest) -> Recall {
-        let is_owned = |stream: &Stream| {
-            self.store.get(&key(RESULTS, &[stream.as_bytes()])).map(|entry| entry.ends_with(arrival.caller.as_bytes()))
-        };
+        let is_owned = |stream: &Stream| self.is_owner(*stream, arrival.caller);
         let refuse =
             |detail: &'static str| Recall::Refused(Failure { code: FailureCode::NotAuthorized, detail: detail.into() });
         match is_owned(&arrival.stream) {
@@ -76,15 +75,31 @@ impl System {
     pub fn remember_arrival(&mut self, arrival: &Arrival, request: Digest, outcome: &Outcome, time: LogTime) {
         let mut result = Writer::default();
         outcome.write(result.raw(&arrival.id.to_be_bytes()).raw(request.as_bytes()));
-        let sender = [&time.as_millis().to_le_bytes()[..], arrival.caller.as_bytes()].concat();
-        for (key, value) in [(&key(RESULTS, &[arrival.stream.as_bytes()]), sender), (&arrival.entry, result.finish())] {
-            self.count_result(
-                arrival.stream,
-                entry_bytes(&value),
-                self.store.get(key).map_or(0, |old| entry_bytes(old)),
-            );
-            self.store.put_unbounded(key, &value);
+        self.put_owner(arrival.stream, arrival.caller, time);
+        self.put_result(arrival.stream, &arrival.entry, &result.finish());
+    }
+
+    /// Gives a stream to a caller. The results of another caller go, because they may block any lane.
+    pub fn assign_sender(&mut self, stream: Stream, caller: Digest, time: LogTime) {
+        if self.is_owner(stream, caller) != Some(true) {
+            self.forget_sender(stream);
+            self.put_owner(stream, caller, time);
         }
+    }
+
+    /// Returns `None` if the stream has no owner.
+    fn is_owner(&self, stream: Stream, caller: Digest) -> Option<bool> {
+        self.store.get(&key(RESULTS, &[stream.as_bytes()])).map(|entry| entry.ends_with(caller.as_bytes()))
+    }
+
+    fn put_owner(&mut self, stream: Stream, caller: Digest, time: LogTime) {
+        let value = [&time.as_millis().to_le_bytes()[..], caller.as_bytes()].concat();
+        self.put_result(stream, &key(RESULTS, &[stream.as_bytes()]), &value);
+    }
+
+    fn put_result(&mut self, stream: Stream, key: &[u8], value: &[u8]) {
+        self.count_result(stream, entry_bytes(value), self.store.get(key).map_or(0, |old| entry_bytes(old)));
+        self.store.put_unbounded(key, value);
     }
 
     /// Drops the results of a stream, and returns whether it had any.

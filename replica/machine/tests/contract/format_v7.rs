@@ -75,6 +75,7 @@ fn v7_control_requests_decode_and_get_the_frozen_replies() {
         Control::Discard("pay".into(), 2),
         Control::ForgetSender(Stream::default()),
         Control::CancelBackfill("v2".into()),
+        inbox::assign("shop"),
     ];
     let inquiries = vec![Inquiry::Description, Inquiry::Status, Inquiry::Fetch(vec![pay.clone()]), Inquiry::List(pay)];
     let replies = inquiries.iter().map(|inquiry| service.executor().view().inquire(inquiry).unwrap()).collect();

@@ -8,11 +8,15 @@ use lockstep_types::{Caller, CallerRole, FailureCode, Outcome};
 use crate::outbox::{application, restart};
 use crate::quota::set_quota;
 use crate::renumbering::restore;
-use crate::script::{contents, failed, keyed, replied};
+use crate::script::{LEVEL_5, contents, failed, keyed, replied, service};
 
 pub fn deliver(service: &mut Sandbox, caller: &str, id: u64, script: &str) -> Outcome {
     let command = keyed(&DeliveryKey::new(Stream::default(), id, Some(3)).to_string(), script);
     service.encoded_block(&[Caller::new(caller, CallerRole::Write).wrap(command.encode())]).outcomes.remove(0)
+}
+
+pub fn assign(caller: &str) -> Control {
+    Control::AssignSender(Stream::default(), Caller::new(caller, CallerRole::Write).digest())
 }
 
 #[test]
@@ -49,6 +53,19 @@ fn another_caller_can_neither_repeat_a_message_nor_block_its_lane() {
 }
 
 #[test]
+fn admin_takes_a_sender_from_a_caller_that_came_first() {
+    let mut service = application();
+    deliver(&mut service, "other", u64::MAX, "fail");
+    // The second assignment must keep the result.
+    for _ in 0..2 {
+        service.control(&assign("shop")).unwrap();
+        restart(&mut service);
+        deliver(&mut service, "other", u64::MAX, "count");
+        assert_eq!(deliver(&mut service, "shop", 1, "count"), replied("1"));
+    }
+}
+
+#[test]
 fn message_waits_until_its_result_fits_the_quota() {
     let mut service = application();
     service.block(&[set_quota(2_000)]);
@@ -68,4 +85,14 @@ fn one_caller_cannot_fill_the_state_with_senders() {
     };
     assert_eq!((0..100).filter(|stream| is_taken("flood", *stream)).count(), 64);
     assert!(is_taken("flood", 0) && is_taken("shop", 99));
+}
+
+#[test]
+fn built_in_machine_can_forget_a_sender() {
+    let mut service = service();
+    service.block(&[LEVEL_5]);
+    deliver(&mut service, "shop", 1, "reply 2000");
+    assert!(service.executor().stats().state_bytes > 2000);
+    assert_eq!(*service.control(&Control::ForgetSender(Stream::default())).unwrap(), [1]);
+    assert_eq!(service.executor().stats().state_bytes, 0);
 }

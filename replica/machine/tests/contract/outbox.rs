@@ -127,13 +127,22 @@ fn full_service_keeps_an_answer_on_which_the_handler_fails() {
 }
 
 #[test]
-fn answers_leave_half_of_a_block_to_requests() {
+fn answers_leave_room_for_requests() {
     let mut service = application();
     service.call("send pay;send pay").unwrap();
     let answers =
         service.ready_messages().into_iter().map(|it| Caller::ADMIN.wrap(answer(&it, "work 300000000").encode()));
     let outcomes = service.encoded_block(&answers.chain([plain("count").encode()]).collect::<Vec<_>>()).outcomes;
     assert_eq!(outcomes, [replied("\x01"), replied("\0"), replied("1")]);
+}
+
+#[test]
+fn other_work_in_a_block_does_not_starve_answers() {
+    let mut service = application();
+    service.call("send pay").unwrap();
+    let answer = Caller::ADMIN.wrap(answer(&service.ready_messages()[0], "count").encode());
+    let outcomes = service.encoded_block(&[plain("work 300000000").encode(), answer]).outcomes;
+    assert_eq!(outcomes[1], replied("\x01"));
 }
 
 #[test]

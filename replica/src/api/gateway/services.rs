@@ -13,7 +13,7 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::Gateway;
-use crate::api::{idempotency, metadata};
+use crate::api::{deadline, idempotency, metadata};
 use crate::ingress::call::CallError;
 use crate::ingress::failures::AcceptsFailures;
 use crate::ingress::{self, errors};
@@ -43,6 +43,7 @@ impl Services {
         self.0.accepting(convert::service_id("service_id", &request.service_id)?).map_err(errors::status)?;
         let (headers, timeout) = (metadata.as_ref(), ingress::timeout_of(request.timeout_ms));
         let timeout = metadata::grpc_timeout(headers).map_or(timeout, |limit| limit.min(timeout));
+        let timeout = deadline::limit(headers, timeout)?;
         let result = match convert::operation(request.operation)? {
             Operation::Read { body } => self.0.read(body, timeout).await,
             Operation::Command(Command::Plain { body }) => {

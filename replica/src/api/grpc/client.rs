@@ -10,7 +10,7 @@ use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::{idempotency, metadata};
+use crate::api::{deadline, idempotency, metadata};
 use crate::ingress::access::Access;
 use crate::ingress::call::{Call, CallError};
 use crate::ingress::errors::status;
@@ -51,7 +51,7 @@ impl ClientService {
             Unprepared::Refused(refusal) => status(refusal),
             Unprepared::Invalid(error) => Status::invalid_argument(error.to_string()),
         })?;
-        let timeout = limit.map_or(timeout, |limit| limit.min(timeout));
+        let timeout = deadline::limit(metadata.as_ref(), limit.map_or(timeout, |limit| limit.min(timeout)))?;
         let (access, account) = (Access::of(extensions), Account::of(extensions));
         let call = Call { ingress: &self.ingress, access, account, timeout, request_id };
         let outcome = match operation {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lockstep_wire::v1::{self, machine_response};
 use tonic::{Request, Response, Status};
 
-use crate::api::metadata;
+use crate::api::{deadline, metadata};
 use crate::ingress::Ingress;
 use crate::ingress::access::Access;
 use crate::ingress::call::Call;
@@ -24,7 +24,7 @@ impl v1::control_server::Control for ControlService {
             ingress: &self.ingress,
             access: Access::of(&extensions),
             account: Account::of(&extensions),
-            timeout: metadata::timeout(metadata.as_ref()),
+            timeout: deadline::limit(metadata.as_ref(), metadata::timeout(metadata.as_ref()))?,
             request_id: metadata::request_id(metadata.as_ref()),
         };
         let result = match call.control(&request.body, &metadata).await? {

@@ -9,7 +9,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::api::backend::{Backend, Context};
-use crate::api::{idempotency, metadata};
+use crate::api::{deadline, idempotency, metadata};
 use crate::ingress::access::Access;
 use crate::ingress::errors;
 use crate::net::budget::Account;
@@ -53,7 +53,7 @@ impl KeyValueService {
         drop(request);
         let key = if reads { None } else { idempotency::key(metadata.as_ref())? };
         let has_key = key.is_some();
-        let timeout = metadata::timeout(metadata.as_ref());
+        let timeout = deadline::limit(metadata.as_ref(), metadata::timeout(metadata.as_ref()))?;
         let (access, account) = (Access::of(extensions), Account::of(extensions));
         let call = Context { backend: &self.backend, access, account, timeout, request_id: id };
         let reply = if reads { call.read(body).await? } else { call.write(key, body).await? };

@@ -13,7 +13,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::api::backend::{Backend, Context};
-use crate::api::{idempotency, metadata};
+use crate::api::{deadline, idempotency, metadata};
 use crate::ingress::access::Access;
 use crate::ingress::call::CallError;
 use crate::ingress::errors;
@@ -39,16 +39,17 @@ impl MachineService {
         started.await.map_or_else(Status::into_http, |batches| framing::response(batches.into_inner()))
     }
 
-    fn context<'a>(&'a self, metadata: &'a MetadataMap, extensions: &'a http::Extensions) -> Context<'a> {
+    fn context<'a>(
+        &'a self,
+        metadata: &'a MetadataMap,
+        extensions: &'a http::Extensions,
+    ) -> Result<Context<'a>, Status> {
         let (backend, headers) = (&self.backend, metadata.as_ref());
         let (access, account) = (Access::of(extensions), Account::of(extensions));
-        Context {
-            backend,
-            access,
-            account,
-            timeout: metadata::timeout(headers),
-            request_id: metadata::request_id(headers),
-        }
+        let (request_id, timeout) =
+            (metadata::request_id(headers), deadline::limit(headers, metadata::timeout(headers)));
+        let timeout = timeout.map_err(|error| metadata::with_request_id(request_id, error.into()))?;
+        Ok(Context { backend, access, account, timeout, request_id })
     }
 }
 
@@ -67,7 +68,7 @@ impl v1::machine_server::Machine for MachineService {
 
     async fn call(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let call = self.context(&metadata, &extensions);
+        let call = self.context(&metadata, &extensions)?;
         let key = idempotency::key(metadata.as_ref());
         let key = key.map_err(|error| metadata::with_request_id(call.request_id, error.into()))?;
         respond(&call, call.write(key, request.body).await)
@@ -75,7 +76,7 @@ impl v1::machine_server::Machine for MachineService {
 
     async fn query(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let call = self.context(&metadata, &extensions);
+        let call = self.context(&metadata, &extensions)?;
         // Copy the body, because a slice would keep the whole message alive while the read waits.
         let body = Bytes::copy_from_slice(&request.body);
         drop(request);

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tonic::body::Body;
 
 use super::{insert_bytes, json_response};
+use crate::api::deadline::DeadlineError;
 use crate::ingress::access::Denial;
 use crate::ingress::call::CallError;
 use crate::ingress::errors::reason_label;
@@ -77,6 +78,14 @@ impl ApiError {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response
+    }
+}
+
+impl From<DeadlineError> for ApiError {
+    fn from(error: DeadlineError) -> Self {
+        let DeadlineError::OutOfRange { now } = error else { return ApiError::invalid(error) };
+        ApiError::new(StatusCode::PRECONDITION_FAILED, "deadline_out_of_range", error.to_string())
+            .with("server_time_ms", now)
     }
 }
 

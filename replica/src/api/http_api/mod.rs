@@ -1,7 +1,6 @@
 //! The HTTP API on the client port (`docs/reference/http-api.md`): its routes, calls, queries and status.
 
 mod body;
-mod deadline;
 mod error;
 mod events;
 mod named;
@@ -14,7 +13,6 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use jiff::Timestamp;
 use lockstep_machine::MachineKind;
 use lockstep_types::MachineStatus;
 use lockstep_types::kv::KvRequest;
@@ -23,7 +21,7 @@ use tonic::body::Body;
 
 use crate::api::backend::{Backend, Context};
 use crate::api::gateway::Gateway;
-use crate::api::{health, idempotency, metadata};
+use crate::api::{deadline, health, idempotency, metadata};
 use crate::ingress::access::Access;
 use crate::ingress::{self, Ingress, unsigned, watch};
 use crate::net::budget::Account;
@@ -173,10 +171,7 @@ impl HttpApi {
         }
         let proving = receipts::backend(&request.headers, &self.backend)?;
         let mut call = context(proving.as_ref().unwrap_or(&self.backend), request, account);
-        // Nothing may wait between this check and the call, whose timeout enforces the deadline from then on.
-        if let Some(remaining) = deadline::remaining(&request.headers, Timestamp::now)? {
-            call.timeout = call.timeout.min(remaining);
-        }
+        call.timeout = deadline::limit(&request.headers, call.timeout)?;
         let result = if route == Route::Query {
             call.read(body).await.map_err(ApiError::of_query)
         } else {

@@ -84,6 +84,18 @@ enum OutboxCommand {
         #[command(flatten)]
         token: TokenOptions,
     },
+    /// Take the messages of another service only from one caller.
+    ///
+    /// If they came from another caller so far, this also drops their results, as forget-sender does.
+    #[command(after_help = "Example:\n  lockstep outbox assign-sender 5f70bf18a086007016e948b0 orders-to-ledger")]
+    AssignSender {
+        /// The sender, as the status or the second part of a message's key shows it.
+        sender: Stream,
+        /// The common name of a certificate with the role write, or a client key of a Byzantine service.
+        caller: String,
+        #[command(flatten)]
+        token: TokenOptions,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -124,6 +136,7 @@ impl OutboxArgs {
             | OutboxCommand::Resume(token)
             | OutboxCommand::Cancel(MessageArgs { token, .. })
             | OutboxCommand::Discard(MessageArgs { token, .. })
+            | OutboxCommand::AssignSender { token, .. }
             | OutboxCommand::ForgetSender { token, .. } => Some(token),
         }
     }
@@ -132,9 +145,12 @@ impl OutboxArgs {
 /// Runs one `outbox` command.
 ///
 /// # Errors
-/// Fails if the service runs a built-in state machine or refuses the request, or what it names does not exist.
+/// Fails if the service refuses the request, or what it names does not exist.
 pub async fn run(mut args: OutboxArgs) -> Result<(), CliError> {
-    require_wasm(&args.service, "outbox", Access::Read).await?;
+    // A built-in machine can receive messages.
+    if !matches!(args.command, None | Some(OutboxCommand::Status | OutboxCommand::ForgetSender { .. })) {
+        require_wasm(&args.service, "outbox", Access::Read).await?;
+    }
     let token = args.token_mut().cloned();
     let outbox = args.service.outbox(token.as_ref())?;
     let (text, value) = match args.command.unwrap_or(OutboxCommand::Status) {
@@ -157,6 +173,11 @@ pub async fn run(mut args: OutboxArgs) -> Result<(), CliError> {
             true => (format!("discarded message {id} to {destination}"), json!({"destination": destination, "id": id})),
             false => return Err(CliError::Unmet(format!("there is no message {id} to {destination}"))),
         },
+        OutboxCommand::AssignSender { sender, caller, .. } => {
+            let caller = caller_name("CALLER", caller, args.service.credentials.is_some())?;
+            outbox.assign_sender(sender, &caller).await?;
+            (format!("assigned sender {sender} to {caller:?}"), json!({"sender": sender.to_string()}))
+        }
         OutboxCommand::ForgetSender { sender, .. } => match outbox.forget_sender(sender).await? {
             true => (format!("forgot sender {sender}"), json!({"sender": sender.to_string()})),
             false => return Err(CliError::Unmet(format!("the service keeps no results for sender {sender}"))),
@@ -172,18 +193,23 @@ pub fn declaration(destinations: &[resource::Destination], workers: Vec<String>)
 
 /// Returns the names by which the service will know these workers.
 fn workers(given: Vec<String>, is_byzantine: bool) -> Result<Vec<String>, CliError> {
-    let bytes_max = Caller::NAME_BYTES_MAX;
-    if given.len() > WORKERS_MAX || given.iter().any(|name| !(1..=bytes_max).contains(&name.len())) {
-        return Err(CliError::Usage(format!("--worker takes up to {WORKERS_MAX} names of 1 to {bytes_max} bytes")));
+    match given.len() {
+        0 if !is_byzantine => Ok(vec![DELIVERY_WORKER.to_owned()]),
+        0..=WORKERS_MAX => given.into_iter().map(|name| caller_name("--worker", name, is_byzantine)).collect(),
+        _ => Err(CliError::Usage(format!("--worker takes up to {WORKERS_MAX} names"))),
     }
-    let key = |text: String| match text.parse::<PublicKey>() {
-        Ok(key) => Ok(key.to_string()),
-        Err(error) => Err(CliError::Usage(format!("--worker takes a client key of this Byzantine service: {error}"))),
-    };
-    match is_byzantine {
-        true => given.into_iter().map(key).collect(),
-        false if given.is_empty() => Ok(vec![DELIVERY_WORKER.to_owned()]),
-        false => Ok(given),
+}
+
+/// Returns the name by which the service knows a caller.
+fn caller_name(argument: &str, text: String, is_byzantine: bool) -> Result<String, CliError> {
+    if is_byzantine {
+        let usage =
+            |error| CliError::Usage(format!("{argument} takes a client key of this Byzantine service: {error}"));
+        text.parse::<PublicKey>().map(|key| key.to_string()).map_err(usage)
+    } else if (1..=Caller::NAME_BYTES_MAX).contains(&text.len()) {
+        Ok(text)
+    } else {
+        Err(CliError::Usage(format!("{argument} takes a name of 1 to {} bytes", Caller::NAME_BYTES_MAX)))
     }
 }
 

@@ -279,6 +279,9 @@ fn another_service_executes_each_message_once_also_after_a_restore() {
     assert_eq!(restored.answers(3), answers);
     assert_eq!(receiver.ok("query count"), "1");
 
+    let sender = receiver.json("outbox")["senders"][0].clone();
+    receiver.ok(&format!("outbox assign-sender {} other", sender["sender"]));
+    assert!(receiver.json("outbox")["senders"][0]["bytes"].as_u64() < sender["bytes"].as_u64());
     receiver.ok(&format!("outbox forget-sender {}", receiver.json("outbox")["senders"][0]["sender"]));
     assert_eq!(receiver.json("outbox")["senders"], json!([]));
 }

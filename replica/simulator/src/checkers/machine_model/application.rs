@@ -99,7 +99,7 @@ impl MachineModel {
                 self.sent(id).removed_in = Some(self.height());
             }
             Control::CancelBackfill(_) => return reply(self.timers.remove(&Alarm::Backfill).is_some()),
-            Control::ForgetSender(_) => unreachable!("the only sender is alive"),
+            Control::ForgetSender(_) | Control::AssignSender(..) => unreachable!("the only sender is alive"),
         }
         reply(true)
     }
