@@ -37,16 +37,28 @@ fn read_secret(directory: &Path) -> io::Result<Secret> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let key = entry.file_name().to_string_lossy().into_owned();
-        if key.starts_with('.') || !fs::metadata(entry.path())?.is_file() {
+        // Other names cannot be the keys of a Secret. Editors give them to their backups.
+        let is_key = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        if !is_key || key.starts_with('.') || !fs::metadata(entry.path())?.is_file() {
             continue;
         }
         let mut bytes = Vec::new();
         if File::open(entry.path())?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("{key} is larger than 1 MiB")));
         }
-        secret.insert(key, String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').trim().to_owned());
+        secret.insert(key, text(&bytes).trim_start_matches('\u{feff}').trim().to_owned());
     }
     if secret.is_empty() { Err(io::Error::other("it is missing or has no keys")) } else { Ok(secret) }
+}
+
+/// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.
+fn text(bytes: &[u8]) -> String {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8_lossy(bytes).into_owned(),
+    };
+    String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -54,6 +66,19 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn files_from_any_editor_give_the_same_secret() {
+        let root = tempfile::tempdir().unwrap();
+        for backup in ["X-Key~", "#X-Key#", "X-Key - Copy"] {
+            fs::write(root.path().join(backup), "old").unwrap();
+        }
+        for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<_> = "\u{feff}new\r\n".encode_utf16().flat_map(encode).collect();
+            fs::write(root.path().join("X-Key"), bytes).unwrap();
+            assert_eq!(read_secret(root.path()).unwrap(), Secret::from([("X-Key".to_owned(), "new".to_owned())]));
+        }
+    }
 
     #[test]
     fn mounted_secret_is_read_once_it_has_a_key() {

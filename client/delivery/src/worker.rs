@@ -296,7 +296,11 @@ impl Worker {
             Event::Loaded(index, secrets, endpoint) => {
                 let route = &mut self.routes[index];
                 let Destination { name, url, .. } = &route.destination;
+                let headers: Vec<_> = secrets.iter().flat_map(|it| it.headers.keys()).map(String::as_str).collect();
                 (self.log)(&match &endpoint {
+                    Ok(_) if !headers.is_empty() => {
+                        format!("messages to {name} go to {url} with {}", headers.join(", "))
+                    }
                     Ok(_) => format!("messages to {name} go to {url}"),
                     Err(problem) => format!("messages to {name} wait: {problem}"),
                 });

@@ -47,8 +47,8 @@ func restock(ctx *lockstep.Context, request struct {
 		return stock, errors.New("only an admin may restock")
 	case request.Quantity < 1 || request.Quantity > 1_000_000:
 		return stock, errors.New("the quantity must be from 1 to 1000000")
-	case request.Price < 0 || request.Price > 1_000_000:
-		return stock, errors.New("the price must be from 0 to 1000000")
+	case request.Price < 1 || request.Price > 1_000_000:
+		return stock, errors.New("the price must be from 1 to 1000000")
 	}
 	stock = Stock{load(ctx, request.Item).Available + request.Quantity, request.Price}
 	ctx.PutJSON("stock/"+request.Item, stock)
@@ -62,6 +62,8 @@ func place(ctx *lockstep.Context, request struct {
 }) (order Order, _ error) {
 	id, quantity, stock := request.ID, request.Quantity, load(ctx, request.Item)
 	switch {
+	case id == "":
+		return order, errors.New("the id is missing")
 	case quantity < 1 || quantity > 1_000_000:
 		return order, errors.New("the quantity must be from 1 to 1000000")
 	case ctx.GetJSON("order/"+id, &order):
@@ -139,5 +141,6 @@ func load(ctx *lockstep.Context, item string) (stock Stock) {
 
 func save(ctx *lockstep.Context, order Order) {
 	ctx.PutJSON("order/"+order.ID, order)
-	ctx.EmitJSON("order", order)
+	// Every client can watch events, so they name no customer.
+	ctx.EmitJSON("order", map[string]string{"id": order.ID, "status": order.Status})
 }

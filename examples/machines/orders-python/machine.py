@@ -29,12 +29,12 @@ class Order:
 
 def restock(context: Context, item: str, quantity: int, price: int) -> Stock:
     """Adds stock of an item and sets its price."""
-    # Callers are anonymous only on a service without client certificates.
+    # Callers are anonymous without a certificate, unless spec.tls.clients is Required.
     if context.caller.role not in ("admin", "anonymous"):
         raise Rejection("only an admin may restock")
     check_quantity(quantity)
-    if not 0 <= price <= PRICE_MAX:
-        raise Rejection(f"the price must be from 0 to {PRICE_MAX}")
+    if not 1 <= price <= PRICE_MAX:
+        raise Rejection(f"the price must be from 1 to {PRICE_MAX}")
     stock = Stock(get_stock(context, item).available + quantity, price)
     context.put_json(f"stock/{item}", stock)
     return stock
@@ -107,7 +107,8 @@ def change_stock(context: Context, item: str, change: int) -> Stock:
 
 def save(context: Context, order: Order) -> None:
     context.put_json(f"order/{order.id}", order)
-    context.emit_json("order", order)
+    # Every client can watch events, so they name no customer.
+    context.emit_json("order", {"id": order.id, "status": order.status})
 
 
 def check_quantity(quantity: int) -> None:

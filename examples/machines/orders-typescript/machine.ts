@@ -22,10 +22,10 @@ type Order = ReturnType<typeof Order>;
 const restock = route(
   { item: t.string, quantity: t.integer, price: t.integer },
   (context, { item, quantity, price }) => {
-    // Callers are anonymous on a service without client certificates.
+    // Callers are anonymous without a certificate, unless spec.tls.clients is Required.
     if (!["admin", "anonymous"].includes(context.caller.role)) throw new Rejection("only an admin may restock");
-    checkRange("quantity", quantity, 1);
-    checkRange("price", price, 0);
+    checkRange("quantity", quantity);
+    checkRange("price", price);
     const stock = { available: loadStock(context, item).available + quantity, price };
     context.putJson(`stock/${item}`, stock);
     return stock;
@@ -36,7 +36,7 @@ const restock = route(
 const order = route(
   { id: t.string, item: t.string, quantity: t.integer },
   (context, { id, item, quantity }) => {
-    checkRange("quantity", quantity, 1);
+    checkRange("quantity", quantity);
     if (context.get(`order/${id}`)) throw new Rejection(`order ${id} already exists`);
     const { available, price } = loadStock(context, item);
     if (available < quantity) throw new Rejection(`not enough stock of ${item}`);
@@ -99,7 +99,8 @@ function settle(context: Context, id: string, status: Order["status"]): void {
 
 function save(context: Context, order: Order): Order {
   context.putJson(`order/${order.id}`, order);
-  context.emitJson("order", order);
+  // Every client can watch events, so they name no customer.
+  context.emitJson("order", { id: order.id, status: order.status });
   return order;
 }
 
@@ -107,8 +108,8 @@ function loadStock(context: Context, item: string): Stock {
   return context.getJson<Stock>(`stock/${item}`) ?? { available: 0, price: 0 };
 }
 
-function checkRange(name: string, value: number, min: number): void {
-  if (value < min || value > NUMBER_MAX) throw new Rejection(`the ${name} must be from ${min} to ${NUMBER_MAX}`);
+function checkRange(name: string, value: number): void {
+  if (value < 1 || value > NUMBER_MAX) throw new Rejection(`the ${name} must be from 1 to ${NUMBER_MAX}`);
 }
 
 export default {

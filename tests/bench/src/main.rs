@@ -106,7 +106,8 @@ struct Cli {
     freezes: u32,
 
     /// Measure state machines instead; the directory holds the guests bench-LANGUAGE.wasm
-    #[arg(long, value_name = "DIR", requires_all = ["released", "earlier"], conflicts_with_all = ["etcd", "kills", "only", "summary"])]
+    #[arg(long, value_name = "DIR", requires_all = ["released", "earlier"])]
+    #[arg(conflicts_with_all = ["etcd", "kills", "only", "summary"])]
     machines: Option<PathBuf>,
 
     /// Measure required TLS against plaintext instead

@@ -158,6 +158,8 @@ fn dev_upgrades_the_code_and_shows_its_log_once() {
     why_shows("timer fail fails and fires again", true);
     project.build(&probe(2));
     why_shows("the migration of code", false);
+    project.write("service.yaml", read(&project.dir.path().join("service.yaml")) + "  tls: {clients: Required}\n");
+    dev.wait_for("restart to apply");
     project.write("service.yaml", "kind: [");
     assert!(dev.wait_for("service.yaml: ").ends_with("the old code keeps serving"), "{:?}", dev.output);
     assert_eq!(project.ok(&["query", "variant"]), "2\n");

@@ -57,7 +57,7 @@ impl Machine for Orders {
             Call::Restock { quantity, .. } | Call::Order { quantity, .. } if !(1..=1_000_000).contains(&quantity) => {
                 reject!("the quantity must be from 1 to 1000000")
             }
-            Call::Restock { price: ..0 | 1_000_001.., .. } => reject!("the price must be from 0 to 1000000"),
+            Call::Restock { price: ..1 | 1_000_001.., .. } => reject!("the price must be from 1 to 1000000"),
             Call::Restock { item, quantity, price } => Ok(to_json(&add_stock(context, &item, quantity, Some(price))?)),
             Call::Order { id, item, quantity } => Ok(to_json(&place(context, id, item, quantity)?)),
         }
@@ -140,5 +140,6 @@ fn add_stock(context: &mut Context, item: &str, quantity: i64, price: Option<i64
 
 fn save(context: &mut Context, order: &Order) {
     context.put_json(format!("order/{}", order.id), order);
-    context.emit_json("order", order);
+    // Every client can watch events, so they name no customer.
+    context.emit_json("order", &json!({ "id": order.id, "status": order.status }));
 }

@@ -89,7 +89,7 @@ impl Run<'_> {
         self.tally.answer_steps += self.tally.steps - steps;
         self.tally.answer_bytes += self.tally.bytes - bytes;
         let Err(failure) = handled else { return true };
-        self.tally.failed_timers.push(FailedTimer { name: record.job().to_string().into(), failure });
+        self.tally.failed_timers.push(FailedTimer { name: record.job().to_string().into(), key: None, failure });
         let fits = answer.bytes() as u64 <= self.room_for_answers();
         if planted!("failed-answer-dropped") {
             self.system.remove_message(&record);
@@ -149,7 +149,10 @@ impl Run<'_> {
                     instance.backfill(context, name, entry, transaction).map(|()| Bytes::new())
                 });
             match (converted, next) {
-                (Err(failure), _) => result = Err(failure),
+                (Err(failure), next) => {
+                    self.tally.failed_key = next.map(|value| Bytes::copy_from_slice(value.key()));
+                    result = Err(failure);
+                }
                 // The handler has started the backfill again.
                 _ if self.system.has_timer(&timer) => return Ok(()),
                 (_, None) => {

@@ -104,6 +104,8 @@ pub struct Applied {
 pub struct FailedTimer {
     /// The name of the timer, or `answer DESTINATION/ID` or `backfill NAME` for those handlers.
     pub name: Bytes,
+    /// The key that a backfill could not convert.
+    pub key: Option<Bytes>,
     /// The reason.
     pub failure: Failure,
 }

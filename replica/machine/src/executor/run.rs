@@ -131,6 +131,8 @@ pub(super) struct Tally {
     /// The number of retries that an idempotency key answered.
     pub recalled: u32,
     pub failed_timers: Vec<FailedTimer>,
+    /// The key at which the running backfill has just failed.
+    pub failed_key: Option<Bytes>,
     pub import_began: bool,
 }
 
@@ -229,7 +231,8 @@ impl Run<'_> {
                 // Dropping the timer could leave a lock held forever. An upgrade can fix the handler.
                 self.system.retry_timer(&name, failures);
                 let name = job.map(|job| job.to_string().into_bytes()).unwrap_or(name);
-                self.tally.failed_timers.push(FailedTimer { name: name.into(), failure });
+                let key = self.tally.failed_key.take();
+                self.tally.failed_timers.push(FailedTimer { name: name.into(), key, failure });
                 failed_steps += self.tally.steps - steps;
                 if self.system.backs_off()
                     && (failures > 0 || failed_steps > elapsed.saturating_mul(FAILED_STEPS_PER_MICRO))

@@ -80,7 +80,8 @@ fn only_the_first_command_of_a_block_can_be_a_tick() {
 fn failed_handler_is_rolled_back_and_retried() {
     let mut service = service();
     service.call("after 1 emit fired&require fixed").unwrap();
-    let failure = FailedTimer { name: "emit fired+require fixed".into(), failure: Failure::rejected("fixed") };
+    let failure =
+        FailedTimer { name: "emit fired+require fixed".into(), key: None, failure: Failure::rejected("fixed") };
     assert_eq!(service.block(&[tick(1000)]).failed_timers, [failure]);
     service.call("put fixed yes").unwrap();
     service.advance(TIMER_RETRY_MS - 1);

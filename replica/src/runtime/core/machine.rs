@@ -30,12 +30,16 @@ impl LastTimerFailure {
 
     /// Records the last timer that failed in these blocks, if any did.
     pub fn observe(&self, blocks: &[AppliedBlock]) {
-        let Some(FailedTimer { name, failure }) = blocks.iter().rev().find_map(|it| it.failed_timers.last()) else {
+        let Some(FailedTimer { name, key, failure }) = blocks.iter().rev().find_map(|it| it.failed_timers.last())
+        else {
             return;
         };
         let mut last = TimerFailure::default();
         last.timer = name.escape_ascii().to_string();
         last.error = failure.to_string().chars().take(TIMER_ERROR_CHARS_MAX).collect();
+        if let Some(key) = key {
+            last.error = format!("key \"{:.TIMER_ERROR_CHARS_MAX$}\": {}", key.escape_ascii().to_string(), last.error);
+        }
         *self.0.lock().expect("never poisoned") = Some((Instant::now(), last));
     }
 }
@@ -84,7 +88,7 @@ impl MachineMonitor {
     /// Counts and logs the timers that failed in these blocks.
     pub fn observe_blocks(&mut self, now: Moment, blocks: &[AppliedBlock]) {
         self.last_timer_failure.observe(blocks);
-        for FailedTimer { name, failure } in blocks.iter().flat_map(|block| &block.failed_timers) {
+        for FailedTimer { name, failure, .. } in blocks.iter().flat_map(|block| &block.failed_timers) {
             self.metrics.machine.failed_timers.inc();
             if let Some(suppressed) = self.failed_timers.admit(now) {
                 let timer = name.escape_ascii();

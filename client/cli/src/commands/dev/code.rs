@@ -5,7 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use lockstep_api::resource::ReplicatedService;
 use lockstep_wasm::Module;
+use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -32,6 +34,8 @@ pub struct CodeSource {
     module: Option<PathBuf>,
     /// The code that the resource named at the start.
     initial: Target,
+    /// The [`settings`] with which the replicas run.
+    settings: Value,
     /// The module of `initial`, if it has already been read.
     prepared: Option<(PathBuf, Module)>,
     /// The code that this process activated last.
@@ -43,13 +47,20 @@ pub struct CodeSource {
 }
 
 impl CodeSource {
-    pub fn new(resource: &Path, name: Option<String>, module: Option<PathBuf>, initial: Target) -> Self {
+    pub fn new(
+        resource: &Path,
+        name: Option<String>,
+        module: Option<PathBuf>,
+        initial: Target,
+        service: &ReplicatedService,
+    ) -> Self {
         let resource = resource.to_owned();
         let mut source = CodeSource {
             resource,
             name,
             module,
             initial,
+            settings: settings(service),
             prepared: None,
             active: None,
             attempted: Vec::new(),
@@ -109,6 +120,9 @@ impl CodeSource {
     async fn upgrade(&mut self, deployer: &Deployer, delivery: &mut Delivery) -> Result<(), CliError> {
         let service = read_service(&self.resource, self.name.as_deref())?.service;
         let target = Target::of(&service).map_err(CliError::Usage)?;
+        if settings(&service) != self.settings {
+            print_event!("restart to apply the changes outside of spec.stateMachine");
+        }
         if target.is_some() {
             delivery.apply(service.spec.destinations()).await?;
         }
@@ -147,6 +161,13 @@ impl CodeSource {
         let paths = self.candidates().into_iter().chain([self.resource.clone()]);
         paths.map(|path| (path.clone(), stamp(&path))).collect()
     }
+}
+
+/// Returns the part of the spec that is read only at the start.
+fn settings(service: &ReplicatedService) -> Value {
+    let mut spec = json!(service.spec);
+    spec["stateMachine"] = Value::Null;
+    spec
 }
 
 async fn has_code(deployer: &Deployer) -> bool {

@@ -167,7 +167,10 @@ pub async fn run(mut args: OutboxArgs) -> Result<(), CliError> {
         OutboxCommand::Resume(_) => set_paused(&outbox, false).await?,
         OutboxCommand::Cancel(MessageArgs { destination, id, .. }) => match outbox.cancel(&destination, id).await? {
             true => (format!("cancelled message {id} to {destination}"), json!({"destination": destination, "id": id})),
-            false => return Err(CliError::Unmet(format!("no message {id} to {destination} awaits an answer"))),
+            false => {
+                let hint = "`outbox discard` removes an unhandled one";
+                return Err(CliError::Unmet(format!("no message {id} to {destination} awaits an answer; {hint}")));
+            }
         },
         OutboxCommand::Discard(MessageArgs { destination, id, .. }) => match outbox.discard(&destination, id).await? {
             true => (format!("discarded message {id} to {destination}"), json!({"destination": destination, "id": id})),

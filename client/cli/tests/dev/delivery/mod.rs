@@ -124,7 +124,11 @@ impl App {
     fn finding(&self, reason: &str) -> String {
         until(reason, || {
             let found: Value = serde_json::from_slice(&self.command("why -o json").output().unwrap().stdout).ok()?;
-            found["findings"].as_array()?.iter().find(|it| it["reason"] == reason).map(|it| it["says"].to_string())
+            found["findings"]
+                .as_array()?
+                .iter()
+                .find(|it| it["reason"] == reason)
+                .map(|it| it["says"].as_str().unwrap().to_owned())
         })
     }
 }
@@ -347,7 +351,7 @@ fn failing_backfill_is_shown_and_cancelled() {
     let _dev = app.start();
     app.call("put broken 1");
     app.call("backfill fix b");
-    assert!(app.finding("BackfillFailing").contains("fails after 0 keys"));
+    assert!(app.finding("BackfillFailing").contains(r#"fails after 0 keys: key "broken""#));
     assert_eq!(app.json("machine status")["backfills"], json!([{"name": "fix", "keys": 0, "failing": true}]));
     app.ok("machine cancel-backfill fix");
     fails(&mut app.command("machine cancel-backfill fix"), 3, "is not running");
