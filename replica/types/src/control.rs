@@ -53,12 +53,6 @@ pub enum Control {
 }
 
 impl Control {
-    /// Returns whether an encoded request is of this type.
-    #[inline]
-    pub fn matches(request: &[u8]) -> bool {
-        request.first() == Some(&CONTROL)
-    }
-
     /// Returns who may make this request.
     pub fn authority(&self) -> Authority {
         if matches!(self, Control::Answer(_)) { Authority::Worker } else { Authority::Admin }
