@@ -8,97 +8,27 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"reflect"
-	"slices"
 	"strconv"
-	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
 )
 
-// decodeRequest rejects unknown fields and invalid text, and arrays of the wrong length if the target has any arrays.
-func decodeRequest(body []byte, target any, hasArrays bool) error {
+// decodeRequest rejects unknown fields, and whatever does not fit the shape of the target.
+func decodeRequest(body []byte, target any, expected *shape) error {
 	decoder := newDecoder(body)
 	decoder.DisallowUnknownFields()
 	if err := decodeAll(decoder, target); err != nil {
 		return err
 	}
-	if hasArrays || !isValidText(body) {
-		if lost := checkRequest(bytes.TrimSpace(body), reflect.TypeOf(target)); lost != nil {
-			return fmt.Errorf("request%s %s", lost.path, lost.problem)
-		}
+	if lost := expected.check(body, true); lost != nil {
+		return fmt.Errorf("request%s %s", lost.path, lost.problem)
 	}
 	return nil
-}
-
-// containsArray tells whether a type has a part of fixed length, which encoding/json would cut or pad.
-func containsArray(t reflect.Type, seen map[reflect.Type]bool) bool {
-	if seen[t] || unmarshals(t) {
-		return false
-	}
-	seen[t] = true
-	switch t.Kind() {
-	case reflect.Pointer, reflect.Slice, reflect.Map:
-		return containsArray(t.Elem(), seen)
-	case reflect.Struct:
-		return slices.ContainsFunc(layoutOf(t).fields, func(f field) bool {
-			return isKept(f) && containsArray(t.FieldByIndex(f.index).Type, seen)
-		})
-	}
-	return t.Kind() == reflect.Array
 }
 
 func unmarshals(t reflect.Type) bool {
 	return reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]())
-}
-
-// checkRequest looks for a change in JSON that has been decoded into a value of this type.
-func checkRequest(data []byte, t reflect.Type) *loss {
-	for t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
-	var items []json.RawMessage
-	var members map[string]json.RawMessage
-	switch {
-	case t == reflect.TypeFor[json.RawMessage]():
-	case data[0] == '[' && json.Unmarshal(data, &items) == nil:
-		if t.Kind() == reflect.Array && t.Len() != len(items) && !unmarshals(t) {
-			return lose("must have %d elements", t.Len())
-		}
-		for index, item := range items {
-			if lost := checkRequest(item, partType(t, "")); lost != nil {
-				return lost.within("[%d]", index)
-			}
-		}
-	case data[0] == '{' && json.Unmarshal(data, &members) == nil:
-		for _, name := range slices.Sorted(maps.Keys(members)) {
-			if lost := checkRequest(members[name], partType(t, name)); lost != nil {
-				return lost.within(".%s", name)
-			}
-			if strings.ContainsRune(name, utf8.RuneError) && !isValidText(data) {
-				return lose("is not valid Unicode")
-			}
-		}
-	case !isValidText(data):
-		return lose("is not valid Unicode")
-	}
-	return nil
-}
-
-// partType returns the type of an element or of a named field.
-func partType(t reflect.Type, name string) reflect.Type {
-	if !unmarshals(t) {
-		if kind := t.Kind(); kind == reflect.Slice || kind == reflect.Array || kind == reflect.Map {
-			return t.Elem()
-		}
-		for _, f := range layoutOf(t).fields {
-			if isKept(f) && strings.EqualFold(f.name, name) {
-				return t.FieldByIndex(f.index).Type
-			}
-		}
-	}
-	return reflect.TypeFor[any]()
 }
 
 // isValidText tells whether valid JSON is free of invalid UTF-8 and of unpaired surrogates, which both become U+FFFD.

@@ -69,6 +69,7 @@ func (a *Application) Describe() []byte {
 
 func describe(a *Application) []byte {
 	description, schemas := object{}, schemas{definitions: object{}}
+	var requests []func()
 	add := func(kind string, routes Routes) {
 		all := object{}
 		for _, name := range slices.Sorted(maps.Keys(routes)) {
@@ -77,7 +78,8 @@ func describe(a *Application) []byte {
 				entry["description"] = route.text
 			}
 			if route.request != nil {
-				entry["request"], entry["reply"] = schemas.of(route.request), schemas.of(route.reply)
+				entry["reply"] = schemas.of(route.reply)
+				requests = append(requests, func() { entry["request"] = schemas.of(route.request) })
 			}
 			all[name] = entry
 		}
@@ -87,5 +89,10 @@ func describe(a *Application) []byte {
 	}
 	add("calls", inspect(a.Apply).routes)
 	add("queries", inspect(a.Query).routes)
+	// Requests come last, so that the name of a type in a reply does not depend on them.
+	schemas.isRequest, schemas.firstRequest = true, len(schemas.types)
+	for _, addRequest := range requests {
+		addRequest()
+	}
 	return encode(description, forReply)
 }

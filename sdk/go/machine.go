@@ -58,11 +58,12 @@ func Dispatch(routes Routes) Handler {
 	dispatch := func(ctx *Context, request []byte) ([]byte, error) {
 		var envelope map[string]json.RawMessage
 		request = bytes.TrimPrefix(request, byteOrderMark)
-		if json.Unmarshal(request, &envelope) != nil || len(envelope) != 1 {
-			return nil, fmt.Errorf("invalid request: expected a JSON object with one of these keys: %s", names)
-		}
+		err := json.Unmarshal(request, &envelope)
 		var name string
 		for name = range envelope {
+		}
+		if err != nil || len(envelope) != 1 || !hasOneKey(request, envelope[name]) {
+			return nil, fmt.Errorf("invalid request: expected a JSON object with one of these keys: %s", names)
 		}
 		handler, ok := routes[name]
 		if !ok {
@@ -73,13 +74,13 @@ func Dispatch(routes Routes) Handler {
 	return (&described{handler: dispatch, routes: routes, describe: describe}).handle
 }
 
-// JSON returns a handler that decodes the request and encodes the reply. It rejects unknown fields. A missing field
-// keeps its zero value.
+// JSON returns a handler that decodes the request and encodes the reply. It rejects unknown fields, and two keys for
+// one field. A field that is missing or null keeps its zero value, unless it has the tag `lockstep:"required"`.
 func JSON[Request, Reply any](handler func(*Context, Request) (Reply, error)) Handler {
-	hasArrays := containsArray(reflect.TypeFor[Request](), map[reflect.Type]bool{})
+	expected := shapeOf(reflect.TypeFor[Request](), map[reflect.Type]*shape{})
 	convert := func(ctx *Context, body []byte) ([]byte, error) {
 		var request Request
-		if err := decodeRequest(bytes.TrimPrefix(body, byteOrderMark), &request, hasArrays); err != nil {
+		if err := decodeRequest(bytes.TrimPrefix(body, byteOrderMark), &request, expected); err != nil {
 			return nil, fmt.Errorf("invalid request: %w", err)
 		}
 		reply, err := handler(ctx, request)

@@ -82,10 +82,8 @@ func (a Answer) JSON(target any) error {
 	if err := decodeAll(newDecoder(body), target); err != nil {
 		return fmt.Errorf("invalid answer: %w", err)
 	}
-	if t := reflect.TypeOf(target); containsArray(t, map[reflect.Type]bool{}) || !isValidText(body) {
-		if lost := checkRequest(body, t); lost != nil {
-			return fmt.Errorf("invalid answer: body%s %s", lost.path, lost.problem)
-		}
+	if lost := shapeOf(reflect.TypeOf(target), map[reflect.Type]*shape{}).check(body, false); lost != nil {
+		return fmt.Errorf("invalid answer: body%s %s", lost.path, lost.problem)
 	}
 	return nil
 }

@@ -19,6 +19,10 @@ type schemas struct {
 	// The type at an index has the name at that index.
 	types []reflect.Type
 	names []string
+	// A struct requires other fields in a request than in a reply, so requests have their own definitions. Those start
+	// at the index firstRequest.
+	isRequest    bool
+	firstRequest int
 }
 
 func typed(name string) object { return object{"type": name} }
@@ -37,11 +41,18 @@ func (s *schemas) of(t reflect.Type) object {
 		return object{}
 	case kind == reflect.Bool:
 		return typed("boolean")
+	case kind <= reflect.Int64 && t.Bits() < 64:
+		limit := int64(1) << (t.Bits() - 1)
+		return object{"type": "integer", "format": "int64", "minimum": -limit, "maximum": limit - 1}
 	case kind <= reflect.Int64:
 		return object{"type": "integer", "format": "int64"}
+	case kind <= reflect.Uintptr && t.Bits() < 64:
+		return object{"type": "integer", "format": "uint64", "minimum": 0, "maximum": int64(1)<<t.Bits() - 1}
 	case kind <= reflect.Uintptr:
 		return object{"type": "integer", "format": "uint64", "minimum": 0}
-	case kind <= reflect.Float64 || t == reflect.TypeFor[json.Number]():
+	case kind == reflect.Float32:
+		return object{"type": "number", "format": "float"}
+	case kind == reflect.Float64 || t == reflect.TypeFor[json.Number]():
 		return object{"type": "number", "format": "double"}
 	case kind == reflect.String:
 		return typed("string")
@@ -53,12 +64,15 @@ func (s *schemas) of(t reflect.Type) object {
 
 // define returns a unique name that OpenAPI allows.
 func (s *schemas) define(t reflect.Type) string {
-	if index := slices.Index(s.types, t); index >= 0 {
-		return s.names[index]
+	if index := slices.Index(s.types[s.firstRequest:], t); index >= 0 {
+		return s.names[s.firstRequest+index]
 	}
 	base, _, _ := strings.Cut(t.Name(), "[")
 	if strings.ContainsFunc(base, func(r rune) bool { return r > 'z' }) {
 		base = "Type"
+	}
+	if slices.Contains(s.types, t) {
+		base += "Input"
 	}
 	name := base
 	for number := 2; slices.Contains(s.names, name); number++ {
@@ -88,7 +102,7 @@ func (s *schemas) composite(t reflect.Type) object {
 	return object{}
 }
 
-// structure requires the fields that a reply always has, except pointers, which mark optional fields in a request.
+// structure requires the fields that a request must have, or those that a reply always has, except pointers.
 func (s *schemas) structure(t reflect.Type) object {
 	properties, required := object{}, []string{}
 	for _, f := range layoutOf(t).fields {
@@ -100,11 +114,18 @@ func (s *schemas) structure(t reflect.Type) object {
 		for depth := range f.index {
 			isOptional = isOptional || t.FieldByIndex(f.index[:depth+1]).Type.Kind() == reflect.Pointer
 		}
+		if s.isRequest {
+			isOptional = !isRequired(t.FieldByIndex(f.index))
+		}
 		if !isOptional {
 			required = append(required, f.name)
 		}
 	}
-	return object{"type": "object", "properties": properties, "required": required}
+	schema := object{"type": "object", "properties": properties, "required": required}
+	if s.isRequest {
+		schema["additionalProperties"] = false
+	}
+	return schema
 }
 
 func (s *schemas) field(t reflect.Type, isQuoted bool) object {

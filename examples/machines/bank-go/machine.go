@@ -23,18 +23,18 @@ func init() { lockstep.Register(machine) }
 func main() {}
 
 type openRequest struct {
-	Account string `json:"account"`
-	Balance uint64 `json:"balance"`
+	Account string `json:"account" lockstep:"required"`
+	Balance uint64 `json:"balance" lockstep:"required"`
 }
 
 type transferRequest struct {
-	From   string `json:"from"`
-	To     string `json:"to"`
-	Amount uint64 `json:"amount"`
+	From   string `json:"from" lockstep:"required"`
+	To     string `json:"to" lockstep:"required"`
+	Amount uint64 `json:"amount" lockstep:"required"`
 }
 
 type balanceRequest struct {
-	Account string `json:"account"`
+	Account string `json:"account" lockstep:"required"`
 }
 
 type reply map[string]uint64

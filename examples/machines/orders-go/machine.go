@@ -38,9 +38,9 @@ type Order struct {
 }
 
 func restock(ctx *lockstep.Context, request struct {
-	Item     string `json:"item"`
-	Quantity int64  `json:"quantity"`
-	Price    int64  `json:"price"`
+	Item     string `json:"item" lockstep:"required"`
+	Quantity int64  `json:"quantity" lockstep:"required"`
+	Price    int64  `json:"price" lockstep:"required"`
 }) (stock Stock, _ error) {
 	switch role := ctx.Caller().Role; {
 	case role != lockstep.RoleAdmin && role != lockstep.RoleAnonymous:
@@ -56,14 +56,12 @@ func restock(ctx *lockstep.Context, request struct {
 }
 
 func place(ctx *lockstep.Context, request struct {
-	ID       string `json:"id"`
-	Item     string `json:"item"`
-	Quantity int64  `json:"quantity"`
+	ID       string `json:"id" lockstep:"required"`
+	Item     string `json:"item" lockstep:"required"`
+	Quantity int64  `json:"quantity" lockstep:"required"`
 }) (order Order, _ error) {
 	id, quantity, stock := request.ID, request.Quantity, load(ctx, request.Item)
 	switch {
-	case id == "":
-		return order, errors.New("the id is missing")
 	case quantity < 1 || quantity > 1_000_000:
 		return order, errors.New("the quantity must be from 1 to 1000000")
 	case ctx.GetJSON("order/"+id, &order):
@@ -119,13 +117,13 @@ func settle(ctx *lockstep.Context, id, status string) error {
 }
 
 func stock(ctx *lockstep.Context, request struct {
-	Item string `json:"item"`
+	Item string `json:"item" lockstep:"required"`
 }) (Stock, error) {
 	return load(ctx, request.Item), nil
 }
 
 func status(ctx *lockstep.Context, request struct {
-	ID string `json:"id"`
+	ID string `json:"id" lockstep:"required"`
 }) (order Order, _ error) {
 	caller := ctx.Caller()
 	if !ctx.GetJSON("order/"+request.ID, &order) || order.Customer != caller.Name && caller.Role != lockstep.RoleAdmin {

@@ -44,6 +44,13 @@ func TestTimeoutReleasesTheStockAndRefundsALateCharge(t *testing.T) {
 	}
 }
 
+func TestRequestNeedsItsFields(t *testing.T) {
+	shop, _ := withOrder(t)
+	if reply, err := shop.Query(`{"stock":{}}`); err == nil || !strings.Contains(err.Error(), "item is missing") {
+		t.Fatalf("got %s, %v", reply, err)
+	}
+}
+
 func TestCustomerCannotSeeAnothersOrder(t *testing.T) {
 	shop, _ := withOrder(t)
 	shop.Caller.Name = "bob"

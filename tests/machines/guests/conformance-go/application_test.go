@@ -75,11 +75,11 @@ func TestSchemaFollowsEncodingJSON(t *testing.T) {
 		Address netip.Addr
 		Flags   chain[bool]
 	}
-	handler := lockstep.JSON(func(*lockstep.Context, request) (chain[string], error) { panic("called") })
+	handler := lockstep.JSON(func(*lockstep.Context, request) (chain[request], error) { panic("called") })
 	app := lockstep.Application{Apply: lockstep.Dispatch(lockstep.Routes{"r": handler})}
 	for _, part := range []string{
-		`"r":{"reply":{"$ref":"#/$defs/chain2"},"request":{"$ref":"#/$defs/request"}}`,
-		`"Next":{"anyOf":[{"$ref":"#/$defs/chain"},{"type":"null"}]},"Value":{"type":"boolean"}`,
+		`"r":{"reply":{"$ref":"#/$defs/chain"},"request":{"$ref":"#/$defs/requestInput"}}`,
+		`"Next":{"anyOf":[{"$ref":"#/$defs/chain2"},{"type":"null"}]},"Value":{"type":"boolean"}`,
 		`"Address":{"type":"string"},"Bytes":{"anyOf":[{"contentEncoding":"base64"`,
 		`"Inner":{"type":"boolean"},"Quoted":{"type":"string"},"Raw":{},"when":{"format":"date-time"`,
 		`"required":["Quoted","Bytes","Address","Flags"]`,
