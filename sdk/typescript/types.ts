@@ -54,7 +54,7 @@ setSchema(json, () => ({}));
 setSchema(string, () => ({ type: "string" }));
 setSchema(boolean, () => ({ type: "boolean" }));
 setSchema(number, () => ({ type: "number", format: "double" }));
-setSchema(integer, () => ({ type: "integer", format: "int64" }));
+setSchema(integer, () => ({ type: "integer", format: "int64", minimum: 1 - 2 ** 53, maximum: 2 ** 53 - 1 }));
 setSchema(bigint, () => ({ type: "integer" }));
 
 /** One of these strings. */

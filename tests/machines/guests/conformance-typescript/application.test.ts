@@ -48,6 +48,25 @@ test("a request can run between two keys of a backfill", async () => {
   assert.deepEqual([await run("get n1", "get n2"), service.backfills()], [["a!", "c!"], []]);
 });
 
+test("an answer may have fields that its type lacks", () => {
+  const service = sending({});
+  service.upgrade({ onAnswer: (context, answer) => context.log(answer.json<{ id: string }>().id) });
+  service.answer(1, 200, { json: { id: "a", added: [1] } });
+  assert.deepEqual(service.logs, ["a"]);
+});
+
+test("the schema of an integer has the bounds that its route enforces", () => {
+  const service = start({ apply: dispatch({ echo: route({ n: t.integer }, (_, { n }) => n) }) });
+  const maximum = 2 ** 53 - 1;
+  const properties = { n: { type: "integer", format: "int64", minimum: -maximum, maximum } };
+  const request = { type: "object", properties, required: ["n"], additionalProperties: false };
+  assert.deepEqual(service.describe(), { calls: { echo: { request } } });
+  for (const sign of [1, -1]) {
+    assert.equal(service.call({ echo: { n: sign * maximum } }), sign * maximum);
+    assert.throws(() => service.call({ echo: { n: sign * (maximum + 1) } }), /must be an integer/);
+  }
+});
+
 test("routes describe their types", () => {
   const fields = {
     size: t.oneOf("s", "m"),
