@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ._annotations import aliased, choices, fields, is_alias, is_record, split
-from ._scalars import Scalar, scalar
+from ._scalars import Scalar, lacks_offset, scalar
 
 Convert = Callable[[Any], Any]
 """Returns the value for decoded JSON, or raises `Mismatch`."""
@@ -33,8 +33,9 @@ def step(key: object) -> str:
 class Converters:
     """Makes converters, and remembers those of records and aliases, which may refer to themselves."""
 
-    def __init__(self, sets_all_fields: bool) -> None:
-        self._sets_all_fields = sets_all_fields
+    def __init__(self, *, is_request: bool = False, ignores_unknown: bool = False) -> None:
+        self._is_request = is_request
+        self._ignores_unknown = ignores_unknown
         self._known: dict[object, Convert] = {}
 
     def of(self, annotation: Any) -> Convert:
@@ -47,13 +48,13 @@ class Converters:
         if kind in (str, int, float, bool, types.NoneType):
             return lambda value: _expect(value, kind)
         if form := scalar(kind):
-            return _text(kind, form)
+            return _text(kind, form, self._is_request)
         if isinstance(kind, enum.EnumMeta) and issubclass(kind, enum.Flag):
             return lambda value: _construct(kind, value=_expect(value, int))
         if kind is typing.Literal or isinstance(kind, enum.EnumMeta):
             return _choice(choices(kind, arguments))
         if kind is typing.Union:
-            return _union([self.of(it) for it in arguments if it is not types.NoneType], types.NoneType in arguments)
+            return self._any_of([it for it in arguments if it is not types.NoneType], types.NoneType in arguments)
         if kind is list or (kind is tuple and arguments[-1] is ...):
             item = self.of(arguments[0])
             return lambda value: kind([_part(index, item, it) for index, it in enumerate(_expect(value, list))])
@@ -77,8 +78,21 @@ class Converters:
             raise
         return self._known[annotation]
 
+    def _any_of(self, members: list[Any], is_optional: bool) -> Convert:
+        converters = [self.of(member) for member in members]
+        if not self._ignores_unknown or not all(is_record(split(member)[0]) for member in members):
+            return _union(converters, is_optional)
+        # The first record that fits could drop fields that a later one keeps.
+        names = {it: fields(*split(member)).keys() for it, member in zip(converters, members, strict=True)}
+
+        def convert(value: object) -> object:
+            keys = set(value) if isinstance(value, dict) else set()
+            return _union(sorted(converters, key=lambda it: len(keys - names[it])), is_optional)(value)
+
+        return convert
+
     def _record(self, kind: type, arguments: tuple[Any, ...]) -> Convert:
-        known = {name: it for name, it in fields(kind, arguments).items() if it.is_argument or self._sets_all_fields}
+        known = {name: it for name, it in fields(kind, arguments).items() if it.is_argument or not self._is_request}
         required = [name for name, field in known.items() if field.is_required]
         assigned = [name for name, field in known.items() if not field.is_argument]
         converters = {}
@@ -89,6 +103,8 @@ class Converters:
                 raise TypeError(f"{kind.__name__}.{name}: {error}") from None
 
         def convert(value: Any) -> object:
+            if self._ignores_unknown:
+                value = {name: it for name, it in _expect(value, dict).items() if name in known}
             parts = {name: _part(name, converters.get(name, _unknown), it) for name, it in _expect(value, dict).items()}
             for name in required:
                 if name not in parts:
@@ -102,15 +118,17 @@ class Converters:
         return convert
 
 
-REQUESTS = Converters(sets_all_fields=False)
+REQUESTS = Converters(is_request=True)
 """A client must not set a field that the constructor does not take."""
-VALUES = Converters(sets_all_fields=True)
+VALUES = Converters()
+ANSWERS = Converters(ignores_unknown=True)
+"""A third party may add a field to its responses at any time."""
 
 
-def to_type(decoded: object, annotation: object, path: str = "value") -> Any:
+def to_type(decoded: object, annotation: object, path: str = "value", converters: Converters = VALUES) -> Any:
     """Converts a stored value or an answer."""
     try:
-        return VALUES.of(annotation)(decoded)
+        return converters.of(annotation)(decoded)
     except Mismatch as mismatch:
         raise ValueError(f"{path}{mismatch}") from None
 
@@ -144,10 +162,12 @@ def _construct(kind: Any, /, **arguments: object) -> object:
         raise Mismatch(f"is invalid: {error}") from None
 
 
-def _text(kind: type, form: Scalar) -> Convert:
+def _text(kind: type, form: Scalar, is_request: bool) -> Convert:
     def convert(value: object) -> object:
         # An integer is an exact decimal. Any other number has already been rounded.
         if type(value) in (str, int) and form.pattern.fullmatch(text := str(value)):
+            if is_request and lacks_offset(form, text):
+                raise Mismatch(f'must be a datetime with an offset in whole minutes, such as "{form.example}"')
             try:
                 return form.parse(kind, text)
             except ValueError:

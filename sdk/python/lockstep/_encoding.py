@@ -18,6 +18,9 @@ T = TypeVar("T")
 Data = bytes | bytearray | str
 """Bytes, or text that stands for its UTF-8 encoding."""
 
+REPLY = "reply"
+"""The name of a route's result, which starts the paths of its parts. Unlike other values, it has a schema to fit."""
+
 
 def to_bytes(data: Data) -> bytes:
     """Encodes text as UTF-8, and returns bytes as they are."""
@@ -72,7 +75,7 @@ def to_message(value: object, name: str) -> bytes:
 def _encode(value: object, name: str, is_exact: bool) -> bytes:
     # The encoder finds most problems in far fewer steps than `_simplify`, but cannot say where they are.
     try:
-        data = _ENCODER.encode(value).encode()
+        data = (_REPLY_ENCODER if name == REPLY else _ENCODER).encode(value).encode()
         if type(value) in _SCALARS or _are_plain((value,), is_exact):
             return data
     except (TypeError, ValueError):
@@ -174,7 +177,7 @@ def _simplify_object(value: object, path: str, is_exact: bool, ancestors: list[i
         return from_stored(_encode_as(type(value), value, path))
     if _is_convertible(value) and not is_exact:
         try:
-            form = _form(value)
+            form = _form(value, path.startswith(REPLY))
         except ValueError as error:
             raise ValueError(f"{path} {error}") from None
         return _simplify(form, path, is_exact, ancestors)
@@ -211,13 +214,13 @@ def _is_convertible(value: object) -> bool:
     return isinstance(value, enum.Enum) or scalar(type(value)) is not None
 
 
-def _form(value: object) -> object:
+def _form(value: object, is_reply: bool = False) -> object:
     """Returns what the encoder writes in place of an object."""
     if hasattr(type(value), "__dataclass_fields__"):
         return _fields(value)
     if isinstance(value, enum.Enum):
         return value.value
-    if (text := to_text(value)) is None:
+    if (text := to_text(value, is_reply)) is None:
         raise TypeError(f"{type(value).__name__} has no JSON form")
     return text
 
@@ -250,3 +253,6 @@ _SURROGATE_PAIR = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
 _FINITE_DECODER = json.JSONDecoder(parse_constant=_refuse, parse_float=_finite)
 _DECODER = json.JSONDecoder(parse_constant=_refuse)
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_form)
+_REPLY_ENCODER = json.JSONEncoder(
+    ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=lambda value: _form(value, True)
+)

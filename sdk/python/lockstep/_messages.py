@@ -5,6 +5,7 @@ import codecs
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar, overload
 
+from ._convert import ANSWERS, to_type
 from ._encoding import from_json
 
 T = TypeVar("T")
@@ -48,5 +49,6 @@ class Answer:
     @overload
     def json(self, *, type: object = None) -> Any: ...
     def json(self, *, type: object = None) -> Any:
-        """Decodes the body as `from_json` does."""
-        return from_json(self.body.removeprefix(codecs.BOM_UTF8), type=type)
+        """Decodes the body as `from_json` does, but ignores the fields that a dataclass or a `TypedDict` lacks."""
+        decoded = from_json(self.body.removeprefix(codecs.BOM_UTF8))
+        return decoded if type is None else to_type(decoded, type, converters=ANSWERS)

@@ -11,7 +11,7 @@ from typing import Any
 from ._annotations import Field
 from ._context import Context
 from ._convert import REQUESTS, Convert, Mismatch
-from ._encoding import from_json, to_message
+from ._encoding import REPLY, from_json, to_message
 from ._machine import Machine, Rejection
 from ._schema import Schema, Schemas, documentation
 
@@ -39,7 +39,7 @@ def dispatch(**functions: Callable[..., object]) -> Callable[[Context, bytes], A
         if name not in routes:
             raise _invalid(f'unknown name "{name}"; expected one of: {names}')
         reply = routes[name].call(context, name, body)
-        return _encode_later(reply) if hasattr(reply, "__await__") else to_message(reply, "reply")
+        return _encode_later(reply) if hasattr(reply, "__await__") else to_message(reply, REPLY)
 
     # `functools.wraps` copies this to a handler that wraps this one.
     vars(handle)["_lockstep_routes"] = routes
@@ -58,7 +58,7 @@ def describe(machine: Machine) -> bytes:
 
 
 async def _encode_later(reply: Any) -> bytes:
-    return to_message(await reply, "reply")
+    return to_message(await reply, REPLY)
 
 
 class _Route:

@@ -13,6 +13,8 @@ from ._scalars import scalar
 Schema = dict[str, Any]
 
 _NAMES = {str: "string", int: "integer", float: "number", bool: "boolean", types.NoneType: "null"}
+# Without a format, generators choose 32 bits. A route still accepts a larger `int`, as released machines do.
+_FORMATS = {int: {"format": "int64"}, float: {"format": "double"}}
 
 
 def documentation(owner: Any) -> Schema:
@@ -64,11 +66,11 @@ class Schemas:
 
     def _content(self, kind: Any, arguments: tuple[Any, ...]) -> Schema:
         if kind in _NAMES:
-            return {"type": _NAMES[kind]}
+            return {"type": _NAMES[kind]} | _FORMATS.get(kind, {})
         if form := scalar(kind):
-            return {"type": "string", "format": form.format}
+            return {"type": "string"} | form.keywords
         if isinstance(kind, enum.EnumMeta) and issubclass(kind, enum.Flag):
-            return {"type": "integer"}
+            return self.of(int)
         if kind is typing.Literal or isinstance(kind, enum.EnumMeta):
             forms = [form for form, _ in choices(kind, arguments)]
             kinds = set(map(type, forms))

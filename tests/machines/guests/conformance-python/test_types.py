@@ -13,7 +13,7 @@ from uuid import UUID
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from lockstep import Context, Machine, dispatch, from_json, to_json
+from lockstep import Answer, Context, Machine, dispatch, from_json, to_json
 from lockstep.testing import Failure, Service
 from ordinary import Invoice, Line, State, bill
 
@@ -43,10 +43,11 @@ class Account:
 
 
 ZONES = st.none() | st.integers(-86399, 86399).map(lambda seconds: timezone(timedelta(seconds=seconds)))
+MOMENTS = st.datetimes(timezones=st.integers(-1439, 1439).map(lambda minutes: timezone(timedelta(minutes=minutes))))
 PRICES = st.decimals(-(10**30), 10**30, places=20) | st.sampled_from([Decimal("1E+9"), Decimal("-0.00")])
 VALUES: dict[object, st.SearchStrategy[object]] = {
-    Invoice: st.builds(Invoice, lines=st.lists(st.fixed_dictionaries({"price": PRICES})), state=...),
-    datetime: st.datetimes(timezones=ZONES),
+    Invoice: st.builds(Invoice, at=MOMENTS, lines=st.lists(st.fixed_dictionaries({"price": PRICES})), state=...),
+    datetime: MOMENTS,
     time | date | None: st.times(timezones=ZONES) | st.dates() | st.none(),
     dict[UUID, tuple[Access, ...]]: st.dictionaries(st.uuids(), st.tuples(st.from_type(Access))),
     dict[int, Price]: st.dictionaries(st.integers(), PRICES),
@@ -66,6 +67,10 @@ def receive(annotation: object, value: object) -> object:
     return received[0]
 
 
+def answered(body: str) -> Answer:
+    return Answer(1, "mail", "", 200, [], body.encode(), "")
+
+
 class Types(unittest.TestCase):
     @settings(database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow])
     @given(st.data())
@@ -80,7 +85,9 @@ class Types(unittest.TestCase):
     def test_bad_field_is_rejected_with_its_path(self) -> None:
         cases: list[tuple[object, object, str]] = [
             *((Decimal, it, " must be a Decimal") for it in [0.1, True, "NaN", "1_0", "1\n", "٣", "1e9999999"]),
-            *((datetime, it, " must be a datetime") for it in ["2030-01-01", "2030-02-30T00:00", "2030-01-01T24:00"]),
+            *((datetime, it, " must be a datetime") for it in ["2030-01-01", "2030-02-30T00:00Z", "2030-01-01T24:00Z"]),
+            (datetime, "2030-01-01T00:00:00", " must be a datetime with an offset"),
+            (datetime, "2030-01-01T00:00:00+00:00:30", " must be a datetime with an offset"),
             (State | None, "OPEN", ' must be one of ["open", "paid"]'),
             (Access, 4, " is invalid"),
             (list[Line], [{}], "[0].price is missing"),
@@ -124,8 +131,46 @@ class Types(unittest.TestCase):
         service.store[b"a"] = b'{"balance":1,"owner":"ann"}'
         self.assertRaisesRegex(Failure, r"key b'a': value\.owner is not a known field", service.query, {"all": {}})
 
+    def test_only_a_reply_needs_an_offset(self) -> None:
+        def now(_: Context) -> Tree[datetime]:
+            return Tree(moment)
+
+        async def later(context: Context) -> Tree[datetime]:
+            return now(context)
+
+        service = Service(Machine(apply=dispatch(now=now, later=later)))
+        for moment in [datetime(2030, 1, 1), datetime(2030, 1, 1, tzinfo=timezone(timedelta(seconds=30)))]:
+            for name in ["now", "later"]:
+                self.assertRaisesRegex(Failure, r"reply\.item is 2030.* needs an offset", service.call, {name: {}})
+            self.assertEqual(from_json(to_json(moment, type=datetime), type=datetime), moment)
+            self.assertEqual(answered(f'"{moment}"').json(type=datetime), moment)
+
+    def test_answer_ignores_unknown_fields(self) -> None:
+        answer = answered('{"item":{"price":"1","tax":0},"children":[{"item":{"price":2},"new":[]}],"new":1}')
+        self.assertEqual(answer.json(type=Tree[Line]), Tree({"price": Decimal(1)}, [Tree({"price": Decimal(2)})]))
+        self.assertRaisesRegex(ValueError, r"value\.balance is missing", answer.json, type=Account)
+
+    def test_answer_becomes_the_record_that_keeps_most_fields(self) -> None:
+        leaf = make_dataclass("Leaf", [("item", int)])
+        self.assertEqual(answered('{"item":1,"children":[],"new":1}').json(type=leaf | Tree[int]), Tree(1))
+        self.assertEqual(answered('{"item":1,"new":1}').json(type=leaf | Tree[int]), leaf(1))
+        self.assertIsNone(answered("null").json(type=leaf | Tree[int] | None))
+
 
 class Descriptions(unittest.TestCase):
+    def test_formats_fit_the_values(self) -> None:
+        def opens(_: Context, count: int, share: float, access: Access) -> time:
+            return time(9)
+
+        service = Service(Machine(query=dispatch(opens=opens)))
+        description = service.describe()
+        route = description["queries"]["opens"]
+        self.assertEqual(route["request"]["properties"]["count"], {"type": "integer", "format": "int64"})
+        self.assertEqual(route["request"]["properties"]["share"], {"type": "number", "format": "double"})
+        self.assertEqual(description["$defs"]["Access"], {"type": "integer", "format": "int64"})
+        self.assertNotIn("format", route["reply"])
+        self.assertRegex(service.query({"opens": {"count": 1, "share": 1, "access": 1}}), route["reply"]["pattern"])
+
     def test_schemas_follow_annotations_and_docstrings(self) -> None:
         routes = dispatch(bill=bill)
         wrapper = functools.wraps(routes)(lambda context, request: routes(context, request))
