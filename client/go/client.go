@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -82,8 +81,9 @@ func WithReceipt(file *[]byte) Option {
 	return func(r *request) { r.receipt = file }
 }
 
-// Call executes a route exactly once. It encodes body as JSON, or nil as {}, and decodes the result into reply, unless
-// that is nil. See [Client.CallRaw] for the errors.
+// Call executes a route exactly once. It encodes body as JSON, or a nil value, map or pointer as {}, and refuses
+// invalid UTF-8. It decodes the result into reply, unless that is nil. A number in an interface value becomes an
+// [encoding/json.Number], which keeps it exact. See [Client.CallRaw] for the errors.
 func (c *Client) Call(ctx context.Context, route string, body, reply any, options ...Option) error {
 	return withJSON(route, body, reply, func(raw []byte) ([]byte, error) { return c.CallRaw(ctx, raw, options...) })
 }
@@ -131,17 +131,14 @@ func isKey(key string) bool {
 }
 
 func withJSON(route string, body, reply any, send func([]byte) ([]byte, error)) error {
-	if body == nil {
-		body = struct{}{}
-	}
-	raw, err := json.Marshal(map[string]any{route: body})
+	raw, err := encodeRequest(route, body)
 	if err != nil {
 		return fmt.Errorf("lockstep: cannot encode the request: %w", err)
 	}
 	if raw, err = send(raw); err != nil || reply == nil {
 		return err
 	}
-	if err := json.Unmarshal(raw, reply); err != nil {
+	if err := decodeJSON(raw, reply); err != nil {
 		return &ReplyError{Reply: raw, Cause: err}
 	}
 	return nil

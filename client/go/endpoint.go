@@ -10,9 +10,11 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -83,10 +85,23 @@ func newTransport(config Config) (http.RoundTripper, error) {
 		if err != nil {
 			return nil, err
 		}
-		return (&tls.Dialer{NetDialer: dialer, Config: settings}).DialContext(ctx, network, address)
+		conn, err := (&tls.Dialer{NetDialer: dialer, Config: settings}).DialContext(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return alertingConn{conn.(*tls.Conn)}, nil
 	}
 	_, err := loadTLS(config.TLSDir)
 	return transport, err
+}
+
+// An alertingConn leaves it to Read to report a broken connection. When a server refuses the certificate during a large
+// request, the transport would otherwise report the failed write instead of the alert.
+type alertingConn struct{ *tls.Conn }
+
+func (c alertingConn) Write(data []byte) (int, error) {
+	_, _ = c.Conn.Write(data)
+	return len(data), nil
 }
 
 func loadTLS(directory string) (*tls.Config, error) {
@@ -112,6 +127,23 @@ func loadTLS(directory string) (*tls.Config, error) {
 // isCertificateError reports whether one side has refused the other's certificate.
 func isCertificateError(err error) bool {
 	var ours *tls.CertificateVerificationError
+	return errors.As(err, &ours) || isRefusal(err)
+}
+
+// The TLS alerts with which a server refuses a certificate: handshake_failure (for a missing one in TLS 1.2),
+// bad_certificate to certificate_unknown, unknown_ca, access_denied, decrypt_error and certificate_required.
+var refusals = []tls.AlertError{40, 42, 43, 44, 45, 46, 48, 49, 51, 116}
+
+func isRefusal(err error) bool {
 	var theirs *net.OpError
-	return errors.As(err, &ours) || errors.As(err, &theirs) && theirs.Op == "remote error"
+	// The type of a received alert is private, but it has the same text.
+	return errors.As(err, &theirs) && theirs.Op == "remote error" &&
+		slices.ContainsFunc(refusals, func(alert tls.AlertError) bool { return alert.Error() == theirs.Err.Error() })
+}
+
+// mayBeRefused reports whether the server may still refuse the handshake, in which case it reads no request. In TLS
+// 1.3, the client finishes the handshake before the server has checked its certificate.
+func mayBeRefused(info httptrace.GotConnInfo) bool {
+	conn, ok := info.Conn.(interface{ ConnectionState() tls.ConnectionState })
+	return ok && !info.Reused && conn.ConnectionState().Version == tls.VersionTLS13
 }

@@ -24,7 +24,11 @@ type RefusedError struct {
 func (e *RefusedError) Error() string { return fmt.Sprintf("lockstep: %s: %q", e.Code, e.Message) }
 
 // An UnavailableError means that no endpoint could serve the request. It was not executed, and never will be.
-type UnavailableError struct{ Cause error }
+type UnavailableError struct {
+	Cause error
+	// Untrusted is true if the certificate check has failed with every endpoint, so that waiting will not help.
+	Untrusted bool
+}
 
 func (e *UnavailableError) Error() string { return fmt.Sprintf("lockstep: unavailable: %v", e.Cause) }
 func (e *UnavailableError) Unwrap() error { return e.Cause }

@@ -26,6 +26,9 @@ type Event struct {
 	Payload  []byte
 }
 
+// Decode decodes the payload as JSON, in the way that [Client.Call] decodes a reply.
+func (e Event) Decode(value any) error { return decodeJSON(e.Payload, value) }
+
 // A Stream yields events in order. It is for one goroutine; cancel its context to end it from another.
 type Stream struct {
 	client      *Client
@@ -53,14 +56,15 @@ func (s *Stream) Position() uint64 { return s.position }
 // Close ends the stream.
 func (s *Stream) Close() { s.close() }
 
-// Next waits for an event, through outages of any length. It fails with the context's error or a [RefusedError], whose
-// code is "compacted" if the service has dropped the next event.
+// Next waits for an event, through outages of any length. It fails with the context's error, with a [RefusedError],
+// whose code is "compacted" if the service has dropped the next event, or with an [UnavailableError] if the certificate
+// check has failed with every endpoint.
 func (s *Stream) Next() (Event, error) {
 	for s.ctx.Err() == nil {
 		if s.source == nil {
 			var unavailable *UnavailableError
 			sleep(s.ctx, pauseMax)
-			if err := s.connect(); err != nil && !errors.As(err, &unavailable) {
+			if err := s.connect(); err != nil && (!errors.As(err, &unavailable) || unavailable.Untrusted) {
 				return Event{}, err
 			}
 			continue

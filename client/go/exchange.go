@@ -32,10 +32,10 @@ func (c *Client) send(ctx context.Context, a attempt, r *request) ([]byte, *fail
 	ctx, cancel := context.WithTimeout(ctx, a.patience)
 	defer cancel()
 	// Only a transport that reports these steps can show that it has sent nothing.
-	var isTraced, isConnected atomic.Bool
+	var isTraced, isConnected, isInHandshake atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GetConn: func(string) { isTraced.Store(true) },
-		GotConn: func(httptrace.GotConnInfo) { isConnected.Store(true) },
+		GotConn: func(info httptrace.GotConnInfo) { isInHandshake.Store(!isConnected.Swap(true) && mayBeRefused(info)) },
 	})
 	path := "/v1/query"
 	if r.isCall {
@@ -57,7 +57,9 @@ func (c *Client) send(ctx context.Context, a attempt, r *request) ([]byte, *fail
 	}
 	response, err := c.transport.RoundTrip(post)
 	if err != nil {
-		return nil, &failure{cause: err, MayHaveExecuted: isConnected.Load() || !isTraced.Load()}
+		// A gateway that the client does not trust could send the alert after it has read the request.
+		isRefused := isInHandshake.Load() && isRefusal(err) && c.verifier == nil
+		return nil, &failure{cause: err, MayHaveExecuted: isConnected.Load() && !isRefused || !isTraced.Load()}
 	}
 	return read(response)
 }

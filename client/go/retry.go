@@ -42,6 +42,9 @@ type failure struct {
 }
 
 func (f *failure) Error() string {
+	if isRefusal(f.cause) {
+		return fmt.Sprintf("the server has refused the client's certificate: %v", f.cause)
+	}
 	if f.cause != nil {
 		return f.cause.Error()
 	}
@@ -122,7 +125,7 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 	if isUncertain {
 		return none, &UnknownOutcomeError{Key: key, Cause: cause}
 	}
-	return none, &UnavailableError{Cause: cause}
+	return none, &UnavailableError{Cause: cause, Untrusted: untrusted == len(c.endpoints)}
 }
 
 // leave returns the endpoint after a failed one. New requests move too, unless they already have.
