@@ -1,7 +1,10 @@
 """A server that plays responses which a real service gives only by chance, or never."""
 
 import json
+import socket
+import ssl
 import threading
+from contextlib import suppress
 from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
@@ -16,6 +19,10 @@ def error(status: int, code: str, **fields: object) -> bytes:
     return response(status, {"code": code, "message": "m", "may_have_executed": False, **fields})
 
 
+OK = response(200, 12345)
+STREAM = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n"
+
+
 class Request(NamedTuple):
     path: str
     headers: Message
@@ -23,6 +30,13 @@ class Request(NamedTuple):
 
 
 class Handler(BaseHTTPRequestHandler):
+    def handle(self) -> None:
+        self.server.connections.append(self.request)
+        with suppress(OSError):
+            if self.server.tls:
+                self.request.do_handshake()
+            super().handle()
+
     def do_POST(self) -> None:
         script, requests = self.server.script, self.server.requests
         requests.append(Request(self.path, self.headers, self.rfile.read(int(self.headers.get("Content-Length", 0)))))
@@ -36,11 +50,22 @@ class Handler(BaseHTTPRequestHandler):
 class Scripted(ThreadingHTTPServer):
     """Sends these bytes in turn, and repeats the last ones."""
 
-    def __init__(self, *script: bytes) -> None:
+    request_queue_size = 64
+
+    def __init__(self, *script: bytes, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
+        self.tls = tls
+        self.connections: list[socket.socket] = []
         self.address = f"127.0.0.1:{self.server_port}"
         self.play(*script)
         threading.Thread(target=self.serve_forever, args=[0.01]).start()
+
+    def get_request(self) -> tuple[socket.socket, object]:
+        peer, address = super().get_request()
+        peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+        if self.tls:
+            peer = self.tls.wrap_socket(peer, server_side=True, do_handshake_on_connect=False)
+        return peer, address
 
     def play(self, *script: bytes) -> None:
         self.script = list(script)

@@ -7,11 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 from processes import DRIVERS, Driver
-from scripted import Scripted, error, response
+from scripted import OK, STREAM, Scripted, error, response
 
-OK = response(200, 12345)
 NO_LEADER = error(503, "no_leader")
-STREAM = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n"
 UNCERTAIN = [
     b"",
     OK[:-1],

@@ -12,6 +12,8 @@ from ._events import EventStream
 from ._retry import Attempt, Rotation
 
 REQUEST_BYTES_MAX = 1 << 20
+# The default body. It is not None, which is null in JSON.
+EMPTY: object = {}
 
 
 class Client:
@@ -29,11 +31,11 @@ class Client:
         self._rotation = Rotation([Endpoint(address, tls) for address in addresses], timeout)
         load_tls(tls)
 
-    def call(self, route: str, body: object = None, *, key: str | None = None) -> Any:
-        """Executes a route exactly once, with JSON in both directions. Without a body, it sends {}."""
+    def call(self, route: str, body: object = EMPTY, *, key: str | None = None) -> Any:
+        """Executes a route exactly once, with JSON in both directions. Without a body, it sends {}. None is null."""
         return decode(self.call_raw(encode(route, body), key=key))
 
-    def query(self, route: str, body: object = None) -> Any:
+    def query(self, route: str, body: object = EMPTY) -> Any:
         """Like `call`, for a linearizable read."""
         return decode(self.query_raw(encode(route, body)))
 
@@ -79,8 +81,7 @@ class Client:
 
 
 def encode(route: str, body: object) -> bytes:
-    request = {route: {} if body is None else body}
-    return json.dumps(request, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
+    return json.dumps({route: body}, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def decode(reply: bytes) -> Any:

@@ -9,16 +9,20 @@ import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
+from http.client import HTTPException, HTTPResponse, IncompleteRead
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+
+from ._connection import Connection
 
 Tls = str | os.PathLike[str] | ssl.SSLContext
 
 RESPONSE_BYTES_MAX = 16 << 20
 # A replica closes an idle connection after 30 seconds.
 IDLE_MAX = 20.0
+# The TLS alerts with which a server refuses a certificate. TLS 1.2 reports a missing one as a handshake failure.
+REFUSAL = re.compile("alert ((bad |unsupported )?certificate|unknown ca|access denied|decrypt error|handshake failure)")
 
 
 class Failure(Exception):
@@ -46,12 +50,11 @@ class Endpoint:
         # deadline and tells its time. The local date therefore never matters.
         self.clock = -time.monotonic()
         self._tls = tls
-        self._idle: deque[tuple[HTTPConnection, float, int]] = deque()
+        self._idle: deque[tuple[Connection, float, int]] = deque()
 
     def post(self, path: str, headers: dict[str, str], body: bytes, patience: float) -> bytes:
         with self.connection(patience) as connection:
-            connection.request("POST", self.url.path + path, body, headers)
-            response = connection.getresponse()
+            response = connection.request("POST", path, headers, body)
             reply = read(response)
         if not response.will_close:
             self._idle.append((connection, time.monotonic(), os.getpid()))
@@ -60,43 +63,39 @@ class Endpoint:
         return reply
 
     @contextmanager
-    def connection(self, patience: float) -> Iterator[HTTPConnection]:
-        """Provides a connection. An error closes it, and one of the network or the protocol becomes a `Failure`."""
-        connection = None
+    def connection(self, patience: float) -> Iterator[Connection]:
+        """Provides a connection for this many seconds.
+
+        An error closes it, and one of the network or the protocol becomes a `Failure`.
+        """
+        connection, deadline = None, time.monotonic() + patience
         try:
-            connection = self._reuse() or self._connect(patience)
-            connection.sock.settimeout(patience)
+            connection = self._reuse() or Connection(self.url, self._context(), deadline)
+            connection.deadline = deadline
             yield connection
         except BaseException as error:
             if connection:
                 connection.close()
             if not isinstance(error, OSError | HTTPException | ValueError):
                 raise
-            is_untrusted = isinstance(error, ssl.SSLError) and re.search("CERTIFICATE|ALERT", str(error))
-            code = "certificate" if is_untrusted else "connection"
-            raise Failure(0, {"code": code, "message": error, "may_have_executed": bool(connection)}) from error
+            raise failure_from(error, connection) from error
 
     def close(self) -> None:
         while connection := self._reuse():
             connection.close()
 
-    def _reuse(self) -> HTTPConnection | None:
+    def _reuse(self) -> Connection | None:
         with suppress(IndexError):
             while True:
                 connection, since, owner = self._idle.pop()
                 # After a fork, two processes would read each other's replies.
-                if time.monotonic() - since < IDLE_MAX and owner == os.getpid():
+                if time.monotonic() - since < IDLE_MAX and owner == os.getpid() and connection.is_open():
                     return connection
                 connection.close()
         return None
 
-    def _connect(self, patience: float) -> HTTPConnection:
-        if self.url.scheme == "http":
-            connection = HTTPConnection(self.url.netloc, timeout=patience)
-        else:
-            connection = HTTPSConnection(self.url.netloc, timeout=patience, context=load_tls(self._tls))
-        connection.connect()
-        return connection
+    def _context(self) -> ssl.SSLContext | None:
+        return None if self.url.scheme == "http" else load_tls(self._tls) or ssl.create_default_context()
 
 
 def load_tls(tls: Tls | None) -> ssl.SSLContext | None:
@@ -120,6 +119,13 @@ def read(response: HTTPResponse) -> bytes:
     if response.length:
         raise IncompleteRead(body, response.length)
     return body
+
+
+def failure_from(error: Exception, connection: Connection | None) -> Failure:
+    is_refused = isinstance(error, ssl.SSLError) and REFUSAL.search(str(error)) is not None
+    may_have_executed = connection is not None and not (is_refused and connection.may_be_refused)
+    code = "certificate" if is_refused or isinstance(error, ssl.SSLCertVerificationError) else "connection"
+    return Failure(0, {"code": code, "message": error, "may_have_executed": may_have_executed})
 
 
 def failure_of(status: int, body: bytes) -> Failure:

@@ -34,7 +34,14 @@ class RefusedError(LockstepError):
 
 
 class UnavailableError(LockstepError):
-    """No endpoint could serve the request. It was not executed, and never will be."""
+    """No endpoint could serve the request. It was not executed, and never will be.
+
+    `untrusted` is true if the certificate check has failed with every endpoint, so that waiting will not help.
+    """
+
+    def __init__(self, cause: str, untrusted: bool = False) -> None:
+        super().__init__(cause)
+        self.untrusted = untrusted
 
 
 class UnknownOutcomeError(LockstepError):

@@ -37,7 +37,8 @@ Message = tuple[int, Event | None]
 class EventStream(Iterator[Event]):
     """Yields events in order, through outages of any length.
 
-    It raises `RefusedError` with the code "compacted" if the service has dropped the next event.
+    It raises `RefusedError` with the code "compacted" if the service has dropped the next event, and
+    `UnavailableError` if the certificate check has failed with every endpoint.
     """
 
     position: int
@@ -58,8 +59,11 @@ class EventStream(Iterator[Event]):
                         return event
             if not self._closed.wait(PAUSE_MAX):
                 self._rotation.leave(self._endpoint)
-                with suppress(UnavailableError):
+                try:
                     self._connect(self.position)
+                except UnavailableError as error:
+                    if error.untrusted:
+                        raise
         self._messages.close()
         raise StopIteration
 
@@ -92,14 +96,16 @@ class EventStream(Iterator[Event]):
     def _receive(self, attempt: Attempt, path: str) -> Generator[Message, None, None]:
         self._endpoint = attempt.endpoint
         with self._endpoint.connection(attempt.patience) as connection:
-            self._socket = connection.sock
-            connection.request("GET", self._endpoint.url.path + path)
-            with closing(connection.getresponse()) as response:
+            self._socket = connection.socket
+            with closing(connection.request("GET", path, {})) as response:
                 if response.status != 200:
                     raise failure_of(response.status, read(response))
+                first = next_message(response)
+                connection.deadline = None
+                self._socket.settimeout(SILENCE_MAX)
+                yield first
                 while True:
                     yield next_message(response)
-                    self._socket.settimeout(SILENCE_MAX)
 
 
 def next_message(response: HTTPResponse) -> Message:

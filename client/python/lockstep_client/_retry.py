@@ -72,7 +72,9 @@ class Rotation:
             endpoint = self.leave(endpoint)
             time.sleep(random.uniform(pause / 2, pause))
             pause = min(2 * pause, PAUSE_MAX)
-        raise UnknownOutcomeError(key, cause) if key and is_uncertain else UnavailableError(cause)
+        if key and is_uncertain:
+            raise UnknownOutcomeError(key, cause)
+        raise UnavailableError(cause, untrusted == len(self.endpoints))
 
     def leave(self, endpoint: Endpoint) -> Endpoint:
         """Returns the endpoint after a failed one. New requests move too, unless they already have."""

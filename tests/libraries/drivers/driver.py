@@ -13,7 +13,7 @@ streams: list[EventStream] = []
 
 
 def perform(command: dict[str, Any]) -> object:
-    route, body = command.get("route", ""), command.get("body")
+    route, body = command.get("route", ""), command.get("body", {})
     match command["do"]:
         case "call":
             return client.call(route, body, key=command.get("key"))
