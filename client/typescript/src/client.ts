@@ -55,12 +55,12 @@ export class Client {
     if (typeof key !== "string" || !/^(?!")[!-~]{1,255}$/.test(key)) {
       throw new TypeError("a key must be 1 to 255 visible ASCII characters, and not start with a quote");
     }
-    return this.#post("/v1/call", Buffer.from(request), { key, signal });
+    return this.#post("/v1/call", bytesOf(request), { key, signal });
   }
 
   /** Like `callRaw`, for a linearizable read. */
   async queryRaw(request: string | Uint8Array, { signal }: QueryOptions = {}): Promise<Buffer> {
-    return this.#post("/v1/query", Buffer.from(request), { signal });
+    return this.#post("/v1/query", bytesOf(request), { signal });
   }
 
   /** Starts a stream of events, and resolves when the service has confirmed its position. */
@@ -81,6 +81,13 @@ export class Client {
       return read(await endpoint.send(path, { method: "POST", headers, signal }, body));
     });
   }
+}
+
+function bytesOf(request: string | Uint8Array): Buffer {
+  if (typeof request === "string" && /\p{Surrogate}/u.test(request)) {
+    throw new TypeError("the request has a lone surrogate, which UTF-8 cannot keep");
+  }
+  return Buffer.from(request);
 }
 
 function decode<Reply>(reply: Buffer): Reply {

@@ -3,16 +3,25 @@
 import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
+import type { Socket } from "node:net";
 import { join } from "node:path";
-import { createSecureContext, type SecureContextOptions } from "node:tls";
+import { createSecureContext, type SecureContextOptions, TLSSocket } from "node:tls";
 import { bytesIn } from "./json.js";
 
 export const RESPONSE_BYTES_MAX = 16 << 20;
 /** A small replica or a gateway accepts 512 connections, and a replica closes an idle one after 30 seconds. */
 const POOL = { keepAlive: true, maxSockets: 256, timeout: 20_000 };
 const TLS_RELOAD_MS = 1000;
+/** The TLS alerts with which a server refuses a certificate. TLS 1.2 reports a missing one as a handshake failure. */
+const REFUSAL = /SSL alert number (4[02-689]|51|116)\b/;
 
 export type Tls = string | SecureContextOptions;
+
+/**
+ * How far a connection has come. In TLS 1.3, the client finishes the handshake before the server has checked its
+ * certificate, so a new connection is unconfirmed. A server that refuses the handshake reads no request.
+ */
+type Stage = "connecting" | "unconfirmed" | "connected";
 
 /** The end of one attempt, with the fields of the server's error. The status is 0 if there was no response. */
 export class Failure extends Error {
@@ -33,13 +42,14 @@ export class Failure extends Error {
     this.isTransient = [0, 408, 412, 429].includes(status) || status >= 500;
   }
 
-  static of(error: unknown, isConnected = true): Failure {
+  static of(error: unknown, stage: Stage = "connected"): Failure {
     if (error instanceof Failure) return error;
     const { code, message, cause } = error as NodeJS.ErrnoException;
+    const isRefused = REFUSAL.test(message);
     return new Failure(0, {
-      code: /CERT|SIGNATURE|ALERT/.test(code ?? "") ? "certificate" : "connection",
+      code: isRefused || /CERT|SIGNATURE/.test(code ?? "") ? "certificate" : "connection",
       message: String(cause ?? (message || code)),
-      may_have_executed: isConnected,
+      may_have_executed: stage === "connected" || (stage === "unconfirmed" && !isRefused),
     });
   }
 }
@@ -69,19 +79,24 @@ export class Endpoint {
   /** Sends a request, and returns a response with status 200 before its body has arrived. */
   async send(path: string, options: http.RequestOptions, body?: Uint8Array): Promise<http.IncomingMessage> {
     const [protocol, connected] = this.#agent instanceof https.Agent ? [https, "secureConnect"] : [http, "connect"];
-    let isConnected = false;
-    const onConnected = (): void => {
-      isConnected = true;
+    let stage: Stage = "connecting";
+    const onSocket = (socket: Socket): void => {
+      if (!socket.connecting) stage = "connected";
+      else {
+        socket.once(connected, () => {
+          stage = socket instanceof TLSSocket && socket.getProtocol() === "TLSv1.3" ? "unconfirmed" : "connected";
+        });
+      }
     };
     const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
       protocol
         .request(this.url + path, { ...this.#tlsOptions(), ...options, agent: this.#agent }, resolve)
-        .on("socket", (socket) => (socket.connecting ? socket.once(connected, onConnected) : onConnected()))
+        .on("socket", onSocket)
         .on("error", reject)
         .end(body);
       // A request that waits for a free connection does not report its abort.
       options.signal?.addEventListener("abort", () => reject(new Error("no response in time")));
-    }).catch((error: unknown) => Promise.reject(Failure.of(error, isConnected)));
+    }).catch((error: unknown) => Promise.reject(Failure.of(error, stage)));
     if (response.statusCode !== 200) throw failureOf(response.statusCode ?? 0, await read(response));
     return response;
   }

@@ -33,7 +33,15 @@ export class RefusedError extends LockstepError {
 }
 
 /** No endpoint could serve the request. It was not executed, and never will be. */
-export class UnavailableError extends LockstepError {}
+export class UnavailableError extends LockstepError {
+  constructor(
+    cause: string,
+    /** Whether the certificate check has failed with every endpoint, so that waiting will not help. */
+    readonly untrusted = false,
+  ) {
+    super(cause);
+  }
+}
 
 /** The call may have been executed, or may still be. */
 export class UnknownOutcomeError extends LockstepError {

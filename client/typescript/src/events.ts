@@ -34,7 +34,8 @@ type Messages = AsyncGenerator<[position: number, event?: MachineEvent], never>;
 
 /**
  * Yields events in order, through outages of any length. It throws a `RefusedError` with the code `compacted` if the
- * service has dropped the next event. Leaving the loop closes the stream.
+ * service has dropped the next event, and an `UnavailableError` if the certificate check has failed with every
+ * endpoint. Leaving the loop closes the stream.
  */
 export class EventStream implements AsyncIterable<MachineEvent> {
   readonly #closed = new AbortController();
@@ -76,7 +77,8 @@ export class EventStream implements AsyncIterable<MachineEvent> {
           this.rotation.leave(this.#source.endpoint);
           await sleep(PAUSE_MS_MAX, signal);
           await this.#connect(this.#position).catch((error: unknown) => {
-            if (!(error instanceof UnavailableError || signal.aborted)) throw error;
+            const isOutage = error instanceof UnavailableError && !error.untrusted;
+            if (!isOutage && !signal.aborted) throw error;
           });
         }
       }

@@ -72,7 +72,7 @@ export class Rotation {
     }
     if (key && isUncertain) throw new UnknownOutcomeError(key, cause);
     signal?.throwIfAborted();
-    throw new UnavailableError(cause);
+    throw new UnavailableError(cause, untrusted === this.endpoints.length);
   }
 
   /** Returns the endpoint after a failed one. New requests move too, unless they already have. */

@@ -1,0 +1,54 @@
+"""The values that the TypeScript library sends, and those that it refuses because JSON would change them."""
+
+import json
+
+from processes import APPLICATION, run
+from scripted import OK, Scripted
+
+REFUSED = {
+    "new Date(NaN)": "an invalid Date",
+    "Promise.resolve(1)": "an instance of Promise",
+    "new RangeError('x')": "an instance of RangeError",
+    "new Uint8Array(1)": "an instance of Uint8Array",
+    "Buffer.from('x')": "an instance of Buffer",
+    "new ArrayBuffer(1)": "an instance of ArrayBuffer",
+    "new Map()": "an instance of Map",
+    "new Set()": "an instance of Set",
+    "/x/": "an instance of RegExp",
+    "new (class Hidden { #x = 1; get x() { return this.#x; } })()": "an instance of Hidden",
+    "() => 1": "a function",
+    "Symbol()": "a symbol",
+    "{ [Symbol()]: 1 }": "an object with a symbol as a key",
+    "Object.assign([], { x: 1 })": "an array with named properties",
+    "NaN": "NaN",
+}
+SENT = {
+    "null": None,
+    "new Date(0)": "1970-01-01T00:00:00.000Z",
+    "{ x: undefined, y: [undefined] }": {"y": [None]},
+    "Object.create(null)": {},
+    "new (class { x = 1; method() {} })()": {"x": 1},
+    "new (class { toJSON() { return 2n ** 64n; } })()": 2**64,
+}
+
+
+def outcomes(server: Scripted, calls: list[str]) -> list[str]:
+    script = f'import {{ Client }} from "lockstep-client"; const client = new Client("{server.address}");'
+    script += "".join(f"console.log(await client.{call}.then(String, String));" for call in calls)
+    return run("node", "--input-type=module", "--eval", script, cwd=APPLICATION).splitlines()
+
+
+def test_value_that_json_would_change_is_refused_by_name() -> None:
+    with Scripted(OK) as server:
+        assert outcomes(server, [f'call("r", {{ list: [{value}] }})' for value in REFUSED]) == [
+            f"TypeError: request.r.list[0] is {name}, which JSON cannot keep" for name in REFUSED.values()
+        ]
+        for outcome in outcomes(server, [r'callRaw("\ud800")', r'queryRaw("\udc00")']):
+            assert "lone surrogate" in outcome
+        assert server.requests == []
+
+
+def test_other_values_are_sent() -> None:
+    with Scripted(OK) as server:
+        outcomes(server, [*(f'call("r", {value})' for value in SENT), """callRaw('{"r":"😀"}')"""])
+        assert [json.loads(request.body)["r"] for request in server.requests] == [*SENT.values(), "😀"]
