@@ -114,7 +114,7 @@ def test_wrong_certificate_fails_until_renewed(language: str, secure: Service, t
     run(*create.split(), cwd=tmp_path)
     with Driver(language, secure.endpoints, tls=str(tmp_path)) as client:
         started = time.monotonic()
-        assert "certificate" in client.fails("UnavailableError", "call" if foreign == "ca" else "query")["text"]
+        assert "certificate" in client.fails("UnavailableError", "call")["text"]
         assert time.monotonic() - started < 30, "the client has retried until its timeout"
         for name in ["ca.crt", "tls.crt", "tls.key"]:
             (tmp_path / name).write_text((right / name).read_text(), encoding="utf-8-sig", newline="\r\n")
