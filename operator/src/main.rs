@@ -46,8 +46,8 @@ use crate::features::code;
 use crate::model::object;
 use crate::model::validate::Defaults;
 use crate::runtime::args::{Args, LogFormat};
+use crate::runtime::controller;
 use crate::runtime::lease::Lease;
-use crate::runtime::{controller, server};
 
 // The operator mostly waits for I/O, and each additional thread would hold memory of its own.
 #[tokio::main(flavor = "current_thread")]
@@ -85,7 +85,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(args: Args) -> Result<ExitCode, String> {
-    let listener = server::bind(args.listen)
+    let server = lockstep_telemetry::Server::bind(args.listen)
         .map_err(|error| format!("failed to listen on {}: {error}; choose another --listen", args.listen))?;
     let stopping = stop_signal().map_err(|error| format!("failed to install signal handlers: {error}"))?;
     let mut config = Config::infer()
@@ -99,7 +99,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let client = client_of(config.clone())?;
     config.default_retry = false;
     let metrics = Metrics::default();
-    tokio::spawn(server::serve(listener, metrics.registry()));
+    tokio::spawn(server.serve(metrics.registry()));
 
     let identity = args.identity.clone().unwrap_or_else(|| format!("lockstep-operator-{:08x}", rand::random::<u32>()));
     let reporter = Reporter { controller: object::MANAGER.to_owned(), instance: Some(identity.clone()) };

@@ -5,4 +5,3 @@ pub mod controller;
 pub mod lease;
 mod operator;
 pub mod reconcile;
-pub mod server;

@@ -1,10 +1,11 @@
-//! Metrics that the replica and the operator share: build information and process resource usage. The crate also
-//! provides the listener on which both serve, and the golden-file check that both use for their metrics pages.
+//! What the replica, the operator and the delivery worker share for their metrics: build information, the resource
+//! usage of the process, the listener, a small HTTP server, and the golden-file check for their pages.
 
 mod listen;
 mod page;
 #[cfg(target_os = "linux")]
 mod process;
+mod server;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -12,6 +13,7 @@ use prometheus_client::registry::Registry;
 
 pub use listen::listen;
 pub use page::assert_matches_golden;
+pub use server::Server;
 
 /// The media type of the output of [`prometheus_client::encoding::text::encode`].
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -1,0 +1,161 @@
+//! The HTTP server for `/metrics`, `/healthz` and `/readyz` of the operator and the delivery worker.
+//!
+//! The port is unauthenticated, so the number of connections and the lifetime of each are limited. A connection serves
+//! one request. `axum::serve` has no such limits, and would add an HTTP/2 server to the programs.
+
+use std::future::ready;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::header::CONTENT_TYPE;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode, http};
+use hyper_util::rt::TokioIo;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::registry::Registry;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// The maximum number of open connections. Further clients wait in the listen backlog.
+const CONNECTIONS_MAX: usize = 256;
+/// The time that a client has to send its request and read the response.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failure to accept, such as a lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// A port for metrics and probes. The probes succeed for as long as the process runs.
+#[derive(Debug)]
+pub struct Server {
+    listener: TcpListener,
+    connections_max: usize,
+    connection_timeout: Duration,
+}
+
+impl Server {
+    /// Opens the port, as [`listen`](crate::listen) does. It needs a Tokio runtime.
+    ///
+    /// # Errors
+    /// The address is not available.
+    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::from_std(crate::listen(address)?)?;
+        Ok(Server { listener, connections_max: CONNECTIONS_MAX, connection_timeout: CONNECTION_TIMEOUT })
+    }
+
+    /// Returns the address of the port.
+    ///
+    /// # Errors
+    /// The system cannot tell it.
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    /// Serves requests until the process exits.
+    pub async fn serve(self, registry: Registry) {
+        let (registry, mut connections) = (Arc::new(registry), JoinSet::new());
+        loop {
+            if connections.len() == self.connections_max {
+                connections.join_next().await;
+            }
+            let Ok((stream, _)) = self.listener.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let registry = Arc::clone(&registry);
+            let service = service_fn(move |request| ready(respond(&request, &registry)));
+            let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
+            connections.spawn(timeout(self.connection_timeout, connection));
+        }
+    }
+}
+
+fn respond<B>(request: &Request<B>, registry: &Registry) -> http::Result<Response<String>> {
+    let (status, content_type, body) = match request.uri().path() {
+        _ if request.method() != Method::GET => {
+            (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET is supported\n".into())
+        }
+        "/metrics" => {
+            let mut page = String::new();
+            match encode(&mut page, registry) {
+                Ok(()) => (StatusCode::OK, crate::MEDIA_TYPE, page),
+                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
+            }
+        }
+        "/healthz" | "/readyz" => (StatusCode::OK, TEXT, "ok\n".into()),
+        "/" => (StatusCode::OK, TEXT, "Lockstep: try /metrics, /healthz or /readyz\n".into()),
+        _ => (StatusCode::NOT_FOUND, TEXT, "not found; try /metrics, /healthz or /readyz\n".into()),
+    };
+    Response::builder().status(status).header(CONTENT_TYPE, content_type).body(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    fn start(connections_max: usize, connection_timeout: Duration) -> SocketAddr {
+        let mut registry = Registry::default();
+        crate::register(&mut registry, "test", "1.2.3");
+        let server = Server::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let address = server.address().expect("an address");
+        tokio::spawn(Server { connections_max, connection_timeout, ..server }.serve(registry));
+        address
+    }
+
+    async fn send(address: SocketAddr, bytes: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(address).await.expect("a connection");
+        stream.write_all(bytes.as_bytes()).await.expect("the request is sent");
+        stream
+    }
+
+    async fn read_until_closed(mut stream: TcpStream) -> String {
+        let mut response = String::new();
+        let read = timeout(Duration::from_secs(30), stream.read_to_string(&mut response)).await;
+        read.expect("the server closes the connection").expect("a response");
+        response
+    }
+
+    async fn request(address: SocketAddr, line: &str) -> String {
+        read_until_closed(send(address, &format!("{line} HTTP/1.1\r\nhost: localhost\r\n\r\n")).await).await
+    }
+
+    #[tokio::test]
+    async fn routes_have_their_status_and_content_type() {
+        let address = start(CONNECTIONS_MAX, Duration::from_secs(60));
+        let text = "text/plain; charset=utf-8";
+        for (line, status, content_type, body) in [
+            ("GET /healthz", 200, text, "\r\n\r\nok\n"),
+            ("GET /readyz?verbose", 200, text, "\r\n\r\nok\n"),
+            ("GET /metrics", 200, "application/openmetrics-text", "test_build_info{version=\"1.2.3\"} 1"),
+            ("GET /", 200, text, "try /metrics, /healthz or /readyz\n"),
+            ("GET /x", 404, text, "not found"),
+            ("POST /", 405, text, "only GET"),
+            ("POST /x", 405, text, "only GET"),
+        ] {
+            let response = request(address, line).await;
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{line}: {response}");
+            assert!(response.contains(&format!("content-type: {content_type}")), "{line}: {response}");
+            assert!(response.contains(body), "{line}: {response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn slow_clients_time_out_and_free_their_connection() {
+        let lifetime = Duration::from_millis(200);
+        let (address, started) = (start(1, lifetime), Instant::now());
+        let (idle, partial) = (send(address, "").await, send(address, "GET /healthz HTTP/1.1\r\n").await);
+        assert!(request(address, "GET /healthz").await.starts_with("HTTP/1.1 200"));
+        assert!(started.elapsed() >= 2 * lifetime, "only one connection is served at a time");
+        assert_eq!(read_until_closed(idle).await, "");
+        assert_eq!(read_until_closed(partial).await, "");
+    }
+}
