@@ -9,6 +9,8 @@ use lockstep_api::resource::Destination;
 
 /// The size limit of a file, which is that of a Secret.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The endings of copies, whose old values must not go out as headers.
+const BACKUP_SUFFIXES: [&str; 5] = [".bak", ".old", ".orig", ".swp", ".tmp"];
 
 /// The values by their keys, without a byte order mark or surrounding white space.
 pub type Secret = BTreeMap<String, String>;
@@ -39,26 +41,18 @@ fn read_secret(directory: &Path) -> io::Result<Secret> {
         let key = entry.file_name().to_string_lossy().into_owned();
         // Other names cannot be the keys of a Secret. Editors give them to their backups.
         let is_key = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
-        if !is_key || key.starts_with('.') || !fs::metadata(entry.path())?.is_file() {
+        let is_backup = BACKUP_SUFFIXES.iter().any(|suffix| key.to_ascii_lowercase().ends_with(suffix));
+        if !is_key || is_backup || key.starts_with('.') || !fs::metadata(entry.path())?.is_file() {
             continue;
         }
         let mut bytes = Vec::new();
         if File::open(entry.path())?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("{key} is larger than 1 MiB")));
         }
-        secret.insert(key, text(&bytes).trim_start_matches('\u{feff}').trim().to_owned());
+        // A byte order mark selects the UTF-16 that Windows PowerShell writes.
+        secret.insert(key, encoding_rs::UTF_8.decode(&bytes).0.trim().to_owned());
     }
     if secret.is_empty() { Err(io::Error::other("it is missing or has no keys")) } else { Ok(secret) }
-}
-
-/// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes.
-fn text(bytes: &[u8]) -> String {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
 }
 
 #[cfg(test)]
@@ -70,7 +64,7 @@ mod tests {
     #[test]
     fn files_from_any_editor_give_the_same_secret() {
         let root = tempfile::tempdir().unwrap();
-        for backup in ["X-Key~", "#X-Key#", "X-Key - Copy"] {
+        for backup in ["X-Key~", "#X-Key#", "X-Key - Copy", "X-Key.bak", "X-Key.OLD"] {
             fs::write(root.path().join(backup), "old").unwrap();
         }
         for encode in [u16::to_le_bytes, u16::to_be_bytes] {

@@ -244,14 +244,17 @@ impl Queue {
         self.pace(&outcome);
         let record = self.records.entry(ticket).or_default();
         record.attempts = record.attempts.saturating_add(1);
+        let mut is_last = self.policy.max_attempts.is_some_and(|max| record.attempts >= max);
         let Setback { cause, retry_after, may_be_running } = match outcome {
             Outcome::Retry(setback) => setback,
             Outcome::Conflict(_) if record.may_be_running => {
                 record.conflicts += 1;
                 Setback { cause: "status 409, perhaps because of an earlier attempt".to_owned(), ..Setback::default() }
             }
-            // During a handover, another worker may have sent the message too.
+            // During a handover, another worker may have sent the message too. This wait has its own end, and to give
+            // up before it would turn every ordinary conflict into a failure.
             Outcome::Conflict(_) if now < *record.first_conflict.get_or_insert(now) + self.policy.timeout => {
+                is_last = false;
                 Setback { cause: "status 409, perhaps because of another worker".to_owned(), ..Setback::default() }
             }
             Outcome::Conflict(response) => return self.conclude(ticket, message.answer(Ok(response))),
@@ -259,7 +262,7 @@ impl Queue {
         };
         record.may_be_running |= may_be_running;
         let attempts = record.attempts;
-        if self.policy.max_attempts.is_some_and(|max| attempts >= max) || record.conflicts > CONFLICT_RETRIES {
+        if is_last || record.conflicts > CONFLICT_RETRIES {
             return self.conclude(ticket, message.answer(Err(format!("gave up after attempt {attempts}: {cause}"))));
         }
         if kind == Kind::Retry || self.waiting.len() < WAITING_MAX {

@@ -172,6 +172,16 @@ fn conflict_with_another_worker_is_not_an_answer() {
 }
 
 #[test]
+fn conflict_is_an_answer_even_if_only_one_attempt_is_allowed() {
+    let mut world = World::new(0);
+    world.queue.policy.max_attempts = Some(1);
+    world.run(1, |_| ok());
+    world.send(1);
+    world.run(600, |_| Outcome::Conflict(HttpResponse::new(409, vec![], "")));
+    assert_eq!(world.answers[&1], Ok(409));
+}
+
+#[test]
 fn unreported_answers_are_kept_and_stop_further_attempts() {
     let mut world = World::new(1000);
     let large = Outcome::Final(Ok(HttpResponse::new(200, vec![], vec![0; BODY_BYTES_MAX])));
