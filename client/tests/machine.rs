@@ -88,6 +88,20 @@ async fn keyed_call_has_a_deadline_by_the_clock_of_the_replica() {
 }
 
 #[tokio::test]
+async fn body_is_not_sent_to_learn_the_time() {
+    let (_service, replicas, client) = start(1);
+    let faults = &replicas[0].faults;
+    faults.clock_ms.store(5_000_000, Ordering::Relaxed);
+    client.machine().call_with_key("first", "body").await.unwrap();
+    // After a timeout, the client no longer trusts its reading.
+    faults.silent.store(true, Ordering::Relaxed);
+    client.with_timeout(SHORT).machine().call_with_key("lost", "body").await.unwrap_err();
+    faults.silent.store(false, Ordering::Relaxed);
+    client.machine().call_with_key("last", "body").await.unwrap();
+    assert_eq!(faults.refused_deadlines.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test]
 async fn keyed_call_is_repeated_on_another_replica() {
     let (service, replicas, client) = start(2);
     let drop_responses = |index: usize, drop| replicas[index].faults.drop_streams.store(drop, Ordering::Relaxed);

@@ -18,7 +18,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::deadline::ReplicaClock;
+use crate::deadline::{Reading, ReplicaClock};
 use crate::dial::DENIED;
 use crate::endpoint;
 
@@ -75,18 +75,19 @@ enum Outbound {
     Signed(mpsc::Sender<v1::SubmitRequest>),
 }
 
-/// The service, leader and voters that a replica reported.
+/// The service, leader, voters and time that a replica reported.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Located {
     pub(crate) service: Option<ServiceId>,
     /// The leader's address. Empty if it is not known.
     pub(crate) leader: String,
     pub(crate) voters: Vec<String>,
+    pub(crate) time: Option<Reading>,
 }
 
 impl Link {
-    fn new(outbound: Outbound, channel: Channel) -> Self {
-        Link { outbound, channel, clock: ReplicaClock::default() }
+    fn new(outbound: Outbound, channel: Channel, located: &Located) -> Self {
+        Link { outbound, clock: ReplicaClock::new(channel.clone(), located.time), channel }
     }
 
     /// Queues requests in as few frames as the size limits allow.
@@ -185,7 +186,7 @@ async fn run(
     }
 
     let (frames, outbound) = mpsc::unbounded_channel();
-    let link = Link::new(Outbound::Plain(frames), channel);
+    let link = Link::new(Outbound::Plain(frames), channel, &located);
     let _ = events.send(Event::Up { target, link, located });
     let mut request = Request::new(UnboundedReceiverStream::new(outbound));
     request.metadata_mut().insert(limits::ACCEPT_FAILURES, MetadataValue::from_static("true"));
@@ -199,7 +200,7 @@ async fn run(
 
 async fn locate(client: &mut ClientClient<Channel>) -> Result<Located, Cause> {
     let response = match tokio::time::timeout(LOCATE_TIMEOUT, client.locate(v1::LocateRequest {})).await {
-        Ok(Ok(response)) => response.into_inner(),
+        Ok(Ok(response)) => response,
         Ok(Err(status)) if endpoint::is_wrong_port(&status) => return Err(endpoint::wrong_port_message().into()),
         Ok(Err(status)) if endpoint::requires_tls(status.code(), status.message()) => {
             return Err(Cause { reason: status.message().to_owned(), is_denial: true });
@@ -210,8 +211,10 @@ async fn locate(client: &mut ClientClient<Channel>) -> Result<Located, Cause> {
     located(response).map_err(|error| format!("invalid response: {error}").into())
 }
 
-fn located(response: v1::LocateResponse) -> Result<Located, WireError> {
+fn located(response: tonic::Response<v1::LocateResponse>) -> Result<Located, WireError> {
+    let (metadata, response, _) = response.into_parts();
     Ok(Located {
+        time: Some(Reading::of_locate(&metadata)),
         service: convert::service_id("service_id", &response.service_id)?,
         leader: convert::leader(response.leader)?.map(|leader| leader.address).unwrap_or_default(),
         voters: response.voters.into_iter().map(|voter| voter.address).filter(|address| !address.is_empty()).collect(),

@@ -65,7 +65,8 @@ pub(super) async fn exchange(
 ) -> Result<(), String> {
     let mut client = ByzantineClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let (frames, outbound) = mpsc::channel(QUEUED_FRAMES_MAX);
-    let _ = events.send(Event::Up { target, link: Link::new(Outbound::Signed(frames), channel), located });
+    let link = Link::new(Outbound::Signed(frames), channel, &located);
+    let _ = events.send(Event::Up { target, link, located });
     let mut request = Request::new(ReceiverStream::new(outbound));
     request.metadata_mut().insert(ACCEPT_QUORUM, MetadataValue::from_static("true"));
     let response = client.submit(request).await;

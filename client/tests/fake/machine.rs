@@ -87,6 +87,7 @@ impl v1::machine_server::Machine for Server {
         if let Some(deadline) = request.metadata().get("lockstep-deadline").filter(|_| now > 0) {
             let deadline = deadline.to_str().unwrap().parse().unwrap();
             if !(now + 1..=now + 60_000).contains(&deadline) {
+                self.faults.refused_deadlines.fetch_add(1, Ordering::Relaxed);
                 let mut status = Status::failed_precondition("the deadline is out of range");
                 status.metadata_mut().insert("lockstep-server-time", now.into());
                 return Err(status);

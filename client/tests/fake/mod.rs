@@ -128,6 +128,8 @@ pub struct Faults {
     pub clock_ms: AtomicU64,
     /// The last deadline that was accepted.
     pub deadline_ms: AtomicU64,
+    /// Calls that were refused for their deadline.
+    pub refused_deadlines: AtomicU64,
     /// Requests received.
     pub requests: AtomicU64,
     /// Frames received.
@@ -315,7 +317,7 @@ impl v1::client_server::Client for Server {
 
     async fn locate(&self, _: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
         let voters = self.service.voters.lock().unwrap().clone();
-        Ok(Response::new(v1::LocateResponse {
+        let mut response = Response::new(v1::LocateResponse {
             service_id: convert::id_bytes(self.service.genesis.service.as_bytes()),
             leader: self.leader().map(v1::LeaderHint::from),
             voters: (0..)
@@ -324,7 +326,11 @@ impl v1::client_server::Client for Server {
                 .map(|(replica, address)| Leader { replica, address }.into())
                 .collect(),
             standbys: Vec::new(),
-        }))
+        });
+        if let now @ 1.. = self.faults.clock_ms.load(Ordering::Relaxed) {
+            response.metadata_mut().insert("lockstep-server-time", now.into());
+        }
+        Ok(response)
     }
 }
 

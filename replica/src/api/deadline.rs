@@ -8,8 +8,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use lockstep_wire::limits::{DEADLINE, SERVER_TIME};
 use thiserror::Error;
-use tonic::Status;
 use tonic::codegen::http::{HeaderMap, HeaderName};
+use tonic::{Response, Status};
 
 use crate::ingress::errors::not_executed;
 
@@ -38,6 +38,13 @@ impl From<DeadlineError> for Status {
             }
         })
     }
+}
+
+/// Returns a response that tells the server's time, from which a client computes its deadlines.
+pub(super) fn with_time<T>(message: T) -> Response<T> {
+    let mut response = Response::new(message);
+    response.metadata_mut().insert(SERVER_TIME, Timestamp::now().as_millisecond().into());
+    response
 }
 
 /// Shortens a call's timeout to its deadline. The timeout enforces the deadline from then on, so the call must follow

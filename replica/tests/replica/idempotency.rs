@@ -62,8 +62,11 @@ async fn call_after_its_deadline_is_not_executed() {
     };
     let refusal = until(1).await.expect_err("the deadline has passed");
     assert_eq!(refusal.code(), Code::FailedPrecondition);
-    let now = refusal.metadata().get("lockstep-server-time").and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
-    assert_eq!(until(now.expect("the time") + 60_000).await.expect("the deadline is ahead"), "1");
+    let located = service.replicas[0].client().locate(v1::LocateRequest {}).await.expect("a response");
+    for (metadata, count) in [(refusal.metadata(), "1"), (located.metadata(), "2")] {
+        let now = metadata.get("lockstep-server-time").and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
+        assert_eq!(until(now.expect("the time") + 60_000).await.expect("the deadline is ahead"), count);
+    }
 }
 
 #[tokio::test]

@@ -89,7 +89,7 @@ impl v1::client_server::Client for Services {
     /// Names no replica, because they would refuse the caller.
     async fn locate(&self, _: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
         let service_id = convert::id_bytes(self.0.genesis.service.as_bytes());
-        Ok(Response::new(v1::LocateResponse { service_id, ..Default::default() }))
+        Ok(deadline::with_time(v1::LocateResponse { service_id, ..Default::default() }))
     }
 }
 

@@ -89,11 +89,11 @@ impl v1::client_server::Client for ClientService {
 
     async fn locate(&self, _request: Request<v1::LocateRequest>) -> Result<Response<v1::LocateResponse>, Status> {
         let Some(running) = self.ingress.process.running() else {
-            return Ok(Response::new(v1::LocateResponse::default()));
+            return Ok(deadline::with_time(v1::LocateResponse::default()));
         };
         let config = running.peers.config();
         let located = |slot: &Slot| running.peers.locate(*slot).map(v1::LeaderHint::from);
-        Ok(Response::new(v1::LocateResponse {
+        Ok(deadline::with_time(v1::LocateResponse {
             service_id: convert::id_bytes(running.peers.service().as_bytes()),
             leader: self.ingress.process.leader().map(v1::LeaderHint::from),
             voters: config.voters().keys().filter_map(located).collect(),
