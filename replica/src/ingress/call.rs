@@ -68,7 +68,7 @@ impl Call<'_> {
         self.access.check_write(&body)?;
         let (has_key, started) = (key.is_some(), Instant::now());
         let command = match key {
-            Some(key) => Command::Idempotent { key: self.access.idempotency_key(key), body }.encode(),
+            Some(key) => Command::Idempotent { key: self.access.idempotency_key(key)?, body }.encode(),
             None => Command::Plain { body }.encode(),
         };
         match self.submit(Operation::Command(command.clone()), self.timeout).await {

@@ -193,6 +193,19 @@ async fn idempotency_keys_are_separate_for_each_set_of_prefixes() {
 }
 
 #[tokio::test]
+async fn limited_certificate_cannot_bring_the_messages_of_another_service() {
+    let (ca, service) = with_machine(1, "KeyValue").await;
+    let deliver = async |holder| {
+        let put = v1::PutRequest { key: "a/1".into(), value: "value".into() };
+        let mut client = KeyValueClient::new(ca.channel(holder, &service.replicas[0]));
+        client.put(with_key(put, "ls1-5f70bf18a086007016e948b0-1-1")).await
+    };
+    let denial = deliver("write?prefix=a/").await.expect_err("its key would expire");
+    assert_eq!(denial.code(), Code::PermissionDenied, "{denial}");
+    assert_eq!(deliver("write").await.expect("the message is taken").into_inner().version, 1);
+}
+
+#[tokio::test]
 async fn status_shows_a_diverged_key_only_to_those_who_may_read_all_keys() {
     let (ca, mut service) = with_machine(3, "KeyValueWithFaults").await;
     let leader = service.leader().await;

@@ -29,6 +29,10 @@ pub(crate) enum Denial {
     NoKeys,
     #[error("the certificate is limited to key prefixes, and the body is not a valid key-value request")]
     Undecodable,
+    #[error(
+        "the certificate is limited to key prefixes, and the messages of another service need one without prefixes"
+    )]
+    Message,
     #[error("the key {key} is outside the certificate's prefixes ({prefixes})")]
     Key { key: String, prefixes: String },
     #[error("the scan reaches beyond the certificate's prefixes ({prefixes}); restrict it to one of them")]

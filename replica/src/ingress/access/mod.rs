@@ -23,6 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_engine::Operation;
 use lockstep_tls::{Grant, Principal, Role};
+use lockstep_types::outbox::DeliveryKey;
 use lockstep_types::{Caller, Digest};
 use tonic::codegen::http::{Extensions, HeaderName, HeaderValue, Request};
 use tonic::metadata::MetadataMap;
@@ -129,10 +130,15 @@ impl Access {
     ///
     /// Each set of prefixes has names of its own, so a limited client can neither detect nor occupy the keys of others.
     /// These names start with a byte that no caller can send.
-    pub fn idempotency_key(&self, key: Bytes) -> Bytes {
-        let Some(grant) = self.0.as_ref().and_then(Holder::grant).filter(|grant| is_limited(grant)) else { return key };
+    pub fn idempotency_key(&self, key: Bytes) -> Result<Bytes, Denial> {
+        let limited = self.0.as_ref().and_then(|holder| Some((holder, holder.grant().filter(|it| is_limited(it))?)));
+        let Some((holder, grant)) = limited else { return Ok(key) };
+        // Under another name, a message's key would expire like any other, and a late copy would execute again.
+        if DeliveryKey::parse(&key).is_some_and(|key| key.lane.is_some()) {
+            return Err(holder.count(Denial::Message));
+        }
         let name = Digest::of_parts(&[keys::digest(grant).as_bytes(), &key]);
-        [&[0][..], name.as_bytes()].concat().into()
+        Ok([&[0][..], name.as_bytes()].concat().into())
     }
 
     /// Returns the holder of a certificate that does not meet `need`.
