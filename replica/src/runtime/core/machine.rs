@@ -6,7 +6,7 @@ use std::time::Instant;
 use lockstep_consensus::Moment;
 use lockstep_engine::AppliedBlock;
 use lockstep_machine::{FailedTimer, MachineView};
-use lockstep_types::MachineStatus;
+use lockstep_types::{Height, MachineStatus};
 use lockstep_wire::TimerFailure;
 use tokio::sync::watch;
 
@@ -50,6 +50,8 @@ pub(super) struct MachineMonitor {
     /// The reason for the current stall, as last logged.
     stall: Option<String>,
     failed_timers: RateLimit,
+    /// The end of the log at the start of this process. An earlier process has logged the failures up to there.
+    replayed: Height,
     /// The failure that the status reports.
     pub last_timer_failure: LastTimerFailure,
     metrics: Arc<Metrics>,
@@ -57,13 +59,14 @@ pub(super) struct MachineMonitor {
 
 impl MachineMonitor {
     /// Returns the monitor and the receiver of its views.
-    pub fn new(metrics: Arc<Metrics>) -> (Self, watch::Receiver<Option<MachineView>>) {
+    pub fn new(metrics: Arc<Metrics>, replayed: Height) -> (Self, watch::Receiver<Option<MachineView>>) {
         let (views, receiver) = watch::channel(None);
         (
             MachineMonitor {
                 views,
                 stall: None,
                 failed_timers: RateLimit::default(),
+                replayed,
                 last_timer_failure: LastTimerFailure::default(),
                 metrics,
             },
@@ -88,7 +91,8 @@ impl MachineMonitor {
     /// Counts and logs the timers that failed in these blocks.
     pub fn observe_blocks(&mut self, now: Moment, blocks: &[AppliedBlock]) {
         self.last_timer_failure.observe(blocks);
-        for FailedTimer { name, failure, .. } in blocks.iter().flat_map(|block| &block.failed_timers) {
+        let new = blocks.iter().filter(|applied| applied.block.height > self.replayed);
+        for FailedTimer { name, failure, .. } in new.flat_map(|applied| &applied.failed_timers) {
             self.metrics.machine.failed_timers.inc();
             if let Some(suppressed) = self.failed_timers.admit(now) {
                 let timer = name.escape_ascii();

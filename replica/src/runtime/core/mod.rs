@@ -113,7 +113,7 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
         parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
-    let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics));
+    let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics), status.borrow().head);
     let inspector = Inspector::default();
     let (handle, queues) = queues::queues(
         max_queued_bytes,

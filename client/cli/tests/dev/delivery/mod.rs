@@ -225,6 +225,23 @@ fn secret_is_awaited_rotated_and_never_shown() {
 }
 
 #[test]
+fn restart_does_not_repeat_an_old_failure() {
+    let mock = Mock::echo();
+    let app = App::new(single(), &[destination("pay", &mock.url)]);
+    let mut dev = app.start();
+    app.call("put broken 1");
+    app.call("send pay - - x");
+    dev.wait_for("answer pay/1 failed and will be retried");
+    app.ok("outbox discard pay 1");
+    stop(dev);
+
+    let mut dev = app.start();
+    app.call("send pay - - y");
+    dev.wait_for("answer pay/2 failed and will be retried");
+    assert!(!format!("{:?}", dev.output).contains("pay/1"), "{:?}", dev.output);
+}
+
+#[test]
 fn admin_pauses_cancels_and_discards() {
     let (mock, app) = (Mock::echo(), App::new(single(), &[]));
     let mut dev = app.start();
