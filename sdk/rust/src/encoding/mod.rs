@@ -14,7 +14,19 @@ use crate::Result;
 
 /// Decodes a request. An enum with `#[serde(rename_all = "snake_case")]` accepts the form `{"variant": {…}}`.
 pub fn from_json<T: DeserializeOwned>(request: &[u8]) -> Result<T> {
-    parse("request", request)
+    parse("request", request).or_else(|error| unit_variant(request).ok_or(error))
+}
+
+/// Decodes `{"variant": {}}` as a variant without fields. Clients send that for a route without a body, but serde takes
+/// only `"variant"` and `{"variant": null}`. Other types take at most one of these two.
+#[cold]
+fn unit_variant<T: DeserializeOwned>(request: &[u8]) -> Option<T> {
+    let mut name = request.trim_ascii_start().strip_prefix(b"{")?;
+    for end in [b"}", b"}", b"{", b":"] {
+        name = name.trim_ascii_end().strip_suffix(end)?;
+    }
+    serde_json::from_slice::<T>(name).ok()?;
+    serde_json::from_slice(&[b"{", name, b":null}"].concat()).ok()
 }
 
 /// Decodes JSON from outside the machine. An error calls it `what`.

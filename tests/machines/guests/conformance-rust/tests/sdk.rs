@@ -177,6 +177,22 @@ fn literal_has_the_syntax_of_serde_json() {
 }
 
 #[test]
+fn route_without_fields_takes_an_empty_body() {
+    #[derive(Debug, PartialEq, Deserialize)]
+    enum Query {
+        Total,
+        Page(Option<u8>),
+    }
+    for request in [r#"{"Total":{}}"#, r#" { "Total" : { } } "#, r#"{"Total":null}"#] {
+        assert_eq!(from_json::<Query>(request.as_bytes()).unwrap(), Query::Total, "{request}");
+    }
+    for request in [r#"{"Total":{"a":1}}"#, r#"{"Page":{}}"#, r#"{"Page":1,"Total":{}}"#] {
+        assert!(from_json::<Query>(request.as_bytes()).is_err(), "{request}");
+    }
+    assert!(from_json::<String>(br#"{"Total":{}}"#).is_err());
+}
+
+#[test]
 fn binary_key_does_not_become_another_key() {
     let detail = failure(|context| {
         context.put(b"\xff", "1");
