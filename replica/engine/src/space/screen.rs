@@ -79,3 +79,23 @@ impl Classifier for FrameScreen {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use lockstep_machine::KeyValue;
+    use lockstep_proof::SecretKey;
+    use lockstep_types::ServiceId;
+
+    use super::*;
+
+    #[test]
+    fn only_a_control_request_that_decodes_may_use_the_reserve() {
+        let class = |request: Bytes| {
+            let frame = Frame::sign(ServiceId::from_bytes([1; 16]), &SecretKey::generate(), [0; 16], 0, &[request]);
+            FrameScreen(Arc::new(KeyValue)).classify(&frame.unwrap())
+        };
+        let answers = Control::Answer(Vec::new()).encode();
+        assert_eq!(class([&answers[..], &[0; SMALL_FRAME_BYTES]].concat().into()), FrameClass::Large);
+        assert_eq!(class(answers), FrameClass::Freeing);
+    }
+}
