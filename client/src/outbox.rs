@@ -63,6 +63,8 @@ impl Outbox {
 
     /// Replaces the destinations and the workers. This raises the service to feature level 5.
     pub async fn declare(&self, declaration: Declaration) -> Result<(), MachineError> {
+        // Replicas cannot make a secret, and a machine can send as soon as it has a destination.
+        self.change(Control::SetSalt(rand::random())).await?;
         self.change(Control::Declare(declaration)).await.map(drop)
     }
 

@@ -12,7 +12,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CONTROL, INQUIRY};
 use crate::ids::Digest;
 use crate::limits::REQUEST_BYTES_MAX;
-use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState, Stream, read_name};
+use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState, Salt, Stream, read_name};
 
 /// The maximum number of answers in one request, and of messages in one [`Page`].
 pub const BATCH_MAX: usize = 1024;
@@ -50,6 +50,8 @@ pub enum Control {
     /// Takes a sender's messages only from the caller with this [digest](crate::Caller::digest), and drops the results
     /// of any other.
     AssignSender(Stream, Digest),
+    /// Sets the salt of the service's streams, unless it has one.
+    SetSalt(Salt),
 }
 
 impl Control {
@@ -69,6 +71,7 @@ impl Control {
             (out, Control::ForgetSender(stream)) => out.u8(6).raw(stream.as_bytes()),
             (out, Control::CancelBackfill(name)) => out.u8(7).bytes(name.as_bytes()),
             (out, Control::AssignSender(stream, caller)) => out.u8(8).raw(stream.as_bytes()).raw(caller.as_bytes()),
+            (out, Control::SetSalt(salt)) => out.u8(9).raw(salt),
         })
     }
 
@@ -83,6 +86,7 @@ impl Control {
             6 => reader.array("stream").map(Stream::from_bytes).map(Control::ForgetSender),
             7 => read_name(reader).map(Control::CancelBackfill),
             8 => Ok(Control::AssignSender(Stream::from_bytes(reader.array("stream")?), reader.digest("caller")?)),
+            9 => reader.array("salt").map(Control::SetSalt),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }

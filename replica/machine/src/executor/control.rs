@@ -24,6 +24,19 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The same limit for its keys.
 const BATCH_KEYS: usize = 1024;
 
+/// The reason why a job must be retried.
+pub(super) struct JobFailure {
+    /// The key at which a backfill has stopped.
+    pub key: Option<Bytes>,
+    pub failure: Failure,
+}
+
+impl From<Failure> for JobFailure {
+    fn from(failure: Failure) -> Self {
+        JobFailure { key: None, failure }
+    }
+}
+
 impl Run<'_> {
     pub(super) fn control(&mut self, control: &Control) -> Result<Bytes, Failure> {
         // A built-in machine sends no messages, but it can receive some.
@@ -40,6 +53,10 @@ impl Run<'_> {
             Control::Declare(declaration) => {
                 self.system.declare(declaration.clone());
                 self.share_outbox();
+                true
+            }
+            Control::SetSalt(salt) => {
+                self.system.set_salt(*salt);
                 true
             }
             Control::Pause(is_paused) => {
@@ -124,11 +141,11 @@ impl Run<'_> {
     }
 
     /// Runs a job whose timer has fired.
-    pub(super) fn run_job(&mut self, job: Job<'_>) -> Result<(), Failure> {
+    pub(super) fn run_job(&mut self, job: Job<'_>) -> Result<(), JobFailure> {
         match job {
             Job::Answer(destination, id) => match self.system.message(destination, id) {
                 Some((record, MessageState::Answered(answer))) => {
-                    self.handle_answer(&record, &answer, self.state_bytes() + answer.bytes() as u64)
+                    Ok(self.handle_answer(&record, &answer, self.state_bytes() + answer.bytes() as u64)?)
                 }
                 _ => Ok(()),
             },
@@ -137,7 +154,7 @@ impl Run<'_> {
     }
 
     /// Converts the next keys of a backfill. Each has a call of its own, so no batch can be too large for the limits.
-    fn run_batch(&mut self, name: &str, mut progress: Progress) -> Result<(), Failure> {
+    fn run_batch(&mut self, name: &str, mut progress: Progress) -> Result<(), JobFailure> {
         let (timer, mut budget, mut result) = (Job::Backfill(name).timer(), None, Ok(()));
         for _ in 0..BATCH_KEYS {
             let start = progress.last.as_deref().map_or(Bound::Included(&*progress.prefix), Bound::Excluded);
@@ -150,8 +167,7 @@ impl Run<'_> {
                 });
             match (converted, next) {
                 (Err(failure), next) => {
-                    self.tally.failed_key = next.map(|value| Bytes::copy_from_slice(value.key()));
-                    result = Err(failure);
+                    result = Err(JobFailure { key: next.map(|value| Bytes::copy_from_slice(value.key())), failure });
                 }
                 // The handler has started the backfill again.
                 _ if self.system.has_timer(&timer) => return Ok(()),

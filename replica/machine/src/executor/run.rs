@@ -10,6 +10,7 @@ use lockstep_types::{
 };
 use smallvec::SmallVec;
 
+use super::control::JobFailure;
 use super::ordered_reads::{Read, Reads};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
 use crate::machine::{Context, Instance, StateMachine};
@@ -70,7 +71,7 @@ impl<'a> Work<'a> {
         match self {
             Work::SetQuota(_) | Work::SetCapacity(_) => false,
             Work::Read(read, _) => read.uses_machine(),
-            Work::Control(control) => !matches!(**control, Control::Declare(_)),
+            Work::Control(control) => !matches!(**control, Control::Declare(_) | Control::SetSalt(_)),
             _ => true,
         }
     }
@@ -131,8 +132,6 @@ pub(super) struct Tally {
     /// The number of retries that an idempotency key answered.
     pub recalled: u32,
     pub failed_timers: Vec<FailedTimer>,
-    /// The key at which the running backfill has just failed.
-    pub failed_key: Option<Bytes>,
     pub import_began: bool,
 }
 
@@ -222,16 +221,18 @@ impl Run<'_> {
             let Some((name, failures)) = due.or_else(|| self.system.take_due_retry(before)) else { break };
             let (steps, job) = (self.tally.steps, self.system.job(&name));
             let fired = match job {
-                Some(job) => self.run_job(job).map(|()| Bytes::new()),
-                None => self.call(Transaction::WRITE_BYTES_MAX, size, |instance, context, transaction| {
-                    instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
-                }),
+                Some(job) => self.run_job(job),
+                None => self
+                    .call(Transaction::WRITE_BYTES_MAX, size, |instance, context, transaction| {
+                        instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
+                    })
+                    .map(drop)
+                    .map_err(JobFailure::from),
             };
-            if let Err(failure) = fired {
+            if let Err(JobFailure { key, failure }) = fired {
                 // Dropping the timer could leave a lock held forever. An upgrade can fix the handler.
                 self.system.retry_timer(&name, failures);
                 let name = job.map(|job| job.to_string().into_bytes()).unwrap_or(name);
-                let key = self.tally.failed_key.take();
                 self.tally.failed_timers.push(FailedTimer { name: name.into(), key, failure });
                 failed_steps += self.tally.steps - steps;
                 if self.system.backs_off()

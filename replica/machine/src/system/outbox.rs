@@ -10,7 +10,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::outbox::{
-    Answer, Backlog, Declaration, DeliveryKey, HttpRequest, Message, MessageState, Stream, is_name,
+    Answer, Backlog, Declaration, DeliveryKey, HttpRequest, Message, MessageState, Salt, Stream, is_name,
 };
 use lockstep_types::{DecodeError, Digest, LogTime, ServiceId, planted};
 
@@ -51,6 +51,8 @@ pub(super) struct Settings {
     pub has_resumed_restore: bool,
     /// The number of changes.
     pub generation: u64,
+    /// No inquiry returns it.
+    pub salt: Option<Salt>,
 }
 
 /// A message, and what only the service knows about it.
@@ -109,6 +111,12 @@ impl System {
         self.change_settings(Settings { declaration: Some(Arc::new(declaration)), ..self.outbox.settings.clone() });
     }
 
+    /// Keeps the first salt. A second one would leave the results of the old streams behind at every receiver.
+    pub fn set_salt(&mut self, salt: Salt) {
+        let salt = self.outbox.settings.salt.or(Some(salt));
+        self.change_settings(Settings { salt, ..self.outbox.settings.clone() });
+    }
+
     pub fn pause(&mut self, is_paused: bool) {
         let has_resumed_restore = !is_paused && self.import.is_some();
         self.change_settings(Settings { is_paused, has_resumed_restore, ..self.outbox.settings.clone() });
@@ -124,10 +132,11 @@ impl System {
     /// Makes the workers fetch their messages again.
     pub fn next_generation(&mut self) {
         self.outbox.settings.generation += 1;
-        let Settings { declaration, is_paused, has_resumed_restore, generation } = &self.outbox.settings;
+        let Settings { declaration, is_paused, has_resumed_restore, generation, salt } = &self.outbox.settings;
         let value = Writer::encode(|out| {
             out.option(declaration.as_deref(), |declaration, out| declaration.write(out));
-            out.u8((*is_paused).into()).u8((*has_resumed_restore).into()).u64(*generation)
+            out.u8((*is_paused).into()).u8((*has_resumed_restore).into()).u64(*generation);
+            out.raw(salt.as_ref().map_or(&[], |salt| salt))
         });
         self.store.put(&[SETTINGS], &value);
     }
@@ -151,7 +160,7 @@ impl System {
             Some(queue) if is_in_use(queue) => None,
             Some([lane, ..]) => (is_lockstep || is_in_use(queue_of(1, &[lane]))).then_some(lane),
         };
-        let key = DeliveryKey::new(Stream::of(service, destination), id, lane);
+        let key = DeliveryKey::new(Stream::of(service, self.outbox.settings.salt.as_ref(), destination), id, lane);
         let record = Record {
             message: Message::new(destination.clone(), key, time, request.clone()),
             tag: Bytes::copy_from_slice(tag),
@@ -253,6 +262,7 @@ impl System {
                     is_paused: reader.flag("pause")?,
                     has_resumed_restore: reader.flag("resumption")?,
                     generation: count(reader, "generation")?,
+                    salt: (reader.remaining() > 0).then(|| reader.array("salt")).transpose()?,
                 };
                 Ok(true)
             }

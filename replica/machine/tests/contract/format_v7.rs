@@ -34,7 +34,11 @@ fn v7_execution_yields_the_frozen_states() {
     let summary = |executor: &Executor| (executor.machine_status(), executor.digest());
     let mut retrying = timers::with_failed_timers(timers::deployed(), 3);
     retrying.advance(5_050);
-    for (name, state) in [("renumbered", restored), ("retries", retrying), ("application", application())] {
+    let mut salted = outbox::application();
+    salted.control(&Control::SetSalt([7; 16])).unwrap();
+    salted.call("send peer").unwrap();
+    let states = [("renumbered", restored), ("retries", retrying), ("application", application()), ("salted", salted)];
+    for (name, state) in states {
         frozen.check(
             name,
             &summary(state.executor()),
@@ -80,6 +84,8 @@ fn v7_control_requests_decode_and_get_the_frozen_replies() {
     let inquiries = vec![Inquiry::Description, Inquiry::Status, Inquiry::Fetch(vec![pay.clone()]), Inquiry::List(pay)];
     let replies = inquiries.iter().map(|inquiry| service.executor().view().inquire(inquiry).unwrap()).collect();
     check_list(&frozen, "changes", changes, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    let salt = vec![Control::SetSalt([7; 16])];
+    check_list(&frozen, "salt", salt, Control::encode, |bytes| Control::decode(&bytes).unwrap());
     check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
     check_list(&frozen, "replies", replies, Bytes::clone, |bytes| bytes);
     frozen.finish();

@@ -52,6 +52,21 @@ fn messages_join_the_transaction() {
 }
 
 #[test]
+fn stream_depends_on_the_first_salt() {
+    let stream = |salts: &[u8]| {
+        let mut service = application();
+        for salt in salts {
+            service.control(&Control::SetSalt([*salt; 16])).unwrap();
+            restart(&mut service);
+        }
+        service.call("send peer").unwrap();
+        service.ready_messages()[0].key.stream
+    };
+    assert_ne!(stream(&[1]), stream(&[2]));
+    assert_eq!(stream(&[1]), stream(&[1, 2]));
+}
+
+#[test]
 fn only_the_first_answer_with_the_right_key_counts() {
     let mut service = application();
     service.call("send pay").unwrap();

@@ -12,14 +12,19 @@ pub const LANES: usize = 256;
 
 const PREFIX: &str = "ls1-";
 
+/// A service's secret, which makes its streams unpredictable. A receiver gives a stream to the first caller that uses
+/// it, so whoever could derive it from the public service id could block the sender's messages.
+pub type Salt = [u8; 16];
+
 /// Identifies the messages of one service to one destination. A restored service has new streams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stream([u8; 12]);
 
 impl Stream {
     /// Returns the stream of a service's destination.
-    pub fn of(service: ServiceId, destination: &str) -> Self {
-        let digest = Digest::of_parts(&[b"lockstep stream", service.as_bytes(), destination.as_bytes()]);
+    pub fn of(service: ServiceId, salt: Option<&Salt>, destination: &str) -> Self {
+        let salt = salt.map_or(&[][..], |salt| salt);
+        let digest = Digest::of_parts(&[b"lockstep stream", service.as_bytes(), salt, destination.as_bytes()]);
         Stream(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes"))
     }
 

@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 pub use http::{HEADER_BYTES_MAX, HEADERS_MAX, Headers, HttpRequest, HttpResponse, PATH_BYTES_MAX};
-pub use key::{DeliveryKey, LANES, Stream};
+pub use key::{DeliveryKey, LANES, Salt, Stream};
 pub use status::{Backfill, Backlog, MessageState, OutboxStatus, Sender};
 
 use crate::caller::Caller;

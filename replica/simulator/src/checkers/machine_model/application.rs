@@ -83,6 +83,7 @@ impl MachineModel {
                 return Ok(answers.into_iter().map(|it| u8::from(self.answer(it.key.id, it.result.ok()))).collect());
             }
             Control::Declare(declaration) => self.application.declaration = Some(declaration),
+            Control::SetSalt(_) => {}
             Control::Pause(is_paused) => {
                 self.result.counters.add_many(Kind::DeliveryPaused, is_paused.into());
                 self.application.is_paused = is_paused;
