@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -96,7 +97,7 @@ func (c *Client) Query(ctx context.Context, route string, body, reply any, optio
 // CallRaw executes a request in the machine's own encoding exactly once. A valid request fails with a [MachineError],
 // a [RefusedError], an [UnavailableError] or an [UnknownOutcomeError]. Only the last may have changed the state.
 func (c *Client) CallRaw(ctx context.Context, body []byte, options ...Option) ([]byte, error) {
-	return c.execute(ctx, &request{isCall: true, key: rand.Text(), body: body}, options)
+	return c.execute(ctx, &request{isCall: true, key: newKey(), body: body}, options)
 }
 
 // QueryRaw is like [Client.CallRaw], for a linearizable read.
@@ -123,6 +124,12 @@ func (c *Client) execute(ctx context.Context, r *request, options []Option) ([]b
 		send = c.sendVerified
 	}
 	return retry(ctx, c, r.key, func(a attempt) ([]byte, *failure) { return send(ctx, a, r) })
+}
+
+// newKey returns a random key that starts with the time. Keys of the same moment are then neighbours in the service's
+// table, which makes them much cheaper to add and to expire.
+func newKey() string {
+	return strconv.FormatInt(time.Now().UnixMilli(), 16) + "-" + rand.Text()
 }
 
 func isKey(key string) bool {

@@ -3,6 +3,7 @@
 import json
 import re
 import secrets
+import time
 from collections.abc import Iterable
 from typing import Any
 
@@ -47,7 +48,7 @@ class Client:
         """
         if key is not None and not re.fullmatch(r'(?!")[!-~]{1,255}', key):
             raise ValueError("a key must be 1 to 255 visible ASCII characters, and not start with a quote")
-        return self._post("/v1/call", request, key or secrets.token_urlsafe(16))
+        return self._post("/v1/call", request, key or new_key())
 
     def query_raw(self, request: bytes) -> bytes:
         """Like `call_raw`, for a linearizable read."""
@@ -78,6 +79,11 @@ class Client:
             return attempt.endpoint.post(path, headers, request, attempt.patience)
 
         return self._rotation.retry(send, key)
+
+
+def new_key() -> str:
+    """Returns a random key that starts with the time, which makes it cheaper for the service to add and to expire."""
+    return f"{time.time_ns() // 1_000_000:x}-{secrets.token_urlsafe(16)}"
 
 
 def encode(route: str, body: object) -> bytes:

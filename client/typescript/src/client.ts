@@ -51,7 +51,7 @@ export class Client {
    * Executes a request in the machine's own encoding exactly once. It throws a `MachineError`, a `RefusedError`, an
    * `UnavailableError` or an `UnknownOutcomeError`. Only the last may have changed the state.
    */
-  async callRaw(request: string | Uint8Array, { key = randomUUID(), signal }: CallOptions = {}): Promise<Buffer> {
+  async callRaw(request: string | Uint8Array, { key = newKey(), signal }: CallOptions = {}): Promise<Buffer> {
     if (typeof key !== "string" || !/^(?!")[!-~]{1,255}$/.test(key)) {
       throw new TypeError("a key must be 1 to 255 visible ASCII characters, and not start with a quote");
     }
@@ -81,6 +81,11 @@ export class Client {
       return read(await endpoint.send(path, { method: "POST", headers, signal }, body));
     });
   }
+}
+
+/** Returns a random key that starts with the time, which makes it cheaper for the service to add and to expire. */
+function newKey(): string {
+  return `${Date.now().toString(16)}-${randomUUID()}`;
 }
 
 function bytesOf(request: string | Uint8Array): Buffer {
