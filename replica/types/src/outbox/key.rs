@@ -13,7 +13,7 @@ pub const LANES: usize = 256;
 const PREFIX: &str = "ls1-";
 
 /// A service's secret, which makes its streams unpredictable. A receiver gives a stream to the first caller that uses
-/// it, so whoever could derive it from the public service id could block the sender's messages.
+/// it. Without the salt, another client could derive it from the public service id and block the sender's messages.
 pub type Salt = [u8; 16];
 
 /// Identifies the messages of one service to one destination. A restored service has new streams.
