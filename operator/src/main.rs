@@ -49,6 +49,9 @@ use crate::runtime::args::{Args, LogFormat};
 use crate::runtime::controller;
 use crate::runtime::lease::Lease;
 
+/// The maximum number of open connections to the port for metrics and probes.
+const METRICS_CONNECTIONS_MAX: usize = 256;
+
 // The operator mostly waits for I/O, and each additional thread would hold memory of its own.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -85,7 +88,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(args: Args) -> Result<ExitCode, String> {
-    let server = lockstep_telemetry::Server::bind(args.listen)
+    let server = lockstep_telemetry::Server::bind(args.listen, METRICS_CONNECTIONS_MAX)
         .map_err(|error| format!("failed to listen on {}: {error}; choose another --listen", args.listen))?;
     let stopping = stop_signal().map_err(|error| format!("failed to install signal handlers: {error}"))?;
     let mut config = Config::infer()

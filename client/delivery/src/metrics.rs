@@ -14,6 +14,8 @@ use prometheus_client::registry::Registry;
 use crate::queue::Verdict;
 
 const PREFIX: &str = "lockstep_delivery";
+/// The limit of the server's connections, so that they cannot take the file descriptors that delivery needs.
+const CONNECTIONS_MAX: usize = 64;
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -59,7 +61,7 @@ impl Metrics {
     /// # Errors
     /// Fails if the address is not available.
     pub fn serve(&self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let server = Server::bind(address)?;
+        let server = Server::bind(address, CONNECTIONS_MAX)?;
         let address = server.address()?;
         tokio::spawn(server.serve(self.registry()));
         Ok(address)

@@ -20,8 +20,6 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// The maximum number of open connections. Further clients wait in the listen backlog.
-const CONNECTIONS_MAX: usize = 256;
 /// The time that a client has to send its request and read the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failure to accept, such as a lack of file descriptors.
@@ -38,13 +36,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the port, as [`listen`](crate::listen) does. It needs a Tokio runtime.
+    /// Opens the port, as [`listen`](crate::listen) does. It needs a Tokio runtime. Clients beyond `connections_max`
+    /// wait in the listen backlog.
     ///
     /// # Errors
     /// The address is not available.
-    pub fn bind(address: SocketAddr) -> io::Result<Self> {
+    pub fn bind(address: SocketAddr, connections_max: usize) -> io::Result<Self> {
         let listener = TcpListener::from_std(crate::listen(address)?)?;
-        Ok(Server { listener, connections_max: CONNECTIONS_MAX, connection_timeout: CONNECTION_TIMEOUT })
+        Ok(Server { listener, connections_max, connection_timeout: CONNECTION_TIMEOUT })
     }
 
     /// Returns the address of the port.
@@ -105,9 +104,9 @@ mod tests {
     fn start(connections_max: usize, connection_timeout: Duration) -> SocketAddr {
         let mut registry = Registry::default();
         crate::register(&mut registry, "test", "1.2.3");
-        let server = Server::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let server = Server::bind(([127, 0, 0, 1], 0).into(), connections_max).expect("a free port");
         let address = server.address().expect("an address");
-        tokio::spawn(Server { connections_max, connection_timeout, ..server }.serve(registry));
+        tokio::spawn(Server { connection_timeout, ..server }.serve(registry));
         address
     }
 
@@ -130,7 +129,7 @@ mod tests {
 
     #[tokio::test]
     async fn routes_have_their_status_and_content_type() {
-        let address = start(CONNECTIONS_MAX, Duration::from_secs(60));
+        let address = start(256, Duration::from_secs(60));
         let text = "text/plain; charset=utf-8";
         for (line, status, content_type, body) in [
             ("GET /healthz", 200, text, "\r\n\r\nok\n"),
