@@ -286,6 +286,15 @@ impl AdminClient {
         self.call(ADMIN_TIMEOUT, client.suggest_peers(request)).await.map(drop)
     }
 
+    /// Returns the replica's metrics in the OpenMetrics text format.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. The code is `Unimplemented` if the replica runs a release before 0.1.2.
+    pub async fn metrics(&self) -> Result<String, AdminError> {
+        let mut client = self.client();
+        Ok(self.call(ADMIN_TIMEOUT, client.metrics(v1::MetricsRequest {})).await?.page)
+    }
+
     /// Returns the leader and the members known to this replica, with their client addresses.
     ///
     /// # Errors

@@ -50,8 +50,20 @@ impl AdminClient {
     /// See [`AdminError`]. The code is `FailedPrecondition` if that snapshot is below `min_height`, and `Unimplemented`
     /// if the replica runs a release without backups.
     pub async fn read_snapshot(&self, min_height: Height) -> Result<SnapshotReader, AdminError> {
+        self.open_snapshot(min_height, false).await
+    }
+
+    /// Like [`Self::read_snapshot`], but prefers the oldest agreed snapshot that is not below `min_height`.
+    ///
+    /// # Errors
+    /// As for [`Self::read_snapshot`].
+    pub async fn read_oldest_snapshot(&self, min_height: Height) -> Result<SnapshotReader, AdminError> {
+        self.open_snapshot(min_height, true).await
+    }
+
+    async fn open_snapshot(&self, min_height: Height, oldest: bool) -> Result<SnapshotReader, AdminError> {
         let (requests, queue) = mpsc::unbounded_channel();
-        let _ = requests.send(v1::ReadSnapshotRequest { min_height: min_height.get(), chunks: Vec::new() });
+        let _ = requests.send(v1::ReadSnapshotRequest { min_height: min_height.get(), chunks: Vec::new(), oldest });
         let request = self.authorized(UnboundedReceiverStream::new(queue));
         let mut responses = self.call(READ_TIMEOUT, self.backup().read_snapshot(request)).await?;
         let v1::ReadSnapshotResponse { genesis, manifest, endorsement, .. } =
@@ -126,6 +138,6 @@ impl SnapshotReader {
     fn request(&self, digest: Digest) {
         let chunks = vec![Bytes::copy_from_slice(digest.as_bytes())];
         // If the call has ended, the next response has the reason.
-        let _ = self.requests.send(v1::ReadSnapshotRequest { min_height: 0, chunks });
+        let _ = self.requests.send(v1::ReadSnapshotRequest { chunks, ..Default::default() });
     }
 }

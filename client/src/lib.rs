@@ -46,6 +46,7 @@ mod report_set;
 mod rotation;
 mod routes;
 mod signed;
+pub mod state;
 
 pub use admin::{
     ACTIVATE_CODE_TIMEOUT, ADMIN_TIMEOUT, Activation, AdminClient, HAND_OVER_TIMEOUT, Health, Located,
@@ -72,7 +73,7 @@ pub use lockstep_wire::{
     ConnectionLimitSource, ConnectionsStatus, Corruption, Divergence, Leader, MemberStatus, Membership, ReplicaStatus,
     Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage, Warning, WarningKind,
 };
-pub use machine::{Machine, MachineError, Watch, WatchError, WatchOptions};
+pub use machine::{Machine, MachineError, Marked, Watch, WatchError, WatchOptions};
 pub use report_set::ReportSet;
 pub use routes::{Routes, Way};
 pub use signed::{

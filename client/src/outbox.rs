@@ -7,6 +7,7 @@ use lockstep_types::DecodeError;
 use lockstep_types::codec::Reader;
 pub use lockstep_types::control::{BATCH_MAX, Cursor, Page};
 use lockstep_types::control::{Control, Inquiry};
+use lockstep_types::inspect::Repair;
 pub use lockstep_types::outbox::*;
 use lockstep_types::{Caller, CallerRole};
 
@@ -81,6 +82,12 @@ impl Outbox {
     /// Removes a message without telling the machine. Returns false if there is no such message.
     pub async fn discard(&self, destination: &str, id: u64) -> Result<bool, MachineError> {
         self.change(Control::Discard(destination.to_owned(), id)).await
+    }
+
+    /// Ends the backoff of up to [`BATCH_MAX`] messages, so that they are delivered or their answers are handled now.
+    /// Returns their number. It leaves out those that wait behind an earlier message.
+    pub async fn retry(&self, destination: &str, ids: Vec<u64>) -> Result<u64, MachineError> {
+        control::repair(&self.client, self.token.as_deref(), Repair::RetryMessages(destination.to_owned(), ids)).await
     }
 
     /// Drops the results that are kept for a service which will send no more. Returns false if there are none.

@@ -104,7 +104,7 @@ impl Creation<'_> {
         on_open: &mut impl FnMut(&Backup),
     ) -> Result<Backup, BackupError> {
         let survey = service.survey().await?.expect(&self.genesis)?;
-        let (manifest, reader) = snapshot::open(&survey, self.height, &self.failures).await?;
+        let (manifest, reader) = snapshot::open(&survey, snapshot::Wanted::Newest, self.height, &self.failures).await?;
         *self.failures.entry(reader.address().to_owned()).or_default() += 1;
         let time = manifest.log_time.max(self.requested);
         let backup = Backup { name: self.name.clone(), time, genesis: self.genesis.clone(), manifest };

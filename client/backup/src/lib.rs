@@ -15,6 +15,7 @@
 //! | [`chain`] | Keeping the certified blocks of a Byzantine service for audits |
 //! | `prune`, `lease` | Removing them while others are being written |
 //! | `load`, `rebuild` | Rebuilding and verifying a state in memory, and finding a way around damage |
+//! | `history` | Executing past blocks for `lockstep replay`, also those of a running service |
 //! | `restore` | Importing a state into a new service |
 //! | [`etcd`] | Copying a running etcd into a new service |
 //! | [`recover`] | Reading the data directories of a service that has lost its quorum |
@@ -29,6 +30,7 @@ mod error;
 pub mod etcd;
 mod format;
 mod head;
+mod history;
 mod lease;
 mod load;
 mod progress;
@@ -53,7 +55,8 @@ pub use choice::Choice;
 pub use create::{Created, create};
 pub use error::BackupError;
 pub use format::format_time;
-pub use load::{Loaded, load, machine_of};
+pub use history::{History, Visitor};
+pub use load::{Loaded, load, machine_of, on_large_stack, wasm_machine};
 pub use progress::Progress;
 pub use prune::{Pruned, Removal, Retention, preview, prune};
 pub use rebuild::{Rebuilt, rebuild};

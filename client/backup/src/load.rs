@@ -3,6 +3,7 @@
 //! `backup verify` marks a corrupt chunk and does not delete it. The fault may lie in the read, and deleting would then
 //! damage good backups.
 
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::format::{ARCHIVE, CHUNKS, DAMAGED};
+use crate::history::Visitor;
 use crate::segment::{Segment, SegmentName};
 use crate::store::CONCURRENCY;
 use crate::{Backup, BackupError, Plan, Progress, Store};
@@ -41,34 +43,61 @@ pub struct Loaded {
 /// The store fails, or an object is missing, corrupt or of a newer format. Corrupt chunks are marked in the store, so
 /// that the next backup does not reuse them.
 pub async fn load(store: &Store, plan: &Plan, progress: &Progress) -> Result<Loaded, BackupError> {
-    let (store, plan, progress, runtime) = (store.clone(), plan.clone(), progress.clone(), Handle::current());
-    let (sender, result) = oneshot::channel();
-    let work = async move {
-        let mut state = read_snapshot(&store, &plan.backup, &progress).await?;
-        progress.report("checking the state", 0, 0);
-        check(&state, &plan.backup)?;
-        let time = replay(&store, &plan, &mut state, &progress).await?;
-        if state.import_state().is_running() {
-            return Err(BackupError::Selection(format!(
-                "the service was still being restored at height {}",
-                state.applied()
-            )));
+    let (store, plan, progress) = (store.clone(), plan.clone(), progress.clone());
+    let loaded = on_large_stack(async move || {
+        let loader = Loader { store: &store, plan: &plan, progress: &progress, marks_damage: true };
+        loader.run(machine_of(&plan.backup.genesis)?, &mut |_, _| ControlFlow::Continue(())).await
+    });
+    match loaded.await?? {
+        Loaded { state, .. } if state.import_state().is_running() => {
+            Err(BackupError::Selection(format!("the service was still being restored at height {}", state.applied())))
         }
-        Ok(Loaded { state, time })
-    };
-    // The work blocks on the processor, and WebAssembly needs a large stack.
-    let thread = std::thread::Builder::new().name("load".to_owned()).stack_size(STACK_BYTES);
-    let started = thread.spawn(move || drop(sender.send(runtime.block_on(work))));
-    started.map_err(|error| BackupError::Execution(format!("failed to start a thread: {error}")))?;
-    result.await.map_err(|_| BackupError::Execution("the thread that rebuilds the state panicked".to_owned()))?
+        loaded => Ok(loaded),
+    }
 }
 
-async fn read_snapshot(store: &Store, backup: &Backup, progress: &Progress) -> Result<Executor, BackupError> {
+/// Runs work that executes blocks on a thread of its own. It blocks on the processor, and WebAssembly needs a large
+/// stack.
+///
+/// # Errors
+/// The thread did not start, or it panicked.
+pub async fn on_large_stack<T: Send + 'static>(
+    work: impl AsyncFnOnce() -> T + Send + 'static,
+) -> Result<T, BackupError> {
+    let ((sender, result), runtime) = (oneshot::channel(), Handle::current());
+    let thread = std::thread::Builder::new().name("load".to_owned()).stack_size(STACK_BYTES);
+    let started = thread.spawn(move || drop(sender.send(runtime.block_on(work()))));
+    started.map_err(|error| BackupError::Execution(format!("failed to start a thread: {error}")))?;
+    result.await.map_err(|_| BackupError::Execution("the thread that rebuilds the state panicked".to_owned()))
+}
+
+/// The execution of one plan.
+#[derive(Clone, Copy)]
+pub(crate) struct Loader<'a> {
+    pub store: &'a Store,
+    pub plan: &'a Plan,
+    pub progress: &'a Progress,
+    /// Whether to record in the store which objects are corrupt.
+    pub marks_damage: bool,
+}
+
+impl Loader<'_> {
+    pub async fn run(self, machine: Arc<dyn StateMachine>, visit: Visitor<'_>) -> Result<Loaded, BackupError> {
+        let mut state = read_snapshot(self, machine).await?;
+        self.progress.report("checking the state", 0, 0);
+        check(&state, &self.plan.backup)?;
+        let time = replay(self, &mut state, visit).await?;
+        Ok(Loaded { state, time })
+    }
+}
+
+async fn read_snapshot(loader: Loader<'_>, machine: Arc<dyn StateMachine>) -> Result<Executor, BackupError> {
+    let Loader { store, plan: Plan { backup, .. }, progress, marks_damage } = loader;
     let invalid = |error: RestoreError| match error.newer_version() {
         Some((found, known)) => BackupError::Newer { object: format!("backup {}", backup.name), found, known },
         None => damaged(backup, error.to_string()),
     };
-    let mut restoring = Restoring::with_machine(&backup.genesis, machine_of(&backup.genesis)?, ChunkSizes::default());
+    let mut restoring = Restoring::with_machine(&backup.genesis, machine, ChunkSizes::default());
     let (folder, listed) = (store.folder(backup.service(), CHUNKS), &backup.manifest.chunks);
     let get = |digest: Digest| {
         let folder = folder.clone();
@@ -89,7 +118,8 @@ async fn read_snapshot(store: &Store, backup: &Backup, progress: &Progress) -> R
         progress.report("reading chunks", done, listed.len() as u64);
     }
     let Some(first) = corrupt.first().or(missing.first()) else { return restoring.finish().map_err(invalid) };
-    let remedy = match mark(store, backup, &corrupt).await {
+    let remedy = match mark(store, backup, if marks_damage { &corrupt } else { &[] }).await {
+        Ok(()) if !marks_damage => "run `lockstep backup verify`, so that the next backup replaces them".to_owned(),
         Ok(()) => "the next backup uploads them again if the service still has them".to_owned(),
         Err(error) => format!("delete the corrupt chunks, or later backups will reuse them ({error})"),
     };
@@ -124,10 +154,14 @@ fn damaged(backup: &Backup, cause: String) -> BackupError {
 }
 
 /// Executes the archived blocks up to the plan's limit, and returns the time of the last one.
-async fn replay(store: &Store, plan: &Plan, state: &mut Executor, progress: &Progress) -> Result<LogTime, BackupError> {
+async fn replay(loader: Loader<'_>, state: &mut Executor, visit: Visitor<'_>) -> Result<LogTime, BackupError> {
+    let Loader { store, plan, progress, .. } = loader;
     let (service, first, (last, until)) = (plan.backup.service(), plan.backup.height(), plan.limit);
     let (mut parent, mut time) = (plan.backup.manifest.block.hash, plan.backup.time);
-    let read = |name| async move { (name, read_segment(store, plan, name).await) };
+    if visit(state, time).is_break() {
+        return Ok(time);
+    }
+    let read = |name| async move { (name, read_segment(loader, name).await) };
     let mut segments = pin!(stream::iter(plan.segments.clone()).map(read).buffered(CONCURRENCY));
     while let Some((name, segment)) = segments.next().await {
         let segment = segment?;
@@ -143,6 +177,9 @@ async fn replay(store: &Store, plan: &Plan, state: &mut Executor, progress: &Pro
             execute(state, block)?;
             compare(plan, state, block)?;
             (parent, time) = (block.hash(), time.max(segment.time_of(block)));
+            if visit(state, block.header().log_time).is_break() {
+                return Ok(time);
+            }
         }
         // The next segment starts after this time, and it need not be readable.
         if name.until >= until {
@@ -154,10 +191,12 @@ async fn replay(store: &Store, plan: &Plan, state: &mut Executor, progress: &Pro
 }
 
 /// Reads a segment, and updates its mark, so that listings and the archiver know whether it is corrupt.
-async fn read_segment(store: &Store, plan: &Plan, name: SegmentName) -> Result<Segment, BackupError> {
+async fn read_segment(loader: Loader<'_>, name: SegmentName) -> Result<Segment, BackupError> {
+    let Loader { store, plan, marks_damage, .. } = loader;
     let (service, file) = (plan.backup.service(), name.to_string());
     let (segment, marks) = (Segment::read(store, service, name).await, store.folder(service, DAMAGED));
     let marked = match &segment {
+        _ if !marks_damage => Ok(()),
         Err(BackupError::Damaged { .. }) => marks.put(&file, Bytes::new()).await,
         Ok(_) if plan.marked.contains(&name) => marks.delete(&[file]).await,
         _ => Ok(()),
@@ -181,7 +220,7 @@ fn compare(plan: &Plan, state: &Executor, block: &Block) -> Result<(), BackupErr
     )))
 }
 
-fn execute(state: &mut Executor, block: &Block) -> Result<(), BackupError> {
+pub(crate) fn execute(state: &mut Executor, block: &Block) -> Result<(), BackupError> {
     let failed = |cause: String| BackupError::Execution(format!("failed to execute block {}: {cause}", block.height()));
     let commands = decode_body(&**block.body()).map_err(|error| failed(error.to_string()))?;
     state.try_apply(block.header(), block.hash(), &commands).map(drop).map_err(|error| failed(error.to_string()))
@@ -196,12 +235,14 @@ pub fn machine_of(genesis: &Genesis) -> Result<Arc<dyn StateMachine>, BackupErro
     Ok(match genesis.machine.parse().map_err(unknown)? {
         MachineKind::KeyValue | MachineKind::KeyValueWithFaults => by_name(&genesis.machine).map_err(unknown)?,
         MachineKind::Etcd => Arc::new(lockstep_etcd::Etcd),
-        MachineKind::Wasm => {
-            // The replicas have logged the guest's lines before.
-            let options = Options::default().with_compiler(Compiler::ChildProcess).with_log(|_| {});
-            Arc::new(WaitingMachine(WasmMachine::new(options)))
-        }
+        // The replicas have logged the guest's lines before.
+        MachineKind::Wasm => wasm_machine(Options::default().without_log()),
     })
+}
+
+/// Returns a machine that runs a user's code outside a replica.
+pub fn wasm_machine(options: Options) -> Arc<dyn StateMachine> {
+    Arc::new(WaitingMachine(WasmMachine::new(options.with_compiler(Compiler::ChildProcess))))
 }
 
 /// Waits for the compiler. A replica has other work to do meanwhile, but a replay does not.

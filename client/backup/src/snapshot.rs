@@ -81,11 +81,19 @@ fn not_agreed(survey: &Survey, height: Height) -> BackupError {
     ))
 }
 
+/// Which of the acceptable snapshots to open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    Newest,
+    Oldest,
+}
+
 /// Opens an agreed snapshot at or above `height`, preferably on the replica with the fewest `failures`. In a Byzantine
 /// service, f+1 voters must sign the same manifest. Counting responses would not do, because one faulty replica can
 /// answer at several addresses.
 pub(crate) async fn open(
     survey: &Survey,
+    wanted: Wanted,
     height: Height,
     failures: &BTreeMap<String, u32>,
 ) -> Result<(Manifest, SnapshotReader), BackupError> {
@@ -95,7 +103,7 @@ pub(crate) async fn open(
     let certified = if survey.is_byzantine() { Some(certified_history(survey).await?.newest().clone()) } else { None };
     // Under load the newest snapshot changes quickly, so the voters that must match are asked at the same time.
     for group in voters.chunks(if survey.is_byzantine() { voters.len().max(1) } else { 1 }) {
-        let results = join_all(group.iter().map(|replica| open_on(replica, survey, height))).await;
+        let results = join_all(group.iter().map(|replica| open_on(replica, survey, wanted, height))).await;
         let mut opened: Vec<_> =
             results.into_iter().filter_map(|it| it.map_err(|error| errors.push(error)).ok()).collect();
         let is_vouched = |manifest: &Manifest| {
@@ -123,10 +131,14 @@ pub(crate) async fn certified_history(survey: &Survey) -> Result<History, Backup
 async fn open_on(
     replica: &AdminClient,
     survey: &Survey,
+    wanted: Wanted,
     height: Height,
 ) -> Result<(Manifest, SnapshotReader), AdminError> {
     let invalid = |reason: String| AdminError::Other { address: replica.address().to_owned(), reason };
-    let reader = replica.read_snapshot(height).await?;
+    let reader = match wanted {
+        Wanted::Newest => replica.read_snapshot(height).await?,
+        Wanted::Oldest => replica.read_oldest_snapshot(height).await?,
+    };
     let manifest = Manifest::decode(reader.manifest().clone()).map_err(|error| invalid(error.to_string()))?;
     if *reader.genesis() != survey.genesis
         || manifest.service != survey.genesis.service

@@ -27,6 +27,12 @@ pub mod certificate {
     pub use crate::files::certificates::{check_replaceable, write_certificate};
 }
 
+/// The web console.
+pub mod console {
+    pub use crate::commands::console::{ConsoleArgs, Sight, Site, serve};
+    pub use crate::connect::options::AdminOptions;
+}
+
 /// The building blocks of a recovery.
 pub mod recover {
     pub use lockstep_backup::recover::{Inspection, VolumeReport, check_report, plan};

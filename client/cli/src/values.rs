@@ -62,6 +62,14 @@ pub fn name(text: &str) -> Result<String, &'static str> {
     lockstep_types::outbox::is_name(text).then(|| text.to_owned()).ok_or("expected 1 to 63 letters, digits, -, _ and .")
 }
 
+/// Parses an RFC 3339 time.
+pub fn time(text: &str) -> Result<lockstep_types::LogTime, &'static str> {
+    let millis = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_millisecond().try_into().ok());
+    millis
+        .map(lockstep_types::LogTime::from_millis)
+        .ok_or("expected an RFC 3339 time with its offset, such as 2026-03-01T09:30:00Z")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

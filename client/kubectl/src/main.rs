@@ -2,12 +2,14 @@
 //!
 //! The plugin finds the service through the user's kubeconfig, reads the admin's certificate, token and key from their
 //! Secrets, and reaches the replicas through port forwarding (see `k8s`). `help` adapts the command tree. `list` and
-//! `credentials` implement commands that only the plugin has. `why` and `bundle` extend those commands with the
-//! service's Kubernetes objects, and `recover` replaces the command of that name.
+//! `credentials` implement commands that only the plugin has. `why`, `bundle` and `console` extend those commands
+//! with the service's Kubernetes objects (see `inspection`), and `recover` replaces the command of that name.
 
 mod bundle;
+mod console;
 mod credentials;
 mod help;
+mod inspection;
 mod k8s;
 mod list;
 mod recover;
@@ -15,7 +17,6 @@ mod recover;
 mod reference;
 mod why;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -24,16 +25,16 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use lockstep_api::resource::{FaultModel, ReplicatedService};
-use lockstep_cli::plugin::why::{Context, Diagnosis, fetch_statuses};
-use lockstep_cli::plugin::{self, Need, Operator, Row, has_colours};
+use lockstep_cli::plugin::{self, Need, Operator, has_colours};
 use lockstep_cli::{Cli, CliError, Command, ServiceOptions};
 use lockstep_client::tls::Certificates;
-use lockstep_types::{ReplicaId, ServiceId};
+use lockstep_types::ServiceId;
 
 use crate::credentials::CredentialsArgs;
+use crate::inspection::{Inspection, pod_names};
 use crate::k8s::access::{self, Access, ClusterOptions};
 use crate::k8s::forward::Forwards;
-use crate::k8s::gather::{self, ClusterState};
+use crate::k8s::gather;
 use list::{ListArgs, Listed};
 
 /// Read, write, inspect and diagnose the Lockstep services in a cluster.
@@ -106,12 +107,13 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Replica(_) => {
             Err(CliError::Usage("this command runs locally; use `lockstep` instead of `kubectl lockstep`".to_owned()))
         }
+        Command::Console(args) => console::run(&cluster, args).await,
         Command::Why(args) => {
-            let inspection = inspect(&cluster, args.service).await?;
+            let inspection = Inspection::new(&cluster, args.service).await?;
             plugin::why::print(args.output.output, &inspection.diagnosis())
         }
         Command::Bundle(args) => {
-            let inspection = inspect(&cluster, args.service).await?;
+            let inspection = Inspection::new(&cluster, args.service).await?;
             let rows = inspection.rows.as_deref().map_err(String::as_str);
             let spinner = plugin::spinner("collecting the bundle");
             let contents =
@@ -133,6 +135,9 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Query(_)
         | Command::Watch(_)
         | Command::Machine(_)
+        | Command::State(_)
+        | Command::Timers(_)
+        | Command::Replay(_)
         | Command::Outbox(_)
         | Command::Kv(_)
         | Command::Status(_)
@@ -216,71 +221,7 @@ async fn pods(access: &Access, service: &ReplicatedService) -> Result<Vec<String
     let labelled = ListParams::default().labels(&gather::selector(&service.name_any()));
     let listed = api.list(&labelled).await;
     let listed = listed.map_err(|error| access::refused("list pods", &access.namespace, &error))?;
-    Ok(known_pods(service, &listed.items))
-}
-
-fn known_pods(service: &ReplicatedService, pods: &[Pod]) -> Vec<String> {
-    let members = service.status.iter().flat_map(|status| &status.members).filter_map(|member| member.pod.clone());
-    let replicas = pods.iter().filter(|pod| gather::is_replica(&service.name_any(), pod));
-    let names: BTreeSet<String> = replicas.map(ResourceExt::name_any).chain(members).collect();
-    names.into_iter().collect()
-}
-
-/// The input of `why` and `bundle`.
-struct Inspection {
-    access: Access,
-    state: ClusterState,
-    rows: Result<Vec<Row>, String>,
-}
-
-async fn inspect(cluster: &ClusterOptions, options: ServiceOptions) -> Result<Inspection, CliError> {
-    let access = cluster.access().await?;
-    let service = access.service(cluster.service.as_deref()).await?;
-    let state = gather::gather(&access, service).await?;
-    let pods = known_pods(&state.resource, state.pods.as_deref().unwrap_or_default());
-    let rows = if pods.is_empty() && state.pods.is_none() {
-        Err("the service's pods are unknown".to_owned())
-    } else if pods.is_empty() || state.is_stopped() {
-        Ok(Vec::new())
-    } else {
-        query_pods(&access, &state.resource, &pods, options).await?
-    };
-    Ok(Inspection { access, state, rows })
-}
-
-/// Returns the replicas' statuses, or the reason why this user cannot query them.
-async fn query_pods(
-    access: &Access,
-    service: &ReplicatedService,
-    pods: &[String],
-    mut options: ServiceOptions,
-) -> Result<Result<Vec<Row>, String>, CliError> {
-    let certificates = match k8s::tls::certificates(access, service, &mut options).await {
-        Err(CliError::Failed(reason)) => return Ok(Err(reason)),
-        certificates => certificates?,
-    };
-    let forwards = Forwards::open(access, &service.name_any(), pods).await?;
-    forwards.apply_to(&mut options, service, certificates);
-    // Accept replicas of any service, so that the diagnosis can report a mismatch.
-    options.service_id = None;
-    let rows = fetch_statuses(&options).await?;
-    Ok(match forwards.refusal().filter(|_| rows.iter().all(|row| row.response.is_err())) {
-        Some(reason) => Err(reason),
-        None => Ok(forwards.explained(rows)),
-    })
-}
-
-impl Inspection {
-    fn diagnosis(&self) -> Diagnosis {
-        let (namespace, name) = (&self.access.namespace, self.state.resource.name_any());
-        let members = self.state.resource.status.iter().flat_map(|status| &status.members);
-        let pods: BTreeMap<ReplicaId, String> =
-            members.filter_map(|member| Some((ReplicaId::parse(&member.replica_id)?, member.pod.clone()?))).collect();
-        let wasm = self.state.resource.spec.state_machine.wasm.as_ref();
-        let wanted_code = wasm.and_then(|wasm| wasm.sha256.parse().ok());
-        let context = Context { wanted_code, ..Context::of_cluster(&self.access.tools, namespace, &name, pods) };
-        why::of_cluster(&self.state, self.rows.as_deref().map_err(String::as_str), &context)
-    }
+    Ok(pod_names(service, &listed.items))
 }
 
 impl Forwards {

@@ -74,6 +74,11 @@ pub(super) async fn exchange(
     let permits = Arc::new(Semaphore::new(QUEUED_RESPONSES_MAX));
     while let Some(message) = inbound.message().await.map_err(|status| describe_status(&status))? {
         let number = FrameNumber(message.id);
+        if !message.recalled.is_empty() {
+            let permit = Arc::clone(&permits).acquire_owned().await.ok();
+            let response = Response::Recalled(number, message.recalled);
+            let _ = events.send(Event::Signed { target, response, status: None, permit });
+        }
         let (response, status) = match message.result {
             Some(WireResult::Receipt(receipt)) => (Response::Receipt(number, receipt), None),
             Some(WireResult::Hint(hint)) => hint_response(number, WireHint::try_from(hint).unwrap_or_default()),

@@ -86,6 +86,8 @@ pub(crate) struct Reply {
     pub(crate) request: Option<RequestId>,
     /// The proof of the outcome, if the call asked for it.
     pub(crate) proof: Option<Box<Proof>>,
+    /// True if a replica of a Byzantine service has reported that the call's idempotency key already had this outcome.
+    pub(crate) is_recalled: bool,
     /// True if the call ended before its deadline, because TLS failed with every replica or their histories fork.
     pub(crate) is_denied: bool,
     /// The start of such a call. The handle sets it.
@@ -378,7 +380,7 @@ impl Driver {
                         unsent.push((target, id));
                     }
                 }
-                Action::Complete { ticket, outcome } => forgotten.extend(self.complete(ticket, outcome, None)),
+                Action::Complete { ticket, outcome } => forgotten.extend(self.complete(ticket, outcome, None, false)),
                 Action::WakeAt(at) => self.wake_at = Some(self.started + Duration::from_micros(at)),
                 Action::Closed => self.closed = true,
             }
@@ -407,7 +409,13 @@ impl Driver {
 
     /// Delivers an outcome to its callers. Returns the ticket if the outcome is unknown and every caller has gone, so
     /// that the session can discard it.
-    fn complete(&mut self, ticket: Ticket, outcome: Outcome, mut proof: Option<Box<Proof>>) -> Option<Ticket> {
+    fn complete(
+        &mut self,
+        ticket: Ticket,
+        outcome: Outcome,
+        mut proof: Option<Box<Proof>>,
+        is_recalled: bool,
+    ) -> Option<Ticket> {
         let tried = match outcome {
             Outcome::Committed { .. } => String::new(),
             Outcome::Rejected { .. } | Outcome::Unknown { .. } => match self.obstacle() {
@@ -424,7 +432,8 @@ impl Driver {
         let mut delivered = resolvers.is_some();
         for waiting in resolvers.into_iter().flatten().chain(self.waiting.remove(&ticket)) {
             let (outcome, tried, proof) = (outcome.clone(), tried.clone(), proof.take());
-            delivered |= waiting.send(Reply { outcome, tried, request, proof, is_denied, started: None }).is_ok();
+            delivered |=
+                waiting.send(Reply { outcome, tried, request, proof, is_recalled, is_denied, started: None }).is_ok();
         }
         (resolvable && !delivered).then_some(ticket)
     }

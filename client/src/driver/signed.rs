@@ -21,7 +21,7 @@ impl Driver {
         self.active = true;
         match status {
             Some(status) => self.pool.record_status(target, status),
-            None if matches!(response, Response::Epochs(..)) => {}
+            None if matches!(response, Response::Epochs(..) | Response::Recalled(..)) => {}
             None => self.pool.answered_signed(target),
         }
         self.with_signed(|session, now| session.receive(now, target, response));
@@ -67,8 +67,8 @@ impl Driver {
                     self.pool.submit(target, v1::SubmitRequest { id: number.0, service_id, timeout_ms, frame });
                 }
                 SignedAction::FetchEpochs { target, number, epoch } => self.pool.fetch_epochs(target, number, epoch),
-                SignedAction::Complete { ticket, outcome, proof } => {
-                    forgotten.extend(self.complete(ticket, outcome, proof));
+                SignedAction::Complete { ticket, outcome, proof, is_recalled } => {
+                    forgotten.extend(self.complete(ticket, outcome, proof, is_recalled));
                 }
                 SignedAction::Invalid { target, error } => self.on_invalid_receipt(target, &error.to_string()),
                 SignedAction::WakeAt(at) => self.wake_at = Some(self.started + Duration::from_micros(at)),

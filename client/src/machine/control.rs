@@ -10,6 +10,7 @@ use lockstep_session::signed::Submission;
 use lockstep_session::{Outcome, Rejection};
 use lockstep_types::FailureCode;
 use lockstep_types::control::{Authority, Control, Inquiry};
+use lockstep_types::inspect::Repair;
 use lockstep_wire::v1::control_client::ControlClient;
 use lockstep_wire::{limits, v1};
 use tonic::metadata::AsciiMetadataValue;
@@ -17,7 +18,7 @@ use tonic::{Code, Request, Status};
 
 use super::keyed::{ATTEMPT_TIMEOUT, is_deposed, result_of};
 use super::{MachineError, Retry};
-use crate::client::outcome_of;
+use crate::client::{check_size, outcome_of};
 use crate::connection::describe_status;
 use crate::rotation::{Replica, Rotation};
 use crate::signed::admin_sequence;
@@ -25,6 +26,8 @@ use crate::{Client, ClientError, denial};
 
 /// The longest wait for news of the outbox.
 const AWAIT_MAX: Duration = Duration::from_secs(5);
+/// The longest time for which a repair is sent again. The service remembers it for twice as long.
+const REPAIR_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The wait if no replica can give any.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -43,6 +46,15 @@ pub(crate) async fn change(client: &Client, token: Option<&str>, control: &Contr
         }
         error => error,
     })
+}
+
+/// Makes a repair, and returns the number of things that it has applied to.
+pub(crate) async fn repair(client: &Client, token: Option<&str>, repair: Repair) -> Result<u64, MachineError> {
+    let control = Control::Repair(rand::random(), repair);
+    check_size(&control.encode())?;
+    let reply = change(&client.with_timeout(client.timeout().min(REPAIR_TIMEOUT_MAX)), token, &control).await?;
+    let count = str::from_utf8(&reply).ok().and_then(|digits| digits.parse().ok());
+    count.ok_or_else(|| ClientError::Reply { reason: "the reply to a repair is not a number".to_owned() }.into())
 }
 
 async fn send(client: &Client, token: Option<&str>, request: Bytes, is_admin: bool) -> Result<Bytes, MachineError> {
@@ -100,7 +112,7 @@ async fn send_unsigned(
                     return Err(MachineError::Failed(denial::from_status(&status)));
                 }
                 Code::InvalidArgument | Code::FailedPrecondition => return Err(rejected(status.message())),
-                Code::Unimplemented => return Err(rejected("the replica's release has no outbox; upgrade it")),
+                Code::Unimplemented => return Err(rejected("the replica runs a release before 0.1.2; upgrade it")),
                 _ => {}
             }
             rotation.failed(&replica, describe_status(&status));

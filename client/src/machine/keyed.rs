@@ -25,11 +25,17 @@ pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age at which an attempt at the leader starts to watch for a new leader.
 const LATE: Duration = Duration::from_millis(250);
 
-pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Bytes, MachineError> {
+/// Sets `is_replayed` for each attempt that gets a result.
+pub(super) async fn call(
+    client: &Client,
+    key: &str,
+    body: Bytes,
+    is_replayed: &mut bool,
+) -> Result<Bytes, MachineError> {
     check_size(&body)?;
     let key = metadata_value(key)?;
     if client.signing.is_some() {
-        return call_signed(client, Bytes::copy_from_slice(key.as_bytes()), body).await;
+        return call_signed(client, Bytes::copy_from_slice(key.as_bytes()), body, is_replayed).await;
     }
     let (mut retry, mut rotation) = (Retry::within(client.timeout()), Rotation::default());
     let mut timeout = ATTEMPT_TIMEOUT;
@@ -44,7 +50,7 @@ pub(super) async fn call(client: &Client, key: &str, body: Bytes) -> Result<Byte
         };
         if let Some(replica) = replica {
             let result = tokio::select! {
-                result = attempt(&replica, &key, &body, timeout.min(retry.remaining())) => result,
+                result = attempt(&replica, &key, &body, timeout.min(retry.remaining()), is_replayed) => result,
                 true = is_deposed(client, &replica) => Err(Status::unavailable("another replica leads now")),
             };
             match result {
@@ -101,7 +107,7 @@ pub(super) async fn is_deposed(client: &Client, replica: &Replica) -> bool {
     client.await_replacement(leader).await
 }
 
-async fn call_signed(client: &Client, key: Bytes, body: Bytes) -> Result<Bytes, MachineError> {
+async fn call_signed(client: &Client, key: Bytes, body: Bytes, is_replayed: &mut bool) -> Result<Bytes, MachineError> {
     let mut retry = Retry::within(client.timeout());
     // After an eviction, only a result that the service recorded under the key settles the call.
     let mut uncertain = false;
@@ -113,6 +119,7 @@ async fn call_signed(client: &Client, key: Bytes, body: Bytes) -> Result<Bytes, 
             }
             submitted => submitted?,
         };
+        *is_replayed = reply.is_recalled;
         let (is_retried, failure) = match &reply.outcome {
             Outcome::Committed { reply } => return Ok(reply.clone()),
             Outcome::Rejected { reason: Rejection::Failed { failure } } => match failure.code {
@@ -153,11 +160,14 @@ async fn attempt(
     key: &AsciiMetadataValue,
     body: &Bytes,
     timeout: Duration,
+    is_replayed: &mut bool,
 ) -> Result<Result<Bytes, Failure>, Status> {
     let mut request = Request::new(v1::MachineRequest { body: body.clone() });
     request.metadata_mut().insert("idempotency-key", key.clone());
     let stub = &MachineClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX);
-    result_of(replica.clock.call(request, timeout, |request| async { stub.clone().call(request).await }).await?)
+    let response = replica.clock.call(request, timeout, |request| async { stub.clone().call(request).await }).await?;
+    *is_replayed = response.metadata().contains_key(limits::IDEMPOTENT_REPLAYED);
+    result_of(response)
 }
 
 pub(super) fn result_of(response: Response<v1::MachineResponse>) -> Result<Result<Bytes, Failure>, Status> {

@@ -19,12 +19,24 @@ pub use self::watch::{Watch, WatchError, WatchOptions};
 use crate::client::{check_size, outcome_of};
 use crate::driver::{Call, Reply};
 use crate::outbox::Outbox;
+use crate::state::State;
 use crate::{Client, Resolution};
 
 /// A client of a service's state machine, obtained from [`Client::machine`]. Requests and replies are bytes in the
 /// machine's own encoding.
 #[derive(Clone, Debug)]
 pub struct Machine(Client);
+
+/// The result of [`Machine::call_with_key_marked`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Marked {
+    /// The reply or the error.
+    pub result: Result<Bytes, MachineError>,
+    /// Whether the service has returned the key's stored result, and has not executed the request again. In the
+    /// Byzantine model, this is the word of one replica.
+    pub is_replayed: bool,
+}
 
 impl Machine {
     pub(crate) fn new(client: Client) -> Self {
@@ -50,7 +62,14 @@ impl Machine {
     /// # Errors
     /// See [`MachineError`]. After [`MachineError::Unconfirmed`], call again with the same key and body.
     pub async fn call_with_key(&self, key: &str, body: impl Into<Bytes>) -> Result<Bytes, MachineError> {
-        keyed::call(&self.0, key, body.into()).await
+        self.call_with_key_marked(key, body).await.result
+    }
+
+    /// Like [`Machine::call_with_key`], and also says whether the result is that of an earlier attempt.
+    pub async fn call_with_key_marked(&self, key: &str, body: impl Into<Bytes>) -> Marked {
+        let mut is_replayed = false;
+        let result = keyed::call(&self.0, key, body.into(), &mut is_replayed).await;
+        Marked { is_replayed: is_replayed && matches!(result, Ok(_) | Err(MachineError::Failed(_))), result }
     }
 
     /// Performs a linearizable read and returns the reply.
@@ -80,6 +99,11 @@ impl Machine {
     /// Returns the calls that deliver and manage the machine's messages.
     pub fn outbox(&self) -> Outbox {
         Outbox::new(self.0.clone())
+    }
+
+    /// Returns the calls with which an admin reads and repairs the machine's keys and timers.
+    pub fn state(&self) -> State {
+        State::new(self.0.clone())
     }
 
     /// Like [`Client::resolve`], but reports a request that the machine failed as [`MachineError::Failed`] instead of

@@ -63,11 +63,22 @@ fn lists(subject: fn(usize) -> Subject, [expected, actual]: [Vec<Value>; 2]) -> 
 
 /// Returns the first key that differs.
 pub(crate) fn stores(expected: &Store, actual: &Store) -> Option<Mismatch> {
-    let keys = expected.iter().chain(actual.iter()).map(|(key, _)| key);
-    let key = keys.filter(|key| expected.get(key) != actual.get(key)).min()?;
-    let subject = Subject::Key(Bytes::copy_from_slice(key));
-    let value = |store: &Store| Value::of_key(store.get(key).map(|value| value.to_bytes()).as_ref());
-    Some(Mismatch::new(subject, value(expected), value(actual)))
+    keys(expected, actual).next()
+}
+
+/// Iterates over the keys that differ, in order.
+pub(crate) fn keys<'a>(expected: &'a Store, actual: &'a Store) -> impl Iterator<Item = Mismatch> + 'a {
+    let mut entries = [expected, actual].map(|store| store.iter().peekable());
+    std::iter::from_fn(move || {
+        loop {
+            let key = entries.iter_mut().filter_map(|entries| Some(entries.peek()?.0)).min()?;
+            let values = entries.each_mut().map(|entries| entries.next_if(|entry| entry.0 == key).map(|entry| entry.1));
+            if values[0] != values[1] {
+                let [expected, actual] = values.map(|value| Value::of_key(value.map(|it| it.to_bytes()).as_ref()));
+                return Some(Mismatch::new(Subject::Key(Bytes::copy_from_slice(key)), expected, actual));
+            }
+        }
+    })
 }
 
 /// Explains why two executions differ. `earlier` are the calls that the instance of `actual` had already executed.

@@ -48,7 +48,7 @@ fn sent(sent: &Sent) -> Json {
     json!({ "id": sent.id, "call": call, "message": message, "answerLine": sent.answer_line })
 }
 
-fn message(Outgoing { destination, request, order_key, tag }: &Outgoing) -> Json {
+pub(crate) fn message(Outgoing { destination, request, order_key, tag }: &Outgoing) -> Json {
     json!({
         "destination": destination,
         "method": request.method,
@@ -85,6 +85,7 @@ fn problem(problem: &Problem) -> Json {
         "afterUpgrade": problem.after_upgrade,
         "call": origin(&problem.origin),
         "failure": failure(&problem.failure),
+        "stack": problem.stack,
     })
 }
 
@@ -107,23 +108,21 @@ fn change(change: &Change) -> Json {
 
 fn origin(origin: &Origin) -> Json {
     let (line, text) = (origin.line, bytes(&origin.text));
+    let kind = origin.kind.name();
     match &origin.kind {
-        CallKind::Request => json!({ "kind": "request", "line": line, "text": text }),
-        CallKind::Query => json!({ "kind": "query", "line": line, "text": text }),
-        CallKind::Timer(name) => json!({ "kind": "timer", "line": line, "text": text, "timer": bytes(name) }),
-        CallKind::Migration => json!({ "kind": "migration" }),
-        CallKind::Description => json!({ "kind": "description" }),
+        CallKind::Request | CallKind::Query => json!({ "kind": kind, "line": line, "text": text }),
+        CallKind::Timer(name) => json!({ "kind": kind, "line": line, "text": text, "timer": bytes(name) }),
+        CallKind::Migration | CallKind::Description | CallKind::Repair(_) => json!({ "kind": kind }),
         CallKind::Answer(destination, id) => {
-            json!({ "kind": "answer", "line": line, "text": text, "destination": destination, "id": id })
+            json!({ "kind": kind, "line": line, "text": text, "destination": destination, "id": id })
         }
         CallKind::Backfill(name, key) => {
-            let key = key.as_deref().map(bytes);
-            json!({ "kind": "backfill", "line": line, "text": text, "backfill": name, "key": key })
+            json!({ "kind": kind, "line": line, "text": text, "backfill": name, "key": key.as_deref().map(bytes) })
         }
     }
 }
 
-fn mismatch(mismatch: &Mismatch) -> Json {
+pub(crate) fn mismatch(mismatch: &Mismatch) -> Json {
     let mut object = match &mismatch.subject {
         Subject::Reply => json!({ "subject": "reply" }),
         Subject::Key(key) => json!({ "subject": "key", "key": bytes(key) }),
@@ -149,12 +148,12 @@ fn value(value: &Value) -> Json {
     }
 }
 
-fn failure(failure: &Failure) -> Json {
+pub(crate) fn failure(failure: &Failure) -> Json {
     json!({ "code": failure.code.name(), "detail": bytes(&failure.detail) })
 }
 
 /// Returns a string for UTF-8, and otherwise an object with the notation of `@call-hex`.
-fn bytes(bytes: &[u8]) -> Json {
+pub(crate) fn bytes(bytes: &[u8]) -> Json {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),
         Err(_) => json!({ "hex": bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>() }),

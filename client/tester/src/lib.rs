@@ -22,17 +22,21 @@
 //! |---|---|
 //! | `requests` | The format of the requests file |
 //! | `probe` | The wrapper that records each call of the machine |
+//! | `log` | The lines and the stack that a call has logged |
 //! | `reference` | The reference run |
 //! | `schedule` | The division of the calls into blocks, with retries |
 //! | `replica` | A simulated replica, with its crashes and snapshots |
 //! | `compare` | The differences between two executions of a call |
 //! | `upgrade` | The comparison with old code |
 //! | `report`, `text`, `json` | The result and its two renderings |
+//! | [`replay`] | The same recording and comparison for the history of a real service |
 
 mod compare;
 mod json;
+mod log;
 mod probe;
 mod reference;
+pub mod replay;
 mod replica;
 mod report;
 mod requests;
@@ -48,6 +52,7 @@ use lockstep_types::Failure;
 use lockstep_types::outbox::Declaration;
 use thiserror::Error;
 
+pub use crate::log::Log;
 use crate::probe::{Mode, Probe};
 use crate::reference::Reference;
 pub use crate::report::{
@@ -84,6 +89,8 @@ pub struct Options {
     pub against: Option<Code>,
     /// The destinations to which the machine may send messages.
     pub declaration: Declaration,
+    /// The log to which the machine writes. The report takes the stacks of failed calls from it.
+    pub log: Log,
 }
 
 /// The reason why a test could not run. Faults of the machine are in the [`Report`] instead.
@@ -102,6 +109,9 @@ pub enum Error {
     /// The line with this number answers for a destination that is not declared.
     #[error("line {0} of the requests names the destination {1:?}, which the project's resource does not declare")]
     UnknownDestination(usize, String),
+    /// The replayed service has no code that a rehearsal could replace.
+    #[error("the service has no active code at the end of the replay; use `lockstep machine test`")]
+    NoActiveCode,
     /// The machine rejected a snapshot of its own state.
     #[error("cannot restore a snapshot: {0}")]
     Snapshot(String),
@@ -138,7 +148,7 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
             return Err(Error::UnknownDestination(line.number, destination.clone()));
         }
     }
-    let probe = Probe::new(machine);
+    let probe = Probe::new(machine, options.log.clone());
     let empty = reference::upload(&probe, probe.sandbox(), code, &options.declaration)?;
     let seeds = match options.seeds {
         Seeds::Auto => 1..=AUTO_SEEDS,

@@ -1,6 +1,6 @@
 //! Wraps the machine to record the reply and the effects of each call. An executor shows only the sum of a block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -8,13 +8,17 @@ use lockstep_machine::machine::Entry;
 use lockstep_machine::{
     Code, Context, Instance, Outgoing, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable,
 };
-use lockstep_types::outbox::Answer;
+use lockstep_types::inspect::Repair;
+use lockstep_types::outbox::{Answer, HttpResponse};
 use lockstep_types::{Caller, CodeId, Failure, FailureCode, Outcome};
 
+use crate::log::{Log, Logged};
 use crate::report::CallKind;
 
 /// The sequence number after which [`Mode::backfill_calls`] counts. No other call reaches it.
 const BACKFILL_SEQUENCE: u64 = 1 << 32;
+/// The same for [`Mode::has_own_numbers`]. JavaScript can still count there.
+const OWN_SEQUENCE: u64 = 1 << 48;
 
 /// A request or a query.
 #[derive(Clone, Debug)]
@@ -27,6 +31,13 @@ pub(crate) struct Request {
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub kind: CallKind,
+    pub context: Context,
+    pub caller: Caller,
+    /// The body of a request or a query.
+    pub input: Bytes,
+    /// What the handler of an answer has got.
+    pub answer: Option<Result<HttpResponse, String>>,
+    pub logged: Logged,
     pub result: Result<Bytes, Failure>,
     pub effects: Effects,
     pub steps: u64,
@@ -37,16 +48,6 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Returns the name under which the executor reports a failure of this call, if it retries the call like a timer.
-    fn timer(&self) -> Option<Bytes> {
-        match &self.kind {
-            CallKind::Timer(name) => Some(name.clone()),
-            CallKind::Answer(destination, id) => Some(format!("answer {destination}/{id}").into()),
-            CallKind::Backfill(name, _) => Some(format!("backfill {name}").into()),
-            CallKind::Request | CallKind::Query | CallKind::Migration | CallKind::Description => None,
-        }
-    }
-
     /// Applies the executor's verdict. It can still fail a call that the machine completed, as for an oversized reply.
     fn settle(&mut self, result: Result<Bytes, Failure>) {
         if result.is_err() {
@@ -64,6 +65,8 @@ pub(crate) struct Effects {
     /// The new delay of each timer, or `None` if the call cancelled it.
     pub timers: BTreeMap<Bytes, Option<u64>>,
     pub messages: Vec<Outgoing>,
+    /// The id of the first one of the messages.
+    pub first_message: u64,
     /// The prefix of each backfill that the call started.
     pub backfills: BTreeMap<String, Bytes>,
 }
@@ -91,6 +94,7 @@ impl Effects {
             events: transaction.events().iter().map(|(topic, data)| (topic.clone(), data.clone().into())).collect(),
             timers: transaction.timers().iter().map(|(name, delay)| (name.clone().into(), *delay)).collect(),
             messages: transaction.messages().to_vec(),
+            first_message: transaction.first_message_id(),
             backfills: transaction.backfills().iter().cloned().map(|(name, prefix)| (name, prefix.into())).collect(),
         }
     }
@@ -107,10 +111,20 @@ pub(crate) struct Mode {
     /// The number of calls of backfills so far, if they are numbered apart. How many keys a version converts then has
     /// no effect on the contexts of the other calls.
     pub backfill_calls: Option<u64>,
+    /// The executor gets the machine's steps and retention, so that it makes the same decisions as in a replica.
+    pub is_faithful: bool,
+    /// A call that is not [expected](Probe::expect) gets a number that no recorded call has.
+    pub has_own_numbers: bool,
 }
 
 impl Mode {
-    pub const ISOLATED: Mode = Mode { isolated: true, as_if_upgraded: false, backfill_calls: None };
+    pub const ISOLATED: Mode = Mode {
+        isolated: true,
+        as_if_upgraded: false,
+        backfill_calls: None,
+        is_faithful: false,
+        has_own_numbers: false,
+    };
 
     /// Returns the context that the machine gets for the next call.
     fn context(&mut self, kind: &CallKind, context: &Context) -> Context {
@@ -120,6 +134,7 @@ impl Mode {
                 *calls += 1;
                 BACKFILL_SEQUENCE + *calls
             }
+            _ if self.has_own_numbers => OWN_SEQUENCE + context.sequence,
             (_, calls) => context.sequence + shift - calls.unwrap_or(0),
         };
         Context { sequence, version: context.version + shift, ..*context }
@@ -130,6 +145,7 @@ impl Mode {
 #[derive(Clone, Debug)]
 pub(crate) struct Probe {
     machine: Arc<dyn StateMachine>,
+    log: Log,
     recording: Arc<Mutex<Recording>>,
 }
 
@@ -137,14 +153,32 @@ pub(crate) struct Probe {
 struct Recording {
     mode: Mode,
     calls: Vec<Call>,
+    expected: HashMap<CallKind, VecDeque<Context>>,
     unavailable: Option<Unavailable>,
     /// Whether each code is an application. Only an instance can tell, and creating one is slow.
     applications: BTreeMap<CodeId, bool>,
 }
 
+impl Recording {
+    fn context(&mut self, kind: &CallKind, own: &Context) -> Context {
+        match self.expected.get_mut(&unnarrowed(kind)).and_then(VecDeque::pop_front) {
+            Some(recorded) => Context { version: own.version, level: own.level, ..recorded },
+            None => self.mode.context(kind, own),
+        }
+    }
+}
+
+/// Makes all repairs alike, because the timers to which one applies depend on the state.
+fn unnarrowed(kind: &CallKind) -> CallKind {
+    match kind {
+        CallKind::Repair(_) => CallKind::Repair(Box::new(Repair::RetryTimers(Vec::new()))),
+        kind => kind.clone(),
+    }
+}
+
 impl Probe {
-    pub fn new(machine: Arc<dyn StateMachine>) -> Self {
-        Probe { machine, recording: Arc::default() }
+    pub fn new(machine: Arc<dyn StateMachine>, log: Log) -> Self {
+        Probe { machine, log, recording: Arc::default() }
     }
 
     /// Creates an empty service whose calls this probe records.
@@ -168,29 +202,19 @@ impl Probe {
         Ok(is_application)
     }
 
-    /// Applies a block of encoded commands, and returns its calls and outcomes. `requests` are the positions of the
-    /// requests and activations, without retries.
-    pub fn block(
-        &self,
-        sandbox: &mut Sandbox,
-        commands: &[Bytes],
-        requests: &[usize],
-    ) -> Result<(Vec<Call>, Vec<Outcome>), Unavailable> {
-        let applied = sandbox.encoded_block(commands);
-        let mut calls = self.take_calls()?;
-        let requested = calls.iter_mut().filter(|call| matches!(call.kind, CallKind::Request | CallKind::Migration));
-        for (call, position) in requested.zip(requests) {
-            if let Outcome::Failed { failure } = &applied.outcomes[*position] {
-                call.settle(Err(failure.clone()));
-            }
-        }
-        // A failure ends the batch of a backfill, so it belongs to the last call with its name.
-        for timer in applied.failed_timers {
-            if let Some(call) = calls.iter_mut().rfind(|call| call.timer().as_ref() == Some(&timer.name)) {
-                call.settle(Err(timer.failure));
-            }
-        }
-        Ok((calls, applied.outcomes))
+    /// Gives the next calls of these kinds the numbers, times and seeds of these contexts, in order.
+    pub fn expect(&self, contexts: Vec<(CallKind, Context)>) {
+        let expected = &mut self.recording().expected;
+        contexts
+            .into_iter()
+            .for_each(|(kind, context)| expected.entry(unnarrowed(&kind)).or_default().push_back(context));
+    }
+
+    /// Applies a block of encoded commands, and returns its calls and outcomes.
+    pub fn block(&self, sandbox: &mut Sandbox, commands: &[Bytes]) -> Result<(Vec<Call>, Vec<Outcome>), Unavailable> {
+        let outcomes = sandbox.encoded_block(commands).outcomes;
+        self.recording().expected.clear();
+        Ok((self.take_calls()?, outcomes))
     }
 
     /// Serves queries from one reader, as a replica does for queries at the same height.
@@ -206,7 +230,8 @@ impl Probe {
         Ok(calls)
     }
 
-    fn take_calls(&self) -> Result<Vec<Call>, Unavailable> {
+    /// Returns the calls since the last time.
+    pub fn take_calls(&self) -> Result<Vec<Call>, Unavailable> {
         let mut recording = self.recording();
         let calls = std::mem::take(&mut recording.calls);
         recording.unavailable.take().map_or(Ok(calls), Err)
@@ -227,6 +252,7 @@ impl StateMachine for Probe {
             caller: Caller::ANONYMOUS,
             instance: None,
             calls: 0,
+            reports_steps: self.mode().is_faithful,
         }))
     }
 
@@ -240,12 +266,13 @@ impl StateMachine for Probe {
 
     /// Simulated time stands still between waits, so a bounded table of idempotency keys could fill up.
     fn retention(&self) -> Retention {
-        Retention { key_bytes: u64::MAX, ..self.machine.retention() }
+        let retention = self.machine.retention();
+        if self.mode().is_faithful { retention } else { Retention { key_bytes: u64::MAX, ..retention } }
     }
 }
 
-/// An instance that is created at its first call. It reports no steps to the executor: they vary with the age of an
-/// instance, so a block's budget would cut off different calls than in the reference run.
+/// An instance that is created at its first call. In a test, it reports no steps to the executor: they vary with the
+/// age of an instance, so a block's budget would cut off different calls than in the reference run.
 struct Probed {
     probe: Probe,
     code: Option<Code>,
@@ -253,6 +280,7 @@ struct Probed {
     caller: Caller,
     instance: Option<Box<dyn Instance>>,
     calls: usize,
+    reports_steps: bool,
 }
 
 /// The result of a call, its effects and their size.
@@ -262,10 +290,11 @@ impl Probed {
     fn record(
         &mut self,
         kind: CallKind,
+        input: &[u8],
         context: &Context,
         call: impl FnOnce(&mut dyn Instance, &Context) -> Executed,
     ) -> Result<Bytes, Failure> {
-        let context = self.probe.recording().mode.context(&kind, context);
+        let context = self.probe.recording().context(&kind, context);
         if self.probe.mode().isolated {
             (self.instance, self.calls) = (None, 0);
         }
@@ -283,8 +312,14 @@ impl Probed {
         let steps = instance.steps().saturating_sub(before);
         let (Ok(output) | Err(Failure { detail: output, .. })) = &result;
         let bytes = written + output.len();
+        let has_client = matches!(kind, CallKind::Request | CallKind::Query | CallKind::Repair(_));
         self.probe.recording().calls.push(Call {
             kind,
+            context,
+            caller: if has_client { self.caller.clone() } else { Caller::SYSTEM },
+            input: Bytes::copy_from_slice(input),
+            answer: None,
+            logged: self.probe.log.take(),
             result: result.clone(),
             effects,
             steps,
@@ -298,11 +333,12 @@ impl Probed {
     fn record_write(
         &mut self,
         kind: CallKind,
+        input: &[u8],
         context: &Context,
         transaction: &mut Transaction,
         call: impl FnOnce(&mut dyn Instance, &Context, &mut Transaction) -> Result<Bytes, Failure>,
     ) -> Result<Bytes, Failure> {
-        self.record(kind, context, |instance, context| {
+        self.record(kind, input, context, |instance, context| {
             (call(instance, context, transaction), Effects::of(transaction), transaction.bytes())
         })
     }
@@ -318,20 +354,20 @@ impl Instance for Probed {
     }
 
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
-        self.record_write(CallKind::Request, context, transaction, |instance, context, transaction| {
+        self.record_write(CallKind::Request, request, context, transaction, |instance, context, transaction| {
             instance.apply(context, request, transaction)
         })
     }
 
     fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
-        self.record(CallKind::Query, context, |instance, context| {
+        self.record(CallKind::Query, request, context, |instance, context| {
             (instance.query(context, request, store), Effects::default(), 0)
         })
     }
 
     fn on_timer(&mut self, context: &Context, name: &[u8], transaction: &mut Transaction) -> Result<(), Failure> {
         let kind = CallKind::Timer(Bytes::copy_from_slice(name));
-        let result = self.record_write(kind, context, transaction, |instance, context, transaction| {
+        let result = self.record_write(kind, &[], context, transaction, |instance, context, transaction| {
             instance.on_timer(context, name, transaction).map(|()| Bytes::new())
         });
         result.map(drop)
@@ -345,10 +381,30 @@ impl Instance for Probed {
         transaction: &mut Transaction,
     ) -> Result<(), Failure> {
         let kind = CallKind::Answer(answer.destination.clone(), answer.key.id);
-        let result = self.record_write(kind, context, transaction, |instance, context, transaction| {
+        let result = self.record_write(kind, &[], context, transaction, |instance, context, transaction| {
             instance.on_answer(context, answer, tag, transaction).map(|()| Bytes::new())
         });
+        if let Some(call) = self.probe.recording().calls.last_mut() {
+            call.answer = Some(answer.result.clone());
+        }
         result.map(drop)
+    }
+
+    fn repair(&mut self, context: &Context, repair: &Repair, transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        let kind = CallKind::Repair(Box::new(repair.clone()));
+        self.record_write(kind, &[], context, transaction, |instance, context, transaction| {
+            instance.repair(context, repair, transaction)
+        })
+    }
+
+    fn on_failure(&mut self, failure: &Failure) {
+        if let Some(call) = self.probe.recording().calls.last_mut() {
+            call.settle(Err(failure.clone()));
+        }
+    }
+
+    fn steps(&self) -> u64 {
+        self.instance.as_ref().filter(|_| self.reports_steps).map_or(0, |instance| instance.steps())
     }
 
     fn backfill(
@@ -359,22 +415,23 @@ impl Instance for Probed {
         transaction: &mut Transaction,
     ) -> Result<(), Failure> {
         let kind = CallKind::Backfill(name.into(), entry.map(|(key, _)| Bytes::copy_from_slice(key)));
-        let result = self.record_write(kind, context, transaction, |instance, context, transaction| {
+        let result = self.record_write(kind, &[], context, transaction, |instance, context, transaction| {
             instance.backfill(context, name, entry, transaction).map(|()| Bytes::new())
         });
         result.map(drop)
     }
 
     fn describe(&mut self, context: &Context, store: &Store) -> Result<Bytes, Failure> {
-        self.record(CallKind::Description, context, |instance, context| {
+        self.record(CallKind::Description, &[], context, |instance, context| {
             (instance.describe(context, store), Effects::default(), 0)
         })
     }
 
     fn migrate(&mut self, context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
-        let result = self.record_write(CallKind::Migration, context, transaction, |instance, context, transaction| {
-            instance.migrate(context, transaction).map(|()| Bytes::new())
-        });
+        let result =
+            self.record_write(CallKind::Migration, &[], context, transaction, |instance, context, transaction| {
+                instance.migrate(context, transaction).map(|()| Bytes::new())
+            });
         result.map(drop)
     }
 }

@@ -171,15 +171,15 @@ impl<'a> Reference<'a> {
     fn execute(&mut self, probe: &Probe, line: Option<&'a Line>, input: Input) -> Result<(), Error> {
         let sandbox = &mut self.end;
         let calls = match &input {
-            Input::Activate(command) => probe.block(sandbox, &[command.encode()], &[0])?.0,
+            Input::Activate(command) => probe.block(sandbox, &[command.encode()])?.0,
             Input::Request(Request { caller, body }) => {
-                probe.block(sandbox, &[caller.wrap(Command::Plain { body: body.clone() }.encode())], &[0])?.0
+                probe.block(sandbox, &[caller.wrap(Command::Plain { body: body.clone() }.encode())])?.0
             }
-            Input::Answer(command) => probe.block(sandbox, std::slice::from_ref(command), &[])?.0,
+            Input::Answer(command) => probe.block(sandbox, std::slice::from_ref(command))?.0,
             Input::Query(query) => probe.queries(sandbox, &[query])?,
             Input::Tick(milliseconds) => {
                 sandbox.skip_until_tick(*milliseconds);
-                probe.block(sandbox, &[tick(*milliseconds)], &[])?.0
+                probe.block(sandbox, &[tick(*milliseconds)])?.0
             }
         };
         self.entries.push(Entry { line, input, calls });

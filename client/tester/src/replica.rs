@@ -96,7 +96,7 @@ impl Replica<'_> {
 
     fn apply(&mut self, block: &Block) -> Result<Option<Difference>, Error> {
         self.sandbox.skip_until_tick(block.wait);
-        let (calls, outcomes) = self.probe.block(&mut self.sandbox, &block.commands, &block.requests)?;
+        let (calls, outcomes) = self.probe.block(&mut self.sandbox, &block.commands)?;
         self.totals.blocks += 1;
         self.totals.retries += block.retries.len() as u64;
         let difference = self.compare_calls(block.entries.iter().copied(), &calls);

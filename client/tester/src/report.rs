@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use lockstep_machine::{Code, Outgoing};
+use lockstep_types::inspect::Repair;
 use lockstep_types::{CodeId, CodeLimits, Failure, FailureCode};
 
 use crate::probe::Call;
@@ -95,6 +96,23 @@ pub enum CallKind {
     Answer(String, u64),
     /// The backfill with this name, for a key or for its end.
     Backfill(String, Option<Bytes>),
+    /// An admin's repair. Only a replay has one.
+    Repair(Box<Repair>),
+}
+
+impl CallKind {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            CallKind::Request => "request",
+            CallKind::Query => "query",
+            CallKind::Timer(_) => "timer",
+            CallKind::Migration => "migration",
+            CallKind::Description => "description",
+            CallKind::Answer(..) => "answer",
+            CallKind::Backfill(..) => "backfill",
+            CallKind::Repair(_) => "repair",
+        }
+    }
 }
 
 /// A call and the line that caused it.
@@ -221,6 +239,8 @@ pub struct Problem {
     pub origin: Origin,
     /// The failure.
     pub failure: Failure,
+    /// The source frames in which the call failed, from the innermost.
+    pub stack: Vec<String>,
 }
 
 /// The comparison with the old code.
@@ -298,7 +318,8 @@ impl Report {
             let origin = entry.origin(call);
             if let (Err(failure), false) = (&call.result, is_rejection(call)) {
                 if known.insert(identity(&origin)) {
-                    self.problems.push(Problem { seed, after_upgrade, origin, failure: failure.clone() });
+                    let (failure, stack) = (failure.clone(), call.logged.stack.clone());
+                    self.problems.push(Problem { seed, after_upgrade, origin, failure, stack });
                 }
             } else if origin.line.is_some() && call.steps > self.peak.as_ref().map_or(0, |peak| peak.steps) {
                 self.peak = Some(Peak { origin, steps: call.steps });

@@ -44,8 +44,6 @@ pub(crate) struct Block {
     pub commands: Vec<Bytes>,
     /// The entries that the block executes.
     pub entries: Vec<usize>,
-    /// The positions of the requests and activations, without retries.
-    pub requests: Vec<usize>,
     /// The position of each command that is a retry, and its entry.
     pub retries: Vec<(usize, usize)>,
     request_bytes: usize,
@@ -175,7 +173,6 @@ impl Scheduler<'_> {
     }
 
     fn add_first_attempt(&mut self, command: Bytes) {
-        self.block.requests.push(self.block.commands.len());
         self.block.commands.push(command);
     }
 

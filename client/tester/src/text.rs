@@ -27,7 +27,11 @@ pub(crate) struct Shown<'a> {
 
 impl<'a> Shown<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Shown { bytes, start: 0, length: SHOWN_BYTES }
+        Shown::up_to(bytes, SHOWN_BYTES)
+    }
+
+    pub fn up_to(bytes: &'a [u8], length: usize) -> Self {
+        Shown { bytes, start: 0, length }
     }
 }
 
@@ -62,7 +66,7 @@ fn boundary(bytes: &[u8], position: usize) -> usize {
 }
 
 /// Displays a number and a noun, in the singular or the plural.
-fn count<N: Display + PartialEq + From<u8>>(number: N, one: &str, many: &str) -> String {
+pub(crate) fn count<N: Display + PartialEq + From<u8>>(number: N, one: &str, many: &str) -> String {
     format!("{number} {}", if number == N::from(1) { one } else { many })
 }
 
@@ -120,7 +124,7 @@ fn sent(f: &mut Formatter<'_>, Sent { id, origin, message, answer_line }: &Sent)
 }
 
 /// Returns all parts of a message but its destination, without escapes.
-fn message_text(Outgoing { request, order_key, tag, .. }: &Outgoing) -> Bytes {
+pub(crate) fn message_text(Outgoing { request, order_key, tag, .. }: &Outgoing) -> Bytes {
     let words = [request.method.as_bytes(), request.path.as_bytes(), &request.body];
     let mut text = Vec::from_iter(words.into_iter().filter(|word| !word.is_empty())).join(&b' ');
     let labels = [("order key", &order_key[..]), ("tag", tag)].into_iter().filter(|(_, value)| !value.is_empty());
@@ -161,15 +165,20 @@ pub(crate) fn explanation(cause: &Cause) -> &'static str {
 }
 
 fn problem(f: &mut Formatter<'_>, problem: &Problem) -> fmt::Result {
-    let Problem { seed, after_upgrade, origin, failure } = problem;
+    let Problem { seed, after_upgrade, origin, failure, stack: frames } = problem;
     write!(f, "  {}{} (--seed {seed})", name(origin), phase(*after_upgrade))?;
     if origin.line.is_some() {
         write!(f, ": {}", Shown::new(&origin.text))?;
     }
     write!(f, "\n    {}", failure.code.description())?;
     // A panic message names its source location, so more of it is shown than of a value.
-    let detail = Shown { bytes: &failure.detail, start: 0, length: DETAIL_BYTES };
-    if failure.detail.is_empty() { writeln!(f) } else { writeln!(f, ": {detail}") }
+    let detail = Shown::up_to(&failure.detail, DETAIL_BYTES);
+    if failure.detail.is_empty() { writeln!(f) } else { writeln!(f, ": {detail}") }?;
+    stack(f, frames)
+}
+
+pub(crate) fn stack(f: &mut Formatter<'_>, frames: &[String]) -> fmt::Result {
+    frames.iter().try_for_each(|frame| writeln!(f, "      at {frame}"))
 }
 
 fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgrade) -> fmt::Result {
@@ -200,7 +209,7 @@ fn change(f: &mut Formatter<'_>, change: &Change, labels: [&str; 2]) -> fmt::Res
     change.mismatches.iter().try_for_each(|found| mismatch(f, found, labels))
 }
 
-fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fmt::Result {
+pub(crate) fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str; 2]) -> fmt::Result {
     match &mismatch.subject {
         Subject::Reply => writeln!(f, "    reply")?,
         Subject::Key(key) => writeln!(f, "    key {}", Shown::new(key))?,
@@ -254,6 +263,7 @@ fn name(origin: &Origin) -> String {
         CallKind::Query => format!("the query{line}"),
         CallKind::Timer(name) => format!("the timer {}{line}", Shown::new(name)),
         CallKind::Migration => "the migration".into(),
+        CallKind::Repair(_) => "the repair".into(),
         CallKind::Description => "the description of the routes".into(),
         CallKind::Answer(destination, id) => format!("the answer to {destination}/{id}{line}"),
         CallKind::Backfill(name, Some(key)) => format!("the backfill {name} at the key {}{line}", Shown::new(key)),

@@ -406,6 +406,10 @@ impl v1::admin_server::Admin for Server {
         Ok(Response::new(v1::SuggestPeersResponse {}))
     }
 
+    async fn metrics(&self, _: Request<v1::MetricsRequest>) -> Result<Response<v1::MetricsResponse>, Status> {
+        Err(Status::unimplemented("the fake has no metrics"))
+    }
+
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         self.authorize(&request)?;
         let slot = request.into_inner().slot;

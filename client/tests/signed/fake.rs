@@ -139,7 +139,8 @@ impl Byzantine for Replica {
         let requests = request.into_inner().filter_map(|request| std::future::ready(request.ok()));
         let responses = requests.flat_map(move |request| {
             let id = request.id;
-            stream::iter(replica.answer(request)).map(move |result| Ok(v1::SubmitResponse { id, result: Some(result) }))
+            stream::iter(replica.answer(request))
+                .map(move |result| Ok(v1::SubmitResponse { id, result: Some(result), recalled: Vec::new() }))
         });
         Ok(Response::new(responses.boxed()))
     }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use lockstep_types::Caller;
 use lockstep_types::Outcome;
+use lockstep_types::inspect::Inspection;
 
 /// The host's identifier of a request. It must be below 2⁴⁰, and a process must never use it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,6 +34,8 @@ pub enum Operation {
     Read(Bytes),
     /// The same for a caller that is not anonymous. A command has its caller in its encoding.
     ReadAs(Box<(Caller, Bytes)>),
+    /// An admin's linearizable read of the keys or timers of a user's machine.
+    Inspect(Box<Inspection>),
     /// A read without a query. Once it is answered, the last [`Output::view`](crate::Output::view) includes everything
     /// that was committed when it arrived.
     Barrier,
@@ -44,7 +47,7 @@ impl Operation {
         match self {
             Operation::Read(query) => Some(query),
             Operation::ReadAs(read) => Some(&read.1),
-            Operation::Command(_) | Operation::Barrier => None,
+            Operation::Command(_) | Operation::Inspect(_) | Operation::Barrier => None,
         }
     }
 
@@ -53,7 +56,7 @@ impl Operation {
         match self {
             Operation::Command(bytes) | Operation::Read(bytes) => bytes.len(),
             Operation::ReadAs(read) => read.1.len(),
-            Operation::Barrier => 0,
+            Operation::Inspect(_) | Operation::Barrier => 0,
         }
     }
 }

@@ -126,9 +126,12 @@ impl PeerMessage {
                 PeerMessage::Consensus(Message::Timeout { faults, .. }) => 8 * faults.len(),
                 PeerMessage::Consensus(_) => 0,
                 PeerMessage::Forward { command, .. } => command.len(),
-                PeerMessage::ForwardReply { result: ForwardResult::Outcome(Outcome::Replied { reply }), .. } => {
-                    reply.len()
-                }
+                PeerMessage::ForwardReply {
+                    result:
+                        ForwardResult::Outcome(Outcome::Replied { reply })
+                        | ForwardResult::Recalled(Outcome::Replied { reply }),
+                    ..
+                } => reply.len(),
                 PeerMessage::Chunk { bytes, .. } => bytes.as_ref().map_or(0, Bytes::len),
                 PeerMessage::Snapshots { kept, .. } => 128 * kept.len(),
                 PeerMessage::PeerRecords(all) => 160 * all.len(),
@@ -152,6 +155,8 @@ impl PeerMessage {
 pub enum ForwardResult {
     /// The command was committed and applied.
     Outcome(Outcome),
+    /// The same, and its idempotency key already had this result.
+    Recalled(Outcome),
     /// This attempt will never commit, because its receiver is not the leader or its block was replaced.
     NotLeader,
     /// The command was proposed, but its outcome is unknown.
@@ -169,7 +174,10 @@ impl fmt::Display for PeerMessage {
                 Err(error) => write!(f, "malformed Byzantine message: {error}"),
             },
             PeerMessage::Forward { id, command } => write!(f, "Forward id={id} {}B", command.len()),
-            PeerMessage::ForwardReply { id, result: ForwardResult::Outcome(outcome) } => {
+            PeerMessage::ForwardReply {
+                id,
+                result: ForwardResult::Outcome(outcome) | ForwardResult::Recalled(outcome),
+            } => {
                 write!(f, "ForwardReply id={id} {outcome}")
             }
             PeerMessage::ForwardReply { id, result } => write!(f, "ForwardReply id={id} {result:?}"),

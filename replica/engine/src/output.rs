@@ -43,6 +43,9 @@ pub struct Output {
     pub replies: Vec<(Token, Answer)>,
     /// Answers to frames. Together, the receipts of a frame cover all of its requests in order.
     pub receipts: Vec<(Token, Result<Vec<Receipt>, FrameRefusal>)>,
+    /// The requests in `replies` and `receipts` that got the stored result of their idempotency key. Each has its index
+    /// in its frame, or 0.
+    pub recalled: Vec<(Token, u32)>,
     /// A peer's snapshot that replaced the state.
     pub installed: Option<SnapshotRef>,
     /// The height to which the state was reset for a rebuild.
@@ -150,6 +153,10 @@ impl Outbox {
     #[inline]
     pub fn reply(&mut self, token: Token, answer: Answer) {
         self.output.replies.push((token, answer));
+    }
+
+    pub fn mark_recalled(&mut self, token: Token, index: u32) {
+        self.output.recalled.push((token, index));
     }
 
     pub fn answer_frame(&mut self, token: Token, answer: Result<Vec<Receipt>, FrameRefusal>) {

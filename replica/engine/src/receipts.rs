@@ -172,6 +172,7 @@ impl Receipts {
         signatures.sort_unstable_by_key(|signature| signature.signer);
         for (index, frame) in replies.frames().enumerate() {
             for ((_, token), _) in self.waiting.extract_if(clients_of(frame), |_, _| true) {
+                replies.recalled(index).into_iter().for_each(|request| out.mark_recalled(token, request));
                 out.answer_frame(token, Ok(replies.receipts(index, *statement, &signatures)));
             }
         }

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_types::inspect::Repair;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::outbox::Answer;
 use lockstep_types::{Caller, CodeId, CodeLimits, Digest, Failure, FeatureLevel, Height, LogTime};
@@ -184,6 +185,18 @@ pub trait Instance {
     fn describe(&mut self, _context: &Context, _store: &Store) -> Result<Bytes, Failure> {
         Ok(Bytes::new())
     }
+
+    /// Makes an admin's change in place of the machine. Only an instance that records calls overrides this.
+    ///
+    /// # Errors
+    /// The guard does not hold, or a limit is exceeded.
+    fn repair(&mut self, _: &Context, repair: &Repair, transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        crate::executor::repair::apply(repair, transaction)
+    }
+
+    /// Reports that the last call was rolled back. The executor can fail a call that the machine has completed, as for
+    /// the quota. An instance may use this only to observe its calls.
+    fn on_failure(&mut self, _failure: &Failure) {}
 
     /// Announces up to [`Store::PREFETCH_BATCH`] upcoming requests, so that the machine can call [`Store::prefetch`].
     fn prefetch(&self, _requests: &[&[u8]], _store: &Store) {}

@@ -42,6 +42,24 @@ impl Sandbox {
         }
     }
 
+    /// Continues a copy of a real service's state on `machine`, in either fault model. `time` is that of its last block.
+    pub fn fork(state: &Executor, machine: Arc<dyn StateMachine>, time: LogTime) -> Self {
+        Sandbox { executor: state.fork(machine), time_ms: time.as_millis(), fixed_hash: None }
+    }
+
+    /// Returns a message of the outbox with its state.
+    pub fn message(&self, destination: &str, id: u64) -> Option<(Message, MessageState)> {
+        self.executor.message(destination, id)
+    }
+
+    /// Sets the timestamp of the next blocks, and returns a tick that takes the service clock to `clock`.
+    pub fn tick_to(&mut self, time: LogTime, clock: u64) -> Command {
+        self.time_ms = self.time_ms.max(time.as_millis());
+        let elapsed = clock.saturating_sub(self.executor.context().clock);
+        self.executor.skip_clock(elapsed.saturating_sub(TICK_MAX));
+        Command::Tick { elapsed: elapsed.min(TICK_MAX) }
+    }
+
     /// Makes [`Context::seed`](crate::Context::seed) depend only on `seed` and the call's sequence number, and not on
     /// how commands are batched into blocks.
     #[must_use]

@@ -196,6 +196,11 @@ impl Transaction {
         &self.effects.messages
     }
 
+    /// Returns the id of the call's first message.
+    pub fn first_message_id(&self) -> u64 {
+        self.last_message + 1
+    }
+
     /// Returns the names and prefixes of the backfills that the call has started so far, in order.
     pub fn backfills(&self) -> &[(String, Vec<u8>)] {
         &self.effects.backfills

@@ -198,6 +198,8 @@ pub struct Replies {
     /// Each frame's id, and the range of its replies.
     frames: Vec<(Digest, Range<usize>)>,
     replies: Vec<Reply>,
+    /// The indices of the replies that an idempotency key has recalled. No signature covers them.
+    recalled: Vec<usize>,
     tree: Tree,
 }
 
@@ -214,7 +216,20 @@ impl Replies {
             }
             ranges.push((frame.id(), start..replies.len()));
         }
-        Replies { frames: ranges, replies, tree: Tree::new(leaves) }
+        Replies { frames: ranges, replies, recalled: Vec::new(), tree: Tree::new(leaves) }
+    }
+
+    /// Marks the replies with these ascending indices as recalled by an idempotency key.
+    #[must_use]
+    pub fn with_recalled(self, recalled: Vec<usize>) -> Self {
+        Replies { recalled, ..self }
+    }
+
+    /// Returns the indices of the marked requests within the frame at `index`.
+    pub fn recalled(&self, index: usize) -> Vec<u32> {
+        let (_, range) = &self.frames[index];
+        let from_start = &self.recalled[self.recalled.partition_point(|it| *it < range.start)..];
+        from_start.iter().take_while(|it| **it < range.end).map(|it| (it - range.start) as u32).collect()
     }
 
     /// Returns the statement for `block`, after which the execution digest is `execution`.

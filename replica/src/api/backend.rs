@@ -100,12 +100,15 @@ impl Context<'_> {
         }
     }
 
-    /// Executes a request, at most once for the idempotency key if there is one.
-    pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
+    /// Executes a request, at most once for the idempotency key if there is one. Sets `is_replayed` if the result is
+    /// the one that the key already had.
+    pub async fn write(&self, key: Option<Bytes>, body: Bytes, is_replayed: &mut bool) -> Result<Bytes, CallError> {
         let Context { backend, access, account, timeout, request_id } = *self;
         match backend {
-            Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.write(key, body).await,
-            Backend::Gateway(gateway) => Box::pin(gateway.write(key, body, timeout)).await,
+            Backend::Replica(ingress) => {
+                Call { ingress, access, account, timeout, request_id }.write(key, body, is_replayed).await
+            }
+            Backend::Gateway(gateway) => Box::pin(gateway.write(key, body, timeout, is_replayed)).await,
         }
     }
 }

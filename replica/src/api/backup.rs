@@ -50,7 +50,7 @@ impl v1::backup_server::Backup for BackupService {
         self.ingress.token.authorize(&metadata).await?;
         let running = self.ingress.for_admin()?;
         let first = next(&mut requests).await?.ok_or_else(|| Status::invalid_argument("the call has no request"))?;
-        let pin = running.core.pin(Height::new(first.min_height)).await?.map_err(refused)?;
+        let pin = running.core.pin(Height::new(first.min_height), first.oldest).await?.map_err(refused)?;
         let (genesis, manifest) = (running.genesis.encode().into(), pin.manifest().encode());
         let signature =
             self.ingress.process.key.get().map(|key| endorse(running.genesis.service, &**key, Digest::of(&manifest)));

@@ -1,10 +1,12 @@
-//! Reads the `Idempotency-Key` header of an HTTP request, which is also the metadata entry of a gRPC call.
+//! Reads the `Idempotency-Key` header of an HTTP request, which is also the metadata entry of a gRPC call, and
+//! marks the response to a retry.
 
 use bytes::Bytes;
 use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use lockstep_wire::limits::IDEMPOTENT_REPLAYED;
 use thiserror::Error;
 use tonic::Status;
-use tonic::codegen::http::{HeaderMap, HeaderName};
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 
 static HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -40,6 +42,13 @@ pub(super) fn key(headers: &HeaderMap) -> Result<Option<Bytes>, KeyError> {
     if is_valid { Ok(Some(key.into())) } else { Err(KeyError::Malformed) }
 }
 
+/// Marks the headers of a response if it has the stored result of its key.
+pub(super) fn mark(headers: &mut HeaderMap, is_replayed: bool) {
+    if is_replayed {
+        headers.insert(IDEMPOTENT_REPLAYED, HeaderValue::from_static("true"));
+    }
+}
+
 /// Parses a structured field string (RFC 9651) from after its opening quotation mark.
 fn unquote(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(rest.len());
@@ -57,8 +66,6 @@ fn unquote(mut rest: &[u8]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use tonic::codegen::http::HeaderValue;
-
     use super::*;
 
     fn key_of(values: &[&str]) -> Result<Option<Bytes>, KeyError> {

@@ -59,11 +59,12 @@ impl Call<'_> {
     pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
         self.check(&body)?;
         self.access.check_read(&body)?;
-        self.submit(Operation::Read(body), self.timeout).await
+        self.submit(Operation::Read(body), self.timeout, &mut false).await
     }
 
-    /// Executes a request, at most once for the idempotency key if there is one.
-    pub async fn write(&self, key: Option<Bytes>, body: Bytes) -> Result<Bytes, CallError> {
+    /// Executes a request, at most once for the idempotency key if there is one. Sets `is_replayed` if the result is
+    /// the one that the key already had.
+    pub async fn write(&self, key: Option<Bytes>, body: Bytes, is_replayed: &mut bool) -> Result<Bytes, CallError> {
         self.check(&body)?;
         self.access.check_write(&body)?;
         let (has_key, started) = (key.is_some(), Instant::now());
@@ -71,9 +72,9 @@ impl Call<'_> {
             Some(key) => Command::Idempotent { key: self.access.idempotency_key(key)?, body }.encode(),
             None => Command::Plain { body }.encode(),
         };
-        match self.submit(Operation::Command(command.clone()), self.timeout).await {
+        match self.submit(Operation::Command(command.clone()), self.timeout, is_replayed).await {
             // The box keeps the state of this rare case out of every call's future.
-            Err(error) if error.is_busy() => Box::pin(self.retry_busy(command, has_key, started)).await,
+            Err(error) if error.is_busy() => Box::pin(self.retry_busy(command, has_key, started, is_replayed)).await,
             Err(CallError::Unexpected(Outcome::Invalid { reason: Invalid::Malformed })) if has_key => {
                 Err(CallError::KeysUnavailable)
             }
@@ -105,7 +106,13 @@ impl Call<'_> {
 
     /// Resends a command for which its block had no capacity. This is safe: the engine never duplicates a command
     /// without a key, so it has not been executed, and a key makes any repetition safe.
-    async fn retry_busy(&self, command: Bytes, has_key: bool, started: Instant) -> Result<Bytes, CallError> {
+    async fn retry_busy(
+        &self,
+        command: Bytes,
+        has_key: bool,
+        started: Instant,
+        is_replayed: &mut bool,
+    ) -> Result<Bytes, CallError> {
         for retry in 0..BUSY_RETRIES {
             // The attempt needs time too. If it timed out, a definite failure would become an unknown outcome.
             let pause = BUSY_PAUSE * (1 << retry);
@@ -114,7 +121,7 @@ impl Call<'_> {
             }
             sleep(pause).await;
             let timeout = self.timeout.saturating_sub(started.elapsed());
-            match self.submit(Operation::Command(command.clone()), timeout).await {
+            match self.submit(Operation::Command(command.clone()), timeout, is_replayed).await {
                 Err(error) if error.is_busy() => {}
                 // This refusal would claim that no attempt reached the log.
                 Err(CallError::Refused(refusal)) if refusal.never_proposed => break,
@@ -132,13 +139,17 @@ impl Call<'_> {
         if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(()) }
     }
 
-    async fn submit(&self, operation: Operation, timeout: Duration) -> Result<Bytes, CallError> {
-        match self
-            .ingress
-            .submit(self.account, self.access.attribute(operation), timeout, self.request_id)
-            .await
-            .map_err(CallError::Refused)?
-        {
+    async fn submit(
+        &self,
+        operation: Operation,
+        timeout: Duration,
+        is_replayed: &mut bool,
+    ) -> Result<Bytes, CallError> {
+        let operation = self.access.attribute(operation);
+        let outcome;
+        (outcome, *is_replayed) = (self.ingress.submit_marked(self.account, operation, timeout, self.request_id).await)
+            .map_err(CallError::Refused)?;
+        match outcome {
             Outcome::Replied { reply } => Ok(reply),
             Outcome::Failed { failure } => Err(CallError::Failed(failure)),
             outcome => Err(CallError::Unexpected(outcome)),

@@ -8,6 +8,7 @@ use lockstep_engine::Operation;
 use lockstep_machine::MachineView;
 use lockstep_tls::Role;
 use lockstep_types::control::{Authority, Control, Inquiry};
+use lockstep_types::inspect::Inspection;
 use lockstep_types::{Caller, Failure, FailureCode, Invalid, Outcome};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -22,9 +23,9 @@ use crate::runtime::process::Stage;
 const AWAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The message for a service whose feature level cannot be raised.
-pub(crate) const LEVEL_TOO_LOW: &str = "this service cannot have destinations or code for version 0.2.0 of the world \
-    yet, because a member runs an older release or has not connected since the leader started; upgrade and start every \
-    member, then retry";
+pub(crate) const LEVEL_TOO_LOW: &str = "this service cannot have destinations, repairs or code for version 0.2.0 of the \
+    world yet, because a member runs an older release or has not connected since the leader started; upgrade and start \
+    every member, then retry";
 
 impl Call<'_> {
     /// Returns what the active code says about its routes.
@@ -47,6 +48,9 @@ impl Call<'_> {
             let caller = self.authenticate(inquiry.authority(), metadata).await?;
             let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
             authorize(&view, &caller, inquiry.authority())?;
+            if let Inquiry::Inspect(inspection) = inquiry {
+                return self.inspect(inspection).await;
+            }
             let read = || {
                 let reply = view.inquire(&inquiry);
                 let bytes = reply.as_ref().map_or(0, Bytes::len);
@@ -80,6 +84,16 @@ impl Call<'_> {
             Outcome::Failed { failure } if failure.code == FailureCode::NotAuthorized => Err(denial(needed)),
             Outcome::Failed { failure } => Ok(Err(failure)),
             Outcome::Invalid { reason: Invalid::Malformed } => Err(Status::failed_precondition(LEVEL_TOO_LOW)),
+            outcome => Err(CallError::Unexpected(outcome).into()),
+        }
+    }
+
+    /// The published view lacks the machine's store, so the engine serves an inspection as it does a query.
+    async fn inspect(&self, inspection: Inspection) -> Result<Result<Bytes, Failure>, Status> {
+        let read = Operation::Inspect(Box::new(inspection));
+        match self.ingress.submit(self.account, read, self.timeout, self.request_id).await.map_err(status)? {
+            Outcome::Replied { reply } => Ok(Ok(reply)),
+            Outcome::Failed { failure } => Ok(Err(failure)),
             outcome => Err(CallError::Unexpected(outcome).into()),
         }
     }

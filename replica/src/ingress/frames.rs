@@ -115,7 +115,7 @@ impl Reader {
                 Err(hint) => {
                     self.ingress.process.metrics.observe_hint(hint);
                     // The client may have disconnected.
-                    let _ = self.sink.answers.send(FrameAnswer { id, slots, result: Err(hint) });
+                    let _ = self.sink.answers.send(FrameAnswer { id, slots, result: Err(hint), recalled: Vec::new() });
                 }
             }
         }
@@ -186,10 +186,11 @@ impl Writer {
         while self.ready.is_empty() {
             self.slots.release(std::mem::take(&mut self.sending));
             // The channel closes once the reader has ended and all frames are answered.
-            let Some(FrameAnswer { id, slots, result }) = self.answers.recv().await else {
+            let Some(FrameAnswer { id, slots, result, mut recalled }) = self.answers.recv().await else {
                 return self.ended.take()?.await.ok().map(Err);
             };
-            let response = |answer: Answer| SubmitResponse { id, result: Some(answer) };
+            let mut response =
+                |answer| SubmitResponse { id, result: Some(answer), recalled: std::mem::take(&mut recalled) };
             match result {
                 Ok(receipts) => self.ready.extend(receipts.into_iter().map(Answer::Receipt).map(response)),
                 Err(hint) => self.ready.push_back(response(Answer::Hint(hint.into()))),

@@ -38,6 +38,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::TryFutureExt;
 use lockstep_consensus::Moment;
 use lockstep_engine::{Answer, Operation, SessionState};
 use lockstep_machine::MachineView;
@@ -195,13 +196,24 @@ impl Ingress {
 
     /// Submits an operation to the engine and waits for the answer. `id` is the caller's request id. The outcome of a
     /// successful read is [`Outcome::Replied`].
-    async fn submit(
+    fn submit(
         &self,
         account: &Account,
         operation: Operation,
         timeout: Duration,
         id: Option<&str>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> impl Future<Output = Result<Outcome, Refusal>> {
+        self.submit_marked(account, operation, timeout, id).map_ok(|(outcome, _)| outcome)
+    }
+
+    /// Like [`Self::submit`], and also returns whether the outcome is the stored result of an idempotency key.
+    async fn submit_marked(
+        &self,
+        account: &Account,
+        operation: Operation,
+        timeout: Duration,
+        id: Option<&str>,
+    ) -> Result<(Outcome, bool), Refusal> {
         let deadline = self.process.clock.after(timeout);
         self.process.running().ok_or_else(|| self.stopping())?;
         let (bytes, mut reserved) = (bytes_of(&operation), None);
@@ -221,9 +233,9 @@ impl Ingress {
             reserved = Some(self.wait(account, Pool::Responses, needed, deadline).await?);
         };
         match answer {
-            Ok(Answer::Outcome(outcome)) => Ok(outcome),
-            Ok(Answer::Read(reply)) => Ok(Outcome::Replied { reply }),
-            Ok(Answer::Refused(refusal)) => Err(self.explain(refusal)),
+            Ok((Answer::Outcome(outcome), is_recalled)) => Ok((outcome, is_recalled)),
+            Ok((Answer::Read(reply), _)) => Ok((Outcome::Replied { reply }, false)),
+            Ok((Answer::Refused(refusal), _)) => Err(self.explain(refusal)),
             Err(_) => Err(Refusal {
                 reason: Reason::LeaderLost,
                 message: "this replica stopped before the request completed; the request may have been executed"

@@ -23,6 +23,8 @@ metrics! {
         faulty_members: Gauge = "byzantine_faulty_members",
         /// Memory of the frames that wait for a block and of the messages for later heights
         buffered_bytes: Gauge = "byzantine_buffered_bytes",
+        /// Requests in the frames that this replica has answered with receipts
+        replies: Counter = "byzantine_replies",
         /// Messages that Byzantine consensus rejected, by sender and reason
         faults: Family<FaultLabels, Counter> = "byzantine_peer_faults",
     }
@@ -52,6 +54,7 @@ impl Metrics {
     /// Records the latency and the failures of an answered frame.
     pub fn observe_receipts(&self, receipts: &[Receipt], took: Duration) {
         self.commit_seconds.observe(took.as_secs_f64());
+        self.byzantine.replies.inc_by(receipts.iter().map(|receipt| receipt.replies.len() as u64).sum());
         for reply in receipts.iter().flat_map(|receipt| &receipt.replies) {
             if let Outcome::Failed { failure } = &reply.outcome {
                 self.machine.observe_failure(failure.code);

@@ -10,6 +10,7 @@ mod etcd;
 mod links;
 mod machine;
 mod outbox;
+pub(crate) mod routes;
 mod tls;
 mod usage;
 
@@ -170,6 +171,7 @@ metrics! {
     with {
         pub machine: MachineMetrics = MachineMetrics::new,
         pub outbox: outbox::OutboxMetrics = outbox::OutboxMetrics::register,
+        pub routes: routes::RouteMetrics = routes::RouteMetrics::register,
         pub usage: UsageMetrics = UsageMetrics::register,
         pub etcd: EtcdMetrics = EtcdMetrics::register,
         pub tls: TlsMetrics = TlsMetrics::new,
@@ -261,7 +263,7 @@ impl RequestKind {
     pub fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Command(_) => RequestKind::Command,
-            Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier => RequestKind::Read,
+            Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier => RequestKind::Read,
         }
     }
 }

@@ -4,17 +4,26 @@ use std::sync::Arc;
 
 use lockstep_engine::StartError;
 use lockstep_machine::{MachineKind, StateMachine, by_name};
+use lockstep_types::{FaultModel, Genesis};
 use lockstep_wasm::{Compiler, Options, WasmMachine};
 
+use super::measured::Measured;
+use crate::metrics::Metrics;
+
 /// Returns the machine for the engine. If it runs uploaded code, also returns a handle for compiling that code.
-pub(crate) fn create(name: &str) -> Result<(Arc<dyn StateMachine>, Option<WasmMachine>), StartError> {
+pub(crate) fn create(
+    genesis: &Genesis,
+    metrics: &Arc<Metrics>,
+) -> Result<(Arc<dyn StateMachine>, Option<WasmMachine>), StartError> {
+    let name = &genesis.machine;
     Ok(match name.parse()? {
         MachineKind::KeyValue | MachineKind::KeyValueWithFaults => (by_name(name)?, None),
         MachineKind::Etcd => (Arc::new(lockstep_etcd::Etcd), None),
         MachineKind::Wasm => {
             // Code that exhausts the compiler's memory must end the compiler, and not this replica.
             let machine = WasmMachine::new(Options::default().with_compiler(Compiler::ChildProcess));
-            (Arc::new(machine.clone()), Some(machine))
+            let (metrics, orders_queries) = (Arc::clone(metrics), genesis.fault_model == FaultModel::Byzantine);
+            (Arc::new(Measured { machine: machine.clone(), metrics, orders_queries }), Some(machine))
         }
     })
 }

@@ -17,6 +17,7 @@ pub mod job_runner;
 pub mod key;
 pub mod log_writer;
 pub mod machine;
+mod measured;
 pub mod peers;
 pub mod process;
 pub mod resources;

@@ -251,7 +251,7 @@ impl Process {
         let wal = lockstep_wal::Options { segment_bytes };
         let snapshots = self.args.snapshots();
         let kind: MachineKind = genesis.machine.parse().map_err(StartError::from)?;
-        let (machine, wasm) = machine::create(&genesis.machine)?;
+        let (machine, wasm) = machine::create(&genesis, &self.metrics)?;
         let (runs_inline, machine) = (machine.runs_inline(), Some(machine));
         let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));
         // etcd's clients wait for the state of the replica that they are connected to.

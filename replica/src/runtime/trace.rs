@@ -45,7 +45,7 @@ impl Trace {
     pub fn arrived(&mut self, token: Token, operation: &Operation, reply: &ReplyTo) {
         let (kind, id) = match operation {
             Operation::Command(bytes) => ("command", session_id(bytes)),
-            Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier => ("read", None),
+            Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier => ("read", None),
         };
         let id: Arc<str> = id.unwrap_or_else(|| caller_id(reply, token)).into();
         tracing::debug!(target: TARGET, request = %id, kind, "request received");
@@ -79,7 +79,7 @@ impl Trace {
             let id = self.forwarded.remove(&(to, *forward));
             let request = Id(id.as_ref());
             match result {
-                ForwardResult::Outcome(outcome) => {
+                ForwardResult::Outcome(outcome) | ForwardResult::Recalled(outcome) => {
                     tracing::debug!(target: TARGET, %request, forward, %to, %outcome, "forwarded request executed");
                 }
                 ForwardResult::NotLeader | ForwardResult::Overloaded | ForwardResult::Unknown => {

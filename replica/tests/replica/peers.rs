@@ -331,6 +331,7 @@ async fn bogus_messages_do_no_harm() {
         v1::peer_message::Message::Fetched(v1::Fetched { after: u64::MAX, committed: nowhere(), ..Default::default() }),
         v1::peer_message::Message::Forward(v1::Forward { id: 1, command: Bytes::from_static(b"no command") }),
         v1::peer_message::Message::ForwardReply(v1::ForwardReply {
+            recalled: false,
             id: 1,
             result: Some(v1::forward_reply::Result::Refusal(v1::ForwardRefusal::default())),
         }),

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CONTROL, INQUIRY};
 use crate::ids::Digest;
+use crate::inspect::{Inspection, Repair};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState, Salt, Stream, read_name};
 
-/// The maximum number of answers in one request, and of messages in one [`Page`].
+/// The maximum number of answers, timers or messages in one request, and of items in one page of a reply.
 pub const BATCH_MAX: usize = 1024;
 
 /// Who may make a request. Each kind includes the ones before it.
@@ -52,6 +53,8 @@ pub enum Control {
     AssignSender(Stream, Digest),
     /// Sets the salt of the service's streams, unless it has one.
     SetSalt(Salt),
+    /// Makes a repair, at most once for this random number.
+    Repair([u8; 16], Repair),
 }
 
 impl Control {
@@ -72,6 +75,7 @@ impl Control {
             (out, Control::CancelBackfill(name)) => out.u8(7).bytes(name.as_bytes()),
             (out, Control::AssignSender(stream, caller)) => out.u8(8).raw(stream.as_bytes()).raw(caller.as_bytes()),
             (out, Control::SetSalt(salt)) => out.u8(9).raw(salt),
+            (out, Control::Repair(nonce, repair)) => repair.write(out.u8(10).raw(nonce)),
         })
     }
 
@@ -87,6 +91,7 @@ impl Control {
             7 => read_name(reader).map(Control::CancelBackfill),
             8 => Ok(Control::AssignSender(Stream::from_bytes(reader.array("stream")?), reader.digest("caller")?)),
             9 => reader.array("salt").map(Control::SetSalt),
+            10 => Ok(Control::Repair(reader.array("nonce")?, Repair::read(reader)?)),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }
@@ -104,6 +109,8 @@ pub enum Inquiry {
     Fetch(Vec<Cursor>),
     /// The reply is a [`Page`] of all messages to a destination, by id.
     List(Cursor),
+    /// Reads the machine's keys or timers.
+    Inspect(Inspection),
 }
 
 impl Inquiry {
@@ -118,7 +125,7 @@ impl Inquiry {
         match self {
             Inquiry::Description | Inquiry::Status => Authority::Client,
             Inquiry::Fetch(_) => Authority::Worker,
-            Inquiry::List(_) => Authority::Admin,
+            Inquiry::List(_) | Inquiry::Inspect(_) => Authority::Admin,
         }
     }
 
@@ -129,6 +136,7 @@ impl Inquiry {
             (out, Inquiry::Status) => out.u8(2),
             (out, Inquiry::Fetch(cursors)) => out.u8(3).list(cursors, Cursor::write),
             (out, Inquiry::List(cursor)) => cursor.write(out.u8(4)),
+            (out, Inquiry::Inspect(inspection)) => inspection.write(out.u8(5)),
         })
     }
 
@@ -139,6 +147,7 @@ impl Inquiry {
             2 => Ok(Inquiry::Status),
             3 => reader.list(DESTINATIONS_MAX, "the number of cursors", Cursor::read).map(Inquiry::Fetch),
             4 => Cursor::read(reader).map(Inquiry::List),
+            5 => Inspection::read(reader).map(Inquiry::Inspect),
             tag => Err(DecodeError::UnknownTag { what: "inquiry", tag }),
         })
     }

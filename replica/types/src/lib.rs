@@ -15,6 +15,8 @@
 //! | [`code`], [`machine`] | The code of a user's state machine, and a machine's events and status |
 //! | [`caller`] | [`Caller`], the verified sender of a request |
 //! | [`outbox`], [`control`] | A machine's messages to the outside, and the requests that deliver and manage them |
+//! | [`inspect`] | The requests with which an admin reads and repairs a machine's state |
+//! | [`route`] | The name of the route in a request |
 //! | [`quota`] | [`Quota`] and [`Capacity`], which bound the size of the state |
 //! | [`import`] | [`ImportStep`], which restores the state of another service through the log |
 //! | [`snapshot`] | [`SnapshotRef`], which identifies a snapshot |
@@ -36,6 +38,7 @@ pub mod failure;
 pub mod feature;
 pub mod ids;
 pub mod import;
+pub mod inspect;
 pub mod kv;
 pub mod limits;
 pub mod machine;
@@ -45,6 +48,7 @@ pub mod outbox;
 pub mod planted;
 pub mod quota;
 pub mod readiness;
+pub mod route;
 pub mod snapshot;
 
 pub use block::{Block, BlockHeader, BlockRef};

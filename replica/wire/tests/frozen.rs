@@ -250,7 +250,7 @@ fn v1_hello_decodes() {
 fn v4_envelopes_decode() {
     use v1::submit_response::{Hint, Result as Answer};
     let frozen = Fixtures::of("v4", "envelope");
-    let response = |answer| v1::SubmitResponse { id: 6, result: Some(answer) };
+    let response = |answer| v1::SubmitResponse { id: 6, result: Some(answer), recalled: Vec::new() };
     let changes = || vec![text("first"), text("second")];
     check(&frozen, "submit", v1::SubmitRequest { id: 6, service_id: id(9), timeout_ms: 500, frame: text("frame") });
     check(&frozen, "receipt", response(Answer::Receipt(text("receipt"))));

@@ -13,7 +13,9 @@ mod connection;
 mod pages;
 mod source;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
+use lockstep_client::ClientOptions;
 use lockstep_etcd::{LoadError, Loader, pb, quote_key};
 use lockstep_machine::Executor;
 use lockstep_types::{Digest, ServiceId};
@@ -26,6 +28,29 @@ use crate::{Numbering, Progress, RestoreError, Target, restore};
 
 /// The number of leases that are looked up at a time.
 const LEASE_CALLS_MAX: usize = 32;
+
+/// Returns one page of the keys of a service with the `Etcd` machine, and whether more follow. An empty `end` is the
+/// end of all keys.
+///
+/// # Errors
+/// The message of the failed call.
+pub async fn read_page(
+    service: &ClientOptions,
+    start: Bytes,
+    end: Bytes,
+    limit: u32,
+) -> Result<(Vec<(Bytes, Bytes)>, bool), String> {
+    let [key, range_end] = [start, end].map(|bound| if bound.is_empty() { Bytes::from_static(&[0]) } else { bound });
+    let (connection, mut limit) = (Connection::to_service(service)?, i64::from(limit));
+    loop {
+        let request = pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, ..Default::default() };
+        match connection.range(request).await {
+            Ok(page) => return Ok((page.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect(), page.more)),
+            Err(status) if limit > 1 && status.code() == tonic::Code::OutOfRange => limit /= 2,
+            Err(status) => return Err(status.message().to_owned()),
+        }
+    }
+}
 
 /// A finished and verified import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

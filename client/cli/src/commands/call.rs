@@ -92,11 +92,17 @@ pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Resu
     let (body, client) = (args.read()?, args.service.client()?);
     require_wasm(&args.service, "call", Access::Write).await?;
     let (client, receipt) = args.receipt.prepare(client)?;
-    let result = match &idempotency_key {
-        Some(key) => client.machine().call_with_key(key, body).await,
-        None => client.machine().call(body).await,
+    let (result, is_replayed) = match &idempotency_key {
+        Some(key) => {
+            let marked = client.machine().call_with_key_marked(key, body).await;
+            (marked.result, marked.is_replayed)
+        }
+        None => (client.machine().call(body).await, false),
     };
-    finish(client, receipt, &args, result).await
+    if is_replayed {
+        eprintln!("lockstep: this is the stored result of the idempotency key; a new key executes the request again");
+    }
+    finish(client, receipt, &args, result, is_replayed).await
 }
 
 /// Sends a query and prints the reply.
@@ -108,7 +114,7 @@ pub async fn query(args: RequestArgs) -> Result<(), CliError> {
     require_wasm(&args.service, "query", Access::Read).await?;
     let (client, receipt) = args.receipt.prepare(client)?;
     let result = client.machine().query(body).await;
-    finish(client, receipt, &args, result).await
+    finish(client, receipt, &args, result, false).await
 }
 
 async fn finish(
@@ -116,10 +122,11 @@ async fn finish(
     receipt: PendingReceipt,
     args: &RequestArgs,
     result: Result<Bytes, MachineError>,
+    is_replayed: bool,
 ) -> Result<(), CliError> {
     let printed = match result {
         Ok(reply) if args.raw => print_raw(&reply),
-        result => print(args.output.output, result),
+        result => print(args.output.output, result, is_replayed),
     };
     let printed = receipt.save(&client).and(printed);
     // Closing only frees the session early, so it gets a short timeout.
@@ -127,10 +134,12 @@ async fn finish(
     printed
 }
 
-fn print(output: Output, result: Result<Bytes, MachineError>) -> Result<(), CliError> {
+fn print(output: Output, result: Result<Bytes, MachineError>, is_replayed: bool) -> Result<(), CliError> {
+    let marked =
+        |field| Map::from_iter([field].into_iter().chain(is_replayed.then(|| ("replayed".into(), json!(true)))));
     match result {
         Ok(reply) => {
-            let value = Map::from_iter([text_or_hex("reply", &reply)]);
+            let value = marked(text_or_hex("reply", &reply));
             match io::stdout().is_terminal() {
                 true => output.print(text::lines(&reply).as_bytes(), &value),
                 false => output.print(&reply, &value),
@@ -138,7 +147,7 @@ fn print(output: Output, result: Result<Bytes, MachineError>) -> Result<(), CliE
         }
         Err(error) => {
             if let (MachineError::Failed(failure), Output::Json | Output::Yaml) = (&error, output) {
-                output.print(b"", &json!({"failure": failure_value(failure)}))?;
+                output.print(b"", &marked(("failure".into(), failure_value(failure))))?;
             }
             Err(explain(error))
         }

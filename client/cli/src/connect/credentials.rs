@@ -34,9 +34,7 @@ pub enum Need {
 /// # Errors
 /// Fails if they are unreadable, belong to another service, or lack the admin key that the command needs.
 pub async fn attach(service: &mut ServiceOptions, need: Need) -> Result<(), CliError> {
-    if let Some(directory) = service.credentials_dir() {
-        service.credentials = Some(Arc::new(load(directory)?));
-    }
+    service.load_credentials()?;
     match service.credentials.clone() {
         // `key create` must work without a service.
         Some(_) if need == Need::Genesis => {}
@@ -58,7 +56,7 @@ pub async fn attach(service: &mut ServiceOptions, need: Need) -> Result<(), CliE
 ///
 /// # Errors
 /// Fails if a file is missing or invalid.
-fn load(directory: &Path) -> Result<Credentials, CliError> {
+pub(super) fn load(directory: &Path) -> Result<Credentials, CliError> {
     if directory.is_file() {
         return Err(CliError::Usage(format!(
             "{} is a file; --credentials takes the directory that holds genesis.json and key.pem",
@@ -140,8 +138,11 @@ async fn query_until(service: &ServiceOptions, accepts: impl Fn(ServiceId) -> bo
 
 /// Returns the admin token file of the service at the endpoints, if it is running from the current directory.
 pub async fn token_file(service: &ServiceOptions) -> Option<PathBuf> {
-    let services = Some(Path::new(SERVICES_DIR)).filter(|services| services.is_dir())?;
-    let rows = survey_service(service).await.ok()?;
+    if Path::new(SERVICES_DIR).is_dir() { token_file_of(&survey_service(service).await.ok()?) } else { None }
+}
+
+/// The same for the service of these replicas.
+pub fn token_file_of(rows: &[Row]) -> Option<PathBuf> {
     let id = rows.iter().find_map(|row| row.status()?.service)?;
-    RunningService::find(services, id).map(|running| running.token)
+    RunningService::find(Path::new(SERVICES_DIR), id).map(|running| running.token)
 }

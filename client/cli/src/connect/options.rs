@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use lockstep_client::outbox::Outbox;
+use lockstep_client::state::State;
 use lockstep_client::{
     AdminClient, AdminError, Client, ClientError, ClientOptions, Credentials, Epochs, Routes, SignedAdmin,
 };
@@ -99,17 +100,32 @@ impl ServiceOptions {
         Ok(())
     }
 
+    /// Loads the credentials in the directory, if one is given.
+    ///
+    /// # Errors
+    /// Fails if a file is missing or invalid.
+    pub fn load_credentials(&mut self) -> Result<(), CliError> {
+        if let Some(directory) = self.credentials_dir() {
+            self.credentials = Some(Arc::new(super::credentials::load(directory)?));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn client_options(&self) -> ClientOptions {
+        ClientOptions {
+            endpoints: self.endpoints(),
+            service_id: self.service_id,
+            timeout: self.timeout,
+            routes: self.routes.clone(),
+        }
+    }
+
     /// Creates a client for the service. It signs its requests if there are credentials.
     ///
     /// # Errors
     /// Fails if an endpoint is not `host:port`.
     pub fn client(&self) -> Result<Client, ClientError> {
-        let options = ClientOptions {
-            endpoints: self.endpoints(),
-            service_id: self.service_id,
-            timeout: self.timeout,
-            routes: self.routes.clone(),
-        };
+        let options = self.client_options();
         match &self.credentials {
             Some(credentials) => Client::connect_signed(options, Credentials::clone(credentials)),
             None => Client::connect(options),
@@ -210,6 +226,31 @@ impl TokenOptions {
             )),
             (token, _) => Ok(token.to_owned()),
         }
+    }
+}
+
+/// The options of a command that needs an admin in all of its subcommands.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("admin_token_file", |it| it.global(true)), mut_arg("admin_token", |it| it.global(true)))]
+pub struct AdminOptions {
+    /// The options that locate the service.
+    #[command(flatten)]
+    pub service: ServiceOptions,
+    /// The options that supply the admin token.
+    #[command(flatten)]
+    pub token: TokenOptions,
+}
+
+impl AdminOptions {
+    /// Returns the token for control requests. It is empty if a key or a certificate takes its place.
+    pub(crate) fn bearer(&self) -> Result<String, CliError> {
+        let has_identity = self.service.credentials.is_some() || self.service.routes.tls().is_some();
+        if has_identity { Ok(String::new()) } else { self.token.token() }
+    }
+
+    /// Creates a client for the keys and timers of a user's machine.
+    pub(crate) fn state(&self) -> Result<State, CliError> {
+        Ok(self.service.client()?.machine().state().with_admin_token(&self.bearer()?))
     }
 }
 

@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 use clap::Command;
 
 /// The commands of `lockstep` and of the plugin, by task.
-pub const GROUPS: [(&str, &[&str]); 9] = [
+pub const GROUPS: [(&str, &[&str]); 10] = [
     ("Develop", &["dev", "machine"]),
     ("Call a service", &["call", "query", "watch", "kv"]),
     ("Call the outside", &["outbox", "deliver"]),
-    ("Inspect", &["list", "status", "why", "bundle"]),
+    ("Inspect", &["list", "status", "why", "console", "bundle"]),
+    ("Debug a state machine", &["state", "timers", "replay"]),
     ("Administer", &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "bootstrap"]),
     ("Back up and recover", &["backup", "recover", "import"]),
     ("Byzantine services", &["key", "genesis", "gateway", "receipt", "chain", "evidence"]),

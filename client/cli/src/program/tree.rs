@@ -4,8 +4,9 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use super::{arguments, help};
 use crate::commands::{
-    backup, bench, bootstrap, bundle, call, certificate, chain, completion, deliver, dev, evidence, gateway, import,
-    key, kv, load, machine, members, outbox, quota, receipt, recover, snapshot, status, transfer, watch, why,
+    backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
+    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, snapshot, state, status, timers,
+    transfer, watch, why,
 };
 use crate::connect::credentials::Need;
 use crate::connect::options::{ServiceOptions, TokenOptions};
@@ -80,6 +81,36 @@ Examples:
   lockstep watch
   lockstep watch --after 0 --topic transfer --count 10 --output json")]
     Watch(watch::WatchArgs),
+    /// Read and repair the keys of your state machine, as an admin.
+    #[command(after_help = "\
+Examples:
+  lockstep state scan --prefix order/
+  lockstep state get stock/tea")]
+    State(state::StateArgs),
+    /// List, cancel and retry the timers of your state machine, as an admin.
+    #[command(after_help = "\
+Examples:
+  lockstep timers
+  lockstep timers --failing --output json")]
+    Timers(timers::TimersArgs),
+    /// Show past calls and what they changed, or rehearse new code on them.
+    ///
+    /// The command executes the calls again in its own process, from what the replicas retain or from a backup and its
+    /// archive. It needs as much memory as a replica. It sends no message and changes nothing.
+    ///
+    /// Exits with 1 if a rehearsal shows a failure, and with 3 if the history does not have the call.
+    #[command(after_help = "\
+Examples:
+  lockstep replay --key stock/tea
+  lockstep replay --call 1
+  lockstep replay --store backups --module orders.wasm")]
+    Replay(replay::ReplayArgs),
+    /// Serve a web page that shows the service, on this machine.
+    ///
+    /// The page has the replicas, their traffic, the findings of `why`, the keys, events, timers and messages, and a
+    /// form for each route. It has the rights of your credentials. `lockstep dev` serves one too.
+    #[command(after_help = "Example:\n  lockstep console --port 7390")]
+    Console(console::ConsoleArgs),
     /// Show and control the messages that your state machine has sent.
     ///
     /// A message stays in the outbox until the state machine has handled its answer.
@@ -287,6 +318,10 @@ impl Command {
             Command::Call(args) => Some(&mut args.request.service),
             Command::Query(args) => Some(&mut args.service),
             Command::Watch(args) => Some(&mut args.service),
+            Command::State(args) => Some(&mut args.admin.service),
+            Command::Timers(args) => Some(&mut args.admin.service),
+            Command::Console(args) => Some(&mut args.admin.service),
+            Command::Replay(args) => args.service_mut(),
             Command::Outbox(args) => Some(&mut args.service),
             Command::Deliver(args) => Some(&mut args.service),
             Command::Kv(args) => Some(&mut args.service),
@@ -327,12 +362,16 @@ impl Command {
             | Command::Load(_)
             | Command::Gateway(_)
             | Command::Deliver(_)
+            | Command::Console(_)
             | Command::Bench(_) => Need::ClientKey,
             Command::Snapshot(_)
             | Command::Backup(_)
             | Command::Quota(_)
             | Command::Members(_)
             | Command::Machine(_)
+            | Command::State(_)
+            | Command::Timers(_)
+            | Command::Replay(_)
             | Command::Outbox(_)
                 if has_token =>
             {
@@ -359,6 +398,10 @@ impl Command {
             Command::Members(args) => args.token_mut(),
             Command::Machine(args) => args.token_mut(),
             Command::Chain(args) => args.token_mut(),
+            Command::State(args) => Some(&mut args.admin.token),
+            Command::Timers(args) => Some(&mut args.admin.token),
+            Command::Console(args) => Some(&mut args.admin.token),
+            Command::Replay(args) => args.token_mut(),
             Command::Outbox(args) => args.token_mut(),
             Command::Deliver(args) => Some(&mut args.token),
             Command::Call(_)

@@ -18,7 +18,7 @@ pub enum LogEntry {
     /// The process started, so it executes the recent calls again.
     Start,
     /// The call with this sequence number logged a message, or trapped.
-    Machine { sequence: u64, text: String },
+    Machine { sequence: u64, text: String, stack: Vec<String> },
     /// The handler of a timer failed.
     FailedTimer { text: String },
 }
@@ -38,7 +38,15 @@ impl LogEntry {
         let entry: Value = serde_json::from_slice(line).ok()?;
         match (entry["target"].as_str()?, entry["message"].as_str()?) {
             ("machine", text) if entry["sequence"].is_u64() => {
-                Some(LogEntry::Machine { sequence: entry["sequence"].as_u64()?, text: text.to_owned() })
+                let (sequence, handler) = (entry["sequence"].as_u64()?, entry["handler"].as_str());
+                let text = match handler {
+                    // A query has no number of its own.
+                    Some(handler) if handler.starts_with("query") => format!("{handler} failed: {text}"),
+                    Some(handler) => format!("{handler} failed as call {sequence}: {text}"),
+                    None => text.to_owned(),
+                };
+                let frames = entry["stack"].as_str().unwrap_or_default().split(" < ").filter(|it| !it.is_empty());
+                Some(LogEntry::Machine { sequence, text, stack: frames.map(str::to_owned).collect() })
             }
             (_, "starting replica") => Some(LogEntry::Start),
             (_, message) if message.starts_with("timer failed") => {

@@ -89,7 +89,7 @@ impl SignedSession {
         self.queued.push(Queued { id, target, timeout, request, alone });
     }
 
-    fn ticket_of(&self, id: AttemptId) -> Option<Ticket> {
+    pub(super) fn ticket_of(&self, id: AttemptId) -> Option<Ticket> {
         match self.session.attempts.get(&id)?.subject {
             Subject::Read(ticket) => Some(ticket),
             Subject::Sequence(sequence) => Some(self.session.window.writes.get(&sequence)?.request.ticket),

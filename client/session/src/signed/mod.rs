@@ -140,6 +140,9 @@ pub enum Submission {
 pub enum Response {
     /// An encoded [`Receipt`] for a frame.
     Receipt(FrameNumber, Bytes),
+    /// The indices of a frame's requests that got the stored result of their idempotency key. It precedes their
+    /// receipts, and nothing proves it.
+    Recalled(FrameNumber, Vec<u32>),
     /// The reason why the replica returns no receipt for a frame.
     Hint(FrameNumber, Hint),
     /// The encoded [`EpochChange`]s that answer [`SignedAction::FetchEpochs`], or `None` if the call failed.
@@ -188,6 +191,8 @@ pub enum SignedAction {
         outcome: Outcome,
         /// The proof of a reply or a failure, if the submission asked for it.
         proof: Option<Box<Proof>>,
+        /// Whether a replica has reported the outcome as [recalled](Response::Recalled).
+        is_recalled: bool,
     },
     /// A replica sent an invalid receipt. The session has already moved on.
     Invalid {
@@ -256,6 +261,7 @@ struct Extra {
     /// can be executed after one has been.
     admin_sequence: u64,
     is_signed: bool,
+    is_recalled: bool,
     needs_proof: bool,
     proof: Option<Box<Proof>>,
 }
@@ -399,7 +405,12 @@ impl SignedSession {
         needs_proof: bool,
     ) -> Vec<SignedAction> {
         if let Err(reason) = self.check(&submission) {
-            return vec![SignedAction::Complete { ticket, outcome: Outcome::Rejected { reason }, proof: None }];
+            return vec![SignedAction::Complete {
+                ticket,
+                outcome: Outcome::Rejected { reason },
+                proof: None,
+                is_recalled: false,
+            }];
         }
         let mut extra = Extra { needs_proof, ..Extra::default() };
         let input = match submission {
@@ -429,6 +440,7 @@ impl SignedSession {
     pub fn receive(&mut self, now: Micros, target: Target, response: Response) -> Vec<SignedAction> {
         match response {
             Response::Receipt(number, receipt) => self.on_receipt(now, target, number, receipt),
+            Response::Recalled(number, indices) => self.on_recalled(target, number, &indices),
             Response::Hint(number, hint) => self.on_hint(now, target, number, hint),
             Response::Epochs(number, changes) => self.on_epochs(now, target, number, changes),
         }
@@ -482,7 +494,12 @@ impl SignedSession {
                     if is_unanswered && extra.admin_sequence > 0 && extra.is_signed {
                         outcome = Outcome::Unknown { reason: UnknownReason::Forgotten };
                     }
-                    self.out.push(SignedAction::Complete { ticket, outcome, proof: extra.proof });
+                    self.out.push(SignedAction::Complete {
+                        ticket,
+                        outcome,
+                        proof: extra.proof,
+                        is_recalled: extra.is_recalled,
+                    });
                 }
                 Action::WakeAt(at) => self.out.push(SignedAction::WakeAt(at)),
                 Action::Closed => self.out.push(SignedAction::Closed),

@@ -92,6 +92,15 @@ impl SignedSession {
         }
     }
 
+    pub(super) fn on_recalled(&mut self, target: Target, number: FrameNumber, indices: &[u32]) {
+        let Some(sent) = self.sent.get(&number).filter(|sent| sent.target == target) else { return };
+        for id in indices.iter().take(sent.attempts.len()).filter_map(|index| sent.attempts.get(*index as usize)) {
+            if let Some(extra) = self.ticket_of(*id).and_then(|ticket| self.extras.get_mut(&ticket)) {
+                extra.is_recalled = extra.key.is_some();
+            }
+        }
+    }
+
     pub(super) fn on_hint(&mut self, now: Micros, target: Target, number: FrameNumber, hint: Hint) {
         if self.sent.get(&number).is_none_or(|sent| sent.target != target) {
             return;

@@ -27,7 +27,15 @@ impl<D: Disk> Engine<D> {
     /// # Errors
     /// That snapshot is below `min_height`, the state is suspect, or there are too many pins.
     pub fn pin_snapshot(&mut self, min_height: Height) -> Result<SnapshotPin, BackupRefusal> {
-        self.snapshots.pin(min_height, self.divergence.health())
+        self.snapshots.pin(min_height, false, self.divergence.health())
+    }
+
+    /// Pins the oldest agreed snapshot that is not below `min_height`.
+    ///
+    /// # Errors
+    /// As for [`Self::pin_snapshot`].
+    pub fn pin_oldest_snapshot(&mut self, min_height: Height) -> Result<SnapshotPin, BackupRefusal> {
+        self.snapshots.pin(min_height, true, self.divergence.health())
     }
 
     /// Reports an error of [`SnapshotPin::read`], so that the chunk is repaired.

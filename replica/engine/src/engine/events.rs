@@ -97,7 +97,9 @@ impl<D: Disk> Engine<D> {
                 (Model::Crash(_), cx) => cx.outbox.answer_frame(token, Err(FrameRefusal::Unavailable)),
             },
             Event::Request {
-                token, operation: Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier, ..
+                token,
+                operation: Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier,
+                ..
             } if let Some(refusal) = self.read_refusal() => {
                 self.outbox.reply(token, Answer::Refused(refusal));
             }

@@ -212,7 +212,9 @@ impl<D: Disk> Engine<D> {
             self.snapshots.on_snapshot_point(block.header(), reference, requested, self.model.chain(), &state);
         }
         match (&mut self.model, replies) {
-            (Model::Crash(crash), _) => crash.requests.on_applied(reference, applied.outcomes, &mut self.outbox),
+            (Model::Crash(crash), _) => {
+                crash.requests.on_applied(reference, applied.outcomes, &applied.recalled, &mut self.outbox)
+            }
             (Model::Byzantine(byzantine), Some(replies)) => {
                 byzantine.on_executed(&block, digest, *replies, &mut self.outbox)
             }

@@ -13,7 +13,7 @@ const TASK_STEPS: u64 = 20_000_000;
 /// A task of reads ends early once its replies have this size.
 const REPLY_BYTES: usize = 1 << 20;
 
-/// A read whose read index is applied. It has no query if it is a [barrier](crate::Operation::Barrier).
+/// A read whose read index is applied.
 pub(crate) type ReadyRead = (Token, Operation);
 
 /// Work for the state machine. The host runs it and returns the result in
@@ -111,7 +111,7 @@ fn apply(
             frozen: applied.snapshot_point.then(|| Box::new(executor.freeze())),
             replies: executor.is_byzantine().then(|| {
                 let body = Body::from_bytes(block.body()).unwrap_or_default();
-                Box::new(Replies::new(&body.frames, &applied.outcomes))
+                Box::new(Replies::new(&body.frames, &applied.outcomes).with_recalled(applied.recalled.clone()))
             }),
             applied,
             block,
@@ -137,7 +137,11 @@ fn answer(
         }
         let Some((token, read)) = reads.next() else { break };
         reader.set_caller(if let Operation::ReadAs(read) = &read { &read.0 } else { &Caller::ANONYMOUS });
-        let answer = match read.query().map_or(Ok(Bytes::new()), |query| reader.query(query)) {
+        let result = match &read {
+            Operation::Inspect(inspection) => reader.inspect(inspection),
+            read => read.query().map_or(Ok(Bytes::new()), |query| reader.query(query)),
+        };
+        let answer = match result {
             Ok(reply) => {
                 bytes += reply.len();
                 Answer::Read(reply)

@@ -150,13 +150,25 @@ impl Commands {
     }
 
     /// Delivers the outcomes of an applied block, if it is the block that this replica proposed at that height.
-    pub fn on_applied(&mut self, block: BlockRef, outcomes: Vec<Outcome>, pending: &mut Pending, out: &mut Outbox) {
+    pub fn on_applied(
+        &mut self,
+        block: BlockRef,
+        outcomes: Vec<Outcome>,
+        recalled: &[usize],
+        pending: &mut Pending,
+        out: &mut Outbox,
+    ) {
         let Some((proposed, Proposal(submitters))) = self.proposed.remove(&block.height) else { return };
         if proposed.hash != block.hash && !planted!("foreign-outcome") {
             return self.decline(submitters, pending, out);
         }
-        for (submitter, outcome) in submitters.into_iter().zip(outcomes) {
-            self.answer(submitter, outcome, pending, out);
+        for (index, (submitter, outcome)) in submitters.into_iter().zip(outcomes).enumerate() {
+            match submitter {
+                _ if recalled.binary_search(&index).is_err() => self.answer(submitter, outcome, pending, out),
+                Submitter::Client(token) => pending.answer_recalled(token, outcome, out),
+                Submitter::Peer(to, id) => self.reply_to_peer(to, id, ForwardResult::Recalled(outcome), out),
+                Submitter::Internal => {}
+            }
         }
     }
 

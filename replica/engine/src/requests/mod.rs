@@ -181,7 +181,7 @@ impl Requests {
                     None => self.commands.enqueue(Submitter::Client(token), command),
                 }
             }
-            Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier) => {
+            Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier) => {
                 self.reads.add(token);
                 if !is_leader {
                     self.reads.request_index(now, leader, out);
@@ -273,8 +273,8 @@ impl Requests {
     }
 
     /// Answers the commands of an applied block, if this replica proposed it.
-    pub fn on_applied(&mut self, block: BlockRef, outcomes: Vec<Outcome>, out: &mut Outbox) {
-        self.commands.on_applied(block, outcomes, &mut self.pending, out);
+    pub fn on_applied(&mut self, block: BlockRef, outcomes: Vec<Outcome>, recalled: &[usize], out: &mut Outbox) {
+        self.commands.on_applied(block, outcomes, recalled, &mut self.pending, out);
     }
 
     /// Gives up on the outcomes of all blocks up to `height`. A snapshot has replaced them, or they ran on a suspect
@@ -343,7 +343,7 @@ impl Requests {
         for &token in reads {
             if matches!(
                 self.pending.operation(token),
-                Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier)
+                Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier)
             ) {
                 self.pending.answer(token, Answer::Refused(Refusal::Deadline { never_proposed: true }), out);
             }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_consensus::Moment;
 use lockstep_types::command::is_repeatable;
-use lockstep_types::{Slot, planted};
+use lockstep_types::{Outcome, Slot, planted};
 
 use crate::client::{Answer, Operation, Refusal, Token, wire_id};
 use crate::message::ForwardResult;
@@ -56,7 +56,7 @@ impl Request {
     /// Returns whether submitting the request twice is harmless.
     fn is_idempotent(&self) -> bool {
         match &self.operation {
-            Operation::Read(_) | Operation::ReadAs(_) | Operation::Barrier => true,
+            Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier => true,
             Operation::Command(command) => is_repeatable(command) || planted!("single-repeated"),
         }
     }
@@ -243,6 +243,12 @@ impl Pending {
         }
     }
 
+    /// Answers a command with the stored result of its idempotency key.
+    pub fn answer_recalled(&mut self, token: Token, outcome: Outcome, out: &mut Outbox) {
+        out.mark_recalled(token, 0);
+        self.answer(token, Answer::Outcome(outcome), out);
+    }
+
     /// Handles the reply to a forwarded command.
     pub fn on_forward_reply(
         &mut self,
@@ -259,8 +265,11 @@ impl Pending {
             ForwardResult::Outcome(outcome) if matches!(request.operation, Operation::Command(_)) => {
                 self.answer(token, Answer::Outcome(outcome), out);
             }
+            ForwardResult::Recalled(outcome) if matches!(request.operation, Operation::Command(_)) => {
+                self.answer_recalled(token, outcome, out);
+            }
             ForwardResult::Unknown if is_current => self.abandon_attempt(token, out),
-            ForwardResult::Outcome(_) | ForwardResult::Unknown => {}
+            ForwardResult::Outcome(_) | ForwardResult::Recalled(_) | ForwardResult::Unknown => {}
             // `Overloaded` tells the client that the command was never proposed, which is certain only for a first
             // attempt.
             ForwardResult::Overloaded if is_first_attempt && is_current => {

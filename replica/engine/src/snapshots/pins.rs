@@ -73,13 +73,19 @@ pub(super) struct Pinned {
 
 impl Snapshots {
     /// Pins the newest agreed snapshot, unless it is below `min_height`.
-    pub fn pin(&mut self, min_height: Height, health: StateHealth) -> Result<SnapshotPin, BackupRefusal> {
+    pub fn pin(
+        &mut self,
+        min_height: Height,
+        is_oldest: bool,
+        health: StateHealth,
+    ) -> Result<SnapshotPin, BackupRefusal> {
         self.release_pins(health);
         if health.halted {
             return Err(BackupRefusal::Diverged);
         }
-        let newest = self.catalog.agreed().next_back().filter(|snapshot| snapshot.height() >= min_height);
-        let shared = self.catalog.with_chunks().find(|it| newest.is_some_and(|newest| newest.height() == it.height()));
+        let heights = self.catalog.agreed().map(Snapshot::height).filter(|height| *height >= min_height);
+        let height = if is_oldest { heights.min() } else { heights.max() };
+        let shared = self.catalog.with_chunks().find(|it| Some(it.height()) == height);
         let snapshot = Arc::clone(shared.ok_or(BackupRefusal::NoSnapshot(min_height))?);
         if self.pins.len() >= PINS_MAX {
             return Err(BackupRefusal::Busy);

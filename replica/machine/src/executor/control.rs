@@ -50,6 +50,7 @@ impl Run<'_> {
             Control::Answer(answers) => {
                 return Ok(answers.iter().map(|answer| u8::from(self.answer(answer))).collect());
             }
+            Control::Repair(nonce, repair) => return self.repair(nonce, repair),
             Control::Declare(declaration) => {
                 self.system.declare(declaration.clone());
                 self.share_outbox();

@@ -129,6 +129,16 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// Returns the indices of the commands that have these ascending indices in the batch.
+#[inline]
+pub(super) fn command_indices(verdicts: &[Verdict], in_batch: &[usize]) -> Vec<usize> {
+    if in_batch.is_empty() {
+        return Vec::new();
+    }
+    let executed = (0..verdicts.len()).filter(|index| matches!(verdicts[*index], Verdict::Execute));
+    executed.enumerate().filter(|(position, _)| in_batch.binary_search(position).is_ok()).map(|(_, it)| it).collect()
+}
+
 /// Combines the session table's verdicts with the results of the batch. Returns the outcome of each command, and the
 /// number of commands that were retries.
 pub(super) fn merge_outcomes(verdicts: Vec<Verdict>, results: Vec<Outcome>) -> (Vec<Outcome>, u32) {

@@ -11,8 +11,15 @@ use crate::system::{Arrival, Recall};
 use crate::transaction::Transaction;
 
 impl Run<'_> {
-    /// Executes a request at most once for its key. `request` is `None` if the leader has refused it.
-    pub(super) fn idempotent_request(&mut self, key: &[u8], digest: Digest, request: Option<&[u8]>) -> Outcome {
+    /// Executes a request at most once for its key. `request` is `None` if the leader has refused it, and `index` is its
+    /// place in the block's work.
+    pub(super) fn idempotent_request(
+        &mut self,
+        index: usize,
+        key: &[u8],
+        digest: Digest,
+        request: Option<&[u8]>,
+    ) -> Outcome {
         // Both forms count, because the code may have changed since the first attempt.
         let owned = if self.runs_code { with_owner(digest, self.caller.digest()) } else { digest };
         let arrival = Arrival::of(key, &self.caller).filter(|_| self.system.runs_applications());
@@ -24,7 +31,7 @@ impl Run<'_> {
             // A recalled reply is hashed and sent like any other, so it counts against the block's budget.
             (Recall::Executed(_), _) if self.is_full() => failed(FailureCode::Busy),
             (Recall::Executed(outcome), _) => {
-                self.tally.recalled += 1;
+                self.tally.recalled.push(index);
                 self.tally.bytes += outcome_bytes(&outcome);
                 outcome
             }

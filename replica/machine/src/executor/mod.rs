@@ -9,6 +9,7 @@ mod import;
 mod keyed;
 mod ordered_reads;
 mod reader;
+pub(crate) mod repair;
 mod run;
 mod signed;
 mod tables;
@@ -22,12 +23,13 @@ use bytes::Bytes;
 use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::command::changes_execution;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
+use lockstep_types::outbox::{Message, MessageState};
 use lockstep_types::{
     BlockHeader, Caller, Command, Digest, Failure, FailureCode, FaultModel, FeatureLevel, Genesis, Height,
     MachineStatus, Outcome, Quota, SessionId, planted,
 };
 
-use filter::{Batch, merge_outcomes};
+use filter::{Batch, command_indices, merge_outcomes};
 pub use reader::{QueryState, StateReader};
 use run::{Activation, Instances, Run, Tally, Work};
 pub use tables::Tables;
@@ -86,6 +88,8 @@ pub struct Applied {
     pub outcomes: Vec<Outcome>,
     /// The number of retries and resolves that were answered from the session table or by an idempotency key.
     pub answered_from_table: u32,
+    /// The indices of the outcomes that an idempotency key has recalled, in order.
+    pub recalled: Vec<usize>,
     /// The session and sequence number of each request with a session that was executed, in order.
     pub executed: Vec<(SessionId, u64)>,
     /// The sessions that were evicted after this block.
@@ -282,15 +286,16 @@ impl Executor {
         if self.is_byzantine() {
             signed::limit_duplicates(&mut verdicts, &results);
         }
+        let recalled = command_indices(&verdicts, &tally.recalled);
         let (outcomes, cached) = merge_outcomes(verdicts, results);
-        let answered_from_table = cached + tally.recalled;
+        let answered_from_table = cached + tally.recalled.len() as u32;
         self.counters.answered_from_table += u64::from(answered_from_table);
         self.counters.evictions += evicted.len() as u64;
         self.digest = digest::next(self.digest, hash, self.store.writes(), &outcomes, &evicted, &self.system);
         self.applied = header.height;
         let snapshot_point = self.count_toward_snapshot(commands, &outcomes, tally.steps);
         let Tally { steps, failed_timers, .. } = tally;
-        Applied { outcomes, answered_from_table, executed, evicted, snapshot_point, steps, failed_timers }
+        Applied { outcomes, answered_from_table, recalled, executed, evicted, snapshot_point, steps, failed_timers }
     }
 
     /// Creates the instances that a block may need.
@@ -413,6 +418,15 @@ impl Executor {
     /// Advances the service clock outside of a block. Only a [`Sandbox`](crate::Sandbox) may do that.
     pub(crate) fn skip_clock(&mut self, microseconds: u64) {
         self.system.skip_clock(microseconds);
+    }
+
+    pub(crate) fn message(&self, destination: &str, id: u64) -> Option<(Message, MessageState)> {
+        self.system.message(destination, id).map(|(record, state)| (record.message, state))
+    }
+
+    /// Returns a copy that takes unsigned commands and runs them on `machine`, for a [`Sandbox`](crate::Sandbox).
+    pub(crate) fn fork(&self, machine: Arc<dyn StateMachine>) -> Self {
+        Executor { machine, origin: Origin { byzantine: None, ..self.origin.clone() }, ..self.clone() }
     }
 
     /// Returns the microseconds of the service clock until the next timer is due, if any is set.

@@ -108,7 +108,11 @@ impl Run<'_> {
         if self.system.authority(&self.caller) < inquiry.authority() {
             return Err(FailureCode::NotAuthorized.into());
         }
-        self.system.view(import_state(self.system, self.context.sequence)).inquire(inquiry)
+        let view = self.system.view(import_state(self.system, self.context.sequence));
+        match inquiry {
+            Inquiry::Inspect(inspection) => view.inspect(inspection, self.transaction.store()),
+            inquiry => view.inquire(inquiry),
+        }
     }
 
     fn query(&mut self, request: &[u8], cost: &mut Cost) -> Result<Bytes, Failure> {

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_types::inspect::Inspection;
 use lockstep_types::{Caller, Failure, FailureCode, LogTime};
 
 use super::{Executor, bounded};
 use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
 use crate::store::Store;
+use crate::system::MachineView;
 
 /// What queries need of the state. Any thread can read it while execution continues.
 #[derive(Debug)]
@@ -17,6 +19,8 @@ pub struct QueryState {
     code: Result<Option<Code>, FailureCode>,
     context: Context,
     store: Store,
+    /// The rest of the state of a user's machine.
+    view: Option<Box<MachineView>>,
 }
 
 /// An instance of the state machine that answers queries at one height.
@@ -24,6 +28,7 @@ pub struct StateReader {
     instance: Result<Box<dyn Instance>, FailureCode>,
     context: Context,
     store: Store,
+    view: Option<Box<MachineView>>,
 }
 
 impl QueryState {
@@ -36,7 +41,7 @@ impl QueryState {
             Ok(code) => Ok(self.machine.instantiate(code.as_ref())?),
             Err(reason) => Err(reason),
         };
-        Ok(StateReader { instance, context: self.context, store: self.store })
+        Ok(StateReader { instance, context: self.context, store: self.store, view: self.view })
     }
 }
 
@@ -48,7 +53,14 @@ impl Executor {
             None if self.machine.runs_code() => Err(FailureCode::NoCode),
             code => Ok(code),
         };
-        QueryState { machine: Arc::clone(&self.machine), code, context: self.context(), store: self.store.share() }
+        let view = self.machine.runs_code().then(|| Box::new(self.view()));
+        QueryState {
+            machine: Arc::clone(&self.machine),
+            code,
+            context: self.context(),
+            store: self.store.share(),
+            view,
+        }
     }
 
     /// Returns a reader that serves queries from the state at [`Executor::applied`].
@@ -93,6 +105,14 @@ impl StateReader {
     pub fn query(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
         let instance = self.instance.as_mut().map_err(|code| *code)?;
         bounded(instance.query(&self.context, request, &self.store))
+    }
+
+    /// Returns the encoded reply to an admin's inspection.
+    ///
+    /// # Errors
+    /// The machine is a built-in one, or an import is running.
+    pub fn inspect(&self, inspection: &Inspection) -> Result<Bytes, Failure> {
+        self.view.as_ref().ok_or(FailureCode::Unsupported)?.inspect(inspection, &self.store)
     }
 
     /// Announces up to [`Store::PREFETCH_BATCH`] upcoming queries, so that their cache misses overlap.

@@ -129,8 +129,8 @@ pub(super) struct Tally {
     /// The parts of `steps` and `bytes` that newly reported answers have used.
     pub answer_steps: u64,
     pub answer_bytes: usize,
-    /// The number of retries that an idempotency key answered.
-    pub recalled: u32,
+    /// The indices of the work that an idempotency key answered.
+    pub recalled: Vec<usize>,
     pub failed_timers: Vec<FailedTimer>,
     pub import_began: bool,
 }
@@ -161,8 +161,10 @@ impl Run<'_> {
                 Work::Tick { .. } if self.is_importing => done(Ok(())),
                 work if self.is_importing && work.uses_machine() => done(Err(FailureCode::Busy.into())),
                 Work::Request(request) => self.request(request).into(),
-                Work::Idempotent { key, request } => self.idempotent_request(key, Digest::of(request), Some(request)),
-                Work::RefusedIdempotent { key, request } => self.idempotent_request(key, **request, None),
+                Work::Idempotent { key, request } => {
+                    self.idempotent_request(index, key, Digest::of(request), Some(request))
+                }
+                Work::RefusedIdempotent { key, request } => self.idempotent_request(index, key, **request, None),
                 Work::Refused => done(Err(FailureCode::DiskFull.into())),
                 Work::SetQuota(bytes) => {
                     self.system.registers.quota.explicit = *bytes;
@@ -327,6 +329,9 @@ impl Run<'_> {
             && let Err(failure) = self.commit_effects()
         {
             result = Err(failure);
+        }
+        if let (Err(failure), Some(instance)) = (&result, &mut self.instances.active) {
+            instance.on_failure(failure);
         }
         match result {
             Ok(_) => self.transaction.commit(),

@@ -137,6 +137,7 @@ impl Executor {
         let mut applied = self.finish_block(header, hash, instances, batch, verdicts, entries);
         // The tick is not a request.
         applied.outcomes.remove(0);
+        applied.recalled.iter_mut().for_each(|index| *index -= 1);
         Ok(applied)
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::control::{Authority, BATCH_MAX, Cursor, Inquiry, Page};
 use lockstep_types::outbox::{Backfill, Backlog, Message, MessageState, OutboxStatus, Sender, Stream};
-use lockstep_types::{Caller, CallerRole, DecodeError, Failure, ImportState, Outcome};
+use lockstep_types::{Caller, CallerRole, DecodeError, Failure, FailureCode, ImportState, Outcome};
 
 use super::jobs::{BACKFILLS, Job, Progress};
 use super::outbox::{MESSAGES, Outbox, Record, STATES, TICKETS, numbered};
@@ -16,7 +16,7 @@ use super::{MachineView, System, code, inbox, key, retries, split_number, timers
 use crate::store::Value;
 
 /// The size at which a page is full. The largest message with its answer then still fits into a reply.
-const PAGE_BYTES: u64 = 384 << 10;
+pub(super) const PAGE_BYTES: u64 = 384 << 10;
 
 impl Outbox {
     fn authority(&self, caller: &Caller) -> Authority {
@@ -56,7 +56,8 @@ impl MachineView {
     /// Returns the encoded reply to an inquiry, whoever asks.
     ///
     /// # Errors
-    /// The inquiry is for the description, and the machine failed to give one.
+    /// The inquiry is for the description, and the machine failed to give one. An inspection fails too,
+    /// because only [`inspect`](Self::inspect) has the store for it.
     pub fn inquire(&self, inquiry: &Inquiry) -> Result<Bytes, Failure> {
         Ok(match inquiry {
             Inquiry::Description => match self.store.get(&[code::DESCRIPTION]).map(|it| Outcome::decode(it.to_bytes()))
@@ -65,6 +66,7 @@ impl MachineView {
                 Some(Ok(Outcome::Failed { failure })) => return Err(failure),
                 _ => Bytes::new(),
             },
+            Inquiry::Inspect(_) => return Err(FailureCode::Unsupported.into()),
             Inquiry::Status => Writer::encode(|out| self.outbox_status().write(out)),
             Inquiry::Fetch(cursors) => Writer::encode(|out| self.fetch(cursors).write(out)),
             Inquiry::List(Cursor { destination, after, limit, .. }) => {

@@ -7,6 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::inspect::JOB_TIMER_PREFIX;
 use lockstep_types::outbox::is_name;
 use lockstep_types::{DecodeError, Failure};
 
@@ -21,9 +22,6 @@ pub(super) const BACKFILLS: u8 = b'f';
 /// The maximum number of backfills that run at once.
 pub const BACKFILLS_MAX: u64 = 16;
 
-/// The start of the name of a job's timer. The SDKs name timers with text, which never has this first byte.
-const TIMER_PREFIX: &[u8] = b"\xfflockstep ";
-
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Job<'a> {
     /// The destination and the id of a message.
@@ -33,7 +31,7 @@ pub(crate) enum Job<'a> {
 
 impl Job<'_> {
     pub fn timer(self) -> Vec<u8> {
-        [TIMER_PREFIX, self.to_string().as_bytes()].concat()
+        [JOB_TIMER_PREFIX, self.to_string().as_bytes()].concat()
     }
 }
 
@@ -68,7 +66,7 @@ impl Progress {
 impl System {
     /// Returns the job of a timer, or `None` if the timer is the machine's own.
     pub fn job<'a>(&self, timer: &'a [u8]) -> Option<Job<'a>> {
-        let (job, entry) = match str::from_utf8(timer.strip_prefix(TIMER_PREFIX)?).ok()?.split_once(' ')? {
+        let (job, entry) = match str::from_utf8(timer.strip_prefix(JOB_TIMER_PREFIX)?).ok()?.split_once(' ')? {
             ("answer", message) => {
                 let (destination, id) = message.split_once('/')?;
                 let id = id.parse().ok()?;

@@ -42,6 +42,7 @@ mod idempotency;
 mod import;
 mod inbox;
 mod inquiries;
+mod inspection;
 mod jobs;
 mod outbox;
 mod owners;
@@ -232,7 +233,8 @@ impl System {
 
     pub fn view(&self, import: ImportState) -> MachineView {
         let store = if self.is_importing() { FrozenStore::default() } else { self.store.freeze() };
-        MachineView { status: self.status(), import, store, outbox: self.outbox.clone(), senders: self.senders.clone() }
+        let (outbox, senders) = (self.outbox.clone(), self.senders.clone());
+        MachineView { status: self.status(), import, clock: self.registers.clock, store, outbox, senders }
     }
 
     /// Iterates over the entries with a prefix, without the prefix in their keys.
@@ -271,6 +273,7 @@ fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
 pub struct MachineView {
     status: MachineStatus,
     import: ImportState,
+    clock: u64,
     store: FrozenStore,
     outbox: Outbox,
     senders: OrdMap<Stream, u64>,

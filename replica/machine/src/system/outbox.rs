@@ -192,6 +192,22 @@ impl System {
         self.retry_timer(&record.job().timer(), 0);
     }
 
+    /// Ends the backoff of messages. A worker keeps its delays by ticket, so it sends a message with a new one at once.
+    pub fn retry_messages(&mut self, destination: &str, ids: &[u64]) {
+        for id in ids {
+            match self.message(destination, *id) {
+                Some((_, MessageState::Ready(ticket))) => {
+                    self.store.delete(&numbered(TICKETS, destination, ticket));
+                    self.make_ready(destination, *id);
+                }
+                Some((record, MessageState::Answered(_))) => self.set_timer(&record.job().timer(), 0),
+                _ => {}
+            }
+        }
+        // After its next scan, a worker allows for an attempt under the old ticket that is still running.
+        self.next_generation();
+    }
+
     pub fn remove_message(&mut self, record: &Record) {
         self.end_delivery(record);
         self.store.delete(&record.key(MESSAGES));

@@ -36,6 +36,10 @@ impl Position {
         [&self.version.to_be_bytes()[..], &[self.doublings], &self.deadline.to_be_bytes()].concat()
     }
 
+    fn due_at(self, version: u64) -> u64 {
+        if self.version == version { self.deadline } else { 0 }
+    }
+
     /// Splits a key into the position and the timer's name.
     fn split(key: &[u8]) -> Option<(Position, &[u8])> {
         let (version, rest) = split_number(key)?;
@@ -80,7 +84,7 @@ impl System {
     }
 
     fn due_at(&self, position: Position) -> u64 {
-        if position.version == self.registers.deployment.version { position.deadline } else { 0 }
+        position.due_at(self.registers.deployment.version)
     }
 
     /// Iterates over the earliest retry for each delay.
@@ -94,6 +98,10 @@ impl System {
         });
         firsts.take(usize::from(RETRY_DOUBLINGS_MAX) + 1)
     }
+}
+
+pub(super) fn read_position(position: &[u8], version: u64) -> Option<(u64, u8)> {
+    Position::split(position).map(|(position, _)| (position.due_at(version), position.doublings + 1))
 }
 
 pub(super) fn check(key: &[u8]) -> Result<(), &'static str> {

@@ -66,6 +66,12 @@ impl System {
         self.store.get(&key(BY_NAME, &[name])).is_some()
     }
 
+    /// Returns how often the handler of a timer has failed in a row, if the timer is set.
+    pub fn failures(&self, name: &[u8]) -> Option<u8> {
+        let position = self.store.get(&key(BY_NAME, &[name]))?;
+        read_position(position, self.registers.deployment.version).map(|(_, failures)| failures)
+    }
+
     /// Returns the size that the timers would have after a call's changes.
     pub(super) fn timer_bytes_after(&self, changes: &[(Vec<u8>, Option<u64>)]) -> u64 {
         last_changes(changes).into_iter().fold(self.totals.timer_bytes, |total, (name, delay)| {
@@ -131,6 +137,11 @@ impl System {
         self.totals.timer_bytes += timer_bytes(name);
         Ok(())
     }
+}
+
+/// Returns when a timer at this position is due under this version of the code, and how often it has failed.
+pub(super) fn read_position(position: &[u8], version: u64) -> Option<(u64, u8)> {
+    retries::read_position(position, version).or_else(|| split_number(position).map(|(deadline, _)| (deadline, 0)))
 }
 
 /// Returns the last change of each timer.

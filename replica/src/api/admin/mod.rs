@@ -299,6 +299,10 @@ impl v1::admin_server::Admin for AdminService {
         Ok(Response::new(v1::SuggestPeersResponse {}))
     }
 
+    async fn metrics(&self, _: Request<v1::MetricsRequest>) -> Result<Response<v1::MetricsResponse>, Status> {
+        Ok(Response::new(v1::MetricsResponse { page: self.ingress.process.metrics.page() }))
+    }
+
     async fn take_snapshot(
         &self,
         request: Request<v1::TakeSnapshotRequest>,

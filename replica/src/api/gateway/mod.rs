@@ -95,11 +95,21 @@ impl Gateway {
         self.client.with_timeout(timeout).machine().description().await.map_err(call_error)
     }
 
-    pub(super) async fn write(&self, key: Option<Bytes>, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
+    pub(super) async fn write(
+        &self,
+        key: Option<Bytes>,
+        body: Bytes,
+        timeout: Duration,
+        is_replayed: &mut bool,
+    ) -> Result<Bytes, CallError> {
         check_size(&body)?;
         let machine = self.client.with_timeout(timeout).machine();
         let result = match key {
-            Some(key) => machine.call_with_key(&String::from_utf8_lossy(&key), body).await,
+            Some(key) => {
+                let marked = machine.call_with_key_marked(&String::from_utf8_lossy(&key), body).await;
+                *is_replayed = marked.is_replayed;
+                marked.result
+            }
             None => machine.call(body).await,
         };
         result.map_err(call_error)

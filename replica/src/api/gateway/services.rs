@@ -47,7 +47,7 @@ impl Services {
         let result = match convert::operation(request.operation)? {
             Operation::Read { body } => self.0.read(body, timeout).await,
             Operation::Command(Command::Plain { body }) => {
-                self.0.write(idempotency::key(headers)?, body, timeout).await
+                self.0.write(idempotency::key(headers)?, body, timeout, &mut false).await
             }
             Operation::Command(_) => return Err(errors::not_executed(Status::unimplemented(NO_SESSIONS))),
         };

@@ -56,7 +56,7 @@ impl ClientService {
         let call = Call { ingress: &self.ingress, access, account, timeout, request_id };
         let outcome = match operation {
             lockstep_wire::Operation::Command(Command::Plain { body }) => {
-                match call.write(idempotency::key(metadata.as_ref())?, body).await {
+                match call.write(idempotency::key(metadata.as_ref())?, body, &mut false).await {
                     Ok(reply) => Outcome::Replied { reply },
                     Err(CallError::Failed(failure)) => Outcome::Failed { failure },
                     Err(error) => return Err(error.into()),

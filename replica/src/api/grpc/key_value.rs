@@ -56,7 +56,7 @@ impl KeyValueService {
         let timeout = deadline::limit(metadata.as_ref(), metadata::timeout(metadata.as_ref()))?;
         let (access, account) = (Access::of(extensions), Account::of(extensions));
         let call = Context { backend: &self.backend, access, account, timeout, request_id: id };
-        let reply = if reads { call.read(body).await? } else { call.write(key, body).await? };
+        let reply = if reads { call.read(body).await? } else { call.write(key, body, &mut false).await? };
         match KvReply::decode(reply) {
             Ok(KvReply::Invalid) => Err(Status::invalid_argument("the state machine rejected the request as invalid")),
             // The key now stands for this result, so an automatic retry could never succeed.

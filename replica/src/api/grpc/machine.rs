@@ -71,7 +71,10 @@ impl v1::machine_server::Machine for MachineService {
         let call = self.context(&metadata, &extensions)?;
         let key = idempotency::key(metadata.as_ref());
         let key = key.map_err(|error| metadata::with_request_id(call.request_id, error.into()))?;
-        respond(&call, call.write(key, request.body).await)
+        let mut is_replayed = false;
+        let mut response = respond(&call, call.write(key, request.body, &mut is_replayed).await)?;
+        idempotency::mark(response.metadata_mut().as_mut(), is_replayed);
+        Ok(response)
     }
 
     async fn query(&self, request: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {

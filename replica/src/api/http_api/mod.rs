@@ -172,17 +172,21 @@ impl HttpApi {
         let proving = receipts::backend(&request.headers, &self.backend)?;
         let mut call = context(proving.as_ref().unwrap_or(&self.backend), request, account);
         call.timeout = deadline::limit(&request.headers, call.timeout)?;
+        let mut is_replayed = false;
         let result = if route == Route::Query {
             call.read(body).await.map_err(ApiError::of_query)
         } else {
             let key = idempotency::key(&request.headers).map_err(ApiError::invalid)?;
             let has_key = key.is_some();
-            call.write(key, body).await.map_err(|error| ApiError::of_write(error, has_key))
+            call.write(key, body, &mut is_replayed).await.map_err(|error| ApiError::of_write(error, has_key))
         };
-        match proving {
-            Some(backend) => Ok(receipts::response(result, backend.take_receipt())),
-            None => result.map(|reply| response(StatusCode::OK, content_type(&reply), reply)),
-        }
+        let mut response = match (proving, result) {
+            (Some(backend), result) => receipts::response(result, backend.take_receipt()),
+            (None, Ok(reply)) => response(StatusCode::OK, content_type(&reply), reply),
+            (None, Err(error)) => error.into_response(),
+        };
+        idempotency::mark(response.headers_mut(), is_replayed);
+        Ok(response)
     }
 
     /// Describes this replica from its last published state, without asking the leader.

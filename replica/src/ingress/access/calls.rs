@@ -43,6 +43,9 @@ fn row(path: &str) -> Option<Need> {
         // An event can contain any data.
         ("lockstep.v1.Machine", "Watch") | ("v1", "events") => Need::AllKeys(Read),
 
+        // The metrics name every route.
+        ("lockstep.v1.Admin", "Metrics") => Need::AllKeys(Read),
+
         // A control request is also checked against the declared workers.
         ("lockstep.v1.Control", "Execute" | "AwaitOutbox") | ("v1", "openapi.json") => Need::AllKeys(Read),
         // A faulty replica would ignore finer rules, so none are offered.

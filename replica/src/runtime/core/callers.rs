@@ -30,6 +30,7 @@ struct Caller {
     reply: ReplyTo,
     kind: RequestKind,
     since: Moment,
+    is_recalled: bool,
 }
 
 impl Caller {
@@ -41,7 +42,7 @@ impl Caller {
 }
 
 /// The responses to unary calls from one iteration.
-type CallResponses = Vec<(Box<CallSink>, Result<Answer, usize>)>;
+type CallResponses = Vec<(Box<CallSink>, Result<(Answer, bool), usize>)>;
 
 /// The responses for one client stream from one iteration.
 struct StreamResponses {
@@ -66,7 +67,7 @@ impl Callers {
 
     /// Registers a request and returns whether it should go to the engine.
     pub fn admit(&mut self, now: Moment, token: Token, operation: &Operation, reply: ReplyTo) -> bool {
-        let caller = Caller { reply, kind: RequestKind::of(operation), since: now };
+        let caller = Caller { reply, kind: RequestKind::of(operation), since: now, is_recalled: false };
         let is_wanted = !caller.is_abandoned();
         if is_wanted {
             self.waiting.insert(token, caller);
@@ -82,6 +83,11 @@ impl Callers {
         self.sweep_at = now.plus(SWEEP_INTERVAL);
         let abandoned = self.waiting.iter().filter(|(_, caller)| caller.is_abandoned());
         Some(abandoned.map(|(token, _)| *token).collect()).filter(|tokens: &Vec<Token>| !tokens.is_empty())
+    }
+
+    /// Notes that a request is about to get the stored result of its idempotency key.
+    pub fn mark_recalled(&mut self, token: Token) {
+        self.waiting.entry(token).and_modify(|caller| caller.is_recalled = true);
     }
 
     /// Delivers responses, in one batch per client stream and one batch for all unary calls.
@@ -111,7 +117,7 @@ impl Callers {
             }
             self.metrics.observe_answer(caller.kind, &answer, Duration::from_micros(now.since(caller.since)));
             match caller.reply {
-                ReplyTo::Call(call) => calls.push((call, Ok(answer))),
+                ReplyTo::Call(call) => calls.push((call, Ok((answer, caller.is_recalled)))),
                 ReplyTo::Stream { sink, id } => {
                     let answers =
                         streams.entry(sink.number).or_insert_with(|| StreamResponses { sink, list: Vec::new() });

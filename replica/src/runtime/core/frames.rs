@@ -53,6 +53,8 @@ pub(crate) struct FrameAnswer {
     pub id: u64,
     pub slots: usize,
     pub result: Result<Vec<Bytes>, Hint>,
+    /// The indices of the requests that got the stored result of their idempotency key.
+    pub recalled: Vec<u32>,
 }
 
 /// The clients that are waiting for receipts.
@@ -72,6 +74,7 @@ struct Caller {
     since: Moment,
     /// The frame's part of [`FrameCallers::pending_bytes`].
     bytes: usize,
+    recalled: Vec<u32>,
 }
 
 impl FrameCallers {
@@ -89,13 +92,18 @@ impl FrameCallers {
         let key_bytes = self.key_bytes.get(&key).unwrap_or(&0) + bytes;
         let exceeds_share = key_bytes > KEY_BYTES_MAX.min(self.pending_bytes_max / 2);
         if exceeds_share || self.pending_bytes + bytes > self.pending_bytes_max {
-            self.send(reply, Err(Hint::Overloaded));
+            self.send(reply, Err(Hint::Overloaded), Vec::new());
             return None;
         }
         self.pending_bytes += bytes;
         self.key_bytes.insert(key, key_bytes);
-        self.waiting.insert(token, Caller { reply, key, since: now, bytes });
+        self.waiting.insert(token, Caller { reply, key, since: now, bytes, recalled: Vec::new() });
         Some(Event::Frame { token, frame, deadline })
+    }
+
+    /// Notes that a request of a frame is about to get the stored result of its idempotency key.
+    pub fn mark_recalled(&mut self, token: Token, index: u32) {
+        self.waiting.entry(token).and_modify(|caller| caller.recalled.push(index));
     }
 
     /// Delivers the engine's answers.
@@ -106,7 +114,7 @@ impl FrameCallers {
         history: Option<&History>,
     ) {
         for (token, answer) in answers {
-            let Caller { reply, key, since, bytes } =
+            let Caller { reply, key, since, bytes, recalled } =
                 self.waiting.remove(&token).expect("the engine answers a frame once");
             self.pending_bytes -= bytes;
             let key_bytes = self.key_bytes.get_mut(&key).expect("the frame was charged to its key");
@@ -121,7 +129,7 @@ impl FrameCallers {
                 self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
                 receipts.iter().map(|receipt| Self::encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
             });
-            self.send(reply, result);
+            self.send(reply, result, recalled);
         }
     }
 
@@ -134,12 +142,17 @@ impl FrameCallers {
         sink.account.hold_within_share(encoded)
     }
 
-    fn send(&self, FrameReplyTo { sink, id, slots, _share }: FrameReplyTo, result: Result<Vec<Bytes>, Hint>) {
+    fn send(
+        &self,
+        FrameReplyTo { sink, id, slots, _share }: FrameReplyTo,
+        result: Result<Vec<Bytes>, Hint>,
+        recalled: Vec<u32>,
+    ) {
         if let Err(hint) = result {
             self.metrics.observe_hint(hint);
         }
         // The client may have disconnected.
-        let _ = sink.answers.send(FrameAnswer { id, slots, result });
+        let _ = sink.answers.send(FrameAnswer { id, slots, result, recalled });
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 use lockstep_consensus::Moment;
 use lockstep_engine::AppliedBlock;
 use lockstep_machine::{FailedTimer, MachineView};
+use lockstep_types::control::Inquiry;
 use lockstep_types::{Height, MachineStatus};
 use lockstep_wire::TimerFailure;
 use tokio::sync::watch;
@@ -61,6 +62,7 @@ impl MachineMonitor {
     /// Returns the monitor and the receiver of its views.
     pub fn new(metrics: Arc<Metrics>, replayed: Height) -> (Self, watch::Receiver<Option<MachineView>>) {
         let (views, receiver) = watch::channel(None);
+        metrics.routes.skip_until(replayed);
         (
             MachineMonitor {
                 views,
@@ -78,6 +80,10 @@ impl MachineMonitor {
     /// change with every block.
     pub fn publish(&self, view: MachineView) {
         let status = view.status().clone();
+        let code = |view: &MachineView| (view.status().deployment.active, view.import());
+        if status.deployment.active.is_some() && self.views.borrow().as_ref().map(code) != Some(code(&view)) {
+            self.metrics.routes.describe(&view.inquire(&Inquiry::Description).unwrap_or_default());
+        }
         let news = |view: &MachineView| (view.status().last_event, view.outbox_revision());
         let (latest, mut replaced) = (news(&view), None);
         self.views.send_if_modified(|published| {

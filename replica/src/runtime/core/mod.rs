@@ -280,7 +280,8 @@ impl<D: Disk> Core<D> {
                     let _ = reply.send(());
                 }
                 Control::Blocks(after, reply) => drop(reply.send(self.read_blocks(now, after)?)),
-                Control::Pin(min_height, reply) => drop(reply.send(self.engine.pin_snapshot(min_height))),
+                Control::Pin(least, false, reply) => drop(reply.send(self.engine.pin_snapshot(least))),
+                Control::Pin(least, true, reply) => drop(reply.send(self.engine.pin_oldest_snapshot(least))),
                 Control::PinnedReadFailed(chunk, error) => self.engine.on_pinned_read_failed(chunk, &error),
                 Control::Hold { reader, height, seconds } => self.engine.hold_blocks(now, reader, height, seconds),
                 Control::Committed(after, reply) => drop(reply.send(self.engine.committed_blocks(now, after)?)),
@@ -342,6 +343,7 @@ impl<D: Disk> Core<D> {
             view,
             replies,
             receipts,
+            recalled,
             faults,
             installed,
             rebuilt,
@@ -420,6 +422,10 @@ impl<D: Disk> Core<D> {
         }
         if !self.engine.is_executing() {
             self.inspector.serve(self.engine.state());
+        }
+        for (token, index) in recalled {
+            self.callers.mark_recalled(token);
+            self.frames.mark_recalled(token, index);
         }
         self.callers.answer(now, replies, &mut self.trace);
         self.frames.answer(now, receipts, self.engine.history());

@@ -59,7 +59,7 @@ pub(crate) enum Control {
     /// Read the certified blocks above this height.
     Blocks(Height, oneshot::Sender<BlockPage>),
     /// Pin the newest agreed snapshot, unless it is below this height.
-    Pin(Height, oneshot::Sender<Result<SnapshotPin, BackupRefusal>>),
+    Pin(Height, bool, oneshot::Sender<Result<SnapshotPin, BackupRefusal>>),
     /// A backup failed to read this chunk.
     PinnedReadFailed(Digest, Box<SnapshotError>),
     /// Keep the blocks above a height for an archiver.
@@ -154,8 +154,9 @@ pub(crate) enum ReplyTo {
 
 /// The response channel of a unary call.
 pub(crate) struct CallSink {
-    /// Takes the answer, or the size of a read's reply that has to wait for memory.
-    pub reply: oneshot::Sender<Result<Answer, usize>>,
+    /// Takes the answer and whether an idempotency key has recalled it, or the size of a read's reply that has to wait
+    /// for memory.
+    pub reply: oneshot::Sender<Result<(Answer, bool), usize>>,
     /// The caller's request id.
     pub id: Option<Box<str>>,
     /// The charge for the request. Its account pays for the response.
@@ -291,9 +292,9 @@ impl CoreHandle {
         self.ask(|reply| Control::Committed(after, reply)).await
     }
 
-    /// Pins the newest agreed snapshot, unless it is below `least`.
-    pub async fn pin(&self, least: Height) -> Result<Result<SnapshotPin, BackupRefusal>, CoreStopped> {
-        self.ask(|reply| Control::Pin(least, reply)).await
+    /// Pins the newest or the oldest agreed snapshot that is not below `least`.
+    pub async fn pin(&self, least: Height, is_oldest: bool) -> Result<Result<SnapshotPin, BackupRefusal>, CoreStopped> {
+        self.ask(|reply| Control::Pin(least, is_oldest, reply)).await
     }
 
     /// Keeps the blocks above a height for an archiver.

@@ -12,7 +12,7 @@ use crate::connect::options::{ServiceOptions, TokenOptions};
 use crate::output::OutputOptions;
 use crate::output::completeness::LossOptions;
 use crate::output::report::ReportOptions;
-use crate::values::{duration, positive, service_id};
+use crate::values::{duration, positive, service_id, time};
 
 /// The range of `--interval`.
 const INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
@@ -281,9 +281,4 @@ fn interval(text: &str) -> Result<Duration, String> {
     Some(duration(text)?)
         .filter(|interval| INTERVALS.contains(interval))
         .ok_or_else(|| "expected 100ms to 1h".to_owned())
-}
-
-fn time(text: &str) -> Result<LogTime, &'static str> {
-    let millis = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_millisecond().try_into().ok());
-    millis.map(LogTime::from_millis).ok_or("expected an RFC 3339 time with its offset, such as 2026-03-01T09:30:00Z")
 }

@@ -24,6 +24,8 @@ use serde_json::{Value, json};
 
 use args::BackupCommand;
 pub use args::{BackupArgs, open_store};
+pub use read::select;
+pub use source::Source;
 
 use crate::CliError;
 use crate::output::completeness::{self, Printed, incomplete};
@@ -97,7 +99,7 @@ fn range_lines(ranges: &[Range]) -> String {
 }
 
 /// Shows one bar or spinner for each activity. The last one disappears with the last clone of the result.
-fn show_progress() -> Progress {
+pub fn show_progress() -> Progress {
     let current: Mutex<Option<(&str, ProgressBar)>> = Mutex::default();
     Progress::new(move |activity, done, total| {
         let Ok(mut current) = current.lock() else { return };

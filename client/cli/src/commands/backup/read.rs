@@ -133,7 +133,7 @@ pub(super) async fn verify(args: VerifyArgs) -> Result<Printed, CliError> {
 }
 
 /// Returns the only service that has the backup `name`, or any backup.
-pub(super) fn select(store: &Store, mut catalogs: Vec<Catalog>, name: Option<&Name>) -> Result<Catalog, CliError> {
+pub fn select(store: &Store, mut catalogs: Vec<Catalog>, name: Option<&Name>) -> Result<Catalog, CliError> {
     catalogs.retain(|catalog| name.is_none_or(|name| catalog.has(name)));
     let (url, named) = (one_line(store.url()), name.map(|name| format!(" named {name}")).unwrap_or_default());
     if catalogs.len() > 1 {

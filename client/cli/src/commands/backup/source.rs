@@ -6,10 +6,9 @@ use lockstep_backup::{BackupError, Service, Survey};
 use lockstep_types::{Genesis, Height};
 use tokio::time::{Instant, timeout};
 
-use super::args::Connection;
 use crate::CliError;
 use crate::commands::snapshot;
-use crate::connect::options::{ServiceOptions, known_epochs};
+use crate::connect::options::{ServiceOptions, TokenOptions, known_epochs};
 use crate::connect::survey::{self, STATUS_TIMEOUT};
 use crate::view::{self, Row, agreement};
 
@@ -20,8 +19,8 @@ pub struct Source {
 }
 
 impl Source {
-    pub(super) fn new(Connection { options, token }: Connection) -> Result<Self, CliError> {
-        Ok(Source { token: token.token()?, options })
+    pub fn new(options: &ServiceOptions, token: &TokenOptions) -> Result<Self, CliError> {
+        Ok(Source { token: token.token()?, options: options.clone() })
     }
 
     async fn find_voters(&self) -> Result<Survey, CliError> {

@@ -18,7 +18,8 @@ use crate::signals::Signals;
 use crate::text::one_line;
 
 pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
-    let (source, store) = (Source::new(args.connection)?, args.store.open_or_create()?);
+    let (source, store) =
+        (Source::new(&args.connection.options, &args.connection.token)?, args.store.open_or_create()?);
     let created = lockstep_backup::create(&store, &source, args.name, &show_progress()).await?;
     let Created { backup, uploaded_bytes, existed, .. } = created;
     let text = format!(
@@ -40,7 +41,8 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
 }
 
 pub(super) async fn archive(args: ArchiveArgs) -> Result<Printed, CliError> {
-    let (source, store) = (Source::new(args.connection)?, args.store.open_or_create()?);
+    let (source, store) =
+        (Source::new(&args.connection.options, &args.connection.token)?, args.store.open_or_create()?);
     let (mut signals, spinner) = (Signals::new()?, progress::spinner("archiving"));
     let has_warned = Cell::new(false);
     let observe = |event: ArchiveEvent<'_>| {

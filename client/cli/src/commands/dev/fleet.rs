@@ -25,6 +25,7 @@ use super::faults::Fault;
 use super::process::{exit_reason, spawn};
 use super::tls::LocalTls;
 use crate::CliError;
+use crate::commands::console::ProcessState;
 use crate::local::directory::ServiceDir;
 use crate::local::ports::Ports;
 use crate::signals::{Interrupt, Signals};
@@ -122,7 +123,7 @@ enum Killed {
 
 /// The state of a replica's process.
 pub(super) enum Process {
-    Running { child: Child, since: Instant },
+    Running { child: Child, since: Instant, is_frozen: bool },
     Waiting { until: Instant },
     Down,
 }
@@ -271,14 +272,33 @@ impl Fleet {
         Ok(())
     }
 
+    /// Sends a signal to a replica, and returns whether its process still exists.
+    pub(super) fn signal(&self, index: usize, signal: Signal) -> bool {
+        let Process::Running { child, .. } = &self.replicas[index].process else { return false };
+        let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
+    }
+
+    pub(super) fn process_state(&self, index: usize) -> ProcessState {
+        match (&self.replicas[index].process, self.replicas[index].killed) {
+            (Process::Down, _) | (_, Killed::Down) => ProcessState::Killed,
+            (Process::Waiting { .. }, _) | (_, Killed::Restarting) => ProcessState::Restarting,
+            (Process::Running { is_frozen: true, .. }, _) => ProcessState::Frozen,
+            (Process::Running { .. }, _) => ProcessState::Running,
+        }
+    }
+
     /// Restarts a replica that [`Self::kill`] stopped.
     pub fn restart(&mut self, index: usize) -> Result<(), StopReason> {
         let replica = &mut self.replicas[index];
         match replica.process {
             Process::Down => {
                 replica.killed = Killed::No;
-                replica.process =
-                    Process::Running { child: spawn(&replica.options, &replica.log)?, since: Instant::now() };
+                replica.process = Process::Running {
+                    child: spawn(&replica.options, &replica.log)?,
+                    since: Instant::now(),
+                    is_frozen: false,
+                };
             }
             // The exit has not been observed yet.
             Process::Running { .. } if replica.killed == Killed::Down => replica.killed = Killed::Restarting,
@@ -371,7 +391,11 @@ impl Fleet {
                     (replica.start_failure, replica.slot) = (Some(why), None);
                     Process::Waiting { until: Instant::now() + BACKOFF_MAX }
                 }
-                None => Process::Running { child: spawn(&replica.options, &replica.log)?, since: Instant::now() },
+                None => Process::Running {
+                    child: spawn(&replica.options, &replica.log)?,
+                    since: Instant::now(),
+                    is_frozen: false,
+                },
             };
         }
         Ok(())
@@ -397,13 +421,10 @@ impl Fleet {
 
     /// Sends SIGTERM to all replicas, and kills those that do not exit within [`STOP_TIMEOUT`].
     pub async fn stop(mut self) {
-        for replica in &self.replicas {
-            if let Process::Running { child, .. } = &replica.process
-                && let Some(pid) = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
-            {
-                // An error means that the process has already exited.
-                let _ = kill_process(pid, Signal::TERM);
-            }
+        for index in 0..self.len() {
+            // A frozen process handles its signals only once it continues.
+            self.signal(index, Signal::TERM);
+            self.signal(index, Signal::CONT);
         }
         let all = async {
             for replica in &mut self.replicas {

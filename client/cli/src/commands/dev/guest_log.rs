@@ -67,8 +67,9 @@ impl GuestLog {
             *offset += line.len() as u64;
             match LogEntry::parse(&line) {
                 Some(LogEntry::Start) => self.messages.restart(replica),
-                Some(LogEntry::Machine { sequence, text }) if self.messages.add(replica, sequence, &text) => {
-                    print(&text)
+                Some(LogEntry::Machine { sequence, text, stack }) if self.messages.add(replica, sequence, &text) => {
+                    print(&text);
+                    stack.iter().for_each(|frame| print(&format!("    at {frame}")));
                 }
                 Some(LogEntry::FailedTimer { text }) if self.timers.insert(text.clone()) => print(&text),
                 Some(_) | None => {}

@@ -19,6 +19,7 @@
 //! | [`faults`] | decides which replicas must be replaced |
 //! | [`process`] | spawns a replica |
 //! | [`console`] | prints to standard output |
+//! | [`web`] | serves the web console |
 //! | [`demo`] | the `--demo` failover check |
 //! | [`twin`], [`forgery`] | the faulty replicas that `--demo` adds for a Byzantine service |
 
@@ -38,6 +39,7 @@ mod quota;
 mod restore;
 mod tls;
 mod twin;
+mod web;
 
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -50,6 +52,7 @@ use lockstep_machine::MachineKind;
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 
 use crate::CliError;
+use crate::commands::console::Console;
 use crate::commands::machine::deploy::{COMPILE_TIMEOUT, Deployer};
 use crate::connect::kind::use_etcdctl;
 use crate::files::module::Target;
@@ -63,6 +66,7 @@ use console::print_line;
 use delivery::Delivery;
 use fleet::{Fleet, StopReason};
 use guest_log::GuestLog;
+use web::Web;
 
 /// The timeout for the replicas to start, and again for them to elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,6 +94,9 @@ pub struct DevArgs {
     /// Client port of the first replica. Its peer and metrics ports are the next two. Each further replica adds 10.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port_base: u16,
+    /// Port of the web console. By default, the system selects a free one.
+    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "PORT", conflicts_with = "demo")]
+    console_port: u16,
     /// Refuse requests until `lockstep recover`, `backup restore` or `import` has put a state into the new service.
     ///
     /// `spec.restore.manual` has the same effect.
@@ -139,6 +146,7 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     ports.check_free().map_err(CliError::Failed)?;
     let tls = tls::prepare(directory.path(), &service)?;
     directory.save_port(args.port_base).map_err(CliError::Failed)?;
+    let console = (Console::bind(args.console_port).await?, name.clone());
 
     let origin = if saved.is_some() { ", from an earlier run" } else { "" };
     let noun = if replicas == 1 { "replica" } else { "replicas" };
@@ -150,14 +158,14 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
         (Ok(genesis), Some((code, mut log))) => {
             let destinations = service.spec.destinations();
             let result = tokio::select! {
-                result = serve_code(&args, &genesis, quota, code, destinations, &mut fleet, started) => result,
+                result = serve_code(&args, &genesis, quota, (code, destinations), console, &mut fleet, started) => result,
                 never = log.follow() => match never {},
             };
             // The last lines may explain why the first migration failed.
             log.print_new_lines();
             result
         }
-        (Ok(genesis), None) => serve(&args, &genesis, quota, &mut fleet, started).await,
+        (Ok(genesis), None) => serve(&args, &genesis, quota, console, &mut fleet, started).await,
         (Err(reason), _) => Err(reason),
     };
     fleet.stop().await;
@@ -230,6 +238,7 @@ async fn serve(
     args: &DevArgs,
     genesis: &Genesis,
     quota: Option<NonZeroU64>,
+    (console, name): (Console, String),
     fleet: &mut Fleet,
     started: Instant,
 ) -> Result<(), StopReason> {
@@ -242,7 +251,7 @@ async fn serve(
             own_commands(&["kv put colour blue", "kv get colour", "status"])
         }
     };
-    print_ready(args, fleet, leader, started.elapsed(), &examples);
+    print_ready(args, fleet, &console, leader, started.elapsed(), &examples);
     if args.demo && genesis.fault_model == FaultModel::Byzantine {
         twin::run(fleet, genesis.configuration().liars_max()).await?;
         forgery::run(fleet).await?;
@@ -250,7 +259,8 @@ async fn serve(
     if args.demo {
         return demo::run(fleet, args.kills).await;
     }
-    fleet.watch().await
+    let web = Web::start(console, name, fleet);
+    fleet.watch(web).await
 }
 
 /// Activates a user's code, then monitors the service and upgrades the code.
@@ -258,8 +268,8 @@ async fn serve_code(
     args: &DevArgs,
     genesis: &Genesis,
     quota: Option<NonZeroU64>,
-    mut code: CodeSource,
-    destinations: &[Destination],
+    (mut code, destinations): (CodeSource, &[Destination]),
+    (console, name): (Console, String),
     fleet: &mut Fleet,
     started: Instant,
 ) -> Result<(), StopReason> {
@@ -276,9 +286,10 @@ async fn serve_code(
     fleet.supervise_until(code.start(&deployer)).await??;
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status"]);
-    print_ready(args, fleet, leader, started.elapsed(), &examples);
+    print_ready(args, fleet, &console, leader, started.elapsed(), &examples);
+    let web = Web::start(console, name, fleet);
     let result = tokio::select! {
-        result = fleet.watch() => result,
+        result = fleet.watch(web) => result,
         never = code.follow(&deployer, &mut delivery) => match never {},
     };
     delivery.stop().await;
@@ -316,7 +327,7 @@ fn own_commands(commands: &[&str]) -> Vec<String> {
     commands.iter().map(|command| format!("lockstep {command}")).collect()
 }
 
-fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, examples: &[String]) {
+fn print_ready(args: &DevArgs, fleet: &Fleet, console: &Console, leader: usize, took: Duration, examples: &[String]) {
     let names: Vec<String> = (0..fleet.len()).map(|index| fleet.name(index)).collect();
     let width = names.iter().map(String::len).max().unwrap_or_default();
     for (index, name) in names.iter().enumerate() {
@@ -330,6 +341,9 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, leader: usize, took: Duration, exa
     }
     for (role, directory) in fleet.tls.iter().flat_map(|tls| &tls.clients) {
         print_line!("  certificate with the role {role} in {}", directory.display());
+    }
+    if !args.demo {
+        print_line!("  console {}", console.url());
     }
     print_line!("ready after {:.1} s", took.as_secs_f64());
     if args.demo {

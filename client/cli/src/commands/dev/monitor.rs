@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::console::{print_event, print_line};
 use super::faults::{self, Fault, FaultyReplica, Observation};
 use super::fleet::{ADMIN_TIMEOUT, Fleet, Process, Replica, ReportedHealth, StopReason};
+use super::web::Web;
 use crate::CliError;
 use crate::local::replacement::Replacement;
 use crate::view::replica_messages::{is_log_recovery, with_subject};
@@ -64,7 +65,7 @@ impl Fleet {
     fn report_hung_replicas(&mut self) {
         for index in 0..self.len() {
             let replica = &self.replicas[index];
-            let Process::Running { child, since } = &replica.process else { continue };
+            let Process::Running { child, since, .. } = &replica.process else { continue };
             let silence = replica.last_response.max(*since).elapsed();
             if let (Some(pid), true, ReportedHealth::Healthy | ReportedHealth::Unhealthy) =
                 (child.id(), silence >= HANG_TIMEOUT, replica.reported)
@@ -317,7 +318,7 @@ impl Fleet {
     }
 
     /// Monitors the service until it is interrupted. Prints leader changes, hung replicas and replacement advice.
-    pub async fn watch(&mut self) -> Result<(), StopReason> {
+    pub async fn watch(&mut self, mut web: Web) -> Result<(), StopReason> {
         let mut last_leader = None;
         loop {
             let statuses = self.poll().await?;
@@ -328,7 +329,10 @@ impl Fleet {
             }
             self.report_hung_replicas();
             self.advise(&statuses)?;
-            self.supervise_until(sleep(WATCH_INTERVAL)).await?;
+            web.publish(self);
+            if let Ok(Some(request)) = self.supervise_until(timeout(WATCH_INTERVAL, web.requests.recv())).await? {
+                web.carry_out(self, request)?;
+            }
         }
     }
 

@@ -5,11 +5,12 @@
 
 mod delete;
 pub mod describe;
-mod format;
+pub mod format;
+pub mod listing;
 mod range;
 mod scan;
 mod txn;
-mod value;
+pub mod value;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};

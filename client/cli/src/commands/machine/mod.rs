@@ -21,7 +21,9 @@ mod upload;
 use clap::{Args, Subcommand};
 
 pub use operator::Operator;
+pub use project::settings as project_settings;
 pub use status::{failure_value, status_value};
+pub use test::logging_to;
 
 use crate::CliError;
 use crate::connect::options::{ServiceOptions, TokenOptions};

@@ -118,6 +118,15 @@ pub fn destinations() -> Result<Vec<Destination>, CliError> {
     Ok(read_service(resource, None)?.service.spec.destinations().to_vec())
 }
 
+/// Returns the limits and the destinations that applying the project in the current directory would set.
+///
+/// # Errors
+/// Fails if the resource file is invalid.
+pub fn settings() -> Result<(Option<CodeLimits>, Vec<lockstep_types::outbox::Destination>), CliError> {
+    let declaration = crate::commands::outbox::declaration(&destinations()?, Vec::new());
+    Ok((target()?.map(|target| target.limits), declaration.destinations))
+}
+
 fn target() -> Result<Option<Target>, CliError> {
     let resource = Path::new(RESOURCE);
     if !resource.exists() {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::{fs, thread};
 
 use clap::Args;
-use lockstep_tester::{Options, Report, Requests, Seeds};
-use lockstep_wasm::{STACK_BYTES, WasmMachine};
+use lockstep_tester::{Log, Options, Report, Requests, Seeds};
+use lockstep_wasm::{LogKind, STACK_BYTES, WasmMachine};
 
 use super::project;
 use crate::CliError;
@@ -52,21 +52,29 @@ pub fn run(args: &TestArgs, output: Output) -> Result<(), CliError> {
 fn test(args: &TestArgs) -> Result<Report, CliError> {
     let path = args.file.clone().map_or_else(project::module_file, Ok)?;
     let (requests, limits) = (read_requests(&args.requests)?, project::limits()?);
-    // Each call runs many times, so the guest's log would only repeat itself.
-    let machine = WasmMachine::new(lockstep_wasm::Options::default().with_log(|_| {}));
+    let mut options = Options::default();
+    let machine = WasmMachine::new(logging_to(&options.log));
     let load = |path: &Path| {
         let code = module::read(path)?.code(limits);
         machine.load(&code).map_err(|error| CliError::Failed(format!("{}: {error}", path.display())))?;
         Ok::<_, CliError>(code)
     };
     let spinner = progress::spinner("compiling");
-    let mut options = Options::default();
     options.seeds = args.seed.map(Seeds::One).or(args.seeds.map(Seeds::Count)).unwrap_or_default();
     options.declaration = declaration(&project::destinations()?, Vec::new());
     options.against = args.against.as_deref().map(load).transpose()?;
     let code = load(&path)?;
     spinner.set_prefix("testing");
     lockstep_tester::test(Arc::new(machine), &code, &requests, &options).map_err(CliError::failed)
+}
+
+/// Returns the options of a machine whose lines and stacks go to a tester's log.
+pub fn logging_to(log: &Log) -> lockstep_wasm::Options {
+    let log = log.clone();
+    lockstep_wasm::Options::default().with_log(move |line| match line.kind {
+        LogKind::Trap => log.trap(line.to_string(), line.stack),
+        _ => log.message(line.to_string()),
+    })
 }
 
 fn read_requests(path: &Path) -> Result<Requests, CliError> {

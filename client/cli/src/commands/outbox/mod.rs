@@ -1,12 +1,12 @@
 //! `lockstep outbox`: shows and controls the messages that a state machine has sent.
 
-mod show;
+pub(super) mod show;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use lockstep_api::resource::{self, DELIVERY_WORKER};
-use lockstep_client::outbox::Outbox;
+use lockstep_client::outbox::{BATCH_MAX, Cursor, Outbox};
 use lockstep_client::proof::PublicKey;
 use lockstep_types::Caller;
 use lockstep_types::outbox::{Declaration, Destination, Stream, WORKERS_MAX};
@@ -20,7 +20,7 @@ use crate::output::OutputOptions;
 use crate::values::{name, positive};
 
 /// The text and the structured form of a result.
-type Printed = (String, Value);
+pub(super) type Printed = (String, Value);
 
 /// Arguments of `outbox`.
 #[derive(Debug, Args)]
@@ -66,6 +66,18 @@ enum OutboxCommand {
     /// Start delivery after a pause or a restore.
     #[command(after_help = "Example:\n  lockstep outbox resume")]
     Resume(TokenOptions),
+    /// Deliver messages now, or pass their unhandled answers to the state machine now, without waiting for a backoff.
+    #[command(after_help = "Example:\n  lockstep outbox retry payments 17")]
+    Retry {
+        /// The name of the destination.
+        #[arg(value_parser = name)]
+        destination: String,
+        /// The ids of the messages. By default, all messages to the destination are retried.
+        #[arg(value_name = "ID")]
+        ids: Vec<u64>,
+        #[command(flatten)]
+        token: TokenOptions,
+    },
     /// Give up a message, and pass that failure to the state machine.
     ///
     /// The destination may already have acted on it.
@@ -131,6 +143,7 @@ impl OutboxArgs {
         match self.command.as_mut()? {
             OutboxCommand::Status => None,
             OutboxCommand::List { token, .. }
+            | OutboxCommand::Retry { token, .. }
             | OutboxCommand::Declare(DeclareArgs { token, .. })
             | OutboxCommand::Pause(token)
             | OutboxCommand::Resume(token)
@@ -163,6 +176,7 @@ pub async fn run(mut args: OutboxArgs) -> Result<(), CliError> {
             outbox.declare(declaration(&read_destinations(&declared.file)?, workers)).await?;
             show::status(&outbox).await?
         }
+        OutboxCommand::Retry { destination, ids, .. } => retry(&outbox, &destination, &ids).await?,
         OutboxCommand::Pause(_) => set_paused(&outbox, true).await?,
         OutboxCommand::Resume(_) => set_paused(&outbox, false).await?,
         OutboxCommand::Cancel(MessageArgs { destination, id, .. }) => match outbox.cancel(&destination, id).await? {
@@ -214,6 +228,29 @@ fn caller_name(argument: &str, text: String, is_byzantine: bool) -> Result<Strin
     } else {
         Err(CliError::Usage(format!("{argument} takes a name of 1 to {} bytes", Caller::NAME_BYTES_MAX)))
     }
+}
+
+async fn retry(outbox: &Outbox, destination: &str, ids: &[u64]) -> Result<Printed, CliError> {
+    let (mut count, mut after) = (0, 0);
+    for ids in ids.chunks(BATCH_MAX) {
+        count += outbox.retry(destination, ids.to_vec()).await?;
+    }
+    // The machine may keep sending, so this ends with as many messages as there are now.
+    let backlogs = if ids.is_empty() { outbox.status().await?.backlogs } else { Vec::new() };
+    let mut left = backlogs.iter().find(|it| it.destination == destination).map_or(0, |it| it.messages);
+    while left > 0 {
+        let page = outbox.list(Cursor::new(destination, after, left.min(BATCH_MAX as u64) as u32)).await?;
+        let ids: Vec<u64> = page.messages.iter().map(|(message, _)| message.key.id).collect();
+        let Some(last) = ids.last() else { break };
+        (after, left) = (*last, left.saturating_sub(ids.len() as u64));
+        count += outbox.retry(destination, ids).await?;
+    }
+    if count == 0 {
+        let hint = "one that is waiting follows an earlier message with its order key";
+        return Err(CliError::Unmet(format!("no such message to {destination} is ready or unhandled; {hint}")));
+    }
+    let text = format!("retrying {count} {} to {destination}", if count == 1 { "message" } else { "messages" });
+    Ok((text, json!({"destination": destination, "count": count})))
 }
 
 async fn set_paused(outbox: &Outbox, is_paused: bool) -> Result<Printed, CliError> {

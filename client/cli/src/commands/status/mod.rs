@@ -69,6 +69,11 @@ async fn fetch(args: &StatusArgs) -> Result<Vec<Row>, CliError> {
 
 /// Formats the statuses for printing.
 fn render(output: Output, rows: &[Row]) -> Result<String, CliError> {
+    Ok(output.structured(&values(rows))?.unwrap_or_else(|| table::table(rows, has_colours())))
+}
+
+/// Returns the structured form of the statuses.
+pub(crate) fn values(rows: &[Row]) -> Value {
     let newest = view::membership(rows);
     let describe = |row: &Row| {
         let mut value = value::value(row, newest);
@@ -77,8 +82,7 @@ fn render(output: Output, rows: &[Row]) -> Result<String, CliError> {
         }
         value
     };
-    let value = Value::Array(rows.iter().map(describe).collect());
-    Ok(output.structured(&value)?.unwrap_or_else(|| table::table(rows, has_colours())))
+    rows.iter().map(describe).collect()
 }
 
 /// Checks that the expected service is available, according to its replicas.

@@ -32,8 +32,12 @@ pub struct WhyArgs {
 pub async fn run(args: WhyArgs) -> Result<(), CliError> {
     let rows = fetch_statuses(&args.service).await?;
     view::check_any_service_id(&rows, args.service.service_id)?;
-    let context = Context { local_service: LocalService::of(&rows, Path::new(SERVICES_DIR)), ..Context::local() };
-    print(args.output.output, &of_replicas(&rows, &context))
+    print(args.output.output, &diagnose(&rows))
+}
+
+/// Diagnoses a service outside Kubernetes.
+pub fn diagnose(rows: &[Row]) -> Diagnosis {
+    of_replicas(rows, &Context { local_service: LocalService::of(rows, Path::new(SERVICES_DIR)), ..Context::local() })
 }
 
 /// Fetches the status of every member, with a failed row for each member that is unreachable.

@@ -33,7 +33,7 @@ mod tls;
 
 use crate::view::Row;
 
-pub use command::{WhyArgs, fetch_statuses, print, run};
+pub use command::{WhyArgs, diagnose, fetch_statuses, print, run};
 pub use context::Context;
 pub use finding::{Diagnosis, Finding, Reason, Severity};
 pub use redundancy::Redundancy;

@@ -101,6 +101,7 @@ impl MachineModel {
             }
             Control::CancelBackfill(_) => return reply(self.timers.remove(&Alarm::Backfill).is_some()),
             Control::ForgetSender(_) | Control::AssignSender(..) => unreachable!("the only sender is alive"),
+            Control::Repair(..) => unreachable!("the simulated admin repairs nothing"),
         }
         reply(true)
     }

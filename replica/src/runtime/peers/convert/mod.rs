@@ -21,7 +21,8 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
         PeerMessage::Consensus(message) => encode_consensus(message),
         PeerMessage::Forward { id, command } => peer_message::Message::Forward(v1::Forward { id, command }),
         PeerMessage::ForwardReply { id, result } => {
-            peer_message::Message::ForwardReply(v1::ForwardReply { id, result: Some(encode_result(result)) })
+            let recalled = matches!(result, ForwardResult::Recalled(_));
+            peer_message::Message::ForwardReply(v1::ForwardReply { id, result: Some(encode_result(result)), recalled })
         }
         PeerMessage::ReadIndex { id } => peer_message::Message::ReadIndex(v1::ReadIndex { id }),
         PeerMessage::ReadIndexReply { id, height } => {
@@ -227,7 +228,9 @@ fn encode_block(block: &Block) -> Bytes {
 
 fn encode_result(result: ForwardResult) -> forward_reply::Result {
     match result {
-        ForwardResult::Outcome(outcome) => forward_reply::Result::Outcome(Bytes::from(outcome.encode())),
+        ForwardResult::Outcome(outcome) | ForwardResult::Recalled(outcome) => {
+            forward_reply::Result::Outcome(Bytes::from(outcome.encode()))
+        }
         ForwardResult::NotLeader => refusal(true, false),
         ForwardResult::Unknown => refusal(false, false),
         ForwardResult::Overloaded => refusal(true, true),
@@ -301,7 +304,10 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
             return Ok(PeerMessage::Forward { id: forward.id, command: forward.command });
         }
         peer_message::Message::ForwardReply(reply) => {
-            return Ok(PeerMessage::ForwardReply { id: reply.id, result: decode_result(reply.result)? });
+            return Ok(PeerMessage::ForwardReply {
+                id: reply.id,
+                result: decode_result(reply.result, reply.recalled)?,
+            });
         }
         peer_message::Message::ReadIndex(read) => return Ok(PeerMessage::ReadIndex { id: read.id }),
         peer_message::Message::ReadIndexReply(reply) => {
@@ -376,11 +382,11 @@ fn decode_block(field: &'static str, bytes: Bytes) -> Result<Block, WireError> {
     Block::decode(bytes).map_err(|error| WireError::Decode { field, error })
 }
 
-fn decode_result(result: Option<forward_reply::Result>) -> Result<ForwardResult, WireError> {
+fn decode_result(result: Option<forward_reply::Result>, is_recalled: bool) -> Result<ForwardResult, WireError> {
     match result {
         None => Err(WireError::Missing { field: "forward_reply.result" }),
         Some(forward_reply::Result::Outcome(outcome)) => Outcome::decode(outcome)
-            .map(ForwardResult::Outcome)
+            .map(if is_recalled { ForwardResult::Recalled } else { ForwardResult::Outcome })
             .map_err(|error| WireError::Decode { field: "forward_reply.outcome", error }),
         Some(forward_reply::Result::Refusal(refusal)) => Ok(match (refusal.never_proposed, refusal.overloaded) {
             (false, _) => ForwardResult::Unknown,

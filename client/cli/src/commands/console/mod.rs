@@ -1,0 +1,63 @@
+//! `lockstep console`: serves a web page that shows a service, on this machine only (`docs/reference/console.md`).
+//!
+//! The page is a view over the other commands. It makes the same calls with the same credentials, and gets their
+//! structured output. It keeps all history, such as that of its charts, so a console that nobody looks at does nothing.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `server` | HTTP, and the checks of the token, `Host` and `Origin` |
+//! | `assets` | the files in `web`, which are plain JavaScript without a build step |
+//! | `session` | the connection to the service, and its last statuses |
+//! | `api` | the calls of the page |
+//! | `keys` | those of them that read and write the keys of each kind of machine |
+//! | `site` | what differs between `lockstep`, `lockstep dev` and the kubectl plugin |
+
+mod api;
+mod assets;
+mod keys;
+mod server;
+mod session;
+mod site;
+
+use clap::Args;
+
+pub use self::server::Console;
+pub use self::site::{Fault, FaultRequest, Faults, LocalSite, ProcessState, Sight, Site};
+use crate::CliError;
+use crate::connect::options::AdminOptions;
+use crate::output::print_raw;
+use crate::signals::Signals;
+
+/// Arguments of `console`.
+#[derive(Debug, Args)]
+pub struct ConsoleArgs {
+    /// The port on 127.0.0.1. By default, the system selects a free one.
+    #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "PORT")]
+    pub port: u16,
+    /// The options that reach the service.
+    #[command(flatten)]
+    pub admin: AdminOptions,
+}
+
+/// Serves the console for the service at the endpoints.
+///
+/// # Errors
+/// As for [`serve`].
+pub async fn run(args: ConsoleArgs) -> Result<(), CliError> {
+    args.admin.service.client()?;
+    serve(args.port, LocalSite::new(args.admin)).await
+}
+
+/// Prints the console's address, and serves it until a signal arrives.
+///
+/// # Errors
+/// Fails if the port is in use.
+pub async fn serve(port: u16, site: impl Site) -> Result<(), CliError> {
+    let (console, mut signals) = (Console::bind(port).await?, Signals::new()?);
+    print_raw(format!("{}\n", console.url()).as_bytes())?;
+    eprintln!("Open this address in a browser. Whoever has it acts with your credentials. Ctrl-C stops the console.");
+    tokio::select! {
+        never = console.serve(site, None) => match never {},
+        _ = signals.next() => Ok(()),
+    }
+}

@@ -1,0 +1,111 @@
+//! What the console needs from the program that hosts it.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use lockstep_types::Genesis;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
+
+use crate::CliError;
+use crate::commands::why::{self, Diagnosis, fetch_statuses};
+use crate::connect::credentials::{self, Need};
+use crate::connect::options::{AdminOptions, ServiceOptions};
+use crate::view::{self, Row, agreement};
+
+/// The timeout of a status call. A frozen replica delays the whole page for that long.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A service at one moment.
+pub struct Sight {
+    /// The name of the service, if it is known.
+    pub name: Option<String>,
+    /// The means to reach it.
+    pub admin: AdminOptions,
+    /// Why the user's admin token or key is not among them, if that is known.
+    pub lacks_admin: Option<String>,
+    /// The statuses of its replicas.
+    pub rows: Vec<Row>,
+    /// The findings of `why`.
+    pub diagnosis: Diagnosis,
+}
+
+impl Sight {
+    pub(super) fn genesis(&self) -> Option<&Genesis> {
+        agreement::genesis(&self.rows).or(self.admin.service.credentials.as_ref().map(|it| it.genesis()))
+    }
+}
+
+/// The place where a service runs.
+pub trait Site: Send + Sync + 'static {
+    /// Finds the replicas and diagnoses them. A service that is down is not an error.
+    fn look(&self) -> Pin<Box<dyn Future<Output = Result<Sight, CliError>> + Send + '_>>;
+}
+
+/// A service at given endpoints.
+#[derive(Debug)]
+pub struct LocalSite {
+    name: Option<String>,
+    admin: Mutex<AdminOptions>,
+}
+
+impl LocalSite {
+    pub fn new(admin: AdminOptions) -> Self {
+        LocalSite { name: None, admin: Mutex::new(admin) }
+    }
+
+    pub fn named(self, name: String) -> Self {
+        LocalSite { name: Some(name), ..self }
+    }
+}
+
+impl Site for LocalSite {
+    fn look(&self) -> Pin<Box<dyn Future<Output = Result<Sight, CliError>> + Send + '_>> {
+        Box::pin(async {
+            let mut admin = self.admin.lock().await;
+            let rows = fetch_statuses(&ServiceOptions { timeout: STATUS_TIMEOUT, ..admin.service.clone() }).await?;
+            view::check_any_service_id(&rows, admin.service.service_id)?;
+            // Only a running replica tells which files of `lockstep dev` are its own, and it may have started by now.
+            if agreement::is_byzantine(&rows) && admin.service.credentials.is_none() {
+                let _ = credentials::attach(&mut admin.service, Need::ClientKey).await;
+            } else if admin.token.is_unset() && !admin.token.is_unused {
+                admin.token.admin_token_file = credentials::token_file_of(&rows);
+            }
+            let diagnosis = why::diagnose(&rows);
+            Ok(Sight { name: self.name.clone(), admin: admin.clone(), lacks_admin: None, rows, diagnosis })
+        })
+    }
+}
+
+/// What a button does to a replica's process.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Fault {
+    Kill,
+    Start,
+    Freeze,
+    Resume,
+}
+
+/// The state of a replica's process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ProcessState {
+    Running,
+    Frozen,
+    /// It stays down until a [`Fault::Start`].
+    Killed,
+    /// It has exited, and restarts by itself.
+    Restarting,
+}
+
+/// The replica's index, the action, and the channel that confirms it.
+pub type FaultRequest = (usize, Fault, oneshot::Sender<()>);
+
+/// The processes of `lockstep dev`.
+#[derive(Debug)]
+pub struct Faults {
+    /// The name, the client address and the state of each.
+    pub processes: watch::Receiver<Vec<(String, String, ProcessState)>>,
+    pub requests: mpsc::Sender<FaultRequest>,
+}

@@ -1,0 +1,165 @@
+//! `lockstep replay`: executes a service's past calls again in this process, to show them or to rehearse new code.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Args;
+use lockstep_backup::{Catalog, History, Name, Point, Service, format_time, on_large_stack, wasm_machine};
+use lockstep_machine::MachineKind;
+use lockstep_tester::Log;
+use lockstep_tester::replay::{Candidate, Filter, Findings, Replay};
+use lockstep_types::{CodeLimits, LogTime, ServiceId};
+
+use super::backup::{Source, open_store, select, show_progress};
+use super::kv::format::Format;
+use super::machine::{logging_to, project_settings};
+use crate::CliError;
+use crate::connect::options::{AdminOptions, ServiceOptions, TokenOptions};
+use crate::files::module;
+use crate::output::OutputOptions;
+use crate::values::{positive, service_id, time};
+
+const FOREVER: LogTime = LogTime::from_millis(u64::MAX);
+
+/// Arguments of `replay`.
+#[derive(Debug, Args)]
+pub struct ReplayArgs {
+    /// Show the call with this number in full. The replicas' logs have it as `sequence`.
+    #[arg(long, value_name = "NUMBER", value_parser = positive, conflicts_with_all = ["key", "route", "failed"])]
+    call: Option<u64>,
+    /// Select the calls that changed this key.
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
+    key: Option<OsString>,
+    /// The key is hexadecimal.
+    #[arg(long, requires = "key")]
+    hex: bool,
+    /// Select the calls of this route, or of the kind timer, answer, backfill, migration or repair.
+    #[arg(long, value_name = "NAME")]
+    route: Option<String>,
+    /// Select the calls that failed or were rejected.
+    #[arg(long)]
+    failed: bool,
+    /// Select the calls from this time on, such as 2026-03-01T09:30:00Z. A replay of a store then starts later.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    since: Option<LogTime>,
+    /// End the replay at this time.
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    until: Option<LogTime>,
+    /// The most calls and keys to list.
+    #[arg(long, default_value_t = 20, value_name = "COUNT", value_parser = positive)]
+    limit: u64,
+    /// Rehearse an upgrade to this module: run its migration on the real state, and compare its replies to the recorded
+    /// calls. The limits and destinations of a service.yaml in the current directory apply.
+    #[arg(long, value_name = "FILE")]
+    module: Option<PathBuf>,
+    /// Replay the backups and the archive in this store, s3://BUCKET/PREFIX or a directory, without a service.
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
+    /// Start at this backup. By default, the replay covers the newest range that `backup list` shows.
+    #[arg(long, value_name = "NAME", requires = "store")]
+    backup: Option<Name>,
+    /// ID of the service that was backed up. Needed only if the store has several.
+    #[arg(long = "service", value_name = "ID", value_parser = service_id, requires = "store")]
+    stored_service: Option<ServiceId>,
+    #[command(flatten)]
+    admin: AdminOptions,
+    #[command(flatten)]
+    output: OutputOptions,
+}
+
+impl ReplayArgs {
+    pub(crate) fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
+        self.store.is_none().then_some(&mut self.admin.service)
+    }
+
+    pub(crate) fn token_mut(&mut self) -> Option<&mut TokenOptions> {
+        self.store.is_none().then_some(&mut self.admin.token)
+    }
+
+    fn filter(&self) -> Result<Filter, CliError> {
+        let (mut filter, format) = (Filter::default(), Format { hex: self.hex, ..Format::default() });
+        filter.key = self.key.as_ref().map(|key| format.decode(key)).transpose()?;
+        (filter.call, filter.route, filter.failed) = (self.call, self.route.clone(), self.failed);
+        filter.since = self.since.unwrap_or_default();
+        match self.until.filter(|until| *until < filter.since) {
+            Some(_) => Err(CliError::Usage("--until is before --since".to_owned())),
+            None => Ok(filter),
+        }
+    }
+
+    fn candidate(&self) -> Result<Option<Candidate>, CliError> {
+        let Some(path) = &self.module else { return Ok(None) };
+        let mut candidate = Candidate::new(module::read(path)?.code(CodeLimits::default()));
+        (candidate.limits, candidate.destinations) = project_settings()?;
+        Ok(Some(candidate))
+    }
+}
+
+/// Replays the history and prints the findings.
+///
+/// # Errors
+/// Fails if the history cannot be read, it does not have the call, or a rehearsal fails.
+pub async fn run(args: ReplayArgs) -> Result<(), CliError> {
+    let (filter, candidate) = (args.filter()?, args.candidate()?);
+    let (history, advice) = match &args.store {
+        Some(url) => stored(url, &args).await?,
+        None => {
+            let survey = Source::new(&args.admin.service, &args.admin.token)?.survey().await?;
+            (History::Retained(Box::new(survey), args.until.unwrap_or(FOREVER)), "--store replays a backup".to_owned())
+        }
+    };
+    if history.genesis().machine.parse() != Ok(MachineKind::Wasm) {
+        return Err(CliError::Usage("`replay` needs a WebAssembly state machine, and not a built-in one".to_owned()));
+    }
+    let (log, limit) = (Log::default(), usize::try_from(args.limit).unwrap_or(usize::MAX));
+    let mut replay = Replay::new(wasm_machine(logging_to(&log)), log, filter, limit, candidate);
+    let findings = on_large_stack(async move || -> Result<Findings, CliError> {
+        let (machine, progress) = (replay.machine(), show_progress());
+        let end = history.replay(machine, &progress, &mut |state, time| replay.observe(state, time)).await?;
+        progress.report("finishing", 0, 0);
+        replay.finish(&end.state, end.time).map_err(CliError::failed)
+    });
+    let findings = findings.await??;
+    match (args.call, findings.numbers()) {
+        (Some(call), Some((_, last))) if call > last => {
+            return Err(CliError::Unmet(format!("there is no call {call}; the last one is {last}")));
+        }
+        (Some(call), numbers) if numbers.is_none_or(|(first, _)| call < first) => {
+            return Err(CliError::Unmet(format!("call {call} is not in the replayed history; {advice}")));
+        }
+        (None, numbers) if numbers.is_none_or(|(first, _)| first > 1) && args.since.is_none() => {
+            eprintln!("lockstep: the replay does not reach back to the service's first call; {advice}");
+        }
+        _ => {}
+    }
+    args.output.output.print(findings.to_string().trim_end().as_bytes(), &findings.to_json())?;
+    if findings.passed() { Ok(()) } else { Err(CliError::Reported) }
+}
+
+/// Plans the longest replay that the options allow. Also returns how to get at earlier calls.
+async fn stored(url: &str, args: &ReplayArgs) -> Result<(History, String), CliError> {
+    let (store, until) = (open_store(url)?, args.until.unwrap_or(FOREVER));
+    let catalog = select(&store, Catalog::read_all(&store, args.stored_service).await?, args.backup.as_ref())?;
+    let catalog = catalog.intact(&store).await?;
+    let (backups, ranges) = (&catalog.backups, catalog.ranges());
+    let named = args.backup.as_ref().map(|name| backups.iter().find(|backup| backup.name == *name));
+    let range = match named {
+        Some(backup) => backup.and_then(|backup| ranges.iter().rfind(|range| range.first <= backup.height())),
+        None => ranges.iter().rfind(|range| range.since <= until),
+    };
+    let range = range
+        .ok_or_else(|| CliError::failed("the store has no intact backup to start from; see `lockstep backup list`"))?;
+    let mut inside = backups.iter().filter(|backup| (range.first..=range.last).contains(&backup.height()));
+    let latest = inside.clone().rfind(|backup| args.since.is_some_and(|since| backup.time < since));
+    let start = named.flatten().or(latest).or(inside.next()).expect("a range starts with a backup");
+    let point = if until < range.until { Point::Time(until) } else { Point::Height(range.last) };
+    if let Some(gap) = catalog.gaps().into_iter().find(|gap| gap.first > range.last && until > range.until) {
+        let end = format_time(range.until);
+        eprintln!("lockstep: warning: the replay ends at {end}, because the archive lacks block {}", gap.first);
+    }
+    let advice = match backups.first().filter(|first| first.name != start.name) {
+        Some(first) => format!("--backup {} starts earlier", first.name),
+        None => "the store has no earlier backup".to_owned(),
+    };
+    Ok((History::Stored(store, Box::new(catalog.plan(Some(&start.name), point)?)), advice))
+}

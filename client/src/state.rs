@@ -1,0 +1,106 @@
+//! An admin's access to what a user's state machine has stored (`docs/guides/debugging.md`).
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_types::codec::Reader;
+use lockstep_types::control::Inquiry;
+pub use lockstep_types::inspect::{Entry, Guard, Listing, Range, Selection, Timer};
+use lockstep_types::inspect::{Inspection, Repair};
+use lockstep_types::{DecodeError, FailureCode};
+
+use crate::machine::control;
+use crate::{Client, ClientError, MachineError};
+
+/// The calls that read and repair a machine's keys and timers, obtained from
+/// [`Machine::state`](crate::Machine::state).
+///
+/// Every call needs an admin, and fails with a [`MachineError`]. Reads are linearizable. A repair goes through the log
+/// with its caller, takes effect at most once, and raises the service to feature level 5.
+#[derive(Clone)]
+pub struct State {
+    client: Client,
+    token: Option<Arc<str>>,
+}
+
+/// The result of a guarded write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Written {
+    /// The key was set or deleted.
+    Done,
+    /// The key to delete did not exist.
+    Missing,
+    /// The guard did not hold, so nothing has changed.
+    Refused,
+}
+
+impl State {
+    pub(crate) fn new(client: Client) -> Self {
+        State { client, token: None }
+    }
+
+    /// Sets the token that a client without a certificate or a signing key needs.
+    #[must_use]
+    pub fn with_admin_token(self, token: &str) -> Self {
+        State { token: Some(token.trim().into()), ..self }
+    }
+
+    /// Returns the value of a key.
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, MachineError> {
+        let key = key.into();
+        let first = self.scan(Range::new(key.clone(), 1), u32::MAX).await?.items.pop();
+        Ok(first.filter(|entry| entry.key == key).map(|entry| entry.value))
+    }
+
+    /// Returns a page of keys in order, each with at most `value_bytes` of its value.
+    pub async fn scan(&self, range: Range, value_bytes: u32) -> Result<Listing<Entry>, MachineError> {
+        self.inspect(Inspection::Entries(range, value_bytes), Entry::read).await
+    }
+
+    /// Sets a key, or deletes it if there is no value.
+    pub async fn write(&self, key: Bytes, value: Option<Bytes>, guard: Guard) -> Result<Written, MachineError> {
+        match self.repair(Repair::Write(key, guard, value)).await {
+            Ok(0) => Ok(Written::Missing),
+            Ok(_) => Ok(Written::Done),
+            Err(MachineError::Failed(failure)) if failure.code == FailureCode::Rejected => Ok(Written::Refused),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns a page of timers, in the order of their names.
+    pub async fn timers(&self, range: Range, selection: Selection) -> Result<Listing<Timer>, MachineError> {
+        self.inspect(Inspection::Timers(range, selection), Timer::read).await
+    }
+
+    /// Cancels the selected ones of up to a page of the machine's timers, and returns their number.
+    pub async fn cancel_timers(&self, names: Vec<Bytes>, selection: Selection) -> Result<u64, MachineError> {
+        self.repair(Repair::CancelTimers(names, selection)).await
+    }
+
+    /// Fires the failing ones of up to a page of timers now, and returns their number.
+    pub async fn retry_timers(&self, names: Vec<Bytes>) -> Result<u64, MachineError> {
+        self.repair(Repair::RetryTimers(names)).await
+    }
+
+    async fn repair(&self, repair: Repair) -> Result<u64, MachineError> {
+        control::repair(&self.client, self.token.as_deref(), repair).await
+    }
+
+    async fn inspect<T>(
+        &self,
+        inspection: Inspection,
+        read: fn(&mut Reader) -> Result<T, DecodeError>,
+    ) -> Result<Listing<T>, MachineError> {
+        let reply = control::inquire(&self.client, self.token.as_deref(), &Inquiry::Inspect(inspection)).await?;
+        Reader::decode(reply, |reader| Listing::read(reader, read))
+            .map_err(|error| ClientError::Reply { reason: error.to_string() }.into())
+    }
+}
+
+impl fmt::Debug for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("State").field("client", &self.client).finish_non_exhaustive()
+    }
+}

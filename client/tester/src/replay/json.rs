@@ -1,0 +1,101 @@
+//! Renders the findings of a replay as JSON (`docs/reference/replay.md#json`). Nothing is shortened.
+
+use serde_json::{Value as Json, json};
+
+use super::rehearsal::{Changed, Rehearsed};
+use super::text::{input, time};
+use super::{Findings, Span, route_of};
+use crate::CallKind;
+use crate::json::{bytes, failure, message, mismatch};
+use crate::probe::Call;
+
+impl Findings {
+    /// Returns the findings as a JSON object.
+    pub fn to_json(&self) -> Json {
+        let replayed = span(self.replayed);
+        match &self.rehearsed {
+            Some(rehearsed) => json!({ "replayed": replayed, "rehearsal": rehearsal(rehearsed) }),
+            None => {
+                let calls = Json::from_iter(self.calls.iter().map(call));
+                json!({ "replayed": replayed, "matched": self.matched, "calls": calls })
+            }
+        }
+    }
+}
+
+fn span(Span(span): Span) -> Json {
+    span.map_or(Json::Null, |[(first, since), (last, until)]| {
+        json!({ "first": first, "last": last, "since": time(since), "until": time(until) })
+    })
+}
+
+fn call(call: &Call) -> Json {
+    let Call { context, effects, logged, .. } = call;
+    let optional = |value: &Option<bytes::Bytes>| value.as_deref().map(bytes);
+    let keys = effects.writes.iter();
+    let keys =
+        keys.map(|(key, it)| json!({"key": bytes(key), "before": optional(&it.before), "after": optional(&it.after)}));
+    let events = effects.events.iter().map(|(topic, payload)| json!({ "topic": topic, "payload": bytes(payload) }));
+    let timers = effects.timers.iter().map(|(name, delay)| json!({ "timer": bytes(name), "delayMs": delay }));
+    let messages = (effects.first_message..).zip(&effects.messages);
+    let backfills = effects.backfills.iter().map(|(name, prefix)| json!({ "backfill": name, "prefix": bytes(prefix) }));
+    let mut object = json!({
+        "call": context.sequence,
+        "time": time(context.log_time),
+        "height": context.height.get(),
+        "version": context.version,
+        "caller": { "name": call.caller.name(), "role": call.caller.role().name() },
+        "kind": call.kind.name(),
+        "input": optional(&input(call)),
+        "reply": call.result.as_deref().ok().map(bytes),
+        "failure": call.result.as_ref().err().map(failure),
+        "stack": logged.stack,
+        "steps": call.steps,
+        "keys": Json::from_iter(keys),
+        "events": Json::from_iter(events),
+        "timers": Json::from_iter(timers),
+        "messages": Json::from_iter(messages.map(|(id, sent)| json!({ "id": id, "message": message(sent) }))),
+        "backfills": Json::from_iter(backfills),
+        "log": logged.messages,
+    });
+    match &call.kind {
+        CallKind::Request => object["route"] = route_of(call).into(),
+        CallKind::Timer(name) => object["timer"] = bytes(name),
+        CallKind::Answer(destination, id) => (object["destination"], object["id"]) = (json!(destination), json!(id)),
+        CallKind::Backfill(name, _) => object["backfill"] = json!(name),
+        _ => {}
+    }
+    object
+}
+
+fn rehearsal(rehearsed: &Rehearsed) -> Json {
+    let Rehearsed { code, upgrade, traffic } = rehearsed;
+    let migration = |call: &Call| {
+        json!({
+            "failure": call.result.as_ref().err().map(failure),
+            "stack": call.logged.stack,
+            "steps": call.steps,
+            "changedKeys": call.effects.writes.len(),
+        })
+    };
+    let change = |Changed { recorded, rehearsed, mismatches }: &Changed| {
+        let mismatches = Json::from_iter(mismatches.iter().map(mismatch));
+        json!({ "recorded": recorded.as_ref().map(call), "rehearsed": rehearsed.as_ref().map(call), "mismatches": mismatches })
+    };
+    json!({
+        "passed": rehearsed.passed(),
+        "sha256": code.to_string(),
+        "migration": upgrade.migration.as_ref().map(migration),
+        "migrationMs": upgrade.took.as_millis() as u64,
+        "backfilledKeys": upgrade.backfilled,
+        "backfillFailures": Json::from_iter(upgrade.backfill_failures.iter().map(call)),
+        "unfinishedBackfills": upgrade.unfinished,
+        "failedFirstMigration": traffic.failed_migration.as_ref().map(migration),
+        "compared": span(traffic.compared),
+        "newFailures": traffic.failures,
+        "differingCalls": traffic.differing,
+        "changes": Json::from_iter(traffic.changes.iter().map(change)),
+        "differingKeys": traffic.differing_keys,
+        "keys": Json::from_iter(traffic.keys.iter().map(mismatch)),
+    })
+}

@@ -1,0 +1,237 @@
+//! Renders the findings of a replay for a terminal. Users' bytes are escaped, and only a single call is shown in full.
+
+use std::fmt::{self, Display, Formatter};
+
+use bytes::Bytes;
+use lockstep_types::inspect::Repair;
+use lockstep_types::{CallerRole, CodeLimits, Failure, LogTime};
+
+use super::rehearsal::{Changed, Rehearsed, Traffic, Upgraded};
+use super::{Findings, Span, route_of};
+use crate::CallKind;
+use crate::probe::Call;
+use crate::text::{Shown, count, message_text, mismatch, stack};
+
+const LABELS: [&str; 2] = ["recorded:", "new code:"];
+/// The number of changed keys that a list shows for each call.
+const LISTED_KEYS: usize = 3;
+/// The number of bytes of a value in a list.
+const CELL_BYTES: usize = 60;
+
+impl Display for Findings {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match (&self.rehearsed, self.filter.call.and(self.calls.front())) {
+            (Some(rehearsed), _) => rehearsal(f, rehearsed),
+            (None, Some(call)) => detail(f, call),
+            (None, None) => list(f, self),
+        }
+    }
+}
+
+pub(super) fn time(time: LogTime) -> String {
+    let time = i64::try_from(time.as_millis()).ok().and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
+    format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
+}
+
+fn span(Span(span): Span) -> String {
+    span.map_or("no calls".into(), |[(first, since), (last, until)]| {
+        format!("calls {first} to {last}, from {} to {}", time(since), time(until))
+    })
+}
+
+fn list(f: &mut Formatter<'_>, Findings { filter, replayed, matched, calls, .. }: &Findings) -> fmt::Result {
+    let cell = |bytes: &[u8]| Shown::up_to(bytes, CELL_BYTES).to_string();
+    let row = |call: &Call| {
+        let result = call.result.as_ref().map_or_else(|failure| failure.code.name(), |_| "ok").to_owned();
+        let mut row = vec![call.context.sequence.to_string(), time(call.context.log_time), caller(call), handler(call)];
+        match filter.key.as_ref().and_then(|key| call.effects.writes.get(key)) {
+            Some(write) => row.push(write.after.as_deref().map_or("(deleted)".into(), |it| Shown::new(it).to_string())),
+            None => {
+                let mut keys: Vec<String> = call.effects.writes.keys().take(LISTED_KEYS).map(|key| cell(key)).collect();
+                let more = call.effects.writes.len() - keys.len();
+                keys.extend((more > 0).then(|| format!("and {more} more")));
+                row.extend([result, keys.join(", ")]);
+            }
+        }
+        row
+    };
+    let last: &[&str] = if filter.key.is_some() { &["NEW VALUE"] } else { &["RESULT", "CHANGED KEYS"] };
+    let header = ["CALL", "TIME", "CALLER", "HANDLER"].iter().chain(last).map(|&name| name.to_owned()).collect();
+    let rows: Vec<Vec<String>> = [header].into_iter().chain(calls.iter().map(row)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
+    for row in rows.iter().filter(|_| !calls.is_empty()) {
+        let line: String = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}  ")).collect();
+        writeln!(f, "{}", line.trim_end())?;
+    }
+    write!(f, "Replayed {}. ", span(*replayed))?;
+    match calls.len() as u64 {
+        0 => writeln!(f, "None matches."),
+        shown if shown < *matched => {
+            writeln!(f, "These are the last {shown} of {matched} matches; --limit shows more.")
+        }
+        _ => writeln!(f, "--call NUMBER shows one in full."),
+    }
+}
+
+fn caller(call: &Call) -> String {
+    match (call.caller.name(), call.caller.role()) {
+        ("", role) => role.name().to_owned(),
+        (name, CallerRole::Write) => Shown::new(name.as_bytes()).to_string(),
+        (name, role) => format!("{} ({})", Shown::new(name.as_bytes()), role.name()),
+    }
+}
+
+fn handler(call: &Call) -> String {
+    let shown = |bytes: &[u8]| Shown::up_to(bytes, CELL_BYTES).to_string();
+    match &call.kind {
+        CallKind::Timer(name) => format!("timer {}", shown(name)),
+        CallKind::Answer(destination, id) => format!("answer {destination}/{id}"),
+        CallKind::Backfill(name, _) => format!("backfill {name}"),
+        CallKind::Request => match route_of(call) {
+            route if route.is_empty() => "call".to_owned(),
+            route => format!("call {}", shown(route.as_bytes())),
+        },
+        kind => kind.name().to_owned(),
+    }
+}
+
+/// Returns what a call was given, if there is more to it than its handler.
+pub(super) fn input(call: &Call) -> Option<Bytes> {
+    let names = |verb: &str, names: &[Bytes]| [verb.as_bytes(), &names.join(&b", "[..])].concat();
+    Some(Bytes::from(match (&call.kind, &call.answer) {
+        (CallKind::Request, _) => return Some(call.input.clone()),
+        (CallKind::Backfill(_, key), _) => return key.clone(),
+        (_, Some(Ok(response))) => [format!("status {} ", response.status).as_bytes(), &response.body].concat(),
+        (_, Some(Err(reason))) => format!("no response: {reason}").into_bytes(),
+        (CallKind::Repair(repair), _) => match &**repair {
+            Repair::Write(key, _, Some(_)) => [b"put ", &key[..]].concat(),
+            Repair::Write(key, _, None) => [b"delete ", &key[..]].concat(),
+            Repair::CancelTimers(timers, _) => names("cancel the timers ", timers),
+            Repair::RetryTimers(timers) => names("retry the timers ", timers),
+            Repair::RetryMessages(destination, ids) => format!("retry the messages {ids:?} to {destination}").into(),
+            _ => return None,
+        },
+        _ => return None,
+    }))
+}
+
+fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
+    let (Call { context, effects, logged, .. }, whole) = (call, |bytes| Shown::up_to(bytes, usize::MAX / 2));
+    writeln!(f, "Call {}: {}", context.sequence, handler(call))?;
+    writeln!(f, "Time:     {}, in block {}", time(context.log_time), context.height)?;
+    writeln!(f, "Caller:   {}", caller(call))?;
+    writeln!(f, "Code:     version {}, {} steps", context.version, call.steps)?;
+    input(call).iter().try_for_each(|input| writeln!(f, "Input:    {}", Shown::up_to(input, usize::MAX / 2)))?;
+    match &call.result {
+        Ok(reply) if call.kind == CallKind::Request => writeln!(f, "Reply:    {}", whole(reply))?,
+        Ok(_) => {}
+        Err(cause) => {
+            write!(f, "Failure:  ")?;
+            failure(f, call, cause)?;
+        }
+    }
+    for (key, write) in &effects.writes {
+        writeln!(f, "Key:      {}", whole(key))?;
+        for (label, value) in [("before:", &write.before), ("after:", &write.after)] {
+            writeln!(f, "  {label:8}{}", value.as_deref().map_or("(none)".into(), |value| whole(value).to_string()))?;
+        }
+    }
+    for (topic, payload) in &effects.events {
+        writeln!(f, "Event:    {topic} {}", whole(payload))?;
+    }
+    for (name, delay) in &effects.timers {
+        writeln!(f, "Timer:    {} {}", whole(name), delay.map_or("cancelled".into(), |ms| format!("set to {ms} ms")))?;
+    }
+    for (id, message) in (effects.first_message..).zip(&effects.messages) {
+        let text = message_text(message);
+        writeln!(f, "Message:  {}/{id} {}", message.destination, Shown::up_to(&text, usize::MAX / 2))?;
+    }
+    effects.backfills.iter().try_for_each(|(name, prefix)| writeln!(f, "Backfill: {name} of {}", whole(prefix)))?;
+    logged.messages.iter().try_for_each(|line| writeln!(f, "Log:      {line}"))
+}
+
+/// Writes the rest of a line, and the stack below it.
+fn failure(f: &mut Formatter<'_>, call: &Call, failure: &Failure) -> fmt::Result {
+    writeln!(f, "({}) {}", failure.code.name(), call.logged.cause.clone().unwrap_or_else(|| failure.to_string()))?;
+    stack(f, &call.logged.stack)
+}
+
+fn rehearsal(f: &mut Formatter<'_>, rehearsed: &Rehearsed) -> fmt::Result {
+    writeln!(f, "Code:      {}", rehearsed.code)?;
+    upgrade(f, &rehearsed.upgrade)?;
+    traffic(f, &rehearsed.traffic)?;
+    match (rehearsed.passed(), rehearsed.traffic.failures) {
+        (true, _) => writeln!(f, "\nPASSED: the upgrade succeeds, and no call fails that did not before."),
+        (false, 0) => writeln!(f, "\nFAILED: the upgrade would not succeed."),
+        (false, calls) => writeln!(f, "\nFAILED: the new code would fail {}.", count(calls, "call", "calls")),
+    }
+}
+
+fn upgrade(f: &mut Formatter<'_>, upgrade: &Upgraded) -> fmt::Result {
+    write!(f, "Migration: ")?;
+    match upgrade.migration.as_ref().map(|call| (call, &call.result)) {
+        None => writeln!(f, "none, because this is the active code")?,
+        Some((call, Ok(_))) => writeln!(
+            f,
+            "changes {} of the last state in {:.2} s, with {:.1}% of its steps",
+            count(call.effects.writes.len(), "key", "keys"),
+            upgrade.took.as_secs_f64(),
+            100.0 * call.steps as f64 / CodeLimits::MIGRATION_STEPS as f64
+        )?,
+        Some((call, Err(cause))) => {
+            write!(f, "fails on the last state: ")?;
+            failure(f, call, cause)?;
+        }
+    }
+    if upgrade.backfilled > 0 {
+        writeln!(f, "Backfills: convert {}", count(upgrade.backfilled, "key", "keys"))?;
+    }
+    for call in &upgrade.backfill_failures {
+        let place = input(call).map_or("its end".into(), |key| format!("the key {}", Shown::new(&key)));
+        write!(f, "The {} fails at {place}: ", handler(call))?;
+        call.result.as_ref().err().map_or(Ok(()), |cause| failure(f, call, cause))?;
+    }
+    upgrade.unfinished.iter().try_for_each(|name| writeln!(f, "The backfill {name} does not end."))
+}
+
+fn traffic(f: &mut Formatter<'_>, traffic: &Traffic) -> fmt::Result {
+    if let Some(call @ Call { result: Err(cause), .. }) = &traffic.failed_migration {
+        write!(f, "Traffic:   not compared, because the migration fails on the first state: ")?;
+        return failure(f, call, cause);
+    }
+    if traffic.compared.0.is_none() {
+        return writeln!(f, "Traffic:   none was recorded for the active code");
+    }
+    writeln!(f, "Traffic:   {}", span(traffic.compared))?;
+    match traffic.differing {
+        0 => writeln!(f, "\nNo reply, event or message would differ.")?,
+        calls => writeln!(f, "\nThe replies, events or messages of {} would differ:", count(calls, "call", "calls"))?,
+    }
+    traffic.changes.iter().try_for_each(|changed| change(f, changed))?;
+    rest(f, traffic.differing, traffic.changes.len())?;
+    if traffic.differing_keys > 0 {
+        writeln!(f, "\n{} would have other values in the end:", count(traffic.differing_keys, "key", "keys"))?;
+    }
+    traffic.keys.iter().try_for_each(|key| mismatch(f, key, LABELS))?;
+    rest(f, traffic.differing_keys, traffic.keys.len())
+}
+
+fn change(f: &mut Formatter<'_>, changed: &Changed) -> fmt::Result {
+    let call = changed.call();
+    match (&changed.recorded, &changed.rehearsed) {
+        (None, _) => write!(f, "  {} at {}, only with the new code", handler(call), time(call.context.log_time))?,
+        (_, None) => write!(f, "  call {}, not with the new code: {}", call.context.sequence, handler(call))?,
+        _ => write!(f, "  call {}: {}", call.context.sequence, handler(call))?,
+    }
+    writeln!(f, "{}", input(call).map(|input| format!(" {}", Shown::new(&input))).unwrap_or_default())?;
+    changed.mismatches.iter().try_for_each(|found| mismatch(f, found, LABELS))?;
+    changed.rehearsed.iter().try_for_each(|call| stack(f, &call.logged.stack))
+}
+
+fn rest(f: &mut Formatter<'_>, total: u64, shown: usize) -> fmt::Result {
+    match total.saturating_sub(shown as u64) {
+        0 => Ok(()),
+        more => writeln!(f, "  and {more} more, which --limit shows"),
+    }
+}
