@@ -74,7 +74,7 @@ type Option func(*request)
 
 // WithKey replaces a call's random idempotency key, so that another process can repeat the call.
 func WithKey(key string) Option {
-	return func(r *request) { r.key = key }
+	return func(r *request) { r.key, r.isOwnKey = key, true }
 }
 
 // WithReceipt stores the verified receipt of the reply or the [MachineError]. It needs [Config.Verifier].
@@ -123,7 +123,11 @@ func (c *Client) execute(ctx context.Context, r *request, options []Option) ([]b
 	if c.verifier != nil {
 		send = c.sendVerified
 	}
-	return retry(ctx, c, r.key, func(a attempt) ([]byte, *failure) { return send(ctx, a, r) })
+	reply, err := retry(ctx, c, r.key, func(a attempt) ([]byte, *failure) { return send(ctx, a, r) })
+	if failed, ok := err.(*MachineError); ok {
+		failed.isOwnKey = r.isOwnKey
+	}
+	return reply, err
 }
 
 // newKey returns a random key that starts with the time. Keys of the same moment are then neighbours in the service's

@@ -10,9 +10,21 @@ type MachineError struct {
 	Code string
 	// Detail is the machine's own message. It can hold any bytes.
 	Detail string
+	// Replayed is true if the service has returned the stored result of the call's idempotency key, and has not executed
+	// the call again. A receipt does not prove this field.
+	Replayed bool
+
+	isOwnKey bool
 }
 
-func (e *MachineError) Error() string { return fmt.Sprintf("lockstep: %s: %q", e.Code, e.Detail) }
+func (e *MachineError) Error() string {
+	text := fmt.Sprintf("lockstep: %s: %q", e.Code, e.Detail)
+	// With a random key, the stored result comes from an earlier attempt of the same call, so it is not stale.
+	if e.Replayed && e.isOwnKey {
+		text += "; this is the stored result of the idempotency key"
+	}
+	return text
+}
 
 // A RefusedError means that the request was not executed, and that repeating it would not help.
 type RefusedError struct {

@@ -21,10 +21,11 @@ const (
 )
 
 type request struct {
-	isCall  bool
-	key     string
-	body    []byte
-	receipt *[]byte
+	isCall   bool
+	key      string
+	isOwnKey bool
+	body     []byte
+	receipt  *[]byte
 }
 
 // send returns the body of the response, also together with a failure.
@@ -77,7 +78,8 @@ func read(response *http.Response) ([]byte, *failure) {
 	if status == http.StatusOK {
 		return body, nil
 	}
-	f := &failure{status: status, MayHaveExecuted: true}
+	isReplayed := response.Header.Get("Idempotent-Replayed") == "true"
+	f := &failure{status: status, isReplayed: isReplayed, MayHaveExecuted: true}
 	if json.Unmarshal(body, f) != nil || f.Code == "" {
 		// A proxy has answered, perhaps after it had passed the request on.
 		f = &failure{status: status, Code: "unexpected_response", Message: response.Status, MayHaveExecuted: true}

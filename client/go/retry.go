@@ -33,6 +33,7 @@ type attempt struct {
 type failure struct {
 	status          int
 	cause           error
+	isReplayed      bool
 	Code            string `json:"code"`
 	Message         string `json:"message"`
 	Detail          string `json:"detail"`
@@ -93,7 +94,7 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 			return result, nil
 		}
 		if f.isRecorded() {
-			return none, &MachineError{Code: f.Code, Detail: f.Detail + string(f.BinaryDetail)}
+			return none, &MachineError{Code: f.Code, Detail: f.Detail + string(f.BinaryDetail), Replayed: f.isReplayed}
 		}
 		isUncertain = isUncertain || key != "" && f.MayHaveExecuted
 		cause = fmt.Errorf("%s: %w", endpoint.url, f)

@@ -37,7 +37,12 @@ func (c *Client) sendVerified(ctx context.Context, a attempt, r *request) ([]byt
 		*r.receipt = response.Receipt
 	}
 	if proven.Failure != 0 {
-		return nil, &failure{status: http.StatusUnprocessableEntity, Code: proven.Failure.String(), BinaryDetail: proven.Reply}
+		return nil, &failure{
+			status:       http.StatusUnprocessableEntity,
+			isReplayed:   f != nil && f.isReplayed,
+			Code:         proven.Failure.String(),
+			BinaryDetail: proven.Reply,
+		}
 	}
 	return proven.Reply, nil
 }

@@ -46,7 +46,7 @@ def get(address: str, path: str) -> Any:
 
 
 class Driver:
-    """A client in one language. It answers each line of JSON with {"ok"} or {"error", "text", "code", "detail", "key"}.
+    """A client in one language. It answers each line of JSON with {"ok"}, or {"error", "text"} and the error's fields.
 
     `call` and `query` make one request, and `load` makes `count` calls, eight at a time. `relay` sends a query's reply
     as a call. `watch` starts a stream, and `next` takes `count` events from it.

@@ -19,6 +19,10 @@ def error(status: int, code: str, **fields: object) -> bytes:
     return response(status, {"code": code, "message": "m", "may_have_executed": False, **fields})
 
 
+def replayed(answer: bytes) -> bytes:
+    return answer.replace(b"Connection", b"Idempotent-Replayed: true\r\nConnection", 1)
+
+
 OK = response(200, 12345)
 STREAM = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n"
 

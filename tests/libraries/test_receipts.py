@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 from processes import DRIVERS, LOCKSTEP, PORT, REPOSITORY, Driver, bank, get, lockstep, run
-from scripted import Scripted, error, response
+from scripted import Scripted, error, replayed, response
 
 
 def test_gateway_serves_the_libraries_and_proves_its_results(tmp_path: Path) -> None:
@@ -54,3 +54,13 @@ def test_lying_gateway_cannot_settle_a_call(tmp_path: Path) -> None:
         assert [client.ok("raw", raw="ping", key="k1") for _ in range(2)] == ["pong", "pong"]
         # The client now knows that the first receipt's epoch has ended.
         client.fails("UnknownOutcomeError", "raw", raw="ping", key="k1")
+
+
+def test_verified_failure_is_replayed_if_the_gateway_says_so(tmp_path: Path) -> None:
+    published = json.loads((REPOSITORY / "docs/reference/receipt-vectors.json").read_text())
+    (receipt,) = (it["receipt"] for it in published["vectors"] if it["name"] == "failure code of a later release")
+    (tmp_path / "genesis.json").write_text(json.dumps(published["genesis"]))
+    proof = error(500, "trapped", receipt=receipt)
+    with Scripted(proof, replayed(proof)) as server, Driver("go", [server.address], credentials=str(tmp_path)) as go:
+        failures = [go.fails("MachineError", "raw", raw="ping", key="k1") for _ in range(2)]
+    assert [failure.get("replayed") for failure in failures] == [False, True]

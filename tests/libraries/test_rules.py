@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from processes import DRIVERS, Driver
-from scripted import OK, STREAM, Scripted, error, response
+from scripted import OK, STREAM, Scripted, error, replayed, response
 
 NO_LEADER = error(503, "no_leader")
 UNCERTAIN = [
@@ -53,6 +53,18 @@ def test_only_a_recorded_result_settles_an_uncertain_call(server: Scripted, clie
         failure = client.fails("MachineError", "call")
         assert (failure["code"], failure["detail"]) == (code, "\x1b[2J")
         assert "\x1b" not in failure["text"]
+
+
+def test_replayed_failure_mentions_only_the_callers_own_key(server: Scripted, client: Driver) -> None:
+    trapped = error(500, "trapped", detail="d")
+    for answer, key, expected in [
+        (replayed(trapped), "k", (True, True)),
+        (replayed(trapped), None, (True, False)),
+        (trapped, "k", (False, False)),
+    ]:
+        server.play(b"", answer)
+        failure = client.fails("MachineError", "call", **({"key": key} if key else {}))
+        assert (failure.get("replayed"), "stored result" in failure["text"]) == expected
 
 
 def test_http_library_hides_no_attempt_on_a_reused_connection(server: Scripted, client: Driver) -> None:

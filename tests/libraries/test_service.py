@@ -39,6 +39,19 @@ def test_key_returns_the_first_result(language: str, service: Service) -> None:
         assert client.fails("RefusedError", "watch", topic="", after=10**9)["code"] == "unknown_event"
 
 
+def test_replayed_failure_says_that_it_is_stored(language: str, service: Service) -> None:
+    account = f"missing-{language}"
+    transfer = {"from": account, "to": "b", "amount": 1}
+    with Driver(language, service.leader_first()) as client:
+        first = client.fails("MachineError", "call", "transfer", body=transfer, key=account)
+        client.ok("call", "open", body={"account": account, "balance": 1})
+        again = client.fails("MachineError", "call", "transfer", body=transfer, key=account)
+        assert again["text"] == first["text"] + "; this is the stored result of the idempotency key"
+        assert (first["replayed"], again["replayed"]) == (False, True)
+        assert (again["code"], again["detail"]) == (first["code"], first["detail"])
+        assert client.ok("call", "transfer", body=transfer, key=f"new-{account}")["from"] == 0
+
+
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 def test_calls_and_events_happen_once_when_the_leader_fails(service: Service, fault: signal.Signals) -> None:
     endpoints, calls = service.leader_first(), 1000

@@ -48,7 +48,7 @@ class Client:
         """
         if key is not None and not re.fullmatch(r'(?!")[!-~]{1,255}', key):
             raise ValueError("a key must be 1 to 255 visible ASCII characters, and not start with a quote")
-        return self._post("/v1/call", request, key or new_key())
+        return self._post("/v1/call", request, key or new_key(), is_own_key=key is not None)
 
     def query_raw(self, request: bytes) -> bytes:
         """Like `call_raw`, for a linearizable read."""
@@ -69,7 +69,7 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _post(self, path: str, request: bytes, key: str | None) -> bytes:
+    def _post(self, path: str, request: bytes, key: str | None, is_own_key: bool = False) -> bytes:
         # This also refuses a string, which http.client would send as Latin-1.
         if memoryview(request).nbytes > REQUEST_BYTES_MAX:
             raise RefusedError("request_too_large", "the request is larger than 1 MiB")
@@ -78,7 +78,7 @@ class Client:
             headers = {"Idempotency-Key": key, "Lockstep-Deadline": str(attempt.deadline_ms)} if key else {}
             return attempt.endpoint.post(path, headers, request, attempt.patience)
 
-        return self._rotation.retry(send, key)
+        return self._rotation.retry(send, key, is_own_key=is_own_key)
 
 
 def new_key() -> str:

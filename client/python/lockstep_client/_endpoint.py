@@ -28,13 +28,14 @@ REFUSAL = re.compile("alert ((bad |unsupported )?certificate|unknown ca|access d
 class Failure(Exception):
     """The end of one attempt, with the fields of the server's error. The status is 0 if there was no response."""
 
-    def __init__(self, status: int, fields: dict[str, Any]) -> None:
+    def __init__(self, status: int, fields: dict[str, Any], is_replayed: bool = False) -> None:
         self.code = str(fields["code"])
         self.message = str(fields["message"])
         self.detail = bytes_in(fields, "detail")
         self.server_time = int(fields.get("server_time_ms", 0))
         self.may_have_executed = fields.get("may_have_executed") is not False
         self.is_recorded = status in (422, 500, 507) and not self.may_have_executed
+        self.is_replayed = is_replayed
         self.is_transient = status in (0, 408, 412, 429) or status >= 500
         super().__init__(f"{self.code}: {fields.get('detail', self.message)!r}")
 
@@ -59,7 +60,7 @@ class Endpoint:
         if not response.will_close:
             self._idle.append((connection, time.monotonic(), os.getpid()))
         if response.status != 200:
-            raise failure_of(response.status, reply)
+            raise failure_of(response, reply)
         return reply
 
     @contextmanager
@@ -128,9 +129,10 @@ def failure_from(error: Exception, connection: Connection | None) -> Failure:
     return Failure(0, {"code": code, "message": error, "may_have_executed": may_have_executed})
 
 
-def failure_of(status: int, body: bytes) -> Failure:
+def failure_of(response: HTTPResponse, body: bytes) -> Failure:
+    status = response.status
     try:
-        return Failure(status, json.loads(body))
+        return Failure(status, json.loads(body), response.getheader("Idempotent-Replayed") == "true")
     except (KeyError, TypeError, ValueError):
         # A proxy has answered, perhaps after it had passed the request on.
         return Failure(status, {"code": "unexpected_response", "message": f"status {status}"})

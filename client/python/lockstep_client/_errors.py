@@ -9,17 +9,22 @@ class MachineError(LockstepError):
     """The final result of a request that the state machine rejected or failed. It changed nothing.
 
     `code` is "rejected" if the machine returned an error, and otherwise a cause such as "trapped". `detail` is the
-    machine's own message.
+    machine's own message. `replayed` is true if the service has returned the stored result of the call's idempotency
+    key, and has not executed the call again.
     """
 
-    def __init__(self, code: str, detail_bytes: bytes) -> None:
+    def __init__(self, code: str, detail_bytes: bytes, replayed: bool = False, *, is_own_key: bool = False) -> None:
         super().__init__(code, detail_bytes)
         self.code = code
         self.detail_bytes = detail_bytes
         self.detail = detail_bytes.decode(errors="replace")
+        self.replayed = replayed
+        self._is_own_key = is_own_key
 
     def __str__(self) -> str:
-        return f"{self.code}: {self.detail!r}"
+        # With a random key, the stored result comes from an earlier attempt of the same call, so it is not stale.
+        note = "; this is the stored result of the idempotency key" if self.replayed and self._is_own_key else ""
+        return f"{self.code}: {self.detail!r}{note}"
 
 
 class RefusedError(LockstepError):

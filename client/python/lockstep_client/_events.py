@@ -99,7 +99,7 @@ class EventStream(Iterator[Event]):
             self._socket = connection.socket
             with closing(connection.request("GET", path, {})) as response:
                 if response.status != 200:
-                    raise failure_of(response.status, read(response))
+                    raise failure_of(response, read(response))
                 first = next_message(response)
                 connection.deadline = None
                 self._socket.settimeout(SILENCE_MAX)

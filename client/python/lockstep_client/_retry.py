@@ -38,7 +38,13 @@ class Rotation:
         self._current = endpoints[0]
         self._timeout = timeout
 
-    def retry(self, attempt: Callable[[Attempt], T], key: str | None = None, stop: threading.Event | None = None) -> T:
+    def retry(
+        self,
+        attempt: Callable[[Attempt], T],
+        key: str | None = None,
+        stop: threading.Event | None = None,
+        is_own_key: bool = False,
+    ) -> T:
         """Makes attempts until one has a result. A request without a key changes nothing."""
         started, date = time.monotonic(), time.time()
         endpoint, patience, pause = self._current, PATIENCE_MIN, PAUSE_MIN
@@ -56,7 +62,7 @@ class Rotation:
             except Failure as error:
                 failure = error
             if failure.is_recorded:
-                raise MachineError(failure.code, failure.detail)
+                raise MachineError(failure.code, failure.detail, failure.is_replayed, is_own_key=is_own_key)
             is_uncertain |= key is not None and failure.may_have_executed
             cause = f"{endpoint.url.netloc}: {failure}"
             if not failure.is_transient:

@@ -5,7 +5,7 @@ import { Endpoint, read, type Tls } from "./endpoint.js";
 import { RefusedError, ReplyError } from "./errors.js";
 import { type EventOptions, EventStream } from "./events.js";
 import { fromJson, toJson } from "./json.js";
-import { Rotation } from "./retry.js";
+import { type Key, Rotation } from "./retry.js";
 
 const REQUEST_BYTES_MAX = 1 << 20;
 
@@ -51,16 +51,16 @@ export class Client {
    * Executes a request in the machine's own encoding exactly once. It throws a `MachineError`, a `RefusedError`, an
    * `UnavailableError` or an `UnknownOutcomeError`. Only the last may have changed the state.
    */
-  async callRaw(request: string | Uint8Array, { key = newKey(), signal }: CallOptions = {}): Promise<Buffer> {
-    if (typeof key !== "string" || !/^(?!")[!-~]{1,255}$/.test(key)) {
+  async callRaw(request: string | Uint8Array, { key, signal }: CallOptions = {}): Promise<Buffer> {
+    if (key !== undefined && (typeof key !== "string" || !/^(?!")[!-~]{1,255}$/.test(key))) {
       throw new TypeError("a key must be 1 to 255 visible ASCII characters, and not start with a quote");
     }
-    return this.#post("/v1/call", bytesOf(request), { key, signal });
+    return this.#post("/v1/call", bytesOf(request), signal, { text: key ?? newKey(), isOwn: key !== undefined });
   }
 
   /** Like `callRaw`, for a linearizable read. */
   async queryRaw(request: string | Uint8Array, { signal }: QueryOptions = {}): Promise<Buffer> {
-    return this.#post("/v1/query", bytesOf(request), { signal });
+    return this.#post("/v1/query", bytesOf(request), signal);
   }
 
   /** Starts a stream of events, and resolves when the service has confirmed its position. */
@@ -73,11 +73,11 @@ export class Client {
     for (const endpoint of this.#rotation.endpoints) endpoint.close();
   }
 
-  #post(path: string, body: Buffer, { key, signal }: CallOptions): Promise<Buffer> {
+  #post(path: string, body: Buffer, signal: AbortSignal | undefined, key?: Key): Promise<Buffer> {
     if (body.length > REQUEST_BYTES_MAX)
       throw new RefusedError("request_too_large", "the request is larger than 1 MiB");
     return this.#rotation.retry(key, signal, async (endpoint, signal, deadline) => {
-      const headers = key ? { "Idempotency-Key": key, "Lockstep-Deadline": deadline } : {};
+      const headers = key ? { "Idempotency-Key": key.text, "Lockstep-Deadline": deadline } : {};
       return read(await endpoint.send(path, { method: "POST", headers, signal }, body));
     });
   }

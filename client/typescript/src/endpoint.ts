@@ -30,15 +30,17 @@ export class Failure extends Error {
   readonly serverTime: number;
   readonly mayHaveExecuted: boolean;
   readonly isRecorded: boolean;
+  readonly isReplayed: boolean;
   readonly isTransient: boolean;
 
-  constructor(status: number, fields: Record<string, unknown>) {
+  constructor(status: number, fields: Record<string, unknown>, isReplayed = false) {
     super(`${fields.code}: ${JSON.stringify(fields.detail ?? fields.message)}`);
     this.code = String(fields.code);
     this.detail = bytesIn(fields, "detail");
     this.serverTime = Number(fields.server_time_ms ?? 0);
     this.mayHaveExecuted = fields.may_have_executed !== false;
     this.isRecorded = [422, 500, 507].includes(status) && !this.mayHaveExecuted;
+    this.isReplayed = isReplayed;
     this.isTransient = [0, 408, 412, 429].includes(status) || status >= 500;
   }
 
@@ -97,7 +99,7 @@ export class Endpoint {
       // A request that waits for a free connection does not report its abort.
       options.signal?.addEventListener("abort", () => reject(new Error("no response in time")));
     }).catch((error: unknown) => Promise.reject(Failure.of(error, stage)));
-    if (response.statusCode !== 200) throw failureOf(response.statusCode ?? 0, await read(response));
+    if (response.statusCode !== 200) throw failureOf(response, await read(response));
     return response;
   }
 
@@ -128,10 +130,12 @@ export async function read(response: AsyncIterable<Buffer>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-function failureOf(status: number, body: Buffer): Failure {
+function failureOf(response: http.IncomingMessage, body: Buffer): Failure {
+  const status = response.statusCode ?? 0;
+  const isReplayed = response.headers["idempotent-replayed"] === "true";
   try {
     const fields = JSON.parse(body.toString());
-    if (typeof fields.code === "string") return new Failure(status, fields);
+    if (typeof fields.code === "string") return new Failure(status, fields, isReplayed);
   } catch {
     // A proxy has answered, perhaps after it had passed the request on.
   }

@@ -14,9 +14,14 @@ export class MachineError extends LockstepError {
     /** `rejected` if the machine returned an error, and otherwise a cause such as `trapped`. */
     readonly code: string,
     readonly detailBytes: Uint8Array,
+    /** Whether the service has returned the stored result of the idempotency key, and not executed the call again. */
+    readonly replayed = false,
+    isOwnKey = false,
   ) {
     const detail = Buffer.from(detailBytes).toString();
-    super(`${code}: ${JSON.stringify(detail)}`);
+    // With a random key, the stored result comes from an earlier attempt of the same call, so it is not stale.
+    const note = replayed && isOwnKey ? "; this is the stored result of the idempotency key" : "";
+    super(`${code}: ${JSON.stringify(detail)}${note}`);
     this.detail = detail;
   }
 }

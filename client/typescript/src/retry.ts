@@ -12,6 +12,12 @@ const PATIENCE_MS_MIN = 2000;
 const PAUSE_MS_MIN = 10;
 export const PAUSE_MS_MAX = 500;
 
+/** A call's idempotency key, and whether the caller has chosen it. */
+export interface Key {
+  text: string;
+  isOwn: boolean;
+}
+
 type Attempt<T> = (endpoint: Endpoint, signal: AbortSignal, deadline: number) => Promise<T>;
 
 /** The endpoints of a service, and the one at which new requests start. */
@@ -30,7 +36,7 @@ export class Rotation {
   }
 
   /** Makes attempts until one has a result. A request without a key changes nothing. */
-  async retry<T>(key: string | undefined, signal: AbortSignal | undefined, attempt: Attempt<T>): Promise<T> {
+  async retry<T>(key: Key | undefined, signal: AbortSignal | undefined, attempt: Attempt<T>): Promise<T> {
     const [started, date] = [performance.now(), Date.now()];
     let [endpoint, patience, pause] = [this.#current, PATIENCE_MS_MIN, PAUSE_MS_MIN];
     let [isUncertain, corrected, untrusted, cause] = [false, false, 0, "no attempt was made"];
@@ -52,7 +58,7 @@ export class Rotation {
         clearTimeout(timer);
         signal?.removeEventListener("abort", abort);
       }
-      if (failure.isRecorded) throw new MachineError(failure.code, failure.detail);
+      if (failure.isRecorded) throw new MachineError(failure.code, failure.detail, failure.isReplayed, key?.isOwn);
       isUncertain ||= key !== undefined && failure.mayHaveExecuted;
       cause = `${endpoint.url}: ${failure.message}`;
       if (!failure.isTransient) {
@@ -70,7 +76,7 @@ export class Rotation {
       await sleep(pause, signal);
       pause = Math.min(2 * pause, PAUSE_MS_MAX);
     }
-    if (key && isUncertain) throw new UnknownOutcomeError(key, cause);
+    if (key && isUncertain) throw new UnknownOutcomeError(key.text, cause);
     signal?.throwIfAborted();
     throw new UnavailableError(cause, untrusted === this.endpoints.length);
   }

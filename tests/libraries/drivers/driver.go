@@ -86,7 +86,7 @@ func describe(value any, err error) map[string]any {
 	result := map[string]any{"error": reflect.TypeOf(err).Elem().Name(), "text": err.Error()}
 	switch err := err.(type) {
 	case *lockstep.MachineError:
-		result["code"], result["detail"] = err.Code, err.Detail
+		result["code"], result["detail"], result["replayed"] = err.Code, err.Detail, err.Replayed
 	case *lockstep.RefusedError:
 		result["code"] = err.Code
 	case *lockstep.UnknownOutcomeError:

@@ -49,7 +49,7 @@ async function perform({ do: action, route, body, key, count, topic, after }: Co
 for await (const line of createInterface(process.stdin)) {
   const result = await perform(JSON.parse(line)).then(
     (ok) => ({ ok }),
-    ({ name, message, code, detail, key }) => ({ error: name, text: message, code, detail, key }),
+    ({ name, message, code, detail, key, replayed }) => ({ error: name, text: message, code, detail, key, replayed }),
   );
   console.log(JSON.stringify(result));
 }

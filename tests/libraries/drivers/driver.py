@@ -37,7 +37,7 @@ with client:
         try:
             result = {"ok": perform(json.loads(line))}
         except (LockstepError, ValueError) as error:
-            fields = {name: getattr(error, name, None) for name in ("code", "detail", "key")}
+            fields = {name: getattr(error, name, None) for name in ("code", "detail", "key", "replayed")}
             result = {"error": type(error).__name__, "text": str(error), **fields}
         print(json.dumps(result), flush=True)
     for stream in streams:
