@@ -4,6 +4,7 @@
 //! memory until they have been paid for.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use lockstep_machine::{FrozenStore, Outgoing, Transaction};
 use lockstep_types::outbox::{HEADERS_MAX, HttpRequest};
@@ -12,7 +13,7 @@ use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, ResourceLimiter, Result, StoreContextMut};
 
 use crate::instance::LocalFault;
-use crate::log::{LogKind, LogLine, Sink};
+use crate::log::{Admission, Log, LogKind, LogLine};
 use crate::rules::{self, CALL_STEPS, WRITE_STEPS};
 use crate::world::World;
 
@@ -48,11 +49,11 @@ pub(crate) struct Host {
     pub steps_max: u64,
     /// The bytes by which the memories and tables may still grow.
     memory_left: u64,
-    log: Sink,
+    pub log: Arc<Log>,
 }
 
 impl Host {
-    pub fn new(memory_bytes: u64, log: Sink) -> Self {
+    pub fn new(memory_bytes: u64, log: Arc<Log>) -> Self {
         let transaction = Transaction::default();
         Host {
             access: Access::None,
@@ -73,8 +74,10 @@ impl Host {
         if self.steps <= self.steps_max { Ok(()) } else { Err(failure(FailureCode::OutOfSteps)) }
     }
 
-    pub fn log(&self, kind: LogKind, text: &[u8]) {
-        (self.log)(&LogLine { kind, sequence: self.sequence, text });
+    /// Ends the guest's access after a trap, and lets its memory grow by this much more.
+    pub fn allow_only_growth(&mut self, bytes: u64) {
+        (self.access, self.memory_left) = (Access::None, bytes);
+        (self.steps, self.steps_max) = (0, bytes / rules::GROWTH_BYTES_PER_STEP);
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -239,7 +242,10 @@ fn start_backfill(mut guest: Guest<'_>, (name, prefix): (WasmStr, List)) -> Resu
 
 fn log(mut guest: Guest<'_>, (text,): (List,)) -> Result<()> {
     guest.data_mut().charge(CALL_STEPS, text.len())?;
-    guest.data().log(LogKind::Message, text.as_le_slice(&guest));
+    let (Host { log, sequence, .. }, kind) = (guest.data(), LogKind::Message);
+    if log.admit(kind) != Admission::Nothing {
+        log.write(&LogLine { kind, sequence: *sequence, handler: "", stack: &[], text: text.as_le_slice(&guest) });
+    }
     Ok(())
 }
 

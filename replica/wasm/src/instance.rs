@@ -1,6 +1,5 @@
 //! Runs calls in a component instance, and turns their traps into failures that are the same on every replica.
 
-use std::fmt::Write;
 use std::mem;
 use std::sync::Arc;
 
@@ -8,17 +7,19 @@ use bytes::Bytes;
 use lockstep_machine::machine::{Entry, NO_HANDLER};
 use lockstep_machine::{Context, Instance, Transaction};
 use lockstep_types::outbox::Answer;
-use lockstep_types::{Caller, CodeLimits, Failure, FailureCode};
+use lockstep_types::{Caller, CodeLimits, Failure, FailureCode, route};
 use thiserror::Error;
 use wasmtime::component::{Component, ComponentExportIndex, ComponentType, InstancePre, Lower, TypedFunc};
 use wasmtime::{OutOfMemory, Store, Trap, WasmBacktrace};
 
-use crate::error::printable;
 use crate::host::{self, Access, Host};
-use crate::log::{LogKind, Sink};
+use crate::log::{Admission, Escaped, Log, LogKind, LogLine};
 use crate::meter::counters;
 use crate::rules::{CALL_STEPS, START_STEPS};
-use crate::world;
+use crate::{stack, world};
+
+/// The size to which a name in the description of a handler is cut.
+const HANDLER_NAME_BYTES_MAX: usize = 128;
 
 /// A problem of this replica, which other replicas may not have. It must never become the result of a request.
 #[derive(Clone, Debug, Error)]
@@ -32,10 +33,11 @@ pub(crate) struct Program {
     exports: [ComponentExportIndex; 5],
     instantiation_steps: u64,
     pub is_application: bool,
+    stack_sources: stack::Sources,
 }
 
 impl Program {
-    pub fn link(component: &Component, instantiation_steps: u64) -> wasmtime::Result<Program> {
+    pub fn link(component: &Component, instantiation_steps: u64, source_map: Vec<u8>) -> wasmtime::Result<Program> {
         // This would otherwise happen in the first call, where a failure stops the replica.
         component.initialize_copy_on_write_image()?;
         let find =
@@ -45,6 +47,7 @@ impl Program {
         let world = if is_application { &world::LATEST } else { &world::FIRST };
         Ok(Program {
             is_application,
+            stack_sources: stack::Sources { has_export: is_application && find(stack::EXPORT).is_ok(), source_map },
             linked: host::linker(component.engine(), world)?.instantiate_pre(component)?,
             exports: [
                 find("apply")?,
@@ -94,6 +97,23 @@ enum Call<'a> {
     Describe,
 }
 
+impl Call<'_> {
+    /// Describes the handler for the log.
+    fn handler(self) -> String {
+        let named = |kind, bytes: &[u8]| format!("{kind} {}", Escaped { bytes, limit: HANDLER_NAME_BYTES_MAX });
+        let routed = |kind, request| route::of(request).map_or(String::from(kind), |name| named(kind, name.as_bytes()));
+        match self {
+            Call::Apply(request) => routed("call", request),
+            Call::Query(request) => routed("query", request),
+            Call::Timer(name) => named("timer", name),
+            Call::Migrate => "migration".into(),
+            Call::Answer(answer, _) => format!("{}/{}", named("answer", answer.destination.as_bytes()), answer.key.id),
+            Call::Backfill(name, _) => named("backfill", name.as_bytes()),
+            Call::Describe => "description".into(),
+        }
+    }
+}
+
 /// The reason why a call did not return. The instance cannot be used again.
 enum Stop {
     Failed(Failure),
@@ -109,8 +129,8 @@ struct Guest {
 }
 
 impl Guest {
-    /// Instantiates the program, and returns the steps that this took.
-    fn start(program: &Program, limits: CodeLimits, host: Host) -> Result<(Guest, u64), Stop> {
+    /// Instantiates the program for a call, and returns the steps that this took.
+    fn start(program: &Program, limits: CodeLimits, host: Host, call: Call<'_>) -> Result<(Guest, u64), Stop> {
         let mut store = Store::new(program.linked.engine(), host);
         store.limiter(|host| host);
         // Wasmtime's own accounting of copied bytes varies with its version.
@@ -136,7 +156,7 @@ impl Guest {
                 Ok((Guest { store, exports, budget: limits.steps }, steps))
             }
             Err(error) if error.is::<Failure>() || error.is::<Trap>() || error.is::<WasmBacktrace>() => {
-                Err(explain(store.data(), &error))
+                Err(explain(&mut store, program, call, &error))
             }
             // The component was validated, so an error outside its code comes from the operating system.
             Err(error) => Err(Stop::Fault(LocalFault(format!("cannot create an instance: {error:#}")))),
@@ -186,27 +206,32 @@ impl Guest {
     }
 }
 
-/// Decides what an error from guest code means, and logs it with a backtrace.
-fn explain(host: &Host, error: &wasmtime::Error) -> Stop {
+/// Decides what an error from guest code means, and logs it. The store is useless afterwards.
+fn explain(store: &mut Store<Host>, program: &Program, call: Call<'_>, error: &wasmtime::Error) -> Stop {
     let trap = error.downcast_ref::<Trap>();
     if error.is::<LocalFault>() || error.is::<OutOfMemory>() || trap == Some(&Trap::StackOverflow) {
         return Stop::Fault(LocalFault(error.root_cause().to_string()));
     }
     let frames = error.downcast_ref::<WasmBacktrace>().map_or(&[][..], WasmBacktrace::frames);
     let exceeded = frames.first().and_then(counters::exceeded_limit).map(Failure::from);
-    let (failure, mut text) = match error.downcast_ref::<Failure>().cloned().or(exceeded) {
-        Some(failure) => (failure.clone(), failure.to_string()),
-        // The guest trapped, or broke a rule of the canonical ABI.
-        None => {
-            (FailureCode::Trapped.into(), format!("{}: {}", FailureCode::Trapped.description(), error.root_cause()))
-        }
-    };
-    for (index, frame) in frames.iter().filter(|frame| counters::exceeded_limit(frame).is_none()).enumerate() {
-        let name = frame.func_name().map_or_else(|| format!("#{}", counters::original_index(frame)), printable);
-        _ = write!(text, "{}{name}", if index == 0 { "; in " } else { " < " });
+    let failure = error.downcast_ref::<Failure>().cloned().or(exceeded);
+    let admission = store.data().log.admit(LogKind::Trap);
+    if admission != Admission::Nothing {
+        let cause = match &failure {
+            // The steps of the guest and of the host are added up only then, so there is no stack.
+            Some(failure @ Failure { code: FailureCode::OutOfSteps, .. }) if frames.is_empty() => {
+                format!("{failure}, by the time that the handler returned")
+            }
+            Some(failure) => failure.to_string(),
+            // The guest trapped, or broke a rule of the canonical ABI.
+            None => format!("{}: {}", FailureCode::Trapped.description(), error.root_cause()),
+        };
+        let stack = (admission == Admission::LineAndStack).then(|| stack::find(store, &program.stack_sources, error));
+        let (Host { log, sequence, .. }, stack) = (store.data(), &stack.unwrap_or_default());
+        let (handler, text) = (&call.handler(), cause.as_bytes());
+        log.write(&LogLine { kind: LogKind::Trap, sequence: *sequence, handler, stack, text });
     }
-    host.log(LogKind::Trap, text.as_bytes());
-    Stop::Failed(failure)
+    Stop::Failed(failure.unwrap_or_else(|| FailureCode::Trapped.into()))
 }
 
 /// The state that a call works on.
@@ -219,22 +244,22 @@ enum State<'a> {
 pub(crate) struct WasmInstance {
     program: Arc<Program>,
     limits: CodeLimits,
-    log: Sink,
+    log: Arc<Log>,
     guest: Option<Guest>,
     caller: Caller,
     steps: u64,
 }
 
 impl WasmInstance {
-    pub fn new(program: Arc<Program>, limits: CodeLimits, log: Sink) -> Self {
+    pub fn new(program: Arc<Program>, limits: CodeLimits, log: Arc<Log>) -> Self {
         WasmInstance { program, limits, log, guest: None, caller: Caller::ANONYMOUS, steps: 0 }
     }
 
     /// Creates the guest. Its cost counts for the block, but not for the call that happens to come first.
-    fn start(&mut self, context: &Context) -> Result<Guest, Stop> {
+    fn start(&mut self, context: &Context, call: Call<'_>) -> Result<Guest, Stop> {
         let mut host = Host::new(self.limits.memory_bytes, Arc::clone(&self.log));
         (host.sequence, host.caller) = (context.sequence, self.caller.clone());
-        let started = Guest::start(&self.program, self.limits, host);
+        let started = Guest::start(&self.program, self.limits, host, call);
         self.steps += self.program.instantiation_steps + started.as_ref().map_or(START_STEPS, |(_, steps)| *steps);
         started.map(|(guest, _)| guest)
     }
@@ -250,7 +275,7 @@ impl WasmInstance {
         let guest = match &mut self.guest {
             Some(guest) => guest,
             None => {
-                let guest = self.start(context)?;
+                let guest = self.start(context, call)?;
                 self.guest.insert(guest)
             }
         };
@@ -274,7 +299,7 @@ impl WasmInstance {
                 result.map(Bytes::from).map_err(|detail| Stop::Failed(Failure::rejected(detail)))
             }
             Err(error) => {
-                let stop = explain(host, &error);
+                let stop = explain(&mut guest.store, &self.program, call, &error);
                 // A trapped instance cannot be asked for its count.
                 self.steps += budget;
                 self.guest = None;

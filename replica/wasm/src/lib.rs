@@ -15,6 +15,7 @@
 //! | `instance` | One call: its budget, and the meaning of its traps |
 //! | `host` | The functions that a guest imports, and its memory limit |
 //! | `log` | The destination of a guest's log |
+//! | `stack` | The source stack of a failed call, for that log |
 //!
 //! # Determinism
 //!
@@ -35,6 +36,7 @@ mod machine;
 mod meter;
 mod module;
 mod rules;
+mod stack;
 mod world;
 
 pub use compiler::{Compiler, memory_limit, run_compiler_if_requested};
@@ -43,6 +45,7 @@ pub use lockstep_machine::STACK_BYTES;
 pub use log::{LogKind, LogLine};
 pub use machine::{Options, Preparation, WasmMachine};
 pub use module::Module;
+pub use stack::{GoLayout, SourceFrame, SourceMap, SourceRow};
 
 /// The text of the world that every state machine implements.
 pub const WIT: &str = include_str!("../../../sdk/wit/machine.wit");

@@ -1,15 +1,15 @@
 //! The destination of a guest's log. Nothing here affects the replicated state.
 
 use std::fmt::{self, Display, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The size to which a line is cut before it is escaped.
 const LINE_BYTES_MAX: usize = 4096;
 /// The number of lines of each kind that the default sink writes in one second.
 const LINES_PER_SECOND: u64 = 100;
-
-pub(crate) type Sink = Arc<dyn Fn(&LogLine<'_>) + Send + Sync>;
+/// The number of those traps that get a stack.
+const STACKS_PER_SECOND: u64 = 10;
 
 /// The origin of a [`LogLine`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(crate) type Sink = Arc<dyn Fn(&LogLine<'_>) + Send + Sync>;
 pub enum LogKind {
     /// The guest called `log`.
     Message,
-    /// A call trapped, aborted or exceeded a limit. The line has the cause and the innermost functions.
+    /// A call trapped, aborted or exceeded a limit. The text of the line is the cause.
     Trap,
 }
 
@@ -29,6 +29,12 @@ pub struct LogLine<'a> {
     pub kind: LogKind,
     /// The sequence number of the call.
     pub sequence: u64,
+    /// For a trap, what was called: `call ROUTE`, `query ROUTE`, `timer NAME`, `answer DESTINATION/ID`,
+    /// `backfill NAME`, `migration` or `description`. It is escaped, and empty for a message.
+    pub handler: &'a str,
+    /// For a trap, the frames of the machine's own code from the innermost, as `function (file:line)`. Other entries
+    /// stand for omitted frames or start with `caused by`. They are escaped. A message has none.
+    pub stack: &'a [String],
     pub(crate) text: &'a [u8],
 }
 
@@ -59,38 +65,82 @@ impl Display for Escaped<'_> {
     }
 }
 
-/// Returns the default sink. Each kind has its own rate limit, so that a talkative guest cannot hide its traps.
-pub(crate) fn to_tracing() -> Sink {
-    let (messages, traps) = (Mutex::new(RateLimit::default()), Mutex::new(RateLimit::default()));
-    Arc::new(move |line| {
-        let limit = if line.kind == LogKind::Trap { &traps } else { &messages };
-        let Some(dropped) = limit.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now()) else { return };
+/// The destination of the lines.
+pub(crate) enum Log {
+    Off,
+    /// A function that gets every line, and a stack with every trap.
+    Custom(Box<dyn Fn(&LogLine<'_>) + Send + Sync>),
+    /// Each kind has its own rate limit, so that a talkative guest cannot hide its traps.
+    Tracing {
+        messages: Mutex<RateLimit>,
+        traps: Mutex<RateLimit>,
+    },
+}
+
+impl Log {
+    pub fn to_tracing() -> Log {
+        Log::Tracing { messages: Mutex::default(), traps: Mutex::default() }
+    }
+
+    /// Decides on a line before it is composed, because finding a stack takes time.
+    pub fn admit(&self, kind: LogKind) -> Admission {
+        let limit = match self {
+            Log::Off => return Admission::Nothing,
+            Log::Custom(_) => return Admission::LineAndStack,
+            Log::Tracing { traps, .. } if kind == LogKind::Trap => traps,
+            Log::Tracing { messages, .. } => messages,
+        };
+        let (admission, dropped) = limit.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now());
         if dropped > 0 {
             tracing::warn!(target: "machine", dropped, "state machine exceeded its log rate limit");
         }
-        match line.kind {
-            LogKind::Message => tracing::info!(target: "machine", sequence = line.sequence, "{line}"),
-            LogKind::Trap => tracing::warn!(target: "machine", sequence = line.sequence, "{line}"),
+        admission
+    }
+
+    /// Writes a line that has been admitted.
+    pub fn write(&self, line: &LogLine<'_>) {
+        let LogLine { sequence, handler, .. } = *line;
+        match (self, line.kind) {
+            (Log::Off, _) => {}
+            (Log::Custom(sink), _) => sink(line),
+            (Log::Tracing { .. }, LogKind::Message) => tracing::info!(target: "machine", sequence, "{line}"),
+            (Log::Tracing { .. }, LogKind::Trap) => {
+                let stack = (!line.stack.is_empty()).then(|| line.stack.join(" < "));
+                tracing::warn!(target: "machine", sequence, handler, stack, "{line}");
+            }
         }
-    })
+    }
+}
+
+/// How much of a line the log takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Nothing,
+    Line,
+    LineAndStack,
 }
 
 #[derive(Default)]
-struct RateLimit {
+pub(crate) struct RateLimit {
     window_start: Option<Instant>,
     lines: u64,
 }
 
 impl RateLimit {
-    /// Returns the number of lines that were dropped before this one, or `None` if this one must be dropped.
-    fn admit(&mut self, now: Instant) -> Option<u64> {
+    /// Decides on a line. The first of each second also returns the number of lines that were dropped before it.
+    fn admit(&mut self, now: Instant) -> (Admission, u64) {
+        let mut dropped = 0;
         if self.window_start.is_none_or(|start| now.duration_since(start) >= Duration::from_secs(1)) {
-            let dropped = self.lines.saturating_sub(LINES_PER_SECOND);
-            *self = RateLimit { window_start: Some(now), lines: 1 };
-            return Some(dropped);
+            dropped = self.lines.saturating_sub(LINES_PER_SECOND);
+            *self = RateLimit { window_start: Some(now), lines: 0 };
         }
         self.lines += 1;
-        (self.lines <= LINES_PER_SECOND).then_some(0)
+        let admission = match self.lines {
+            ..=STACKS_PER_SECOND => Admission::LineAndStack,
+            lines if lines <= LINES_PER_SECOND => Admission::Line,
+            _ => Admission::Nothing,
+        };
+        (admission, dropped)
     }
 }
 
@@ -99,10 +149,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rate_limit_reports_dropped_lines_in_the_next_second() {
+    fn rate_limit_drops_stacks_before_lines_and_reports_dropped_lines_in_the_next_second() {
         let (mut limit, now) = (RateLimit::default(), Instant::now());
-        assert_eq!((0..130).filter_map(|_| limit.admit(now)).collect::<Vec<_>>(), [0; 100]);
-        assert_eq!(limit.admit(now + Duration::from_secs(1)), Some(30));
-        assert_eq!(limit.admit(now + Duration::from_secs(1)), Some(0));
+        for (admission, count) in [(Admission::LineAndStack, 10), (Admission::Line, 90), (Admission::Nothing, 30)] {
+            assert_eq!((0..count).map(|_| limit.admit(now)).collect::<Vec<_>>(), vec![(admission, 0); count]);
+        }
+        assert_eq!(limit.admit(now + Duration::from_secs(1)), (Admission::LineAndStack, 30));
+        assert_eq!(limit.admit(now + Duration::from_secs(1)), (Admission::LineAndStack, 0));
     }
 }

@@ -12,7 +12,7 @@ use lockstep_types::CodeId;
 use crate::cache::{Cache, Entry};
 use crate::compiler::Compiler;
 use crate::instance::{Program, WasmInstance};
-use crate::log::{self, LogLine, Sink};
+use crate::log::{Log, LogLine};
 
 /// The stack size of the thread that compiles. It is that of a main thread, on which a child process compiles.
 const COMPILER_STACK_BYTES: usize = 8 << 20;
@@ -20,11 +20,11 @@ const COMPILER_STACK_BYTES: usize = 8 << 20;
 /// The settings of a [`WasmMachine`]. None of them affects a result.
 ///
 /// By default, the machine compiles in this process, and the guest's log goes to `tracing` with the target `machine`,
-/// at up to 100 messages and 100 traps a second.
+/// at up to 100 messages and 100 traps a second. The first 10 of those traps have a stack.
 #[derive(Clone)]
 pub struct Options {
     compiler: Compiler,
-    log: Sink,
+    log: Arc<Log>,
 }
 
 impl Options {
@@ -34,16 +34,22 @@ impl Options {
         Options { compiler, ..self }
     }
 
-    /// Sends every line of the guest's log to `sink`, on the thread that makes the call.
+    /// Sends every line of the guest's log to `sink`, on the thread that makes the call. Every trap has its stack.
     #[must_use]
     pub fn with_log(self, sink: impl Fn(&LogLine<'_>) + Send + Sync + 'static) -> Self {
-        Options { log: Arc::new(sink), ..self }
+        Options { log: Arc::new(Log::Custom(Box::new(sink))), ..self }
+    }
+
+    /// Discards the guest's log, and spends no time on the stacks of traps.
+    #[must_use]
+    pub fn without_log(self) -> Self {
+        Options { log: Arc::new(Log::Off), ..self }
     }
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Options { compiler: Compiler::InProcess, log: log::to_tracing() }
+        Options { compiler: Compiler::InProcess, log: Arc::new(Log::to_tracing()) }
     }
 }
 

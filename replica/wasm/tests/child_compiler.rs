@@ -1,7 +1,7 @@
 //! Tests that need a process of their own. This program is also the compiler process, so it has no test harness.
 
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use lockstep_machine::{Code, Sandbox};
 use lockstep_types::{CodeId, CodeLimits, Command, FailureCode};
@@ -14,6 +14,7 @@ fn main() {
     child_and_thread_compile_equivalent_code(&module);
     the_child_reports_why_it_refuses_code(&module);
     the_child_checks_files(&module);
+    the_child_passes_on_the_source_map();
     if cfg!(target_os = "linux") {
         a_child_that_needs_too_much_memory_is_stopped(&module);
         a_local_fault_is_never_a_result(&module);
@@ -53,6 +54,27 @@ fn the_child_checks_files(module: &Module) {
     for file in [Vec::new(), lockstep_guests::forbidden_import()] {
         assert_eq!(Compiler::ChildProcess.check(&file), Err(Module::from_file(&file).unwrap_err().to_string()));
     }
+}
+
+fn the_child_passes_on_the_source_map() {
+    let (sender, stacks) = mpsc::channel();
+    let options = Options::default().with_log(move |line| sender.send(line.stack.to_vec()).unwrap());
+    let machine = WasmMachine::new(options.with_compiler(Compiler::ChildProcess));
+    // The map has one frame, and one row that gives it to all of the first function.
+    let map = r#"(@custom "lockstep:source-map" "\00\01\0aspin (a:1)\00\01\00\00\01\00\00")"#;
+    let module = Module::from_file(&lockstep_guests::component(&format!(
+        r#"(module {map} (memory (export "memory") 1)
+            (func (export "apply") (export "query") (export "on-timer") (param i64 i64 i64 i64 i32 i32) (result i32)
+                (loop (br 0)) (i32.const 0))
+            (func (export "migrate") (param i64 i64 i64 i64) (result i32) (i32.const 0))
+            (func (export "cabi_realloc") (param i32 i32 i32 i32) (result i32) (i32.const 1024)))"#
+    )))
+    .unwrap();
+    machine.load(&module.code(CodeLimits::default())).unwrap();
+    let mut sandbox = Sandbox::new(Arc::new(machine));
+    sandbox.deploy(module.id(), &module.packed(), CodeLimits::default()).unwrap();
+    assert_eq!(sandbox.call("x"), Err(FailureCode::OutOfSteps.into()));
+    assert_eq!(stacks.try_iter().collect::<Vec<_>>(), [["spin (a:1)"]]);
 }
 
 fn a_local_fault_is_never_a_result(module: &Module) {

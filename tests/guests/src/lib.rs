@@ -43,6 +43,7 @@ use wit_component::{ComponentEncoder, StringEncoding};
 use wit_parser::Resolve;
 
 const WIT: &str = include_str!("../../../sdk/wit/0.1.0/machine.wit");
+const APPLICATION_WIT: &str = include_str!("../../../sdk/wit/machine.wit");
 const PROBE: &str = include_str!("probe.wat");
 
 /// Returns the probe. Variants differ only in their hash and in their reply to `variant`. The migration does nothing.
@@ -78,12 +79,22 @@ pub fn global_counter() -> Vec<u8> {
 /// appends a space and its name to each value, and at its end emits its name under the topic `backfill`. Both fail
 /// while the key `broken` exists. The description has one call, `add`, which the probe does not serve.
 pub fn application() -> Vec<u8> {
+    component_of_world(APPLICATION_WIT, &application_text(""))
+}
+
+/// Returns an [`application`] with the optional export `stack`, whose core function has this body.
+pub fn application_with_stack(body: &str) -> Vec<u8> {
+    let wit = APPLICATION_WIT.replace("import host;", "import host; export stack: func() -> list<u8>;");
+    component_of_world(&wit, &application_text(&format!(r#"(func (export "stack") (result i32) {body})"#)))
+}
+
+fn application_text(items: &str) -> String {
     let (memory, verb) = ("(memory (export", "(if `echo`");
     let text = PROBE
         .replace("@0.1.0", "@0.2.0")
-        .replace(memory, &[include_str!("application.wat"), memory].concat())
+        .replace(memory, &[include_str!("application.wat"), items, memory].concat())
         .replace(verb, &["(if (call $application (local.get $verb)) (then (return (i32.const 0))))", verb].concat());
-    component_of_world(include_str!("../../../sdk/wit/machine.wit"), &fill_in(&text, 0, "", false))
+    fill_in(&text, 0, "", false)
 }
 
 /// Returns a core module, which is not a component.

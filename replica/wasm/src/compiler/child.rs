@@ -6,7 +6,7 @@
 //! | Job | Output |
 //! |---|---|
 //! | [`CHECK`] | The packed code, and its id in 32 bytes |
-//! | The id of the code | The native code, and the instantiation steps in 8 bytes |
+//! | The id of the code | The native code, the source map, and its size and the instantiation steps in 8 bytes each |
 //!
 //! If the code is at fault, the process writes the reason to standard error and exits with [`REFUSED`].
 
@@ -50,8 +50,9 @@ fn run(budget: &str, job: &str) -> Result<(), String> {
     _ = rustix::process::nice(10);
     let metered = instrument(job.parse().map_err(|_| "invalid job")?, &file)?;
     drop(file);
-    let native = engine()?.precompile_component(&metered.component).map_err(describe)?;
-    respond(&native, &metered.instantiation_steps.to_le_bytes())
+    let native = engine(&metered.source_map)?.precompile_component(&metered.component).map_err(describe)?;
+    let numbers = [metered.source_map.len() as u64, metered.instantiation_steps].map(u64::to_le_bytes);
+    respond(&native, &[&metered.source_map, numbers.as_flattened()].concat())
 }
 
 fn respond(content: &[u8], trailer: &[u8]) -> Result<(), String> {

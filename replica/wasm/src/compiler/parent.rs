@@ -30,11 +30,14 @@ pub(super) fn check(file: &[u8], memory_bytes_max: u64) -> Result<Module, String
     Ok(Module::checked(id, packed.into()))
 }
 
-/// Compiles in a child process, and returns the component and its instantiation steps.
-pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, u64), String> {
+/// Compiles in a child process, and returns the component, its instantiation steps and its source map.
+pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, u64, Vec<u8>), String> {
     let chunks: Vec<&[u8]> = code.chunks.iter().map(AsRef::as_ref).collect();
     let output = run(&code.id.to_string(), &chunks, memory_bytes_max)?;
-    let (native, steps) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
+    let (output, steps) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
+    let (output, map_bytes) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
+    let native_bytes = output.len().checked_sub(u64::from_le_bytes(*map_bytes) as usize).ok_or(NO_OUTPUT)?;
+    let (native, source_map) = output.split_at(native_bytes);
     // Loading copies the native code, and then the initial memory within it.
     if spare_bytes() < 2 * native.len() as u64 {
         return Err(OUT_OF_MEMORY.into());
@@ -42,8 +45,8 @@ pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, 
     // SAFETY: The bytes must be the unmodified output of `Engine::precompile_component`. They came through a private
     // pipe from a child that runs this same executable, and that exited successfully after it wrote them.
     #[allow(unsafe_code)]
-    let component = unsafe { Component::deserialize(engine()?, native) };
-    Ok((component.map_err(describe)?, u64::from_le_bytes(*steps)))
+    let component = unsafe { Component::deserialize(engine(source_map)?, native) };
+    Ok((component.map_err(describe)?, u64::from_le_bytes(*steps), source_map.to_vec()))
 }
 
 const NO_OUTPUT: &str = "the compiler process wrote nothing";

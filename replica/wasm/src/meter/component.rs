@@ -15,13 +15,15 @@ use super::counters::{self, SWAP_EXPORT};
 use super::module;
 use super::survey::{Layout, Role, Survey, parser};
 use crate::error::CodeError;
+use crate::stack::SourceMap;
 
 /// The index of the counters' module and of its instance. The guest's own modules and core instances move up by one.
 const COUNTERS: u32 = 0;
 
-/// Returns the component with counters.
-pub(super) fn rewrite(file: &[u8], survey: &Survey) -> Result<Vec<u8>, CodeError> {
-    let (mut layouts, mut modules) = (survey.components.iter(), survey.modules.iter());
+/// Returns the component with counters, and its source map.
+pub(super) fn rewrite(file: &[u8], survey: &Survey) -> Result<(Vec<u8>, Option<SourceMap>), CodeError> {
+    let (mapped_module, mut map) = survey.source_map.clone().unzip();
+    let (mut layouts, mut modules) = (survey.components.iter(), survey.modules.iter().enumerate());
     let mut begin = || Rewriter::new(*layouts.next().expect("the survey lists every component"));
     let (mut current, mut parents, mut in_module) = (begin(), Vec::new(), false);
     for payload in parser().parse_all(file) {
@@ -29,8 +31,9 @@ pub(super) fn rewrite(file: &[u8], survey: &Survey) -> Result<Vec<u8>, CodeError
             Payload::End(_) if in_module => in_module = false,
             _ if in_module => {}
             Payload::ModuleSection { unchecked_range, .. } => {
-                let frames = modules.next().expect("the survey lists every module");
-                let module = module::rewrite(&file[unchecked_range], frames, current.is_metered())?;
+                let (index, frames) = modules.next().expect("the survey lists every module");
+                let map = map.as_mut().filter(|_| mapped_module == Some(index));
+                let module = module::rewrite(&file[unchecked_range], frames, current.is_metered(), map)?;
                 current.output.section(&RawSection { id: ComponentSectionId::CoreModule.into(), data: &module });
                 in_module = true;
             }
@@ -43,7 +46,7 @@ pub(super) fn rewrite(file: &[u8], survey: &Survey) -> Result<Vec<u8>, CodeError
             payload => current.section(file, payload)?,
         }
     }
-    Ok(current.finish().finish())
+    Ok((current.finish().finish(), map))
 }
 
 struct Rewriter {

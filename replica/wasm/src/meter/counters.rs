@@ -5,12 +5,15 @@ use wasm_encoder::{
     BlockType, CodeSection, ConstExpr, EntityType, ExportKind, ExportSection, Function, FunctionSection, GlobalSection,
     GlobalType, ImportSection, InstructionSink, Module, NameSection, TypeSection, ValType,
 };
-use wasmtime::FrameInfo;
+use wasmtime::{FrameInfo, Global, Store, Val, WasmCoreDump};
 
+use crate::host::Host;
 use crate::rules::{BULK_BYTES_PER_STEP, DEPTH_MAX, START_STEPS};
 
 /// The name of the module, both in imports and in backtraces.
 pub(super) const MODULE: &str = "lockstep:meter";
+/// The name in backtraces of the guest module that has the source map.
+pub(super) const MAPPED_MODULE: &str = "lockstep:mapped";
 /// The export that sets the remaining steps and returns their previous value. The count is negative if overdrawn.
 pub(crate) const SWAP_EXPORT: &str = "lockstep-swap-steps";
 
@@ -19,7 +22,9 @@ pub(crate) const SWAP_EXPORT: &str = "lockstep-swap-steps";
 pub(super) const STEPS: u32 = 0;
 /// The global with the remaining depth.
 pub(super) const DEPTH: u32 = 1;
-pub(super) const GLOBALS: [&str; 2] = ["steps", "depth"];
+/// The global with the next page that `memory.grow` hands out in place of a new one. It is 0 until a [`restart`].
+const SPARE_PAGE: u32 = 2;
+pub(super) const GLOBALS: [&str; 3] = ["steps", "depth", "spare-page"];
 
 /// The function that traps because a counter is negative.
 pub(super) const STOP: u32 = 0;
@@ -27,26 +32,55 @@ pub(super) const STOP: u32 = 0;
 pub(super) const CHARGE_BYTES: u32 = 1;
 /// The same for a number of table elements.
 pub(super) const CHARGE_ELEMENTS: u32 = 2;
+/// The function that stands in for `memory.grow` after a [`restart`].
+const TAKE_SPARE_PAGES: u32 = 3;
 /// The names of these functions, with their positions in [`add_types`].
-pub(super) const FUNCTIONS: [(&str, u32); 3] = [("stop", 0), ("charge-bytes", 1), ("charge-elements", 1)];
+pub(super) const FUNCTIONS: [(&str, u32); 4] =
+    [("stop", 0), ("charge-bytes", 1), ("charge-elements", 1), ("take-spare-pages", 1)];
 
-const TOO_DEEP: u32 = 3;
-const SWAP: u32 = 4;
+const TOO_DEEP: u32 = 4;
+const SWAP: u32 = 5;
+
+/// Marks a value of [`STEPS`] as a position. No budget is this large, and a failed call needs no count.
+const POSITION_MARK: i64 = 1 << 40;
 
 const COUNTER: GlobalType = GlobalType { val_type: ValType::I64, mutable: true, shared: false };
 
 /// Returns the limit that was exceeded, if a trap happened in this frame.
 ///
-/// A trapped instance cannot be asked for its counters, and `realloc` and post-return functions may not call the host.
-/// The place of the trap therefore carries the reason. Guest modules lose their names, so they cannot imitate it.
+/// `realloc` and post-return functions may not call the host, so the place of the trap carries the reason. Guest
+/// modules lose their names, so they cannot imitate it.
 pub(crate) fn exceeded_limit(frame: &FrameInfo) -> Option<FailureCode> {
     let code = if frame.func_index() == TOO_DEEP { FailureCode::StackOverflow } else { FailureCode::OutOfSteps };
     (frame.module().name() == Some(MODULE)).then_some(code)
 }
 
-/// Returns the index that a frame's function has in the user's file.
-pub(crate) fn original_index(frame: &FrameInfo) -> u32 {
-    frame.func_index().saturating_sub(FUNCTIONS.len() as u32)
+/// Returns the index that a frame's function has in the user's file, if its module has the source map.
+pub(crate) fn index_in_mapped_module(frame: &FrameInfo) -> Option<u32> {
+    frame.func_index().checked_sub(FUNCTIONS.len() as u32).filter(|_| frame.module().name() == Some(MAPPED_MODULE))
+}
+
+fn global(store: &mut Store<Host>, dump: &WasmCoreDump, index: u32) -> Option<Global> {
+    let instance = dump.instances().iter().find(|instance| instance.module(&*store).name() == Some(MODULE))?;
+    instance.get_global(store, GLOBALS[index as usize])
+}
+
+/// Returns the globals that the guest modules of a trapped instance define, in the order of their instantiation.
+pub(crate) fn guest_globals(dump: &WasmCoreDump) -> &[Global] {
+    dump.globals().get(GLOBALS.len()..).unwrap_or_default()
+}
+
+/// Returns the position that a failed check has noted.
+pub(crate) fn noted_position(store: &mut Store<Host>, dump: &WasmCoreDump) -> Option<u32> {
+    (global(store, dump, STEPS)?.get(store).i64()? ^ POSITION_MARK).try_into().ok()
+}
+
+/// Lets code run in a trapped instance. Its `memory.grow` hands out the existing pages from `spare_page` on.
+pub(crate) fn restart(store: &mut Store<Host>, dump: &WasmCoreDump, steps: u64, spare_page: u64) -> Option<()> {
+    for (index, value) in [(STEPS, steps), (DEPTH, DEPTH_MAX), (SPARE_PAGE, spare_page)] {
+        global(store, dump, index)?.set(&mut *store, Val::I64(value as i64)).ok()?;
+    }
+    Some(())
 }
 
 /// Appends the types of the imported functions.
@@ -65,9 +99,20 @@ pub(super) fn add_imports(imports: &mut ImportSection, first_type: u32) {
     }
 }
 
-/// Emits a call of [`STOP`] if the 64-bit value on the stack is negative.
-pub(super) fn stop_if_negative(code: &mut InstructionSink<'_>) {
-    code.i64_const(0).i64_lt_s().if_(BlockType::Empty).call(STOP).unreachable().end();
+/// Emits a call of [`STOP`] if the 64-bit value on the stack is negative. The code can first note the position that
+/// the function has in its first parameter.
+pub(super) fn stop_if_negative(code: &mut InstructionSink<'_>, notes_position: bool) {
+    code.i64_const(0).i64_lt_s().if_(BlockType::Empty);
+    if notes_position {
+        code.local_get(0).i64_extend_i32_u().i64_const(POSITION_MARK).i64_or().global_set(STEPS);
+    }
+    code.call(STOP).unreachable().end();
+}
+
+/// Emits the replacement of `memory.grow`. `first_type` is the index at which [`add_types`] started.
+pub(super) fn grow_memory(code: &mut InstructionSink<'_>, memory: u32, first_type: u32) {
+    let ty = BlockType::FunctionType(first_type + FUNCTIONS[TAKE_SPARE_PAGES as usize].1);
+    code.global_get(SPARE_PAGE).i64_eqz().if_(ty).memory_grow(memory).else_().call(TAKE_SPARE_PAGES).end();
 }
 
 /// Builds the module.
@@ -77,7 +122,7 @@ pub(super) fn module() -> Module {
     types.ty().function([ValType::I64], [ValType::I64]);
 
     let (mut globals, mut exports) = (GlobalSection::new(), ExportSection::new());
-    for (name, initial) in GLOBALS.into_iter().zip([START_STEPS, DEPTH_MAX]) {
+    for (name, initial) in GLOBALS.into_iter().zip([START_STEPS, DEPTH_MAX, 0]) {
         exports.export(name, ExportKind::Global, globals.len());
         globals.global(COUNTER, &ConstExpr::i64_const(initial as i64));
     }
@@ -97,14 +142,16 @@ pub(super) fn module() -> Module {
 }
 
 fn code() -> CodeSection {
-    let [mut stop, mut too_deep, mut swap] = [(); 3].map(|()| Function::new([]));
+    let [mut stop, mut too_deep, mut swap, mut take] = [(); 4].map(|()| Function::new([]));
     stop.instructions().global_get(DEPTH).i64_const(0).i64_lt_s().if_(BlockType::Empty).call(TOO_DEEP).end();
     stop.instructions().unreachable().end();
     too_deep.instructions().unreachable().end();
     swap.instructions().global_get(STEPS).local_get(0).global_set(STEPS).end();
+    take.instructions().global_get(SPARE_PAGE).i32_wrap_i64();
+    take.instructions().global_get(SPARE_PAGE).local_get(0).i64_extend_i32_u().i64_add().global_set(SPARE_PAGE).end();
 
     let mut code = CodeSection::new();
-    for function in [stop, charge(BULK_BYTES_PER_STEP), charge(1), too_deep, swap] {
+    for function in [stop, charge(BULK_BYTES_PER_STEP), charge(1), take, too_deep, swap] {
         code.function(&function);
     }
     code
@@ -115,7 +162,7 @@ fn charge(units_per_step: u64) -> Function {
     let mut code = function.instructions();
     code.global_get(STEPS).local_get(0).i64_extend_i32_u().i64_const(units_per_step.ilog2().into()).i64_shr_u();
     code.i64_sub().i64_const(1).i64_sub().global_set(STEPS).global_get(STEPS);
-    stop_if_negative(&mut code);
+    stop_if_negative(&mut code, false);
     code.local_get(0).end();
     function
 }

@@ -10,26 +10,55 @@ use wasmparser::{BinaryReaderError, FunctionBody, Operator};
 use super::counters::{self, CHARGE_BYTES, CHARGE_ELEMENTS, DEPTH, STEPS};
 use super::survey::Frame;
 use crate::rules::{CALL_INSTRUCTIONS, INSTRUCTIONS_PER_STEP, UNCHECKED_STEPS_MAX};
+use crate::stack::SourceRow;
 
-/// Returns the encoded body with counters. `results` is the type of a block with the function's results.
-pub(super) fn rewrite(body: &FunctionBody<'_>, frame: Frame, results: BlockType) -> Result<Vec<u8>, BinaryReaderError> {
+/// How the source map refers to the code of a function.
+pub(super) enum Positions<'a> {
+    /// By the offsets in these rows, which the rewriting changes.
+    Offsets(&'a mut [SourceRow]),
+    /// By the value of the first parameter. All loops of a Go function share one `loop`, after which that value selects
+    /// the code. A failed check notes it, because its own offset says nothing.
+    InParameter,
+}
+
+/// Returns the encoded body with counters. `results` is the type of a block with the function's results, and
+/// `first_type` is the index of the counters' first type.
+pub(super) fn rewrite(
+    body: &FunctionBody<'_>,
+    frame: Frame,
+    results: BlockType,
+    first_type: u32,
+    positions: Positions<'_>,
+) -> Result<Vec<u8>, BinaryReaderError> {
     let (bytes, base) = (body.as_bytes(), body.range().start);
     let mut operators = body.get_operators_reader()?;
-    let locals = bytes[..operators.original_position() - base].to_vec();
-    let mut rewriter = Rewriter { output: locals, used: 0, labels: Vec::new(), unchecked_steps: 0 };
+    let output = bytes[..operators.original_position() - base].to_vec();
+    let (notes_position, rows) = match positions {
+        Positions::Offsets(rows) => (false, rows),
+        Positions::InParameter => (true, &mut [][..]),
+    };
+    // A row at 0 stays in place, and so covers the check at the entry.
+    let mut rows = rows.iter_mut().filter(|row| row.position > 0).peekable();
+    let mut rewriter = Rewriter { output, first_type, notes_position, used: 0, labels: Vec::new(), unchecked_steps: 0 };
     rewriter.enter(frame, results);
     while !operators.eof() {
         let (operator, start) = operators.read_with_offset()?;
+        while let Some(row) = rows.next_if(|row| row.position as usize <= start - base) {
+            row.position = rewriter.output.len() as u32;
+        }
         rewriter.pay(&operator);
         rewriter.copy(&operator, &bytes[start - base..operators.original_position() - base]);
         rewriter.follow(&operator)?;
     }
     rewriter.leave(frame);
+    rows.for_each(|row| row.position = rewriter.output.len() as u32);
     Ok(rewriter.output)
 }
 
 struct Rewriter {
     output: Vec<u8>,
+    first_type: u32,
+    notes_position: bool,
     /// The most instructions that any path to this point has run since its last step.
     used: u32,
     /// The open blocks, from the outermost.
@@ -55,8 +84,8 @@ impl Rewriter {
         self.code().global_get(counter).i64_const(amount).i64_sub().global_set(counter);
     }
 
-    fn check_steps(&mut self) {
-        counters::stop_if_negative(self.code().global_get(STEPS));
+    fn check_steps(&mut self, notes_position: bool) {
+        counters::stop_if_negative(self.code().global_get(STEPS), notes_position);
     }
 
     /// Charges for the call, and opens a block that takes the place of the function's own label. Every way out of the
@@ -64,7 +93,8 @@ impl Rewriter {
     fn enter(&mut self, frame: Frame, results: BlockType) {
         self.subtract(STEPS, i64::from(1 + frame.variables / INSTRUCTIONS_PER_STEP));
         self.subtract(DEPTH, frame.weight as i64);
-        counters::stop_if_negative(self.code().global_get(STEPS).global_get(DEPTH).i64_or());
+        let notes_position = self.notes_position;
+        counters::stop_if_negative(self.code().global_get(STEPS).global_get(DEPTH).i64_or(), notes_position);
         self.code().block(results);
         self.labels.push(Label::default());
     }
@@ -72,7 +102,7 @@ impl Rewriter {
     fn leave(&mut self, frame: Frame) {
         self.subtract(DEPTH, -(frame.weight as i64));
         if self.unchecked_steps > UNCHECKED_STEPS_MAX {
-            self.check_steps();
+            self.check_steps(false);
         }
         self.code().end();
     }
@@ -108,6 +138,10 @@ impl Rewriter {
             GlobalGet { global_index } => _ = self.code().global_get(global_index + globals),
             GlobalSet { global_index } => _ = self.code().global_set(global_index + globals),
             Return => _ = self.code().br(outermost),
+            MemoryGrow { mem } => {
+                let first_type = self.first_type;
+                counters::grow_memory(&mut self.code(), mem, first_type);
+            }
             MemoryCopy { .. } | MemoryFill { .. } | MemoryInit { .. } => {
                 self.code().call(CHARGE_BYTES);
                 self.output.extend_from_slice(bytes);
@@ -128,7 +162,7 @@ impl Rewriter {
             Operator::Loop { .. } => {
                 self.labels.push(Label { is_loop: true, ..Label::default() });
                 self.subtract(STEPS, 1);
-                self.check_steps();
+                self.check_steps(self.notes_position);
                 self.used = 0;
             }
             Operator::Else => {

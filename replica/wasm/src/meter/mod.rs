@@ -24,16 +24,19 @@ pub(crate) struct Metered {
     pub component: Vec<u8>,
     /// The steps that an instantiation costs, apart from the size of the memories and the start functions.
     pub instantiation_steps: u64,
+    /// The encoded source map in the positions of the new code, or nothing.
+    pub source_map: Vec<u8>,
 }
 
 /// Validates a component and adds the counters.
 pub(crate) fn instrument(original: &[u8]) -> Result<Metered, CodeError> {
     let survey = survey::survey(original)?;
-    let component = component::rewrite(original, &survey)?;
+    let (component, source_map) = component::rewrite(original, &survey)?;
     // The additions can collide with a name, or take a function over a size limit. The compiler must not be the first
     // to notice, because the code is in the log by then.
     Validator::new_with_features(FEATURES)
         .validate_all(&component)
         .map_err(|error| CodeError::Unmeterable(printable(error.message())))?;
-    Ok(Metered { component, instantiation_steps: survey.instantiation_steps })
+    let source_map = source_map.map(|map| map.encode()).unwrap_or_default();
+    Ok(Metered { component, instantiation_steps: survey.instantiation_steps, source_map })
 }

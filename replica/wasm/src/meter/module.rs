@@ -7,29 +7,47 @@ use wasm_encoder::{
 };
 use wasmparser::{
     CustomSectionReader, FunctionBody, FunctionSectionReader, ImportSectionReader, KnownCustom, Name, Operator,
-    TypeSectionReader,
+    TypeSectionReader, ValType,
 };
 
+use super::counters;
+use super::function::{self, Positions};
 use super::survey::{Frame, parser};
-use super::{counters, function};
+use crate::stack::{ENTRY_BYTES_MAX, SourceMap};
 
 /// Returns the rewritten module. Unless it is `metered`, it is a stub, and each function either is empty or traps.
-pub(super) fn rewrite(original: &[u8], frames: &[Frame], metered: bool) -> Result<Vec<u8>, Error> {
+/// The rows of the module's source map move with their instructions.
+pub(super) fn rewrite(
+    original: &[u8],
+    frames: &[Frame],
+    metered: bool,
+    map: Option<&mut SourceMap>,
+) -> Result<Vec<u8>, Error> {
     let metered = metered && !frames.is_empty();
-    let mut rewriter = Rewriter { frames, metered, results: Vec::new(), functions: Vec::new(), has_imports: false };
+    let mut rewriter = Rewriter { frames, metered, map: map.filter(|_| metered), ..Rewriter::default() };
     let mut module = Module::new();
     rewriter.parse_core_module(&mut module, parser(), original)?;
+    if rewriter.map.is_some() {
+        let mut names = NameSection::new();
+        names.module(counters::MAPPED_MODULE);
+        module.section(&names);
+    }
     Ok(module.finish())
 }
 
+#[derive(Default)]
 struct Rewriter<'a> {
     frames: &'a [Frame],
     metered: bool,
+    map: Option<&'a mut SourceMap>,
     /// For each of the module's own types, the type of a block that has the same results.
     results: Vec<BlockType>,
+    /// For each of those types, whether it is that of a Go function, whose parameter is the position to continue at.
+    takes_position: Vec<bool>,
     /// The type of each function that the module defines.
     functions: Vec<u32>,
     has_imports: bool,
+    is_shared_library: bool,
 }
 
 impl Rewriter<'_> {
@@ -60,7 +78,9 @@ impl Reencode for Rewriter<'_> {
         utils::parse_type_section(self, types, section.clone())?;
         counters::add_types(types);
         for ty in section.into_iter_err_on_gc_types() {
-            let results = self.val_types(ty?.results().to_vec())?;
+            let ty = ty?;
+            self.takes_position.push(ty.params() == [ValType::I32] && ty.results() == [ValType::I32]);
+            let results = self.val_types(ty.results().to_vec())?;
             self.results.push(match results[..] {
                 [] => BlockType::Empty,
                 [result] => BlockType::Result(result),
@@ -108,7 +128,13 @@ impl Reencode for Rewriter<'_> {
     fn parse_function_body(&mut self, code: &mut CodeSection, body: FunctionBody<'_>) -> Result<(), Error> {
         let index = code.len() as usize;
         if self.metered {
-            code.raw(&function::rewrite(&body, self.frames[index], self.results[self.functions[index] as usize])?);
+            let (ty, first_type) = (self.functions[index] as usize, self.results.len() as u32);
+            let positions = match &mut self.map {
+                Some(map) if map.go.is_none() => Positions::Offsets(map.rows_of(index as u32)),
+                Some(_) if self.takes_position[ty] => Positions::InParameter,
+                _ => Positions::Offsets(&mut []),
+            };
+            code.raw(&function::rewrite(&body, self.frames[index], self.results[ty], first_type, positions)?);
             return Ok(());
         }
         let mut stub = Function::new([]);
@@ -121,13 +147,21 @@ impl Reencode for Rewriter<'_> {
     }
 
     /// Keeps only the names of functions, for backtraces. Malformed names do not make a module invalid.
+    ///
+    /// The shared libraries of a component are an interpreter, whose names say nothing about the machine's code.
     fn parse_custom_section(&mut self, module: &mut Module, section: CustomSectionReader<'_>) -> Result<(), Error> {
+        self.is_shared_library |= section.name() == "dylink.0";
+        if self.is_shared_library || self.map.is_some() {
+            return Ok(());
+        }
         let KnownCustom::Name(subsections) = section.as_known() else { return Ok(()) };
         let mut functions = NameMap::new();
         for subsection in subsections.into_iter().map_while(Result::ok) {
             let Name::Function(names) = subsection else { continue };
             for naming in names.into_iter().map_while(Result::ok) {
-                functions.append(self.function_index(naming.index)?, naming.name);
+                // Each trap copies the names of its frames.
+                let name = &naming.name[..naming.name.ceil_char_boundary(ENTRY_BYTES_MAX + 1)];
+                functions.append(self.function_index(naming.index)?, name);
             }
         }
         let mut names = NameSection::new();

@@ -10,6 +10,7 @@ use wasmparser::{
 use super::counters;
 use crate::error::CodeError;
 use crate::rules::{self, FEATURES};
+use crate::stack::SourceMap;
 use crate::world;
 
 /// What the second pass needs to know. Modules and components are listed in the order in which they start in the file.
@@ -19,6 +20,8 @@ pub(super) struct Survey {
     pub modules: Vec<Vec<Frame>>,
     pub components: Vec<Layout>,
     pub instantiation_steps: u64,
+    /// The first valid source map, and the position of its module in `modules`.
+    pub source_map: Option<(usize, SourceMap)>,
 }
 
 /// The size of a function.
@@ -138,6 +141,11 @@ pub(super) fn parser() -> Parser {
 
 impl<'a> Surveyor<'a> {
     fn payload(&mut self, payload: Payload<'a>) -> Result<(), CodeError> {
+        if let (Payload::CustomSection(section), Some(_), None) = (&payload, self.module, &self.survey.source_map)
+            && section.name() == SourceMap::SECTION
+        {
+            self.survey.source_map = SourceMap::decode(section.data()).map(|map| (self.survey.modules.len() - 1, map));
+        }
         match (self.validator.payload(&payload)?, &mut self.module) {
             (ValidPayload::Func(function, body), _) => {
                 self.function(function.into_validator(Default::default()), &body)

@@ -151,17 +151,3 @@ fn log_lines_are_escaped_and_bounded() {
     let expected = [r"café\n\u{1b}[2J".to_owned(), "x".repeat(4096) + "…"];
     assert_eq!(service.take_log(), expected.map(|text| (LogKind::Message, text)));
 }
-
-#[test]
-fn a_trap_is_logged_with_its_cause_and_functions() {
-    let mut service = Service::probe();
-    for (request, expected) in [
-        ("trap", "`unreachable` instruction executed; in serve < "),
-        ("abort oh no", "panicked or trapped: oh no; in "),
-        ("spin 99999999", "limit of steps for one call; in spin < serve < "),
-    ] {
-        service.call(request).unwrap_err();
-        let log = service.take_log();
-        assert!(matches!(&log[..], [(LogKind::Trap, text)] if text.contains(expected)), "{log:?}");
-    }
-}

@@ -5,4 +5,5 @@ mod calls;
 mod compilation;
 mod files;
 mod metering;
+mod stacks;
 mod support;

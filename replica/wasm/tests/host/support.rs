@@ -19,9 +19,13 @@ impl Service {
     pub fn empty() -> Service {
         let log = Arc::new(Mutex::new(Vec::new()));
         let lines = Arc::clone(&log);
-        let options =
-            Options::default().with_log(move |line| lines.lock().unwrap().push((line.kind, line.to_string())));
-        let machine = WasmMachine::new(options);
+        let machine = WasmMachine::new(Options::default().with_log(move |line| {
+            let text = match line.kind {
+                LogKind::Trap => format!("{}: {line} [{}]", line.handler, line.stack.join(" < ")),
+                _ => line.to_string(),
+            };
+            lines.lock().unwrap().push((line.kind, text));
+        }));
         Service { sandbox: Sandbox::new(Arc::new(machine.clone())), machine, log }
     }
 
@@ -49,6 +53,7 @@ impl Service {
         self.sandbox.query(request).map(text)
     }
 
+    /// Returns the new lines. A trap has the form `HANDLER: CAUSE [FRAME < FRAME]`.
     pub fn take_log(&self) -> Vec<(LogKind, String)> {
         std::mem::take(&mut self.log.lock().unwrap())
     }
