@@ -12,12 +12,7 @@ import { activate, answer, callBackfill, callOnAnswer, fire, type Machine, Rejec
 import { Answer } from "./messages.ts";
 import { complete } from "./promises.ts";
 import { describeRoutes } from "./routes.ts";
-
-/** The file and line that each line of the bundle came from. It leaves out the SDK and packages. */
-declare const lockstepOrigins: Record<number, string>;
-
-// The default of ten frames can end inside the SDK, before the machine's own code.
-Error.stackTraceLimit = 64;
+import { noteFailure } from "./stack.ts";
 
 let machine: Machine = {};
 let current: Context | undefined;
@@ -67,17 +62,8 @@ function run<T>(call: Call, handler: (context: Context) => T | Promise<T>): T {
   } catch (error) {
     // componentize-qjs turns a thrown value into the error of the result.
     if (error instanceof Rejection) throw error.detail;
-    return host.abort(toBytes(show(error).toWellFormed() + location(error)));
+    return host.abort(toBytes(show(error).toWellFormed() + noteFailure(error)));
   } finally {
     Context.end(context);
   }
-}
-
-function location(error: unknown): string {
-  const frames = error instanceof Error ? (error.stack ?? "") : "";
-  for (const [, line] of frames.matchAll(/\.js:(\d+):\d+/g)) {
-    const origin = lockstepOrigins[Number(line) - 1];
-    if (origin) return ` (${origin})`;
-  }
-  return "";
 }

@@ -11,6 +11,7 @@ mod language;
 mod pack;
 mod preinitialize;
 mod resource;
+mod source_map;
 mod template;
 mod toolchain;
 mod world;

@@ -26,6 +26,13 @@ impl World {
         if handles_answers { World::V0_2 } else { World::V0_1 }
     }
 
+    /// Returns the WIT for an SDK, given the path of its module for stacks. The export `stack` is optional, which WIT
+    /// cannot express.
+    pub fn wit_for_sdk(self, stack_module: &Path) -> String {
+        let export = if stack_module.is_file() { "export stack: func() -> list<u8>;" } else { "" };
+        self.wit.replace("import host;", &format!("import host;{export}"))
+    }
+
     /// Returns the world of an SDK, given the source of its exports and its language's name for `on-answer`. The
     /// toolchain reports a missing file.
     pub fn of_sdk(exports: &Path, on_answer: &str) -> World {

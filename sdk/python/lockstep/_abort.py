@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from types import FrameType
 from typing import NoReturn
 
+from . import _stack
 from ._encoding import printable
 
 # componentize-py generates this module during the build.
@@ -15,7 +16,8 @@ HOST = importlib.import_module("wit_world.imports.host")
 
 def after(error: BaseException) -> NoReturn:
     """Reports an exception that a handler has raised."""
-    _abort(error, reversed(list(traceback.walk_tb(error.__traceback__))))
+    _stack.failure = error
+    _abort(error, _stack.raised_through(error))
 
 
 def here(error: BaseException) -> NoReturn:
@@ -24,15 +26,6 @@ def here(error: BaseException) -> NoReturn:
 
 
 def _abort(error: BaseException, frames: Iterable[tuple[FrameType, int]]) -> NoReturn:
-    HOST.abort(printable(f"{type(error).__name__}: {error}{_location(frames)}"))
+    innermost = next((f" ({location})" for _, location in _stack.own_frames(frames)), "")
+    HOST.abort(printable(f"{type(error).__name__}: {error}{innermost}"))
     raise error
-
-
-def _location(frames: Iterable[tuple[FrameType, int]]) -> str:
-    """Describes the first frame in the machine's own code."""
-    project = (sys.modules["machine"].__file__ or "").removesuffix("machine.py")
-    for frame, line in frames:
-        path = frame.f_code.co_filename
-        if path.startswith(project) and not path.startswith(f"{project}lockstep/"):
-            return f" ({path.removeprefix(project)}:{line})"
-    return ""

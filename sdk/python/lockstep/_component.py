@@ -5,7 +5,7 @@ import importlib
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from . import _abort, _files, _imports, _stdlib, _work
+from . import _abort, _files, _imports, _stack, _stdlib, _work
 from ._abort import HOST
 from ._context import Context
 from ._encoding import to_bytes
@@ -70,6 +70,9 @@ class WitWorld:
 
     def describe(self, _call: _Call) -> bytes:
         return _DESCRIPTION
+
+    def stack(self) -> bytes:
+        return _stack.describe()
 
 
 def _run(call: _Call, handler: Callable[[Context], object], encode: Callable[[Any], bytes] = lambda _: b"") -> bytes:

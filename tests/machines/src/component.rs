@@ -18,14 +18,19 @@ use crate::scenario::Step;
 pub struct Component {
     service: Sandbox,
     logs: Receiver<String>,
+    traps: Receiver<Vec<String>>,
 }
 
 impl Component {
     pub fn load(file: &[u8]) -> Result<Component> {
-        let (sender, logs) = mpsc::channel();
+        let ((sender, logs), (trap_sender, traps)) = (mpsc::channel(), mpsc::channel());
         let machine = WasmMachine::new(Options::default().with_log(move |line| {
             if line.kind == LogKind::Message {
                 sender.send(format!("log {line}")).expect("the component outlives its calls");
+            } else {
+                let frames = line.stack.iter().map(|frame| format!("at {frame}"));
+                let lines = [format!("{}: {line}", line.handler)].into_iter().chain(frames).collect();
+                trap_sender.send(lines).expect("the component outlives its calls");
             }
         }));
         let (module, limits) = (Module::from_file(file)?, CodeLimits::default());
@@ -34,7 +39,7 @@ impl Component {
         let destinations = ["payments", "mail"].map(|name| Destination::new(name, false));
         service.control(&Control::Declare(Declaration::new(destinations.into(), Vec::new())))?;
         service.deploy(module.id(), &module.packed(), limits)?;
-        Ok(Component { service, logs })
+        Ok(Component { service, logs, traps })
     }
 
     /// Repeats a request in one instance, so that the guest collects garbage, and prints the steps that it takes.
@@ -68,6 +73,7 @@ impl Component {
         let last_event = service.executor().machine_status().last_event;
         let mut steps = block.to_vec();
         match &mut steps[..] {
+            [step] if step.command == "trap" => step.output = self.traps.try_iter().last().unwrap_or_default(),
             [step] if !step.command.starts_with("call ") => step.output = perform(service, caller, &step.command)?,
             calls => {
                 let commands = calls.iter().map(|step| Ok(caller.wrap(call(step)?.encode())));

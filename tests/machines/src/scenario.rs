@@ -7,7 +7,7 @@
 //! A call after `>>` joins the block of the previous call, and so runs in the same instance. The events and logs of a
 //! block follow its last call.
 //!
-//! The service has the destinations `payments` and `mail`. These commands play the callers and the destinations:
+//! The service has the destinations `payments` and `mail`. These commands play its callers, destinations and operator:
 //!
 //! ```text
 //! as ROLE [NAME]               sets the caller of later calls and queries
@@ -15,6 +15,7 @@
 //! answer ID STATUS [BODY]      answers a message, with the header `x-mock: yes`
 //! fail ID REASON               gives up its delivery
 //! backfills                    lists the running ones, which proceed in `advance`: backfill NAME
+//! trap                         shows the log's last trap, if it is new: `HANDLER: CAUSE`, then each `at FRAME`
 //! describe calls|queries NAME  gives `route REQUEST -> REPLY`; a driver prints `description JSON` instead
 //! ```
 

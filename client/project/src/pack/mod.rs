@@ -17,11 +17,12 @@ pub fn pack(module: Vec<u8>) -> Result<Vec<u8>, Error> {
     encoder(World::of_module(&module), module)?.encode().map_err(Error::invalid_machine)
 }
 
-/// Packs a WASI reactor. Its initialization runs now, so that new instances start quickly.
-pub fn pack_wasi(module: &[u8]) -> Result<Vec<u8>, Error> {
+/// Packs a WASI reactor. Its initialization runs now, so that new instances start quickly. `finish` can change the
+/// initialized module.
+pub fn pack_wasi(module: &[u8], finish: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<Vec<u8>, Error> {
     let world = World::of_module(module);
     let stub = stub(world, module)?;
-    let encoder = encoder(world, preinitialize(module, &stub)?)?;
+    let encoder = encoder(world, finish(preinitialize(module, &stub)?))?;
     let stub_wit = format!("package lockstep:stub; world stub {{ import {}; }}", world.host);
     let stub = with_world(world, stub, Some(&stub_wit))?;
     encoder.adapter(WASI, &stub).and_then(|mut encoder| encoder.encode()).map_err(Error::invalid_machine)
@@ -109,7 +110,7 @@ mod tests {
             (func (export "apply") {call}) (func (export "query") {call}) (func (export "on-timer") {call}) {added}
             (func (export "migrate") (param i64 i64 i64 i64) (result i32) unreachable))"#
         );
-        pack_wasi(&wat::parse_str(text).unwrap())
+        pack_wasi(&wat::parse_str(text).unwrap(), |module| module)
     }
 
     #[test]

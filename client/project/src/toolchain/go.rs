@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::{Requirement, read};
-use crate::{Error, pack};
+use crate::{Error, pack, source_map};
 
 const GO: Requirement = Requirement { what: "Go", remedy: "install version 1.24 or later from https://go.dev/dl" };
 
@@ -20,7 +20,10 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
             GO.output("go list", go(project).args(["list", "-f", "{{range context.BuildTags}}{{.}},{{end}}"]))?;
         module = build(project, scratch, Some(format!("-tags={}timetzdata", tags.trim())))?;
     }
-    pack::pack_wasi(&module)
+    let paths =
+        GO.output("go list", go(project).args(["list", "-buildvcs=false", "-f", "{{.ImportPath}} {{.Module.Path}}"]))?;
+    let paths: Vec<&str> = paths.split_whitespace().collect();
+    pack::pack_wasi(&module, |module| source_map::go::add_source_map(module, &paths))
 }
 
 fn build(project: &Path, scratch: &Path, flag: Option<String>) -> Result<Vec<u8>, Error> {

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use super::{Requirement, cached, read, write};
 use crate::Error;
+use crate::world::World;
 
 const COMPONENTIZE_VERSION: &str = "0.25.1";
 /// The time zones of a project that does not install its own.
@@ -19,7 +20,8 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     let sdk = project.join("lockstep");
     // Only an SDK for world 0.2.0 has this module.
     let is_current = sdk.join("_messages.py").is_file();
-    let wit = write(scratch, "machine.wit", if is_current { lockstep_wasm::WIT } else { lockstep_wasm::WIT_0_1 })?;
+    let world = if is_current { World::V0_2 } else { World::V0_1 };
+    let wit = write(scratch, "machine.wit", &world.wit_for_sdk(&sdk.join("_stack.py")))?;
     write(scratch, "lockstep_entry.py", "from lockstep._component import WitWorld\n")?;
     let component = scratch.join("component.wasm");
     let mut command = Command::new("python3");

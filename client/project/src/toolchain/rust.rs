@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{Requirement, read};
+use crate::source_map::rust::{Library, replace_debug_information};
 use crate::{Error, pack};
 
 const TARGET: &str = "wasm32-unknown-unknown";
@@ -21,16 +22,21 @@ pub fn compile(project: &Path) -> Result<Vec<u8>, Error> {
     }
     let mut cargo = Command::new("cargo");
     cargo.current_dir(project).args(["build", "--lib", "--release", "--target", TARGET]);
+    // The source map comes from the debug information, whatever the project's profile says. Line tables alone would
+    // lack the paths of functions.
+    cargo.args(["--config", "profile.release.debug='limited'", "--config", "profile.release.strip=false"]);
     let messages = RUST.output("cargo build", cargo.arg("--message-format=json-render-diagnostics"))?;
     // Cargo reports the project's own library last.
-    let module = messages.lines().rev().find_map(module_path).ok_or_else(|| {
+    let mut messages = messages.lines().rev().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let (module, message) = messages.find_map(|message| Some((module_path(&message)?, message))).ok_or_else(|| {
         Error::invalid_machine("Cargo built no WebAssembly module; set `crate-type = [\"cdylib\"]` under [lib]")
     })?;
-    pack::pack(read(&module)?)
+    let [name, source] = ["name", "src_path"].map(|field| message["target"][field].as_str().unwrap_or_default());
+    let library = Library { name, source: Path::new(source).strip_prefix(project).unwrap_or("src/lib.rs".as_ref()) };
+    pack::pack(replace_debug_information(&read(&module)?, &library)?)
 }
 
-fn module_path(message: &str) -> Option<PathBuf> {
-    let message: Value = serde_json::from_str(message).ok()?;
+fn module_path(message: &Value) -> Option<PathBuf> {
     let mut paths = message["filenames"].as_array()?.iter().filter_map(Value::as_str);
     paths.find(|path| path.ends_with(".wasm")).map(PathBuf::from)
 }

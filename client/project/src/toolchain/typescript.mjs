@@ -13,6 +13,7 @@ if (!runsPromises) {
   console.error("warning: the SDK in lockstep/ is older than 0.1.2 and never runs the code after an `await`.");
   console.error("Replace that directory with the one of a new project.");
 }
+const reportsStacks = existsSync("lockstep/stack.ts");
 
 // The SDK comes first, so that the machine's top-level code finds `console` and `TextEncoder`. The dynamic import makes
 // esbuild move that code into a function, where it can compile a top-level `await`.
@@ -20,6 +21,7 @@ const ENTRY = `
 import { register } from "./lockstep/component.ts";
 export { apply, migrate, onTimer, query } from "./lockstep/component.ts";
 ${webPackages ? 'export { backfill, describe, onAnswer } from "./lockstep/component.ts";' : ""}
+${reportsStacks ? 'export { stack } from "./lockstep/stack.ts";' : ""}
 ${runsPromises ? 'register(() => import("./machine.ts"));' : 'import machine from "./machine.ts"; register(machine);'}
 `;
 
@@ -135,6 +137,23 @@ function origins(code, map) {
   });
 }
 
+// Lists the first line, the last line and the name of each named function of the project, with outer ones first. The
+// body of an async function becomes a generator without a name, for which the SDK reports the function around it.
+function functionNames(code, lines) {
+  const names = [];
+  const nodes = [[require("acorn").parse(code, { ecmaVersion: "latest", sourceType: "module", locations: true })]];
+  for (const [node, parent] of nodes) {
+    const { start, end } = node.loc;
+    if (node.type.includes("Function") && lines[start.line - 1]) {
+      const key = node.id ?? parent.key ?? (parent.type === "VariableDeclarator" ? parent.id : undefined);
+      const name = key?.name ?? key?.value;
+      if (name) names.push([start.line, end.line, name]);
+    }
+    for (const child of Object.values(node).flat()) if (child?.type) nodes.push([child, node]);
+  }
+  return names;
+}
+
 // Removes the SDK's comments and indentation, but no line. QuickJS keeps the source in memory, and the size of that
 // memory counts when an instance starts.
 function compact(code, map) {
@@ -157,7 +176,10 @@ try {
   const { code, map } = await bundle();
   lines = origins(code, map);
   const ownLines = Object.fromEntries(Object.entries(lines).filter(([, origin]) => origin));
-  const jsSource = `${compact(code, map)}\nglobalThis.lockstepOrigins = ${JSON.stringify(ownLines)};\n`;
+  let jsSource = `${compact(code, map)}\nglobalThis.lockstepOrigins = ${JSON.stringify(ownLines)};\n`;
+  // One string takes less memory than its arrays, and only a failed call needs them.
+  const names = reportsStacks && JSON.stringify(functionNames(code, lines));
+  if (names) jsSource += `globalThis.lockstepFunctions = ${JSON.stringify(names)};\n`;
   const { component } = await require("componentize-qjs").componentize({
     witPath,
     jsSource,

@@ -33,7 +33,7 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
         NODE.run("npm install", &mut npm_install(project))?;
     }
     let script = write(scratch, "build.mjs", include_str!("typescript.mjs"))?;
-    let wit = write(scratch, "machine.wit", world.wit)?;
+    let wit = write(scratch, "machine.wit", &world.wit_for_sdk(&project.join("lockstep/stack.ts")))?;
     let component = scratch.join("component.wasm");
     NODE.run(
         "the TypeScript build",

@@ -1,0 +1,7 @@
+module failures-machine
+
+go 1.24
+
+require lockstep.dev/lockstep v0.1.0
+
+replace lockstep.dev/lockstep => ./lockstep
