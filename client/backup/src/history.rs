@@ -135,7 +135,7 @@ async fn read_snapshot(
 
 fn compacted(height: Height) -> BackupError {
     BackupError::Unavailable(format!(
-        "the replicas have compacted block {height} during the replay; try again, raise spec.snapshots.retainLog, or \
+        "the replicas have compacted block {height} during the replay; try again, raise spec.snapshots.retainLogBytes, or \
          replay a backup with --store"
     ))
 }

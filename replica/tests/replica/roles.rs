@@ -42,6 +42,7 @@ fn table() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("++++++", "GET /v1/status", Vec::new()),
         ("-+++++", "ServerReflection/ServerReflectionInfo", Vec::new()),
         ("-+++++", "Byzantine/GetEpochs", empty()),
+        ("--+-++", "Admin/Metrics", empty()),
         ("-+++++", "Client/Exchange", Vec::new()),
 
         ("-+++++", "KeyValue/Get", framed(&v1::GetRequest { key: "a/1".into() })),

@@ -97,9 +97,10 @@ impl Reader {
 
     /// Starts a long-running command, as if in its own terminal.
     fn start(&mut self, block: &Block) {
-        let resource = self.current.join("service.yaml");
-        if let Ok(text) = fs::read_to_string(&resource) {
-            fs::write(resource, text.replace(PROVIDER, &provider(self.base))).unwrap();
+        for resource in ["service.yaml", "deployed.yaml"].map(|name| self.current.join(name)) {
+            if let Ok(text) = fs::read_to_string(&resource) {
+                fs::write(resource, text.replace(PROVIDER, &provider(self.base))).unwrap();
+            }
         }
         // `exec` makes signals reach `lockstep` itself.
         let mut dev = Dev::run(&mut self.bash(&format!("exec {}", block.commands)));
@@ -164,6 +165,12 @@ fn go_machine_is_built_and_upgraded_as_the_tutorial_shows() {
 #[ignore = "needs Go and a release build: tests/run guides"]
 fn go_machine_runs_as_the_readme_shows() {
     follow_all(&document("README.md", "## Your own state machine"), 1);
+}
+
+#[test]
+#[ignore = "needs Go and a release build: tests/run guides"]
+fn go_machine_is_debugged_as_the_guide_shows() {
+    follow_all(&document("docs/guides/debugging.md", "## Find and repair a bug"), 7);
 }
 
 #[test]

@@ -13,6 +13,7 @@
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
 //! | `machine` | services that run WebAssembly code |
 //! | `delivery` | their messages, callers and backfills |
+//! | `inspection`, `replay` | reading, repairing and replaying their state |
 //! | `etcd` | services with etcd's API |
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
 //! | `format_v4` | the frozen files of a Byzantine service |
@@ -21,8 +22,9 @@
 //! | `completeness` | backups, archives and chains that lack something |
 //! | `import` | imports from etcd's API |
 //! | `validation` | rejected ports, directories and resources |
-//! | `support` | shared helpers |
+//! | `support`, `app` | shared helpers |
 
+mod app;
 mod backup;
 mod byzantine;
 mod completeness;
@@ -33,6 +35,7 @@ mod etcd;
 mod examples;
 mod format_v4;
 mod import;
+mod inspection;
 mod interruption;
 mod keys;
 mod machine;
@@ -40,6 +43,7 @@ mod members;
 mod output;
 mod quota;
 mod recovery;
+mod replay;
 mod serving;
 mod support;
 mod tls;

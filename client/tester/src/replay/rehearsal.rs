@@ -146,9 +146,8 @@ impl Rehearsal {
             return Ok(());
         }
         let Some(copy) = &mut self.copy else { return Ok(()) };
-        // Backfills belong to the code that started them, and a migration here is one that has failed.
-        let is_traffic = |call: &&Call| !matches!(call.kind, CallKind::Backfill(..) | CallKind::Migration);
-        let recorded: Vec<&Call> = recorded.iter().filter(is_traffic).collect();
+        // A migration here is one that has failed.
+        let recorded: Vec<&Call> = recorded.iter().filter(|call| call.kind != CallKind::Migration).collect();
         let commands = copy.block(&self.probe, &recorded, state, time);
         let mut rehearsed = self.probe.block(&mut copy.sandbox, &commands)?.0;
         let mut pairs = Vec::new();
@@ -173,6 +172,10 @@ impl Rehearsal {
         let both = [recorded, rehearsed.as_ref()];
         let is_new_fault = both[1].is_some_and(is_fault) && !recorded.is_some_and(is_fault);
         self.traffic.failures += u64::from(is_new_fault);
+        // A backfill belongs to the code that has started it, and may run in other blocks. Only its failure counts.
+        if !is_new_fault && both.into_iter().flatten().any(|call| matches!(call.kind, CallKind::Backfill(..))) {
+            return;
+        }
         let result = match both.map(|call| call.map(|call| &call.result)) {
             // The message of a trap names a line, which any edit moves.
             [Some(Err(old)), Some(Err(new))] if old.code == new.code && old.code != FailureCode::Rejected => None,
@@ -266,11 +269,13 @@ impl Copy {
         }
         // The leader moves the clock only now and then while the service has no timers. The copy may have some.
         let clock = state.context().clock;
-        if clock != self.clock.0 || state.next_timer().is_some() {
+        if clock != self.clock.0 || state.next_timer().is_some() || self.sandbox.executor().next_timer().is_none() {
             self.clock = (clock, time);
         }
         let idle = time.as_millis().saturating_sub(self.clock.1.as_millis()).saturating_mul(1000);
-        let mut commands = vec![self.sandbox.tick_to(time, clock.saturating_add(idle)).encode()];
+        let tick = self.sandbox.tick_to(time, clock.saturating_add(idle));
+        let has_fired = recorded.iter().any(|call| matches!(call.kind, CallKind::Timer(_) | CallKind::Backfill(..)));
+        let mut commands = Vec::from_iter((has_fired || tick != Command::Tick { elapsed: 0 }).then(|| tick.encode()));
         let (has_callers, mut contexts) = (self.sandbox.executor().feature_level() >= FeatureLevel::CLOCKS, Vec::new());
         for call in recorded {
             let mut kind = call.kind.clone();

@@ -211,7 +211,7 @@ fn traffic(f: &mut Formatter<'_>, traffic: &Traffic) -> fmt::Result {
     traffic.changes.iter().try_for_each(|changed| change(f, changed))?;
     rest(f, traffic.differing, traffic.changes.len())?;
     if traffic.differing_keys > 0 {
-        writeln!(f, "\n{} would have other values in the end:", count(traffic.differing_keys, "key", "keys"))?;
+        writeln!(f, "\nIn the end, {} would differ:", count(traffic.differing_keys, "key", "keys"))?;
     }
     traffic.keys.iter().try_for_each(|key| mismatch(f, key, LABELS))?;
     rest(f, traffic.differing_keys, traffic.keys.len())

@@ -5,5 +5,6 @@ mod components;
 mod determinism;
 mod machine;
 mod rendering;
+mod replay;
 mod requests;
 mod upgrades;

@@ -6,8 +6,9 @@ use lockstep_machine::{Executor, Export, Sandbox};
 use lockstep_proof::{Body, Request};
 use lockstep_types::block::{decode_body, encode_body};
 use lockstep_types::control::{Control, Cursor, Inquiry};
+use lockstep_types::inspect::{Guard, Inspection, Range, Repair, Selection};
 use lockstep_types::outbox::Stream;
-use lockstep_types::{Caller, CallerRole, Command, Digest};
+use lockstep_types::{Caller, CallerRole, Command, Digest, Outcome};
 
 use crate::format_v2::{check_command, chunks, restore};
 use crate::import::source;
@@ -86,6 +87,28 @@ fn v7_control_requests_decode_and_get_the_frozen_replies() {
     check_list(&frozen, "changes", changes, Control::encode, |bytes| Control::decode(&bytes).unwrap());
     let salt = vec![Control::SetSalt([7; 16])];
     check_list(&frozen, "salt", salt, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    let names = || vec![Bytes::from("a"), Bytes::from("b")];
+    let repairs = [
+        Repair::Write("key".into(), Guard::Always, None),
+        Repair::Write("key".into(), Guard::Absent, Some("new".into())),
+        Repair::Write("key".into(), Guard::expecting(Some(b"old")), Some("new".into())),
+        Repair::CancelTimers(names(), Selection::Failing),
+        Repair::RetryTimers(names()),
+        Repair::RetryMessages("pay".into(), vec![1, 2]),
+    ];
+    let repairs: Vec<_> = (0..).zip(repairs).map(|(nonce, repair)| Control::Repair([nonce; 16], repair)).collect();
+    let mut repaired = application();
+    let results =
+        repairs.iter().map(|repair| Outcome::from(repaired.control(repair)).encode().into()).collect::<Vec<Bytes>>();
+    let digest = Bytes::copy_from_slice(repaired.executor().digest().as_bytes());
+    check_list(&frozen, "repairs", repairs, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    check_list(&frozen, "repair-results", [results, vec![digest]].concat(), Bytes::clone, |bytes| bytes);
+    let inspections =
+        [Inspection::Entries(Range::new("", 9).after(b"a"), 2), Inspection::Timers(Range::new("", 1), Selection::All)];
+    let listings = inspections.iter().map(|it| service.executor().reader().unwrap().inspect(it).unwrap()).collect();
+    let inspections = inspections.map(Inquiry::Inspect).into();
+    check_list(&frozen, "inspections", inspections, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
+    check_list(&frozen, "listings", listings, Bytes::clone, |bytes| bytes);
     check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
     check_list(&frozen, "replies", replies, Bytes::clone, |bytes| bytes);
     frozen.finish();

@@ -15,6 +15,7 @@ mod inbox;
 mod outbox;
 mod quota;
 mod renumbering;
+mod repairs;
 mod replays;
 mod script;
 mod timers;

@@ -60,8 +60,9 @@ fn failing_timer(rows: &[Row], context: &Context) -> Option<Finding> {
     let failures = rows.iter().filter_map(|row| row.timer_failure.as_ref()).filter(|it| is_timer(&it.timer));
     let failure = failures.filter(|failure| failure.is_recent()).min_by_key(|failure| failure.age)?;
     let message = format!("timer {} fails and fires again: {}", one_line(&failure.timer), one_line(&failure.error));
-    let next = "correct the timer handler and upgrade the code";
-    Some(Finding::new(Severity::Wrong, Reason::TimerFailing, &context.service, message, next))
+    let next = "correct the timer handler and upgrade the code, or repair the state; `timers cancel` drops timers";
+    let finding = Finding::new(Severity::Wrong, Reason::TimerFailing, &context.service, message, next);
+    Some(finding.with_command(context.command("timers --failing")))
 }
 
 /// Returns a finding if the replica cannot execute blocks.

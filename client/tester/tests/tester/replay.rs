@@ -1,0 +1,137 @@
+//! Replays and rehearsals of the blocks of a service with real components.
+
+use std::sync::Arc;
+
+use lockstep_guests::{application, failing_migration, migrating_probe, probe};
+use lockstep_machine::{Code, Sandbox};
+use lockstep_tester::Log;
+use lockstep_tester::replay::{Candidate, Filter, Replay};
+use lockstep_types::control::Control;
+use lockstep_types::outbox::{Declaration, Destination, HttpResponse};
+use lockstep_types::{CodeLimits, Command, LogTime};
+use lockstep_wasm::{Module, WasmMachine};
+use serde_json::{Value, json};
+
+/// A service that a replay watches.
+struct Watched {
+    machine: WasmMachine,
+    service: Sandbox,
+    replay: Replay,
+}
+
+fn load(machine: &WasmMachine, file: &[u8]) -> Code {
+    let code = Module::from_file(file).expect("a component").code(CodeLimits::default());
+    machine.load(&code).expect("the code compiles");
+    code
+}
+
+impl Watched {
+    fn new(candidate: Option<&[u8]>) -> Self {
+        let machine = WasmMachine::new(lockstep_wasm::Options::default().without_log());
+        let candidate = candidate.map(|file| Candidate::new(load(&machine, file)));
+        let replay = Replay::new(Arc::new(machine.clone()), Log::default(), Filter::default(), 1000, candidate);
+        Watched { machine, service: Sandbox::new(replay.machine()), replay }
+    }
+
+    fn block<T>(&mut self, change: impl FnOnce(&mut Sandbox) -> T) -> T {
+        let result = change(&mut self.service);
+        assert!(self.replay.observe(self.service.executor(), LogTime::from_millis(Sandbox::START_MS)).is_continue());
+        result
+    }
+
+    fn deploy(&mut self, file: &[u8]) {
+        let code = load(&self.machine, file);
+        self.block(|service| service.deploy(code.id, &code.chunks.concat().into(), code.limits)).expect("a migration");
+    }
+
+    fn calls(&mut self, requests: &[&str]) {
+        let commands = Vec::from_iter(requests.iter().map(|it| Command::Plain { body: it.to_string().into() }));
+        self.block(|service| service.block(&commands));
+    }
+
+    fn finish(self) -> (Value, String) {
+        let findings = self.replay.finish(self.service.executor(), LogTime::from_millis(Sandbox::START_MS)).unwrap();
+        (findings.to_json(), findings.to_string())
+    }
+}
+
+#[test]
+fn replay_has_the_verdicts_of_the_executor() {
+    let mut watched = Watched::new(None);
+    watched.deploy(&probe(1));
+    watched.block(Sandbox::allow_applications);
+    watched.block(|service| service.block(&[Command::SetQuota { bytes: 1000.try_into().ok() }]));
+    // A call that runs out of steps counts in full, so the block is full after 50 of them.
+    watched.calls(&[&["fill a 2000"][..], &["trap"; 60], &["increment"]].concat());
+    let (found, _) = watched.finish();
+    let calls = found["calls"].as_array().unwrap();
+    assert_eq!((&calls[1]["failure"]["code"], &calls[1]["keys"]), (&json!("quota_exceeded"), &json!([])));
+    assert_eq!(calls.len(), 52);
+}
+
+#[test]
+fn rehearsal_keeps_the_contexts_and_covers_only_the_last_version() {
+    let mut watched = Watched::new(Some(&migrating_probe(3)));
+    watched.deploy(&probe(1));
+    watched.calls(&["variant", "increment"]);
+    watched.deploy(&probe(2));
+    watched.calls(&["sequence", "seed", "time", "timer t 5", "reject no"]);
+    watched.block(|service| service.advance(5));
+    watched.calls(&["increment", "variant", "trap"]);
+    let (found, text) = watched.finish();
+    let rehearsal = &found["rehearsal"];
+    assert_eq!([&rehearsal["compared"]["first"], &rehearsal["compared"]["last"]], [5, 13], "{text}");
+    assert_eq!(rehearsal["differingCalls"], 1, "{text}");
+    assert_eq!(rehearsal["changes"][0]["mismatches"], json!([{"subject": "reply", "expected": "2", "actual": "3"}]));
+    assert_eq!(rehearsal["keys"], json!([{"subject": "key", "key": "migrated", "expected": null, "actual": "3"}]));
+    assert_eq!((&rehearsal["passed"], &rehearsal["migration"]["changedKeys"]), (&json!(true), &json!(1)));
+}
+
+#[test]
+fn failed_migration_fails_the_rehearsal() {
+    let mut watched = Watched::new(Some(&failing_migration(2)));
+    watched.deploy(&probe(1));
+    watched.calls(&["increment"]);
+    let (found, text) = watched.finish();
+    assert_eq!(found["rehearsal"]["migration"]["failure"]["detail"], "migration refused");
+    assert!(found["rehearsal"]["passed"] == false && text.contains("FAILED"), "{text}");
+}
+
+fn with_messages(candidate: &[u8]) -> (Value, String) {
+    let mut watched = Watched::new(Some(candidate));
+    let declaration = Declaration::new(vec![Destination::new("pay", false)], Vec::new());
+    watched.block(|service| service.control(&Control::Declare(declaration))).unwrap();
+    watched.deploy(&application());
+    watched.calls(&["send pay - - a", "send pay - - b", "put k v", "backfill v2 k", "put broken 1"]);
+    let answer = |service: &mut Sandbox| {
+        let answer = service.ready_messages()[0].answer(Ok(HttpResponse::new(200, Vec::new(), "paid")));
+        service.control(&Control::Answer(vec![answer])).unwrap();
+    };
+    // The first answer fails, and its retry succeeds.
+    watched.block(answer);
+    watched.calls(&["delete broken"]);
+    watched.block(answer);
+    for _ in 0..6 {
+        watched.block(|service| service.block(&[Command::Tick { elapsed: 1_000_000 }]));
+    }
+    assert_eq!(watched.service.executor().view().outbox_status().backlogs, []);
+    watched.finish()
+}
+
+#[test]
+fn same_code_differs_nowhere_with_answers_and_retries() {
+    let (found, text) = with_messages(&application());
+    let rehearsal = &found["rehearsal"];
+    assert_eq!(
+        [&rehearsal["differingCalls"], &rehearsal["differingKeys"], &rehearsal["newFailures"]],
+        [0; 3],
+        "{text}"
+    );
+}
+
+#[test]
+fn code_that_sends_nothing_gets_no_answers() {
+    let (found, text) = with_messages(&probe(1));
+    assert!(text.contains("not with the new code: answer pay/2 status 200 paid"), "{text}");
+    assert_eq!(found["rehearsal"]["changes"][0]["mismatches"][0]["expected"], "1");
+}
