@@ -4,7 +4,30 @@ macro_rules! files {
     ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("web/", $name)))),*] };
 }
 
-const FILES: &[(&str, &str)] = files!["index.html"];
+const FILES: &[(&str, &str)] = files![
+    "activity.js",
+    "api.js",
+    "bytes.js",
+    "chart.js",
+    "dom.js",
+    "events.js",
+    "format.js",
+    "icon.svg",
+    "index.html",
+    "json.js",
+    "main.js",
+    "outbox.js",
+    "overview.js",
+    "routes.js",
+    "schema.js",
+    "service.js",
+    "state.js",
+    "style.css",
+    "timers.js",
+    "traffic.js",
+    "value.js",
+    "widgets.js",
+];
 
 /// Returns the media type and the content of the file at a path.
 pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
