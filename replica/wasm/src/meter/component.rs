@@ -33,7 +33,8 @@ pub(super) fn rewrite(file: &[u8], survey: &Survey) -> Result<(Vec<u8>, Option<S
             Payload::ModuleSection { unchecked_range, .. } => {
                 let (index, frames) = modules.next().expect("the survey lists every module");
                 let map = map.as_mut().filter(|_| mapped_module == Some(index));
-                let module = module::rewrite(&file[unchecked_range], frames, current.is_metered(), map)?;
+                let module =
+                    module::rewrite(&file[unchecked_range], frames, current.is_metered(), survey.may_give_stack, map)?;
                 current.output.section(&RawSection { id: ComponentSectionId::CoreModule.into(), data: &module });
                 in_module = true;
             }

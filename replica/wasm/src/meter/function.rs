@@ -22,12 +22,12 @@ pub(super) enum Positions<'a> {
 }
 
 /// Returns the encoded body with counters. `results` is the type of a block with the function's results, and
-/// `first_type` is the index of the counters' first type.
+/// `first_type` is the index of the counters' first type, if `memory.grow` is to hand out spare pages after a trap.
 pub(super) fn rewrite(
     body: &FunctionBody<'_>,
     frame: Frame,
     results: BlockType,
-    first_type: u32,
+    first_type: Option<u32>,
     positions: Positions<'_>,
 ) -> Result<Vec<u8>, BinaryReaderError> {
     let (bytes, base) = (body.as_bytes(), body.range().start);
@@ -57,7 +57,7 @@ pub(super) fn rewrite(
 
 struct Rewriter {
     output: Vec<u8>,
-    first_type: u32,
+    first_type: Option<u32>,
     notes_position: bool,
     /// The most instructions that any path to this point has run since its last step.
     used: u32,
@@ -138,8 +138,7 @@ impl Rewriter {
             GlobalGet { global_index } => _ = self.code().global_get(global_index + globals),
             GlobalSet { global_index } => _ = self.code().global_set(global_index + globals),
             Return => _ = self.code().br(outermost),
-            MemoryGrow { mem } => {
-                let first_type = self.first_type;
+            MemoryGrow { mem } if let Some(first_type) = self.first_type => {
                 counters::grow_memory(&mut self.code(), mem, first_type);
             }
             MemoryCopy { .. } | MemoryFill { .. } | MemoryInit { .. } => {

@@ -21,10 +21,12 @@ pub(super) fn rewrite(
     original: &[u8],
     frames: &[Frame],
     metered: bool,
+    may_give_stack: bool,
     map: Option<&mut SourceMap>,
 ) -> Result<Vec<u8>, Error> {
     let metered = metered && !frames.is_empty();
-    let mut rewriter = Rewriter { frames, metered, map: map.filter(|_| metered), ..Rewriter::default() };
+    let mut rewriter =
+        Rewriter { frames, metered, may_give_stack, map: map.filter(|_| metered), ..Rewriter::default() };
     let mut module = Module::new();
     rewriter.parse_core_module(&mut module, parser(), original)?;
     if rewriter.map.is_some() {
@@ -39,6 +41,7 @@ pub(super) fn rewrite(
 struct Rewriter<'a> {
     frames: &'a [Frame],
     metered: bool,
+    may_give_stack: bool,
     map: Option<&'a mut SourceMap>,
     /// For each of the module's own types, the type of a block that has the same results.
     results: Vec<BlockType>,
@@ -128,7 +131,9 @@ impl Reencode for Rewriter<'_> {
     fn parse_function_body(&mut self, code: &mut CodeSection, body: FunctionBody<'_>) -> Result<(), Error> {
         let index = code.len() as usize;
         if self.metered {
-            let (ty, first_type) = (self.functions[index] as usize, self.results.len() as u32);
+            let ty = self.functions[index] as usize;
+            // The longer form of `memory.grow` could take a function of a released module over the size limit.
+            let first_type = self.may_give_stack.then_some(self.results.len() as u32);
             let positions = match &mut self.map {
                 Some(map) if map.go.is_none() => Positions::Offsets(map.rows_of(index as u32)),
                 Some(_) if self.takes_position[ty] => Positions::InParameter,

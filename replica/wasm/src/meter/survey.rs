@@ -20,6 +20,8 @@ pub(super) struct Survey {
     pub modules: Vec<Vec<Frame>>,
     pub components: Vec<Layout>,
     pub instantiation_steps: u64,
+    /// Whether the component is for a world that has the export `stack`.
+    pub may_give_stack: bool,
     /// The first valid source map, and the position of its module in `modules`.
     pub source_map: Option<(usize, SourceMap)>,
 }
@@ -247,6 +249,7 @@ impl<'a> Surveyor<'a> {
             None => {
                 world::check(types, &self.imports)?;
                 self.survey.instantiation_steps = cost.steps;
+                self.survey.may_give_stack = self.imports.contains(&world::LATEST.host);
                 // The host needs counters even if there is no code.
                 role = if role == Role::Stub { Role::Metered } else { role };
             }
