@@ -202,9 +202,11 @@ impl Probe {
         Ok(is_application)
     }
 
-    /// Gives the next calls of these kinds the numbers, times and seeds of these contexts, in order.
+    /// Gives the next calls of these kinds the numbers, times and seeds of these contexts, in order. It
+    /// forgets the earlier ones.
     pub fn expect(&self, contexts: Vec<(CallKind, Context)>) {
         let expected = &mut self.recording().expected;
+        expected.clear();
         contexts
             .into_iter()
             .for_each(|(kind, context)| expected.entry(unnarrowed(&kind)).or_default().push_back(context));
@@ -213,7 +215,6 @@ impl Probe {
     /// Applies a block of encoded commands, and returns its calls and outcomes.
     pub fn block(&self, sandbox: &mut Sandbox, commands: &[Bytes]) -> Result<(Vec<Call>, Vec<Outcome>), Unavailable> {
         let outcomes = sandbox.encoded_block(commands).outcomes;
-        self.recording().expected.clear();
         Ok((self.take_calls()?, outcomes))
     }
 

@@ -127,10 +127,10 @@ pub async fn run(args: ReplayArgs) -> Result<(), CliError> {
         (Some(call), numbers) if numbers.is_none_or(|(first, _)| call < first) => {
             return Err(CliError::Unmet(format!("call {call} is not in the replayed history; {advice}")));
         }
-        (None, numbers) if numbers.is_none_or(|(first, _)| first > 1) && args.since.is_none() => {
-            eprintln!("lockstep: the replay does not reach back to the service's first call; {advice}");
-        }
         _ => {}
+    }
+    if let Some(start) = findings.late_start().filter(|_| args.call.is_none()) {
+        eprintln!("lockstep: the replay lacks the calls before {}; {advice}", format_time(start));
     }
     args.output.output.print(findings.to_string().trim_end().as_bytes(), &findings.to_json())?;
     if findings.passed() { Ok(()) } else { Err(CliError::Reported) }

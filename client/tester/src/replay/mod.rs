@@ -5,6 +5,7 @@
 //! probe of `machine test` records the calls, but here it changes nothing about them, so they are those that the
 //! replicas made.
 
+mod copy;
 mod json;
 mod rehearsal;
 mod text;
@@ -81,6 +82,8 @@ pub struct Replay {
 pub struct Findings {
     filter: Filter,
     limit: usize,
+    /// The number of calls before the first state, and its time.
+    start: Option<(u64, LogTime)>,
     replayed: Span,
     /// The number of matching calls, and the last ones of them.
     matched: u64,
@@ -101,8 +104,15 @@ impl Replay {
         let probe = Probe::new(Arc::clone(&machine), log.clone());
         probe.set_mode(Mode { is_faithful: true, ..Mode::default() });
         let rehearsal = candidate.map(|it| Rehearsal::new(Probe::new(machine, log), it, filter.clone(), limit));
-        let findings =
-            Findings { filter, limit, replayed: Span::default(), matched: 0, calls: VecDeque::new(), rehearsed: None };
+        let findings = Findings {
+            filter,
+            limit,
+            start: None,
+            replayed: Span::default(),
+            matched: 0,
+            calls: VecDeque::new(),
+            rehearsed: None,
+        };
         Replay { probe, rehearsal, error: None, findings }
     }
 
@@ -114,7 +124,9 @@ impl Replay {
     /// Takes the first state, and then the one after each block. It breaks once it needs no further ones.
     pub fn observe(&mut self, state: &Executor, time: LogTime) -> ControlFlow<()> {
         self.error = self.try_observe(state, time).err();
-        let has_passed = self.findings.filter.call.is_some_and(|call| state.context().sequence >= call);
+        self.findings.start.get_or_insert((state.context().sequence, time));
+        let wanted = self.findings.filter.call.filter(|_| self.rehearsal.is_none());
+        let has_passed = wanted.is_some_and(|call| state.context().sequence >= call);
         if self.error.is_some() || has_passed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
@@ -149,6 +161,11 @@ impl Findings {
     /// Returns `false` if a rehearsal has shown that the new code would fail.
     pub fn passed(&self) -> bool {
         self.rehearsed.as_ref().is_none_or(Rehearsed::passed)
+    }
+
+    /// Returns the time at which the replay has started, if the filter could select calls before that.
+    pub fn late_start(&self) -> Option<LogTime> {
+        self.start.filter(|(calls, time)| *calls > 0 && *time >= self.filter.since).map(|(_, time)| time)
     }
 
     /// Returns the numbers of the first and the last call that were replayed.

@@ -1,22 +1,15 @@
 //! Runs new code on a copy of a real state, with the calls that the service got afterwards.
 //!
-//! The copy gets calls and not blocks, because the new code takes other numbers for its migration and its backfills,
-//! and may send other messages. Each call keeps its recorded number, time and seed, so a reply differs only if the code
-//! or the state does. Answers are the recorded ones, whatever the new code has sent.
-//!
 //! New code expects the state of the code that it replaces. The rehearsal therefore starts again whenever the service
 //! has activated code, and covers only the calls to the last version.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use lockstep_machine::{BACKFILLS_MAX, Code, Executor, Sandbox};
-use lockstep_types::control::Control;
-use lockstep_types::inspect::Repair;
-use lockstep_types::outbox::{Backfill, Destination, MessageState};
-use lockstep_types::{Caller, CodeId, CodeLimits, Command, FailureCode, FeatureLevel, LogTime};
+use lockstep_machine::{BACKFILLS_MAX, Code, Executor, RETRY_INTERVAL, Sandbox};
+use lockstep_types::outbox::{Backfill, Destination};
+use lockstep_types::{CodeId, CodeLimits, Command, FailureCode, LogTime};
 
+use super::copy::{Copy, extended};
 use super::{Filter, Span};
 use crate::probe::{Call, Effects, Mode, Probe};
 use crate::reference::upload;
@@ -56,6 +49,7 @@ impl Rehearsed {
         migration.as_ref().is_none_or(|call| call.result.is_ok())
             && backfill_failures.is_empty()
             && unfinished.is_empty()
+            && self.traffic.failed_migration.is_none()
             && self.traffic.failures == 0
     }
 }
@@ -110,57 +104,57 @@ pub(super) struct Rehearsal {
     limit: usize,
     /// The version of the service's code that the copy has replaced.
     version: Option<u64>,
+    /// The last state before [`Filter::since`], until the rehearsal starts from it.
+    before: Option<(Executor, LogTime)>,
     /// The copy, unless its migration has failed.
     copy: Option<Copy>,
     traffic: Traffic,
 }
 
-/// The service as it would be with the new code.
-#[derive(Debug)]
-struct Copy {
-    sandbox: Sandbox,
-    /// The id in the copy for each open message that the service has sent since the start, if the copy has sent it.
-    messages: HashMap<u64, Option<u64>>,
-    /// The last reading of the service's clock, and the time of its block.
-    clock: (u64, LogTime),
-}
-
 impl Rehearsal {
     pub fn new(probe: Probe, candidate: Candidate, filter: Filter, limit: usize) -> Self {
-        probe.set_mode(Mode { has_own_numbers: true, ..Mode::default() });
-        Rehearsal { probe, candidate, filter, limit, version: None, copy: None, traffic: Traffic::default() }
+        probe.set_mode(Mode { has_own_numbers: true, is_faithful: true, ..Mode::default() });
+        Rehearsal {
+            probe,
+            candidate,
+            filter,
+            limit,
+            version: None,
+            before: None,
+            copy: None,
+            traffic: Traffic::default(),
+        }
     }
 
     /// Takes the calls of a block, and the state after it.
     pub fn follow(&mut self, recorded: &[Call], state: &Executor, time: LogTime) -> Result<(), Error> {
         let deployment = state.machine_status().deployment;
-        if deployment.active.is_none() || state.import_state().is_running() || time < self.filter.since {
+        if deployment.active.is_none() || state.import_state().is_running() {
             return Ok(());
+        } else if time < self.filter.since {
+            self.before = Some((state.clone(), time));
+            return Ok(());
+        } else if let Some((before, time)) = self.before.take() {
+            self.start(&before, time)?;
         }
-        if self.version.replace(deployment.version) != Some(deployment.version) {
-            let (sandbox, migration) = self.activate(state, time)?;
-            self.traffic =
-                Traffic { failed_migration: migration.filter(|it| it.result.is_err()), ..Traffic::default() };
-            let copy = Copy { sandbox, messages: HashMap::new(), clock: (state.context().clock, time) };
-            self.copy = self.traffic.failed_migration.is_none().then_some(copy);
-            return Ok(());
+        if self.version != Some(deployment.version) {
+            return self.start(state, time);
         }
         let Some(copy) = &mut self.copy else { return Ok(()) };
-        // A migration here is one that has failed.
-        let recorded: Vec<&Call> = recorded.iter().filter(|call| call.kind != CallKind::Migration).collect();
-        let commands = copy.block(&self.probe, &recorded, state, time);
-        let mut rehearsed = self.probe.block(&mut copy.sandbox, &commands)?.0;
-        let mut pairs = Vec::new();
-        for call in recorded {
-            let position = rehearsed.iter().position(|it| it.context.sequence == call.context.sequence);
-            let own = position.map(|position| rehearsed.remove(position));
-            copy.pair_messages(call, own.as_ref());
-            self.traffic.compared.add(call);
-            pairs.push((Some(call), own));
-        }
-        for (recorded, rehearsed) in pairs.into_iter().chain(rehearsed.into_iter().map(|call| (None, Some(call)))) {
+        for (recorded, rehearsed) in copy.follow(&self.probe, recorded, state, time)? {
+            recorded.iter().for_each(|call| self.traffic.compared.add(call));
             self.compare(recorded, rehearsed);
         }
+        Ok(())
+    }
+
+    fn start(&mut self, state: &Executor, time: LogTime) -> Result<(), Error> {
+        let (sandbox, migration) = self.activate(state, time)?;
+        let failed_migration = migration.filter(|call| call.result.is_err());
+        let destinations = self.candidate.destinations.clone();
+        self.copy = failed_migration.is_none().then(|| Copy::new(sandbox, destinations, state, time));
+        self.traffic = Traffic { failed_migration, ..Traffic::default() };
+        self.version = Some(state.machine_status().deployment.version);
         Ok(())
     }
 
@@ -203,7 +197,7 @@ impl Rehearsal {
             return Err(Error::NoActiveCode);
         }
         if let Some(Copy { mut sandbox, .. }) = self.copy.take() {
-            self.finish_backfills(&mut sandbox, time, &mut Upgraded::default())?;
+            self.finish_backfills(&mut sandbox, time, false, &mut Upgraded::default())?;
             let keys = compare::keys(state.store(), sandbox.executor().store());
             for key in
                 keys.filter(|it| self.filter.key.as_ref().is_none_or(|key| it.subject == Subject::Key(key.clone())))
@@ -216,7 +210,7 @@ impl Rehearsal {
         let (mut sandbox, migration) = self.activate(state, time)?;
         let mut upgrade = Upgraded { migration, took: began.elapsed(), ..Upgraded::default() };
         if upgrade.migration.as_ref().is_none_or(|call| call.result.is_ok()) {
-            self.finish_backfills(&mut sandbox, time, &mut upgrade)?;
+            self.finish_backfills(&mut sandbox, time, true, &mut upgrade)?;
         }
         Ok(Rehearsed { code: self.candidate.code.id, upgrade, traffic: self.traffic })
     }
@@ -226,9 +220,7 @@ impl Rehearsal {
         let (deployment, Candidate { code, limits, destinations }) =
             (state.machine_status().deployment, &self.candidate);
         let code = Code { limits: limits.unwrap_or(deployment.limits), ..code.clone() };
-        let mut declaration = state.view().outbox_status().declaration;
-        declaration.destinations.retain(|old| destinations.iter().all(|new| new.name != old.name));
-        declaration.destinations.extend(destinations.iter().cloned());
+        let declaration = extended(state.view().outbox_status().declaration, destinations);
         let fork = Sandbox::fork(state, std::sync::Arc::new(self.probe.clone()), time);
         let mut sandbox = upload(&self.probe, fork, &code, &declaration)?;
         let activation =
@@ -237,15 +229,28 @@ impl Rehearsal {
         Ok((sandbox, calls.into_iter().find(|call| call.kind == CallKind::Migration)))
     }
 
-    /// Runs the backfills until each has ended or failed. The clock hardly moves, so no other timer becomes due.
-    fn finish_backfills(&self, sandbox: &mut Sandbox, time: LogTime, upgrade: &mut Upgraded) -> Result<(), Error> {
-        let running = |sandbox: &Sandbox| -> Vec<Backfill> {
-            sandbox.executor().view().outbox_status().backfills.into_iter().filter(|it| !it.is_failing).collect()
+    /// Runs the backfills until each has ended or failed. With `retries`, those that were failing get another try.
+    /// Otherwise the clock hardly moves, so no other timer becomes due.
+    fn finish_backfills(
+        &self,
+        sandbox: &mut Sandbox,
+        time: LogTime,
+        retries: bool,
+        upgrade: &mut Upgraded,
+    ) -> Result<(), Error> {
+        let running = |sandbox: &Sandbox, failures: &[Call]| -> Vec<Backfill> {
+            let has_failed =
+                |name: &String| failures.iter().any(|it| matches!(&it.kind, CallKind::Backfill(own, _) if own == name));
+            let backfills = sandbox.executor().view().outbox_status().backfills;
+            backfills.iter().filter(|it| !has_failed(&it.name) && (retries || !it.is_failing)).cloned().collect()
         };
         // This is enough for every backfill to pass twice over all keys, unless it adds keys without end.
         let mut budget = 2 * BACKFILLS_MAX * (sandbox.executor().store().len() as u64 + 1024);
-        while budget > 0 && !running(sandbox).is_empty() {
-            let tick = sandbox.tick_to(time, sandbox.executor().context().clock + 1);
+        while budget > 0
+            && let backfills @ [_, ..] = &running(sandbox, &upgrade.backfill_failures)[..]
+        {
+            let wait = if backfills.iter().all(|it| it.is_failing) { RETRY_INTERVAL } else { 1 };
+            let tick = sandbox.tick_to(time, sandbox.executor().context().clock + wait);
             let (calls, _) = self.probe.block(sandbox, &[tick.encode()])?;
             budget = budget.saturating_sub(calls.len().max(1) as u64);
             for call in calls {
@@ -256,68 +261,8 @@ impl Rehearsal {
                 }
             }
         }
-        upgrade.unfinished = running(sandbox).into_iter().map(|backfill| backfill.name).collect();
+        upgrade.unfinished =
+            running(sandbox, &upgrade.backfill_failures).into_iter().map(|backfill| backfill.name).collect();
         Ok(())
-    }
-}
-
-impl Copy {
-    /// Returns the commands that cause the recorded calls of a block, and tells the probe their contexts.
-    fn block(&mut self, probe: &Probe, recorded: &[&Call], state: &Executor, time: LogTime) -> Vec<Bytes> {
-        if state.feature_level() >= FeatureLevel::CLOCKS {
-            self.sandbox.allow_applications();
-        }
-        // The leader moves the clock only now and then while the service has no timers. The copy may have some.
-        let clock = state.context().clock;
-        if clock != self.clock.0 || state.next_timer().is_some() || self.sandbox.executor().next_timer().is_none() {
-            self.clock = (clock, time);
-        }
-        let idle = time.as_millis().saturating_sub(self.clock.1.as_millis()).saturating_mul(1000);
-        let tick = self.sandbox.tick_to(time, clock.saturating_add(idle));
-        let has_fired = recorded.iter().any(|call| matches!(call.kind, CallKind::Timer(_) | CallKind::Backfill(..)));
-        let mut commands = Vec::from_iter((has_fired || tick != Command::Tick { elapsed: 0 }).then(|| tick.encode()));
-        let (has_callers, mut contexts) = (self.sandbox.executor().feature_level() >= FeatureLevel::CLOCKS, Vec::new());
-        for call in recorded {
-            let mut kind = call.kind.clone();
-            commands.extend(match &mut kind {
-                CallKind::Request => {
-                    let caller = if has_callers { &call.caller } else { &Caller::ANONYMOUS };
-                    Some(caller.wrap(Command::Plain { body: call.input.clone() }.encode()))
-                }
-                CallKind::Repair(repair) if !matches!(**repair, Repair::RetryMessages(..)) => {
-                    let nonce = u128::from(call.context.sequence).to_be_bytes();
-                    Some(Caller::ADMIN.wrap(Control::Repair(nonce, Repair::clone(repair)).encode()))
-                }
-                CallKind::Answer(destination, id) => {
-                    let Some(own) = self.messages.get(id).copied().unwrap_or(Some(*id)) else { continue };
-                    *id = own;
-                    let message = self.sandbox.message(destination, own);
-                    let open = message.filter(|(_, state)| !matches!(state, MessageState::Answered(_)));
-                    let answer = open.zip(call.answer.clone()).map(|((message, _), result)| message.answer(result));
-                    answer.map(|answer| Caller::ADMIN.wrap(Control::Answer(vec![answer]).encode()))
-                }
-                _ => None,
-            });
-            contexts.push((kind, call.context));
-        }
-        probe.expect(contexts);
-        commands
-    }
-
-    /// Pairs the messages of a recorded call with those that the copy has sent to the same destinations, in order.
-    fn pair_messages(&mut self, recorded: &Call, rehearsed: Option<&Call>) {
-        let numbered = |call: &Call| {
-            Vec::from_iter(
-                (call.effects.first_message..).zip(call.effects.messages.iter().map(|it| it.destination.clone())),
-            )
-        };
-        let mut own = rehearsed.map(numbered).unwrap_or_default();
-        for (id, destination) in numbered(recorded) {
-            let position = own.iter().position(|(_, other)| *other == destination);
-            self.messages.insert(id, position.map(|position| own.remove(position).0));
-        }
-        if let (CallKind::Answer(_, id), Ok(_)) = (&recorded.kind, &recorded.result) {
-            self.messages.remove(id);
-        }
     }
 }

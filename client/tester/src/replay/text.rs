@@ -163,7 +163,7 @@ fn rehearsal(f: &mut Formatter<'_>, rehearsed: &Rehearsed) -> fmt::Result {
     traffic(f, &rehearsed.traffic)?;
     match (rehearsed.passed(), rehearsed.traffic.failures) {
         (true, _) => writeln!(f, "\nPASSED: the upgrade succeeds, and no call fails that did not before."),
-        (false, 0) => writeln!(f, "\nFAILED: the upgrade would not succeed."),
+        (false, 0) => writeln!(f, "\nFAILED: the migration or a backfill does not succeed."),
         (false, calls) => writeln!(f, "\nFAILED: the new code would fail {}.", count(calls, "call", "calls")),
     }
 }

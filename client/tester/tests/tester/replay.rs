@@ -27,9 +27,13 @@ fn load(machine: &WasmMachine, file: &[u8]) -> Code {
 
 impl Watched {
     fn new(candidate: Option<&[u8]>) -> Self {
+        Self::with_filter(candidate, Filter::default())
+    }
+
+    fn with_filter(candidate: Option<&[u8]>, filter: Filter) -> Self {
         let machine = WasmMachine::new(lockstep_wasm::Options::default().without_log());
         let candidate = candidate.map(|file| Candidate::new(load(&machine, file)));
-        let replay = Replay::new(Arc::new(machine.clone()), Log::default(), Filter::default(), 1000, candidate);
+        let replay = Replay::new(Arc::new(machine.clone()), Log::default(), filter, 1000, candidate);
         Watched { machine, service: Sandbox::new(replay.machine()), replay }
     }
 
@@ -134,4 +138,52 @@ fn code_that_sends_nothing_gets_no_answers() {
     let (found, text) = with_messages(&probe(1));
     assert!(text.contains("not with the new code: answer pay/2 status 200 paid"), "{text}");
     assert_eq!(found["rehearsal"]["changes"][0]["mismatches"][0]["expected"], "1");
+}
+
+#[test]
+fn timer_that_already_fails_is_no_new_failure() {
+    let mut watched = Watched::new(Some(&probe(3)));
+    watched.deploy(&probe(1));
+    watched.block(Sandbox::allow_applications);
+    watched.calls(&["timer fail 1"]);
+    watched.block(|service| service.advance(1));
+    watched.deploy(&probe(2));
+    for _ in 0..40 {
+        watched.block(|service| service.block(&[Command::Tick { elapsed: 1_000_000 }]));
+    }
+    let (found, text) = watched.finish();
+    assert_eq!([&found["rehearsal"]["newFailures"], &found["rehearsal"]["differingCalls"]], [0, 0], "{text}");
+}
+
+#[test]
+fn stuck_backfill_is_tried_on_the_last_state() {
+    let mut watched = Watched::new(Some(&application()));
+    watched.deploy(&application());
+    watched.calls(&["put k v", "put broken 1", "backfill v2 k"]);
+    watched.block(|service| service.advance(1));
+    let (found, text) = watched.finish();
+    assert!(found["rehearsal"]["passed"] == false && text.contains("The backfill v2 fails at the key k"), "{text}");
+}
+
+#[test]
+fn copy_follows_the_admins_and_one_call_selects_only_what_is_listed() {
+    let mut filter = Filter::default();
+    filter.call = Some(2);
+    let mut watched = Watched::with_filter(Some(&application()), filter);
+    watched.block(Sandbox::allow_applications);
+    watched.block(|service| service.block(&[Command::SetQuota { bytes: 1000.try_into().ok() }]));
+    watched.deploy(&application());
+    watched.calls(&["put k v", "backfill v2 k"]);
+    watched.block(|service| service.control(&Control::CancelBackfill("v2".into()))).unwrap();
+    watched.block(|service| service.block(&[Command::SetQuota { bytes: None }]));
+    let declaration = Declaration::new(vec![Destination::new("pay", false)], Vec::new());
+    watched.block(|service| service.control(&Control::Declare(declaration))).unwrap();
+    watched.calls(&["fill a 2000", "send pay - - a"]);
+    let (found, text) = watched.finish();
+    let rehearsal = &found["rehearsal"];
+    assert_eq!(
+        [&rehearsal["compared"]["last"], &rehearsal["newFailures"], &rehearsal["differingKeys"]],
+        [5, 0, 0],
+        "{text}"
+    );
 }

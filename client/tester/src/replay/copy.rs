@@ -1,0 +1,217 @@
+//! A service as it would be with new code, which follows the blocks of the real one.
+//!
+//! The copy gets calls and not blocks, because the new code takes other numbers for its migration and its backfills,
+//! and may send other messages. Each call keeps its recorded number, time and seed, so a reply differs only if the code
+//! or the state does. Answers are the recorded ones, whatever the new code has sent.
+
+use std::collections::{HashMap, HashSet};
+
+use bytes::Bytes;
+use lockstep_machine::{Context, Executor, Sandbox, Unavailable};
+use lockstep_types::codec::Reader;
+use lockstep_types::control::Control;
+use lockstep_types::inspect::{Inspection, Listing, Range, Repair, Selection, Timer};
+use lockstep_types::outbox::{Declaration, Destination, MessageState, OutboxStatus};
+use lockstep_types::{Caller, Command, FailureCode, FeatureLevel, LogTime, Outcome};
+
+use crate::CallKind;
+use crate::probe::{Call, Probe};
+
+/// A recorded call and the copy's. A timer or an answer may run in only one of the two services.
+pub(super) type Pair<'a> = (Option<&'a Call>, Option<Call>);
+
+#[derive(Debug)]
+pub(super) struct Copy {
+    pub sandbox: Sandbox,
+    /// The destinations that come with the new code.
+    destinations: Vec<Destination>,
+    /// The id in the copy for each open message that the service has sent since the start, if the copy has sent it.
+    messages: HashMap<u64, Option<u64>>,
+    /// The last reading of the service's clock, and the time of its block.
+    clock: (u64, LogTime),
+    /// The service's outbox after its last block.
+    outbox: OutboxStatus,
+    /// The timers, answers and backfills whose failure is no news. Their retries run at other times than the service's.
+    failing: HashSet<Bytes>,
+}
+
+/// Returns the declaration of a service with further destinations.
+pub(super) fn extended(mut declaration: Declaration, destinations: &[Destination]) -> Declaration {
+    declaration.destinations.retain(|old| destinations.iter().all(|new| new.name != old.name));
+    declaration.destinations.extend(destinations.iter().cloned());
+    declaration
+}
+
+impl Copy {
+    /// Takes a sandbox in which the new code has replaced that of `state`.
+    pub fn new(sandbox: Sandbox, destinations: Vec<Destination>, state: &Executor, time: LogTime) -> Self {
+        let (clock, outbox) = ((state.context().clock, time), state.view().outbox_status());
+        Copy { sandbox, destinations, messages: HashMap::new(), clock, outbox, failing: failing_timers(state) }
+    }
+
+    /// Makes the calls of one of the service's blocks. `state` is the one after that block.
+    pub fn follow<'a>(
+        &mut self,
+        probe: &Probe,
+        recorded: &'a [Call],
+        state: &Executor,
+        time: LogTime,
+    ) -> Result<Vec<Pair<'a>>, Unavailable> {
+        // A migration here is one that has failed.
+        let recorded: Vec<&Call> = recorded.iter().filter(|call| call.kind != CallKind::Migration).collect();
+        self.follow_admins(&recorded, state);
+        let mut commands = Vec::from_iter(self.tick(&recorded, state, time));
+        let mut contexts: Vec<(CallKind, Context)> = Vec::new();
+        for call in &recorded {
+            let Some(kind) = self.own_kind(&call.kind) else { continue };
+            commands.extend(self.command(&kind, call));
+            self.failing.extend(retried_as(&kind).filter(|_| call.result.is_err()));
+            contexts.push((kind, call.context));
+        }
+        probe.expect(contexts);
+        let mut rehearsed = Vec::new();
+        // Slower code can fill a block. Clients and workers would send the rest again.
+        while !commands.is_empty() {
+            let ((calls, outcomes), before) = (probe.block(&mut self.sandbox, &commands)?, commands.len());
+            let is_stuck = calls.is_empty();
+            rehearsed.extend(calls);
+            commands = commands.into_iter().zip(outcomes).filter(is_postponed).map(|(command, _)| command).collect();
+            if is_stuck && commands.len() == before {
+                break;
+            }
+        }
+        probe.expect(Vec::new());
+
+        let mut pairs = Vec::new();
+        for call in recorded {
+            let position = rehearsed.iter().position(|it| it.context.sequence == call.context.sequence);
+            let own = position.map(|position| rehearsed.remove(position));
+            self.pair_messages(call, own.as_ref());
+            self.failing.extend(own.iter().filter(|own| own.result.is_err()).filter_map(|own| retried_as(&own.kind)));
+            pairs.push((Some(call), own));
+        }
+        rehearsed
+            .retain(|own| own.result.is_ok() || retried_as(&own.kind).is_none_or(|name| self.failing.insert(name)));
+        pairs.extend(rehearsed.into_iter().map(|own| (None, Some(own))));
+        Ok(pairs)
+    }
+
+    /// Repeats the block's changes of the level, the quota and the destinations, and its cancellations of backfills.
+    fn follow_admins(&mut self, recorded: &[&Call], state: &Executor) {
+        let (own, quota) = (self.sandbox.executor(), state.quota());
+        let mut commands = Vec::new();
+        if state.feature_level() > own.feature_level() {
+            commands.push(Command::SetFeatureLevel { level: state.feature_level() });
+        }
+        if quota != own.quota() {
+            commands.push(Command::SetQuota { bytes: quota.explicit });
+            commands.extend(quota.capacity.map(|capacity| Command::SetCapacity { capacity }));
+        }
+        if !commands.is_empty() {
+            self.sandbox.block(&commands);
+        }
+        let before = std::mem::replace(&mut self.outbox, state.view().outbox_status());
+        if before.declaration != self.outbox.declaration {
+            let declaration = extended(self.outbox.declaration.clone(), &self.destinations);
+            let _ = self.sandbox.control(&Control::Declare(declaration));
+        }
+        for name in before.backfills.into_iter().map(|backfill| backfill.name) {
+            let end = CallKind::Backfill(name.clone(), None);
+            let has_ended = recorded.iter().any(|call| call.kind == end && call.result.is_ok());
+            if !has_ended && self.outbox.backfills.iter().all(|backfill| backfill.name != name) {
+                let _ = self.sandbox.control(&Control::CancelBackfill(name));
+            }
+        }
+    }
+
+    fn tick(&mut self, recorded: &[&Call], state: &Executor, time: LogTime) -> Option<Bytes> {
+        // The leader moves the clock only now and then while the service has no timers. The copy may have some.
+        let clock = state.context().clock;
+        if clock != self.clock.0 || state.next_timer().is_some() || self.sandbox.executor().next_timer().is_none() {
+            self.clock = (clock, time);
+        }
+        let idle = time.as_millis().saturating_sub(self.clock.1.as_millis()).saturating_mul(1000);
+        let tick = self.sandbox.tick_to(time, clock.saturating_add(idle));
+        let has_fired = recorded.iter().any(|call| matches!(call.kind, CallKind::Timer(_) | CallKind::Backfill(..)));
+        (has_fired || tick != Command::Tick { elapsed: 0 }).then(|| tick.encode())
+    }
+
+    /// Returns the copy's call for a recorded one. It has none for the answer to a message that it has not sent.
+    fn own_kind(&self, recorded: &CallKind) -> Option<CallKind> {
+        match recorded {
+            CallKind::Answer(destination, id) => {
+                Some(CallKind::Answer(destination.clone(), self.messages.get(id).copied().unwrap_or(Some(*id))?))
+            }
+            CallKind::Repair(repair) if matches!(**repair, Repair::RetryMessages(..)) => None,
+            kind => Some(kind.clone()),
+        }
+    }
+
+    /// Returns the command that causes a call, unless a tick does.
+    fn command(&self, kind: &CallKind, recorded: &Call) -> Option<Bytes> {
+        let control = match kind {
+            CallKind::Request => {
+                let has_callers = self.sandbox.executor().feature_level() >= FeatureLevel::CLOCKS;
+                let caller = if has_callers { &recorded.caller } else { &Caller::ANONYMOUS };
+                return Some(caller.wrap(Command::Plain { body: recorded.input.clone() }.encode()));
+            }
+            CallKind::Repair(repair) => {
+                Control::Repair(u128::from(recorded.context.sequence).to_be_bytes(), Repair::clone(repair))
+            }
+            CallKind::Answer(destination, id) => match self.sandbox.message(destination, *id)? {
+                (_, MessageState::Answered(_)) => return None,
+                (message, _) => Control::Answer(vec![message.answer(recorded.answer.clone()?)]),
+            },
+            _ => return None,
+        };
+        Some(Caller::ADMIN.wrap(control.encode()))
+    }
+
+    /// Pairs the messages of a recorded call with those that the copy has sent to the same destinations, in order.
+    fn pair_messages(&mut self, recorded: &Call, rehearsed: Option<&Call>) {
+        let numbered = |Call { effects, .. }: &Call| {
+            Vec::from_iter((effects.first_message..).zip(effects.messages.iter().map(|it| it.destination.clone())))
+        };
+        let mut own = rehearsed.map(numbered).unwrap_or_default();
+        for (id, destination) in numbered(recorded) {
+            let position = own.iter().position(|(_, other)| *other == destination);
+            self.messages.insert(id, position.map(|position| own.remove(position).0));
+        }
+        if let (CallKind::Answer(_, id), Ok(_)) = (&recorded.kind, &recorded.result) {
+            self.messages.remove(id);
+        }
+    }
+}
+
+/// Returns whether a full block has turned a command away.
+fn is_postponed((command, outcome): &(Bytes, Outcome)) -> bool {
+    match outcome {
+        Outcome::Failed { failure } => failure.code == FailureCode::Busy,
+        Outcome::Replied { reply } if **reply == [0] => {
+            matches!(Control::decode(lockstep_types::caller::without_caller(command)), Ok(Control::Answer(_)))
+        }
+        _ => false,
+    }
+}
+
+/// Returns the name under which a call is retried after a failure, if it is.
+fn retried_as(kind: &CallKind) -> Option<Bytes> {
+    match kind {
+        CallKind::Timer(name) => Some(name.clone()),
+        CallKind::Answer(destination, id) => Some(format!("answer {destination}/{id}").into()),
+        CallKind::Backfill(name, _) => Some(format!("backfill {name}").into()),
+        _ => None,
+    }
+}
+
+fn failing_timers(state: &Executor) -> HashSet<Bytes> {
+    let (view, mut range, mut names) = (state.view(), Range::new("", u32::MAX), HashSet::new());
+    while let Ok(reply) = view.inspect(&Inspection::Timers(range.clone(), Selection::Failing), state.store())
+        && let Ok(page) = Reader::decode(reply, |reader| Listing::read(reader, Timer::read))
+        && let Some(last) = page.items.last()
+    {
+        range = range.after(&last.name);
+        names.extend(page.items.iter().map(|it| it.job().map_or(it.name.clone(), |job| job.to_owned().into())));
+    }
+    names
+}
