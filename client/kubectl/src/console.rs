@@ -45,12 +45,14 @@ impl ClusterSite {
         let state = gather::gather(&self.access, self.access.service(Some(&self.name)).await?).await?;
         let service = state.resource.status.as_ref().and_then(|status| status.service_id.clone());
         let (read_at, target) = (Instant::now(), (known_pods(&state), service));
-        if let Some(old) = old.take_if(|old| old.target == target && old.connection.is_open()) {
-            return Ok(Known { read_at, state, ..old });
-        }
-        let mut admin = self.given.clone();
-        let connection = Connection::open(&self.access, &state, &mut admin.service).await?;
-        // A user who may not read the admin's Secrets still gets the rest of the page.
+        let (connection, mut admin) = match old.take_if(|old| old.target == target && old.connection.is_open()) {
+            Some(old) => (old.connection, old.admin),
+            None => {
+                let mut admin = self.given.clone();
+                (Connection::open(&self.access, &state, &mut admin.service).await?, admin)
+            }
+        };
+        // A user who may not read the admin's Secrets still gets the rest of the page, and may gain that right later.
         let lacks_admin = self.add_rights(&state, &mut admin).await.err().map(|error| error.to_string());
         Ok(Known { read_at, state, target, connection, admin, lacks_admin })
     }
@@ -58,6 +60,8 @@ impl ClusterSite {
     async fn add_rights(&self, state: &ClusterState, admin: &mut AdminOptions) -> Result<(), CliError> {
         if state.resource.spec.fault_model == FaultModel::Byzantine {
             match admin.service.credentials_dir() {
+                // The admin key never changes.
+                _ if admin.service.credentials.is_some() => {}
                 Some(_) => admin.service.load_credentials()?,
                 None => admin.service.credentials = Some(Arc::new(self.access.credentials(&self.name).await?)),
             }

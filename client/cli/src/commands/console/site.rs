@@ -66,6 +66,14 @@ impl Site for LocalSite {
             let rows = fetch_statuses(&ServiceOptions { timeout: STATUS_TIMEOUT, ..admin.service.clone() }).await?;
             view::check_any_service_id(&rows, admin.service.service_id)?;
             // Only a running replica tells which files of `lockstep dev` are its own, and it may have started by now.
+            let own = admin.service.credentials.as_ref().map(|it| it.genesis().service);
+            let services = || rows.iter().filter_map(|row| row.status()?.service);
+            if admin.service.credentials_dir().is_none()
+                && services().count() > 0
+                && services().all(|it| Some(it) != own)
+            {
+                admin.service.credentials = None;
+            }
             if agreement::is_byzantine(&rows) && admin.service.credentials.is_none() {
                 let _ = credentials::attach(&mut admin.service, Need::ClientKey).await;
             } else if admin.token.is_unset() && !admin.token.is_unused {
