@@ -21,22 +21,22 @@ export function activity() {
   const routes = h("section", "panel", heading("Routes", h("span", "muted", "Last two minutes")), routeRows);
 
   function draw() {
-    const times = traffic.samples.map((sample) => sample.time);
+    const [times, now] = [traffic.samples.map((sample) => sample.time), Date.now()];
     /** @param {string} name @param {(number | null)[]} values */
     const ifAny = (name, values) => (values.some(Boolean) ? [{ name, values }] : []);
     const counters = isByzantine()
       ? { requests: "byzantine_replies_total" }
       : { writes: "commit_seconds_count", reads: "read_seconds_count" };
     const rates = Object.entries(counters).map(([name, counter]) => ({ name, values: traffic.rates(counter) }));
-    rate.draw(times, [...rates, ...ifAny("refused", traffic.rates("refusals_"))]);
+    rate.draw(times, [...rates, ...ifAny("refused", traffic.rates("refusals_"))], now);
     const histograms = [kind.value === "Reads" ? "" : "commit_seconds", kind.value === "Writes" ? "" : "read_seconds"];
     const quantiles = [50, 99].map((it) => ({ name: `p${it}`, values: traffic.quantiles(histograms, it / 100) }));
     const probes = traffic.samples.map((sample) => sample.slowestProbe);
-    latency.draw(times, [...quantiles, ...ifAny("slowest test read", probes)]);
+    latency.draw(times, [...quantiles, ...ifAny("slowest test read", probes)], now);
     kind.hidden = isByzantine();
 
     routes.hidden = service.overview?.stateMachine !== "Wasm";
-    const recent = traffic.routes(Date.now() - 10_000, isByzantine());
+    const recent = traffic.routes(now - 10_000, isByzantine());
     const rows = traffic.routes(0, isByzantine()).map(({ key, kind, route, calls, failures, meanMs }) => {
       const name = route ? inline(route) : h("span", "muted", /call|query/.test(kind) ? "other" : `${kind} handler`);
       const perSecond = rounded(recent.find((it) => it.key === key)?.rate ?? 0);

@@ -31,8 +31,8 @@ export function chart(title, scale, format, tool) {
     redraw();
   };
 
-  /** @param {number[]} times @param {Series[]} series */
-  function draw(times, series, now = Date.now()) {
+  /** @param {number[]} times @param {Series[]} series @param {number} now */
+  function draw(times, series, now) {
     redraw = () => draw(times, series, now);
     const { ticks, place } = scale(series.flatMap(({ values }) => values.filter((value) => value !== null)));
     const x = (/** @type {number} */ time) => 100 - (100 * (now - time)) / WINDOW_MS;
@@ -49,7 +49,7 @@ export function chart(title, scale, format, tool) {
     const upright = (/** @type {number} */ time) => svg("line", { x1: `${x(time)}%`, x2: `${x(time)}%`, y2: "100%" });
     const changes = service.leaderChanges.filter(({ time }) => x(time) > 0 && time <= now);
     const marks = changes.map(({ time, name }, index) => {
-      const hasRoom = !index || x(time) - x(changes[index - 1].time) > 9;
+      const hasRoom = x(changes[index + 1]?.time ?? Infinity) - x(time) > 9;
       const label = hasRoom && svg("text", { x: `${x(time)}%`, y: -5, "text-anchor": "end" }, `${name} leads`);
       return svg("g", "change", upright(time), label);
     });

@@ -32,7 +32,7 @@ function card(replica, processes) {
     h(
       "div",
       "tools",
-      h("h2", "", visible(name)),
+      h("h2", "", name === address ? "Replica" : visible(name)),
 
       badge(stopped ? "down" : role === "leader" ? "accent" : "", stopped || role),
     ),

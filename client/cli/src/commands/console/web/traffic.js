@@ -108,6 +108,6 @@ export class Traffic {
       const usual = isSummed ? calls : each("calls").sort((a, b) => a - b)[replicas.size >> 1];
       return { key, kind, route, calls, failures, meanMs, rate: usual / seconds };
     });
-    return totals.filter((route) => route.calls).sort((a, b) => a.key.localeCompare(b.key));
+    return totals.filter((route) => route.calls).sort((a, b) => +!a.route - +!b.route || a.key.localeCompare(b.key));
   }
 }
