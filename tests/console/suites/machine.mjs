@@ -1,0 +1,100 @@
+// Events, timers and keys with hostile names, from the machine that executes whatever operations it is sent.
+import assert from "node:assert/strict";
+import { agree, all, column, eventually, field, go, polled, press, shows } from "../harness.mjs";
+
+const HOSTILE = "<img/src=x>\x1b[2J\u202e";
+const ESCAPED = "<img/src=x>\\x1b[2J\\u{202e}";
+
+export default async function (t) {
+  const { url, cli } = await t.dev("machine", {
+    module: process.env.CONFORMANCE,
+    payments: (await t.destination(200)).url,
+  });
+  const run = (...ops) => cli("call", JSON.stringify({ run: { ops } }));
+  const page = await t.open(url, "events");
+  const countdown = (from, length) => Array.from({ length }, (_, index) => `${from - index}`);
+
+  await t.test("new events appear as text", async () => {
+    await shows(all(page, ".list"), /No events/);
+    await run(`emit <b>topic ${HOSTILE}`);
+    await shows(all(page, "td"), ["1", "<b>topic", ESCAPED]);
+    await press(page, "1");
+    await shows(all(page, ".detail pre"), ESCAPED);
+  });
+
+  await t.test("older events are paged, and a topic filters them", async () => {
+    await run(...Array.from({ length: 249 }, (_, index) => `emit tick ${index}`));
+    await shows(column(page, 1), countdown(250, 250));
+    await page.reload();
+    await shows(column(page, 1), countdown(250, 100));
+    for (const length of [200, 250]) {
+      await press(page, "Load older");
+      await shows(column(page, 1), countdown(250, length));
+    }
+    await field(page, "Topic prefix").fill("<b>");
+    await shows(column(page, 1), "1");
+    await run("emit tick more", "emit <b>again more");
+    await polled(page, "overview");
+    await shows(all(page, ".pager span"), "Events 1 to 250, paused");
+    await page.getByLabel("Follow").check();
+    await shows(column(page, 1), ["252", "1"]);
+  });
+
+  await t.test("failing timers and jobs are filtered and retried", async () => {
+    await run("put broken 1", `timer ${HOSTILE} 3600000`, "timer failing 0", "put m/1 bad", "backfill mark m/");
+    await go(page, "Timers");
+    await shows(column(page, 1), [ESCAPED, "failing", "job backfill mark"]);
+    await shows(column(page, 4), ["Cancel", "RetryCancel", "Retry"]);
+    await t.look(page, "timers");
+    await page.getByLabel("Only failing").check();
+    await shows(column(page, 1), ["failing", "job backfill mark"]);
+    await press(all(page, "tbody tr").first(), "Retry");
+    await shows(page.locator("#toast"), "The timer fires now.");
+    await go(page, "Overview");
+    await shows(all(page, ".about"), /Backfillsmark 0 keys failing/);
+    await shows(all(page, ".findings"), /backfill/);
+    await t.look(page, "overview-findings");
+  });
+
+  await t.test("a key of a user's machine is repaired, unless it has changed", async () => {
+    await go(page, "State");
+    await press(page, "m/1");
+    await press(page, "Delete");
+    await run("put m/1 other");
+    await agree(page, "Delete key");
+    await shows(page.locator("#toast"), /has changed meanwhile/);
+    await press(page, "broken");
+    await press(page, "Edit");
+    await field(page, "Value").fill("1.10");
+    await press(page, "Save");
+    await agree(page, "Change key");
+    await eventually(async () => assert.equal(await cli("state", "get", "broken"), "1.10\n"));
+  });
+
+  await t.test("a large integer passes through a form unchanged, and a failure stays text", async () => {
+    await go(page, "Routes");
+    await page.getByRole("button", { name: "increment" }).first().click();
+    await field(page, "number").fill("9007199254740994");
+    await press(page, "Send call");
+    await shows(all(page, ".reply pre"), "9007199254740995");
+    await page.getByRole("button", { name: "run" }).first().click();
+    await press(page, "Add item");
+    await field(page, "Item of ops").fill(`reject ${HOSTILE}`);
+    await press(page, "Send call");
+    await shows(all(page, ".reply pre"), ESCAPED);
+    assert.equal(await page.locator("main img").count(), 0);
+    await t.look(page, "routes-list");
+  });
+
+  await t.test("a million keys are paged", async () => {
+    for (let part = 100; part < 200; part++) await run(`fill many/${part}/ 10000`);
+    const keys = Array.from({ length: 10_000 }, (_, index) => `many/100/${index}`).sort();
+    await go(page, "State");
+    await field(page, "Key prefix").fill("many/");
+    await shows(column(page, 1), keys.slice(0, 100));
+    await press(page, "Next");
+    await shows(column(page, 1), keys.slice(100, 200));
+    await field(page, "Key prefix").fill("many/199/9999");
+    await shows(column(page, 1), "many/199/9999");
+  });
+}
