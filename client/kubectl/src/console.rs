@@ -20,7 +20,7 @@ const OBJECTS_INTERVAL: Duration = Duration::from_secs(5);
 pub async fn run(cluster: &ClusterOptions, args: ConsoleArgs) -> Result<(), CliError> {
     let access = cluster.access().await?;
     let name = access.service(cluster.service.as_deref()).await?.name_any();
-    serve(args.port, ClusterSite { access, name, given: args.admin, known: Mutex::default() }).await
+    serve(args.port, Box::new(ClusterSite { access, name, given: args.admin, known: Mutex::default() })).await
 }
 
 struct ClusterSite {

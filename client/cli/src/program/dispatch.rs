@@ -1,5 +1,7 @@
 //! Gives a command its certificates, credentials and token, and executes it.
 
+use std::pin::Pin;
+
 use clap::CommandFactory;
 use lockstep_client::{Routes, genesis_to_json};
 
@@ -16,17 +18,19 @@ use crate::output::print_raw;
 use crate::output::report::ReportOptions;
 use crate::program::tree::{Cli, Command};
 
+/// The work of a command. Rust compiles an `async fn` again in each crate that polls it, so without the box the kubectl
+/// plugin would contain every command twice.
+pub type Execution = Pin<Box<dyn Future<Output = Result<(), CliError>>>>;
+
 /// Executes a command on the current runtime.
-///
-/// # Errors
-/// Returns the command's error.
-pub async fn execute(command: Command) -> Result<(), CliError> {
+#[must_use]
+pub fn execute(command: Command) -> Execution {
     let report = match &command {
         Command::Backup(args) => args.report.clone(),
         Command::Recover(args) => args.report.clone(),
         _ => ReportOptions::default(),
     };
-    dispatch(command).await.inspect_err(|error| report.write_error(error))
+    Box::pin(async move { dispatch(command).await.inspect_err(|error| report.write_error(error)) })
 }
 
 async fn dispatch(mut command: Command) -> Result<(), CliError> {

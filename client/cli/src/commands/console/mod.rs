@@ -23,10 +23,10 @@ use clap::Args;
 
 pub use self::server::Console;
 pub use self::site::{Fault, FaultRequest, Faults, LocalSite, ProcessState, Sight, Site};
-use crate::CliError;
 use crate::connect::options::AdminOptions;
 use crate::output::print_raw;
 use crate::signals::Signals;
+use crate::{CliError, Execution};
 
 /// Arguments of `console`.
 #[derive(Debug, Args)]
@@ -45,19 +45,19 @@ pub struct ConsoleArgs {
 /// As for [`serve`].
 pub async fn run(args: ConsoleArgs) -> Result<(), CliError> {
     args.admin.service.client()?;
-    serve(args.port, LocalSite::new(args.admin)).await
+    serve(args.port, Box::new(LocalSite::new(args.admin))).await
 }
 
-/// Prints the console's address, and serves it until a signal arrives.
-///
-/// # Errors
-/// Fails if the port is in use.
-pub async fn serve(port: u16, site: impl Site) -> Result<(), CliError> {
-    let (console, mut signals) = (Console::bind(port).await?, Signals::new()?);
-    print_raw(format!("{}\n", console.url()).as_bytes())?;
-    eprintln!("Open this address in a browser. Whoever has it acts with your credentials. Ctrl-C stops the console.");
-    tokio::select! {
-        never = console.serve(site, None) => match never {},
-        _ = signals.next() => Ok(()),
-    }
+/// Prints the console's address, and serves it until a signal arrives. It fails if the port is in use.
+#[must_use]
+pub fn serve(port: u16, site: Box<dyn Site>) -> Execution {
+    Box::pin(async move {
+        let (console, mut signals) = (Console::bind(port).await?, Signals::new()?);
+        print_raw(format!("{}\n", console.url()).as_bytes())?;
+        eprintln!("Open this address in a browser. Whoever has it acts with your credentials. Ctrl-C stops it.");
+        tokio::select! {
+            never = console.serve(site, None) => match never {},
+            _ = signals.next() => Ok(()),
+        }
+    })
 }

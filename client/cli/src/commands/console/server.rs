@@ -75,7 +75,7 @@ impl Console {
     }
 
     /// Serves requests until the future is dropped.
-    pub async fn serve(self, site: impl Site, faults: Option<Faults>) -> Infallible {
+    pub async fn serve(self, site: Box<dyn Site>, faults: Option<Faults>) -> Infallible {
         let (shared, mut connections) = (Arc::new((self.gate, Session::new(site, faults))), JoinSet::new());
         loop {
             let Ok((stream, _)) = self.listener.accept().await else {

@@ -35,8 +35,8 @@ struct Known {
 }
 
 impl Session {
-    pub fn new(site: impl Site, faults: Option<Faults>) -> Self {
-        Session { site: Box::new(site), faults, looking: tokio::sync::Mutex::default(), known: Mutex::default() }
+    pub fn new(site: Box<dyn Site>, faults: Option<Faults>) -> Self {
+        Session { site, faults, looking: tokio::sync::Mutex::default(), known: Mutex::default() }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {

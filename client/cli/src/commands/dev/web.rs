@@ -38,7 +38,7 @@ impl Web {
         };
         let ((sender, requests), (processes, receiver)) = (mpsc::channel(1), watch::channel(Vec::new()));
         let (site, faults) = (
-            LocalSite::new(AdminOptions { service, token }).named(name),
+            Box::new(LocalSite::new(AdminOptions { service, token }).named(name)),
             Faults { processes: receiver, requests: sender },
         );
         let mut server = JoinSet::new();
