@@ -119,6 +119,8 @@ lacks_valgrind() { installed_by_root valgrind valgrind; }
 
 lacks_faketime() { installed_by_root faketime faketime; }
 
+lacks_chromium() { installed_by_root chromium chromium; }
+
 lacks_jq() { installed_by_root jq jq; }
 
 lacks_pgrep() { program pgrep procps; }

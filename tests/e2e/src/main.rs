@@ -7,6 +7,7 @@
 mod audit;
 mod client_pod;
 mod cluster;
+mod console;
 mod counting_pod;
 mod etcd_client;
 mod failure;

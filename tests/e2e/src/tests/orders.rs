@@ -1,17 +1,19 @@
 //! The example order service charges each order once, while the leader and the worker are killed and the code is
-//! upgraded. Each of these happens while the [`provider`] has made charges that it has not confirmed.
+//! upgraded. Each of these happens while the [`provider`] has made charges that it has not confirmed. A console
+//! stays open throughout, and an admin inspects the result with the plugin.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{env, fs};
 
 use lockstep_api::resource::{DELIVERY_FOR_LABEL, DELIVERY_OF_LABEL, admin_key_secret};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::bank::kill_leader;
 use super::faults::until_restarted;
 use super::sources::{config_map, create_config_map};
 use crate::cluster::{condition, items, text};
+use crate::console::Console;
 use crate::counting_pod::CountingPod;
 use crate::scope::Scope;
 use crate::service::Service;
@@ -33,6 +35,8 @@ pub async fn run(scope: &Scope, is_byzantine: bool) -> Result {
     let shop = Shop::start(scope, is_byzantine).await?;
     let (service, client) = (&shop.service, shop.start_shopper().await?);
     client.until_more().await?;
+    let console = Console::open(service).await?;
+    shop.until_shown(&console).await?;
 
     let leader = shop.during_outage(&client, kill_leader(service)).await?;
     until_restarted(service, &leader).await?;
@@ -43,6 +47,8 @@ pub async fn run(scope: &Scope, is_byzantine: bool) -> Result {
     let orders = client.stop().await?;
     shop.has_charged(orders).await?;
     println!("        {orders} orders, each charged once");
+    shop.until_shown(&console).await?;
+    shop.inspect(orders).await?;
 
     if is_byzantine {
         shop.replace_revoked_key().await?;
@@ -131,6 +137,31 @@ impl<'a> Shop<'a> {
             ensure!(charge["amount"] == shopper::PRICE, "{key} charges the wrong amount: {charge}");
         }
         ensure!(uncharged.is_empty(), "these orders are not charged: {uncharged:?}");
+        Ok(())
+    }
+
+    /// Waits until the console reaches every replica and the state.
+    async fn until_shown(&self, console: &Console) -> Result {
+        until("a console that shows the service", async || {
+            let overview = console.call("overview", json!({})).await?;
+            let ready = overview["replicas"].as_array().into_iter().flatten().filter(|it| it["ready"] == true);
+            ensure!(ready.count() == self.service.replicas, "the overview is {overview}");
+            let page = console.call("keys", json!({"prefix": "stock/"})).await?;
+            ensure!(page["entries"][0]["key"] == "stock/tea", "the keys are {page}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Repairs a key, and finds the repair and every order in the history, across the upgrade.
+    async fn inspect(&self, orders: u64) -> Result {
+        let stock = self.plugin(&["state", "get", "stock/tea"]).await?;
+        let empty = json!({"available": 1, "price": shopper::PRICE}).to_string();
+        self.plugin(&["state", "put", "stock/tea", &empty, "--expect-value", stock.trim_end()]).await?;
+        let history = self.plugin(&["replay", "--key", "stock/tea", "--limit", "100000"]).await?;
+        let found = history.lines().filter(|line| line.contains("call order")).count() as u64;
+        ensure!(found == orders, "the history has {found} of {orders} orders");
+        ensure!(history.trim_end().ends_with(&empty), "the history ends with {:?}", history.lines().last());
         Ok(())
     }
 
