@@ -92,6 +92,11 @@ impl Survey {
         self.committed_max
     }
 
+    /// Returns whether a quorum is ready. Otherwise the voters may lack committed blocks, or not know that they are.
+    pub fn is_current(&self) -> bool {
+        self.voters.iter().filter(|(_, status)| status.is_ready()).count() >= self.configuration.quorum()
+    }
+
     /// Fails if the endpoints now lead to another service than that of `genesis`.
     pub(crate) fn expect(self, genesis: &Genesis) -> Result<Self, BackupError> {
         if self.genesis == *genesis {

@@ -14,7 +14,7 @@ pub fn text_or_hex(name: &str, bytes: &[u8]) -> (String, Value) {
     }
 }
 
-/// Escapes all control characters and the bytes that are not UTF-8.
+/// Escapes all control characters, those that are invisible or reorder text, and the bytes that are not UTF-8.
 pub fn one_line(bytes: impl AsRef<[u8]>) -> String {
     escape(bytes.as_ref(), &[])
 }
@@ -24,11 +24,18 @@ pub fn lines(bytes: &[u8]) -> String {
     escape(bytes, &['\n', '\t'])
 }
 
+/// The joiners are not among these, because emoji and several scripts need them.
+fn is_hidden(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}')
+        || matches!(character, '\u{2060}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
+}
+
 fn escape(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            match character.is_control() && !kept.contains(&character) {
+            match is_hidden(character) && !kept.contains(&character) {
                 true => text.extend(character.escape_default()),
                 false => text.push(character),
             }
@@ -59,5 +66,6 @@ mod tests {
         let bytes = b"{\"caf\xc3\xa9\"}\n\t\x1b[2J\xc2\x9b\r\xff";
         assert_eq!(one_line(bytes), r#"{"café"}\n\t\u{1b}[2J\u{9b}\r\xff"#);
         assert_eq!(lines(bytes), "{\"café\"}\n\t\\u{1b}[2J\\u{9b}\\r\\xff");
+        assert_eq!(one_line("\u{feff}a\u{202e}e\u{301}"), "\\u{feff}a\\u{202e}e\u{301}");
     }
 }

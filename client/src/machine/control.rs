@@ -18,7 +18,7 @@ use tonic::{Code, Request, Status};
 
 use super::keyed::{ATTEMPT_TIMEOUT, is_deposed, result_of};
 use super::{MachineError, Retry};
-use crate::client::{check_size, outcome_of};
+use crate::client::{check_size, outcome_of, whole_millis};
 use crate::connection::describe_status;
 use crate::rotation::{Replica, Rotation};
 use crate::signed::admin_sequence;
@@ -118,7 +118,7 @@ async fn send_unsigned(
             rotation.failed(&replica, describe_status(&status));
         }
         if rotation.is_denied() || !retry.pause().await {
-            let waited = client.timeout().saturating_sub(retry.remaining());
+            let waited = whole_millis(client.timeout().saturating_sub(retry.remaining()));
             return Err(ClientError::Unanswered { waited, tried: rotation.tried() }.into());
         }
     }

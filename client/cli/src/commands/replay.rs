@@ -10,7 +10,7 @@ use lockstep_tester::Log;
 use lockstep_tester::replay::{Candidate, Filter, Findings, Replay};
 use lockstep_types::{CodeLimits, LogTime, ServiceId};
 
-use super::backup::{Source, open_store, select, show_progress};
+use super::backup::{Source, find, open_store, select, show_progress};
 use super::kv::format::Format;
 use super::machine::{logging_to, project_settings};
 use crate::CliError;
@@ -20,6 +20,7 @@ use crate::output::OutputOptions;
 use crate::values::{positive, service_id, time};
 
 const FOREVER: LogTime = LogTime::from_millis(u64::MAX);
+const USE_STORE: &str = "--store replays a backup";
 
 /// Arguments of `replay`.
 #[derive(Debug, Args)]
@@ -103,10 +104,7 @@ pub async fn run(args: ReplayArgs) -> Result<(), CliError> {
     let (filter, candidate) = (args.filter()?, args.candidate()?);
     let (history, advice) = match &args.store {
         Some(url) => stored(url, &args).await?,
-        None => {
-            let survey = Source::new(&args.admin.service, &args.admin.token)?.survey().await?;
-            (History::Retained(Box::new(survey), args.until.unwrap_or(FOREVER)), "--store replays a backup".to_owned())
-        }
+        None => (retained(&args).await?, USE_STORE.to_owned()),
     };
     if history.genesis().machine.parse() != Ok(MachineKind::Wasm) {
         return Err(CliError::Usage("`replay` needs a WebAssembly state machine, and not a built-in one".to_owned()));
@@ -136,6 +134,22 @@ pub async fn run(args: ReplayArgs) -> Result<(), CliError> {
     if findings.passed() { Ok(()) } else { Err(CliError::Reported) }
 }
 
+async fn retained(args: &ReplayArgs) -> Result<History, CliError> {
+    // Without a running replica, the token of `lockstep dev` is not found either. That would be the wrong complaint.
+    find(&args.admin.service).await.map_err(|error| match error {
+        CliError::Failed(cause) => CliError::Failed(format!("{cause}; {USE_STORE}")),
+        error => error,
+    })?;
+    let survey = Source::new(&args.admin.service, &args.admin.token)?.survey().await?;
+    let problem = "no quorum is ready, so the replay may lack the latest calls";
+    match (survey.is_current(), &args.module) {
+        (true, _) => {}
+        (false, None) => eprintln!("lockstep: warning: {problem}"),
+        (false, Some(_)) => return Err(CliError::Failed(format!("{problem}; run `lockstep why`; {USE_STORE}"))),
+    }
+    Ok(History::Retained(Box::new(survey), args.until.unwrap_or(FOREVER)))
+}
+
 /// Plans the longest replay that the options allow. Also returns how to get at earlier calls.
 async fn stored(url: &str, args: &ReplayArgs) -> Result<(History, String), CliError> {
     let (store, until) = (open_store(url)?, args.until.unwrap_or(FOREVER));
@@ -145,7 +159,16 @@ async fn stored(url: &str, args: &ReplayArgs) -> Result<(History, String), CliEr
     let named = args.backup.as_ref().map(|name| backups.iter().find(|backup| backup.name == *name));
     let range = match named {
         Some(backup) => backup.and_then(|backup| ranges.iter().rfind(|range| range.first <= backup.height())),
-        None => ranges.iter().rfind(|range| range.since <= until),
+        None => {
+            let begun = ranges.iter().filter(|range| range.since <= until);
+            // A backup that the archive does not continue has no calls, so it is the last choice.
+            let mut archived = begun.clone().filter(|range| range.first < range.last);
+            let archived = match args.since {
+                Some(since) => archived.find(|range| since <= range.until),
+                None => archived.next_back(),
+            };
+            archived.or(begun.clone().next_back())
+        }
     };
     let range = range
         .ok_or_else(|| CliError::failed("the store has no intact backup to start from; see `lockstep backup list`"))?;
@@ -153,9 +176,12 @@ async fn stored(url: &str, args: &ReplayArgs) -> Result<(History, String), CliEr
     let latest = inside.clone().rfind(|backup| args.since.is_some_and(|since| backup.time < since));
     let start = named.flatten().or(latest).or(inside.next()).expect("a range starts with a backup");
     let point = if until < range.until { Point::Time(until) } else { Point::Height(range.last) };
-    if let Some(gap) = catalog.gaps().into_iter().find(|gap| gap.first > range.last && until > range.until) {
-        let end = format_time(range.until);
-        eprintln!("lockstep: warning: the replay ends at {end}, because the archive lacks block {}", gap.first);
+    let gap =
+        catalog.gaps().into_iter().find(|gap| gap.first > range.last).map(|gap| format!("lacks block {}", gap.first));
+    let later = backups.iter().find(|backup| backup.height() > range.last);
+    let cause = later.map(|backup| format!("does not reach the backup {}", backup.name)).or(gap);
+    if let Some(cause) = cause.filter(|_| until > range.until) {
+        eprintln!("lockstep: warning: the replay ends at {}, because the archive {cause}", format_time(range.until));
     }
     let advice = match backups.first().filter(|first| first.name != start.name) {
         Some(first) => format!("--backup {} starts earlier", first.name),

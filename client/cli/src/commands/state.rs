@@ -110,13 +110,21 @@ struct Expect {
 }
 
 impl Expect {
-    fn guard(&self, format: Format) -> Result<Guard, CliError> {
-        Ok(match (&self.expect_value, &self.expect_value_file) {
-            (Some(value), _) => Guard::expecting(Some(&format.decode(value)?)),
-            (_, Some(file)) => Guard::expecting(Some(&read_file(file, Store::VALUE_BYTES_MAX)?)),
-            (None, None) => Guard::Always,
-        })
+    fn value(&self, format: Format) -> Result<Option<Bytes>, CliError> {
+        match (&self.expect_value, &self.expect_value_file) {
+            (Some(value), _) => format.decode(value).map(Some),
+            (_, Some(file)) => read_file(file, Store::VALUE_BYTES_MAX).map(Some),
+            (None, None) => Ok(None),
+        }
     }
+}
+
+/// A change of a key. A `value` of `None` deletes it.
+struct Change {
+    key: Bytes,
+    value: Option<Bytes>,
+    expected: Option<Bytes>,
+    expects_absent: bool,
 }
 
 /// Runs one `state` command.
@@ -144,13 +152,14 @@ pub async fn run(StateArgs { admin, output, hex, command }: StateArgs) -> Result
                 return Err(CliError::Usage("only one of the two values can come from standard input".to_owned()));
             }
             let (key, ServiceOptions { timeout, .. }) = (format.decode(key)?, &admin.service);
-            let guard = if expect_absent { Guard::Absent } else { expect.guard(format)? };
-            let value = value.read(format, REQUEST_BYTES_MAX, *timeout)?;
-            write(&connect(Access::Write).await?, key, Some(value), guard, format).await
+            let (expected, value) = (expect.value(format)?, Some(value.read(format, REQUEST_BYTES_MAX, *timeout)?));
+            let change = Change { key, value, expected, expects_absent: expect_absent };
+            write(&connect(Access::Write).await?, change, format).await
         }
         StateCommand::Delete { key, expect } => {
-            let (key, guard) = (format.decode(key)?, expect.guard(format)?);
-            write(&connect(Access::Write).await?, key, None, guard, format).await
+            let (key, expected) = (format.decode(key)?, expect.value(format)?);
+            let change = Change { key, value: None, expected, expects_absent: false };
+            write(&connect(Access::Write).await?, change, format).await
         }
     }
 }
@@ -180,7 +189,10 @@ async fn scan(state: &State, args: ScanArgs, format: Format) -> Result<(), CliEr
     listing.finish(next.as_ref())
 }
 
-async fn write(state: &State, key: Bytes, value: Option<Bytes>, guard: Guard, format: Format) -> Result<(), CliError> {
+async fn write(state: &State, change: Change, format: Format) -> Result<(), CliError> {
+    let Change { key, value, expected, expects_absent } = change;
+    let guard =
+        if expected.is_some() || expects_absent { Guard::expecting(expected.as_deref()) } else { Guard::Always };
     let (is_deletion, shown) = (value.is_none(), format.describe(&key));
     match state.write(key.clone(), value, guard).await.map_err(explain)? {
         Written::Done => {
@@ -190,7 +202,11 @@ async fn write(state: &State, key: Bytes, value: Option<Bytes>, guard: Guard, fo
         Written::Missing => Err(missing(&key, format)),
         _ => {
             let now = match state.get(key).await {
-                Ok(Some(value)) => format!("; its value is now {}", format.describe(&value)),
+                // An editor or a shell adds a line end or a byte order mark unnoticed.
+                Ok(Some(value)) => {
+                    let other = expected.map(|expected| format!(", and not {}", format.describe(&expected)));
+                    format!("; its value is now {}{}", format.describe(&value), other.unwrap_or_default())
+                }
                 Ok(None) => "; it does not exist".to_owned(),
                 Err(_) => String::new(),
             };

@@ -133,6 +133,7 @@ async fn list(
     limit: u64,
     format: Format,
 ) -> Result<(), CliError> {
+    let is_whole = range.prefix.is_empty() && range.start.is_empty() && selection == Selection::All;
     let (mut timers, mut has_more) = (Vec::new(), true);
     while has_more && (timers.len() as u64) < limit {
         range.limit = (limit - timers.len() as u64).min(BATCH_MAX as u64) as u32;
@@ -148,6 +149,7 @@ async fn list(
         [name, remaining(timer.due_in_ms), format!("{}{or_more}", timer.failures)].map(Cell::from)
     };
     let mut text = match timers.is_empty() {
+        true if is_whole => "no timer is set".to_owned(),
         true => "no such timer is set".to_owned(),
         false => render(["NAME", "DUE IN", "FAILURES"], &Vec::from_iter(timers.iter().map(row)), has_colours()),
     };

@@ -25,6 +25,8 @@ fn reads_and_repairs(spec: Value) {
     assert_eq!(app.ok("state scan --from a/2 --keys-only"), "a/2\nb");
     fails(&mut app.command("state get a"), 3, "does not exist");
     fails(&mut app.command("state put b z --expect-value x"), 3, "its value is now \"y\"");
+    app.write("saved", "\u{feff}y\r\n");
+    fails(&mut app.command("state put b z --expect-value-file saved"), 3, r#"and not "\u{feff}y\r\n""#);
     fails(&mut app.command("state put b z --expect-absent"), 3, "nothing was changed");
     app.ok("state put b z --expect-value y");
     app.ok("state put --hex 00ff 80 --expect-absent");
@@ -44,6 +46,8 @@ fn reads_and_repairs(spec: Value) {
     assert_eq!(app.json("timers")["timers"].as_array().unwrap().len(), 1);
     let repairs = app.json("replay --route repair --key b")["calls"].clone();
     assert_eq!((&repairs[0]["caller"]["role"], &repairs[0]["keys"][0]["before"]), (&json!("admin"), &json!("y")));
+    assert_eq!(repairs[0]["input"], "if as expected, put b = z");
+    assert!(app.ok("replay --route repair").contains("none: cancel the timers fail"));
 
     // Every replica marks the stored result, whether it leads or not.
     assert_eq!(app.json("call increment --idempotency-key once"), json!({"reply": "1"}));
@@ -85,6 +89,7 @@ fn retry_ends_the_backoff_of_a_message() {
     app.call("send pay - - a");
     dev.wait_for("will retry a message to pay");
     fails(&mut app.command("outbox retry pay 2"), 3, "no such message");
+    fails(&mut app.command("outbox retry nowhere"), 3, "no destination nowhere");
     assert_eq!(app.ok("outbox retry pay"), "retrying 1 message to pay");
     assert_eq!(app.answers(1), ["1 200 paid"]);
     let keys: Vec<_> = mock.requests(2).iter().map(|request| request.header("idempotency-key")).collect();

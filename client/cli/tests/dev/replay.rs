@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use lockstep_guests::{failing_migration, probe};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::app::*;
@@ -49,7 +50,7 @@ fn replays_a_service_and_its_archive(spec: Value) {
 
     let is_archived = || (app.json("replay --store store")["replayed"]["last"] == 9).then_some(());
     until("the archive has every call", is_archived);
-    archiver.signal(rustix::process::Signal::TERM);
+    archiver.signal(Signal::TERM);
     archiver.exit_code();
     stop(dev);
     let before = files(&app.dir.path().join("store"));
@@ -99,4 +100,46 @@ fn compacted_service_is_replayed_from_its_oldest_snapshot() {
     let found = app.json("replay --key round");
     assert_eq!(inputs(&found).last(), Some(&&*format!("put round {round}")), "{found}");
     fails(&mut app.command("replay --call 1"), 3, "--store replays a backup");
+}
+
+#[test]
+fn replay_without_a_quorum_warns_and_rehearses_nothing() {
+    let app = App::new(json!({"replicas": 3}), &[]);
+    let dev = app.start();
+    app.call("put k 1");
+    let is_other = |pid: &Pid| {
+        let arguments = fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
+        arguments.contains("--client-listen") && !arguments.contains(&format!("--client-listen=127.0.0.1:{}", app.base))
+    };
+    let others = Vec::from_iter(dev.children().into_iter().filter(is_other));
+    others.iter().for_each(|pid| kill_process(*pid, Signal::STOP).unwrap());
+    let [listed, rehearsed] = ["replay", "replay --module app.wasm"].map(|it| app.command(it).output().unwrap());
+    others.iter().for_each(|pid| kill_process(*pid, Signal::CONT).unwrap());
+    for (output, code) in [(listed, 0), (rehearsed, 1)] {
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && errors.contains("no quorum is ready"), "{output:?}");
+    }
+    stop(dev);
+    fails(&mut app.command("replay"), 1, "--store replays a backup");
+}
+
+#[test]
+fn backups_after_the_end_of_the_archive_do_not_hide_it() {
+    let app = App::new(single(), &[]);
+    let _dev = app.start();
+    app.ok("backup create --store store --name first");
+    let archiver = Dev::run(&mut app.command("backup archive --store store --interval 100ms"));
+    app.call("put k 1");
+    until("the call is archived", || (app.json("replay --store store")["matched"] == 1).then_some(()));
+    let time = app.json("replay --store store")["calls"][0]["time"].as_str().unwrap().to_owned();
+    stop(archiver);
+    app.call("put k 2");
+    app.ok("backup create --store store --name second");
+
+    for options in [String::new(), format!("--since {time}")] {
+        assert_eq!(inputs(&app.json(&format!("replay --store store {options}"))), ["put k 1"]);
+    }
+    fails(&mut app.command("replay --store store"), 0, "does not reach the backup second");
+    assert!(app.ok("replay --store store --module app.wasm").contains("none of 1 compared call"));
+    assert!(app.ok("replay --store store --module app.wasm --backup second").contains("no call was compared"));
 }

@@ -72,6 +72,8 @@ pub(super) struct Traffic {
     /// The migration at the start, if it failed. No call was compared then.
     pub failed_migration: Option<Call>,
     pub compared: Span,
+    /// The number of those calls that ran the new code, which a repair does not.
+    pub exercised: u64,
     /// The number of calls that differ, and the first ones of them.
     pub differing: u64,
     pub changes: Vec<Changed>,
@@ -143,13 +145,14 @@ impl Rehearsal {
         let Some(copy) = &mut self.copy else { return Ok(()) };
         for (recorded, rehearsed) in copy.follow(&self.probe, recorded, state, time)? {
             recorded.iter().for_each(|call| self.traffic.compared.add(call));
+            self.traffic.exercised += u64::from(recorded.is_some_and(|it| !matches!(it.kind, CallKind::Repair(_))));
             self.compare(recorded, rehearsed);
         }
         Ok(())
     }
 
     fn start(&mut self, state: &Executor, time: LogTime) -> Result<(), Error> {
-        let (sandbox, migration) = self.activate(state, time)?;
+        let (sandbox, Upgraded { migration, .. }) = self.activate(state, time)?;
         let failed_migration = migration.filter(|call| call.result.is_err());
         let destinations = self.candidate.destinations.clone();
         self.copy = failed_migration.is_none().then(|| Copy::new(sandbox, destinations, state, time));
@@ -206,17 +209,15 @@ impl Rehearsal {
                 self.traffic.keys.extend((self.traffic.keys.len() < self.limit).then_some(key));
             }
         }
-        let began = Instant::now();
-        let (mut sandbox, migration) = self.activate(state, time)?;
-        let mut upgrade = Upgraded { migration, took: began.elapsed(), ..Upgraded::default() };
+        let (mut sandbox, mut upgrade) = self.activate(state, time)?;
         if upgrade.migration.as_ref().is_none_or(|call| call.result.is_ok()) {
             self.finish_backfills(&mut sandbox, time, true, &mut upgrade)?;
         }
         Ok(Rehearsed { code: self.candidate.code.id, upgrade, traffic: self.traffic })
     }
 
-    /// Activates the candidate on a copy of the state, and returns its migration.
-    fn activate(&self, state: &Executor, time: LogTime) -> Result<(Sandbox, Option<Call>), Error> {
+    /// Activates the candidate on a copy of the state.
+    fn activate(&self, state: &Executor, time: LogTime) -> Result<(Sandbox, Upgraded), Error> {
         let (deployment, Candidate { code, limits, destinations }) =
             (state.machine_status().deployment, &self.candidate);
         let code = Code { limits: limits.unwrap_or(deployment.limits), ..code.clone() };
@@ -225,8 +226,11 @@ impl Rehearsal {
         let mut sandbox = upload(&self.probe, fork, &code, &declaration)?;
         let activation =
             Command::ActivateCode { id: code.id, limits: code.limits, expected_version: deployment.version };
+        // The upload has compiled the code, as replicas do before the pause.
+        let began = Instant::now();
         let (calls, _) = self.probe.block(&mut sandbox, &[activation.encode()])?;
-        Ok((sandbox, calls.into_iter().find(|call| call.kind == CallKind::Migration)))
+        let migration = calls.into_iter().find(|call| call.kind == CallKind::Migration);
+        Ok((sandbox, Upgraded { migration, took: began.elapsed(), ..Upgraded::default() }))
     }
 
     /// Runs the backfills until each has ended or failed. With `retries`, those that were failing get another try.

@@ -3,8 +3,8 @@
 use std::fmt::{self, Display, Formatter};
 
 use bytes::Bytes;
-use lockstep_types::inspect::Repair;
-use lockstep_types::{CallerRole, CodeLimits, Failure, LogTime};
+use lockstep_types::inspect::{Guard, Repair, Timer};
+use lockstep_types::{CallerRole, CodeLimits, Failure, FailureCode, LogTime};
 
 use super::rehearsal::{Changed, Rehearsed, Traffic, Upgraded};
 use super::{Findings, Span, route_of};
@@ -50,6 +50,9 @@ fn list(f: &mut Formatter<'_>, Findings { filter, replayed, matched, calls, .. }
                 let mut keys: Vec<String> = call.effects.writes.keys().take(LISTED_KEYS).map(|key| cell(key)).collect();
                 let more = call.effects.writes.len() - keys.len();
                 keys.extend((more > 0).then(|| format!("and {more} more")));
+                if keys.is_empty() && matches!(call.kind, CallKind::Repair(_)) {
+                    keys.extend(input(call).map(|input| format!("none: {}", cell(&input))));
+                }
                 row.extend([result, keys.join(", ")]);
             }
         }
@@ -98,15 +101,24 @@ fn handler(call: &Call) -> String {
 
 /// Returns what a call was given, if there is more to it than its handler.
 pub(super) fn input(call: &Call) -> Option<Bytes> {
-    let names = |verb: &str, names: &[Bytes]| [verb.as_bytes(), &names.join(&b", "[..])].concat();
+    let name =
+        |name: &Bytes| Timer::new(name.clone(), 0, 0).job().map_or(name.clone(), |job| format!("({job})").into());
+    let names = |verb: &str, names: &[Bytes]| {
+        [verb.as_bytes(), &Vec::from_iter(names.iter().map(name)).join(&b", "[..])].concat()
+    };
+    let condition = |guard: &Guard| match guard {
+        Guard::Absent => &b"if absent, "[..],
+        Guard::Value(_) => b"if as expected, ",
+        _ => b"",
+    };
     Some(Bytes::from(match (&call.kind, &call.answer) {
         (CallKind::Request, _) => return Some(call.input.clone()),
         (CallKind::Backfill(_, key), _) => return key.clone(),
         (_, Some(Ok(response))) => [format!("status {} ", response.status).as_bytes(), &response.body].concat(),
         (_, Some(Err(reason))) => format!("no response: {reason}").into_bytes(),
         (CallKind::Repair(repair), _) => match &**repair {
-            Repair::Write(key, _, Some(_)) => [b"put ", &key[..]].concat(),
-            Repair::Write(key, _, None) => [b"delete ", &key[..]].concat(),
+            Repair::Write(key, guard, Some(value)) => [condition(guard), b"put ", key, b" = ", value].concat(),
+            Repair::Write(key, guard, None) => [condition(guard), b"delete ", key].concat(),
             Repair::CancelTimers(timers, _) => names("cancel the timers ", timers),
             Repair::RetryTimers(timers) => names("retry the timers ", timers),
             Repair::RetryMessages(destination, ids) => format!("retry the messages {ids:?} to {destination}").into(),
@@ -121,11 +133,20 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
     writeln!(f, "Call {}: {}", context.sequence, handler(call))?;
     writeln!(f, "Time:     {}, in block {}", time(context.log_time), context.height)?;
     writeln!(f, "Caller:   {}", caller(call))?;
-    writeln!(f, "Code:     version {}, {} steps", context.version, call.steps)?;
+    match &call.result {
+        _ if matches!(call.kind, CallKind::Repair(_)) => {}
+        // A call that was aborted is charged its whole limit, however early that happened.
+        Err(cause) if cause.code != FailureCode::Rejected => writeln!(f, "Code:     version {}", context.version)?,
+        _ => writeln!(f, "Code:     version {}, {} steps", context.version, call.steps)?,
+    }
     input(call).iter().try_for_each(|input| writeln!(f, "Input:    {}", Shown::up_to(input, usize::MAX / 2)))?;
     match &call.result {
         Ok(reply) if call.kind == CallKind::Request => writeln!(f, "Reply:    {}", whole(reply))?,
+        Ok(count) if matches!(call.kind, CallKind::Repair(_)) => writeln!(f, "Affected: {}", whole(count))?,
         Ok(_) => {}
+        Err(cause) if cause.code == FailureCode::Rejected && matches!(call.kind, CallKind::Repair(_)) => {
+            writeln!(f, "Failure:  (rejected) {}", whole(&cause.detail))?;
+        }
         Err(cause) => {
             write!(f, "Failure:  ")?;
             failure(f, call, cause)?;
@@ -162,7 +183,13 @@ fn rehearsal(f: &mut Formatter<'_>, rehearsed: &Rehearsed) -> fmt::Result {
     upgrade(f, &rehearsed.upgrade)?;
     traffic(f, &rehearsed.traffic)?;
     match (rehearsed.passed(), rehearsed.traffic.failures) {
-        (true, _) => writeln!(f, "\nPASSED: the upgrade succeeds, and no call fails that did not before."),
+        (true, _) => match rehearsed.traffic.exercised {
+            0 => writeln!(f, "\nPASSED IN PART: the upgrade succeeds, but no call was compared."),
+            calls => {
+                let calls = count(calls, "compared call", "compared calls");
+                writeln!(f, "\nPASSED: the upgrade succeeds, and none of {calls} fails that did not before.")
+            }
+        },
         (false, 0) => writeln!(f, "\nFAILED: the migration or a backfill does not succeed."),
         (false, calls) => writeln!(f, "\nFAILED: the new code would fail {}.", count(calls, "call", "calls")),
     }
@@ -201,7 +228,7 @@ fn traffic(f: &mut Formatter<'_>, traffic: &Traffic) -> fmt::Result {
         return failure(f, call, cause);
     }
     if traffic.compared.0.is_none() {
-        return writeln!(f, "Traffic:   none was recorded for the active code");
+        return writeln!(f, "Traffic:   the replay has no call to the active code in the selected time");
     }
     writeln!(f, "Traffic:   {}", span(traffic.compared))?;
     match traffic.differing {

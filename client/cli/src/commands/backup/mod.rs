@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use args::BackupCommand;
 pub use args::{BackupArgs, open_store};
 pub use read::select;
-pub use source::Source;
+pub use source::{Source, find};
 
 use crate::CliError;
 use crate::output::completeness::{self, Printed, incomplete};

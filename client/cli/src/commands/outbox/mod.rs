@@ -246,6 +246,7 @@ async fn retry(outbox: &Outbox, destination: &str, ids: &[u64]) -> Result<Printe
         count += outbox.retry(destination, ids).await?;
     }
     if count == 0 {
+        show::check_exists(outbox, destination).await?;
         let hint = "one that is waiting follows an earlier message with its order key";
         return Err(CliError::Unmet(format!("no such message to {destination} is ready or unhandled; {hint}")));
     }

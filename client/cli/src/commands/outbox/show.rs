@@ -52,6 +52,11 @@ fn destination(status: &OutboxStatus, name: &str) -> Value {
     })
 }
 
+pub async fn check_exists(outbox: &Outbox, destination: &str) -> Result<(), CliError> {
+    let missing = || CliError::Unmet(format!("the service has no destination {destination}; see `lockstep outbox`"));
+    names(&outbox.status().await?).contains(destination).then_some(()).ok_or_else(missing)
+}
+
 pub async fn list(outbox: &Outbox, destination: &str, mut after: u64, limit: u64) -> Result<Printed, CliError> {
     let mut messages = Vec::new();
     let next = 'pages: loop {
@@ -69,8 +74,8 @@ pub async fn list(outbox: &Outbox, destination: &str, mut after: u64, limit: u64
             messages.push(message(found, state));
         }
     };
-    if messages.is_empty() && !names(&outbox.status().await?).contains(destination) {
-        return Err(CliError::Unmet(format!("the service has no destination {destination}; see `lockstep outbox`")));
+    if messages.is_empty() {
+        check_exists(outbox, destination).await?;
     }
     let mut text = table(["id", "state", "sent", "method", "path", "key"], &messages);
     text.extend(next.map(|id| format!("more follow with --after {id}")));
