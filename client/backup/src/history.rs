@@ -39,7 +39,8 @@ impl History {
         }
     }
 
-    /// Executes the blocks on `machine` until they end or `visit` breaks. Call it [on a large stack](crate::on_large_stack).
+    /// Executes the blocks on `machine` until they end or `visit` breaks. Call it
+    /// [on a large stack](crate::on_large_stack).
     ///
     /// # Errors
     /// The store or the replicas fail, or what they deliver is damaged.
@@ -135,7 +136,7 @@ async fn read_snapshot(
 
 fn compacted(height: Height) -> BackupError {
     BackupError::Unavailable(format!(
-        "the replicas have compacted block {height} during the replay; try again, raise spec.snapshots.retainLogBytes, or \
-         replay a backup with --store"
+        "the replicas have compacted block {height} during the replay; try again, raise spec.snapshots.retainLogBytes, \
+         or replay a backup with --store"
     ))
 }

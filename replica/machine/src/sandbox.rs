@@ -42,7 +42,8 @@ impl Sandbox {
         }
     }
 
-    /// Continues a copy of a real service's state on `machine`, in either fault model. `time` is that of its last block.
+    /// Continues a copy of a real service's state on `machine`, in either fault model. `time` is that of its last
+    /// block.
     pub fn fork(state: &Executor, machine: Arc<dyn StateMachine>, time: LogTime) -> Self {
         Sandbox { executor: state.fork(machine), time_ms: time.as_millis(), fixed_hash: None }
     }

@@ -80,7 +80,8 @@ fn rehearsal(rehearsed: &Rehearsed) -> Json {
     };
     let change = |Changed { recorded, rehearsed, mismatches }: &Changed| {
         let mismatches = Json::from_iter(mismatches.iter().map(mismatch));
-        json!({ "recorded": recorded.as_ref().map(call), "rehearsed": rehearsed.as_ref().map(call), "mismatches": mismatches })
+        let [recorded, rehearsed] = [recorded, rehearsed].map(|it| it.as_ref().map(call));
+        json!({ "recorded": recorded, "rehearsed": rehearsed, "mismatches": mismatches })
     };
     json!({
         "passed": rehearsed.passed(),

@@ -11,8 +11,8 @@ use crate::system::{Arrival, Recall};
 use crate::transaction::Transaction;
 
 impl Run<'_> {
-    /// Executes a request at most once for its key. `request` is `None` if the leader has refused it, and `index` is its
-    /// place in the block's work.
+    /// Executes a request at most once for its key. `request` is `None` if the leader has refused it, and `index` is
+    /// its place in the block's work.
     pub(super) fn idempotent_request(
         &mut self,
         index: usize,

@@ -1,7 +1,8 @@
 //! Executes an admin's [repairs](Repair) (`docs/internals/protocol.md#repairs`).
 //!
 //! A repair is a call like any other: it has a number, obeys the quota, and shows in a replay. It also takes effect at
-//! most once. A repeated write could otherwise undo a later one of the machine, or report that its own guard has failed.
+//! most once. A repeated write could otherwise undo a later one of the machine, or report that its own guard has
+//! failed.
 
 use std::collections::BTreeSet;
 

@@ -122,6 +122,8 @@ async fn overview(session: &Session) -> Result<Value, CliError> {
     });
     let backfills = view::outbox(&sight.rows).into_iter().flat_map(|outbox| &outbox.backfills);
     let backfills = backfills.map(|it| json!({"name": it.name, "keys": it.keys, "failing": it.is_failing}));
+    let events =
+        machine.map(|it| json!({"compacted": it.compacted_event.to_string(), "last": it.last_event.to_string()}));
     Ok(json!({
         "name": sight.name,
         "service": genesis.map(|genesis| genesis.service.to_string()),
@@ -130,7 +132,7 @@ async fn overview(session: &Session) -> Result<Value, CliError> {
         "replicas": status::values(&sight.rows),
         "why": sight.diagnosis,
         "machine": machine.map(status_value),
-        "events": machine.map(|it| json!({"compacted": it.compacted_event.to_string(), "last": it.last_event.to_string()})),
+        "events": events,
         "backfills": Value::from_iter(backfills),
         "processes": processes,
     }))

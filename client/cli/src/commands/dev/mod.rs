@@ -158,7 +158,7 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
         (Ok(genesis), Some((code, mut log))) => {
             let destinations = service.spec.destinations();
             let result = tokio::select! {
-                result = serve_code(&args, &genesis, quota, (code, destinations), console, &mut fleet, started) => result,
+                ended = serve_code(&args, &genesis, quota, (code, destinations), console, &mut fleet, started) => ended,
                 never = log.follow() => match never {},
             };
             // The last lines may explain why the first migration failed.

@@ -54,7 +54,7 @@ export function activity() {
     };
     patch(
       routeRows,
-      rows.length ? table(columns, rows) : empty("No recent calls", "A route appears here if it is called while this page is open."),
+      rows.length ? table(columns, rows) : empty("No recent calls", "Calls count from when you open this page."),
     );
   }
 
