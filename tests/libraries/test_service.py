@@ -41,8 +41,9 @@ def test_key_returns_the_first_result(language: str, service: Service) -> None:
 
 def test_replayed_failure_says_that_it_is_stored(language: str, service: Service) -> None:
     account = f"missing-{language}"
-    transfer = {"from": account, "to": "b", "amount": 1}
+    transfer = {"from": account, "to": f"payee-{language}", "amount": 1}
     with Driver(language, service.leader_first()) as client:
+        client.ok("call", "open", body={"account": transfer["to"], "balance": 0})
         first = client.fails("MachineError", "call", "transfer", body=transfer, key=account)
         client.ok("call", "open", body={"account": account, "balance": 1})
         again = client.fails("MachineError", "call", "transfer", body=transfer, key=account)

@@ -1,9 +1,15 @@
 //! Command errors and their exit codes.
 
+use std::pin::Pin;
+
 use lockstep_client::{AdminError, ClientError, Code, FailureCode, MachineError};
 use thiserror::Error;
 
 use crate::text::one_line;
+
+/// The work of a command. Rust compiles an `async fn` again in each crate that polls it, so without the box the kubectl
+/// plugin would contain every command twice.
+pub type Execution = Pin<Box<dyn Future<Output = Result<(), CliError>>>>;
 
 /// The reason why a command failed. The message is shown to the user verbatim.
 #[derive(Debug, Error)]

@@ -30,8 +30,8 @@ mod values;
 mod view;
 
 pub use crate::connect::options::{ServiceOptions, TokenOptions};
-pub use crate::error::CliError;
+pub use crate::error::{CliError, Execution};
 pub use crate::output::{Output, OutputOptions};
-pub use crate::program::dispatch::{Execution, execute};
+pub use crate::program::dispatch::execute;
 pub use crate::program::tree::{Cli, Command};
 pub use crate::program::{block_on, is_invoked_as, run};

@@ -1,11 +1,8 @@
 //! Gives a command its certificates, credentials and token, and executes it.
 
-use std::pin::Pin;
-
 use clap::CommandFactory;
 use lockstep_client::{Routes, genesis_to_json};
 
-use crate::CliError;
 use crate::commands::{
     backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
     import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, snapshot, state, status, timers,
@@ -17,10 +14,7 @@ use crate::local::running;
 use crate::output::print_raw;
 use crate::output::report::ReportOptions;
 use crate::program::tree::{Cli, Command};
-
-/// The work of a command. Rust compiles an `async fn` again in each crate that polls it, so without the box the kubectl
-/// plugin would contain every command twice.
-pub type Execution = Pin<Box<dyn Future<Output = Result<(), CliError>>>>;
+use crate::{CliError, Execution};
 
 /// Executes a command on the current runtime.
 #[must_use]

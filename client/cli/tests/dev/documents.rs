@@ -170,7 +170,7 @@ fn go_machine_runs_as_the_readme_shows() {
 #[test]
 #[ignore = "needs Go and a release build: tests/run guides"]
 fn go_machine_is_debugged_as_the_guide_shows() {
-    follow_all(&document("docs/guides/debugging.md", "## Find and repair a bug"), 7);
+    follow_all(&document("docs/guides/debugging.md", "## Find and repair a bug"), 6);
 }
 
 #[test]

@@ -161,7 +161,10 @@ impl<'a> Shop<'a> {
         let history = self.plugin(&["replay", "--key", "stock/tea", "--limit", "100000"]).await?;
         let found = history.lines().filter(|line| line.contains("call order")).count() as u64;
         ensure!(found == orders, "the history has {found} of {orders} orders");
-        ensure!(history.trim_end().ends_with(&empty), "the history ends with {:?}", history.lines().last());
+        let last = history.lines().nth_back(1).unwrap_or_default();
+        ensure!(last.contains("repair") && last.ends_with(&empty), "the last call is {last}");
+        let migrations = self.plugin(&["replay", "--route", "migration"]).await?;
+        ensure!(migrations.matches(" migration ").count() == 2, "the migrations are:\n{migrations}");
         Ok(())
     }
 
