@@ -163,8 +163,9 @@ impl<'a> Shop<'a> {
         ensure!(found == orders, "the history has {found} of {orders} orders");
         let last = history.lines().nth_back(1).unwrap_or_default();
         ensure!(last.contains("repair") && last.ends_with(&empty), "the last call is {last}");
+        // A snapshot follows each activation, and the replicas keep two, so the history starts after the first one.
         let migrations = self.plugin(&["replay", "--route", "migration"]).await?;
-        ensure!(migrations.matches(" migration ").count() == 2, "the migrations are:\n{migrations}");
+        ensure!(migrations.matches(" migration ").count() == 1, "the migrations are:\n{migrations}");
         Ok(())
     }
 
