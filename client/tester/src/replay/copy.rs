@@ -31,7 +31,7 @@ pub(super) struct Copy {
     clock: (u64, LogTime),
     /// The service's outbox after its last block.
     outbox: OutboxStatus,
-    /// The timers, answers and backfills whose failure is no news. Their retries run at other times than the service's.
+    /// The timers, answers and backfills that have already failed. Their retries run at other times than the service's.
     failing: HashSet<Bytes>,
 }
 

@@ -72,7 +72,7 @@ pub(super) struct Pinned {
 }
 
 impl Snapshots {
-    /// Pins the newest agreed snapshot, unless it is below `min_height`.
+    /// Pins the newest or the oldest agreed snapshot that is not below `min_height`.
     pub fn pin(
         &mut self,
         min_height: Height,

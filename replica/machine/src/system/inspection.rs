@@ -12,7 +12,8 @@ use super::{MachineView, key, timers};
 use crate::store::Store;
 
 impl MachineView {
-    /// Returns the encoded reply to an inspection, whoever asks. `store` is the machine's store at the view's height.
+    /// Returns the encoded reply to an inspection, without checking the caller's role. `store` is the machine's store
+    /// at the view's height.
     ///
     /// # Errors
     /// An import is running.

@@ -1,7 +1,7 @@
 //! `lockstep console`: serves a web page that shows a service, on this machine only (`docs/reference/console.md`).
 //!
 //! The page is a view over the other commands. It makes the same calls with the same credentials, and gets their
-//! structured output. It keeps all history, such as that of its charts, so a console that nobody looks at does nothing.
+//! structured output. It keeps all history, such as that of its charts, so the server is idle while no page is open.
 //!
 //! | Module | Purpose |
 //! |---|---|

@@ -79,6 +79,7 @@ impl Console {
         let (shared, mut connections) = (Arc::new((self.gate, Session::new(site, faults))), JoinSet::new());
         loop {
             let Ok((stream, _)) = self.listener.accept().await else {
+                // No event announces a free file descriptor, and retrying at once would spin.
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
