@@ -1,12 +1,13 @@
-//! Errors in certificate files, and explanations of failed handshakes.
+//! Errors in certificate files.
 
 use std::io;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use rustls::{AlertDescription, CertificateError};
 use thiserror::Error;
 
+use crate::algorithms::HOLDER_KEYS;
+use crate::explain::{explain_certificate, timestamp};
 use crate::identity::{Identity, IdentityError};
 use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 
@@ -39,8 +40,8 @@ pub enum TlsError {
     /// A certificate's URI is invalid.
     #[error("the certificate's URI is invalid: {0}")]
     Identity(#[from] IdentityError),
-    /// The key is unsupported, or belongs to another certificate.
-    #[error("{KEY_FILE} is not a usable key for {CERTIFICATE_FILE}: {0}")]
+    /// The key belongs to another certificate.
+    #[error("{KEY_FILE} is not a usable key for {CERTIFICATE_FILE}: it belongs to another certificate")]
     Key(rustls::Error),
     /// The certificate has expired.
     #[error("the certificate expired at {}", timestamp(*.0))]
@@ -49,7 +50,7 @@ pub enum TlsError {
     #[error("the certificate is not valid before {}; check this machine's clock", timestamp(*.0))]
     NotYetValid(SystemTime),
     /// A replica's peers would reject its certificate.
-    #[error("a replica's certificate must be valid under {CA_FILE} for both server auth and client auth: {0}")]
+    #[error("the certificate is not valid for a replica: {}", explain_certificate(.0, CA_FILE))]
     Unverified(rustls::Error),
     /// The new files belong to another service or kind of holder.
     #[error("the new certificate is for {new}, but the one in use is for {old}")]
@@ -62,46 +63,10 @@ pub enum TlsError {
     /// A certificate cannot be issued.
     #[error("cannot issue a certificate: {0}")]
     Issue(String),
-}
-
-fn timestamp(time: SystemTime) -> String {
-    jiff::Timestamp::try_from(time).map_or_else(|_| format!("{time:?}"), |time| time.to_string())
-}
-
-/// Explains an error if a TLS failure is among its causes. In TLS 1.3, a client learns that its certificate was
-/// rejected only from the first read after the handshake, so pass the errors of requests too.
-pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        if let Some(error) = error.downcast_ref::<rustls::Error>() {
-            return Some(explain_rustls(error));
-        }
-        // `io::Error::source` skips the error that it wraps.
-        let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        cause = wrapped.map(|wrapped| wrapped as _).or_else(|| error.source());
-    }
-    None
-}
-
-fn explain_rustls(error: &rustls::Error) -> String {
-    let rejected = |reason: &str| format!("the other end rejected this certificate: {reason}");
-    match error {
-        rustls::Error::AlertReceived(alert) => match alert {
-            AlertDescription::CertificateExpired => rejected("it has expired or is not valid yet"),
-            AlertDescription::UnknownCA | AlertDescription::DecryptError => rejected("it comes from an untrusted CA"),
-            AlertDescription::UnsupportedCertificate => rejected("it lacks the usage client auth"),
-            AlertDescription::CertificateUnknown => rejected("it is for another service or another role"),
-            _ => format!("the other end aborted the TLS handshake: {alert:?}"),
-        },
-        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            format!("the other end's certificate comes from a CA that is not in {CA_FILE}")
-        }
-        rustls::Error::InvalidCertificate(CertificateError::Other(error)) => {
-            format!("the other end's certificate is not acceptable: {error}")
-        }
-        rustls::Error::InvalidCertificate(error) => format!("the other end's certificate is invalid: {error}"),
-        rustls::Error::NoCertificatesPresented => "the other end presented no certificate".to_owned(),
-        rustls::Error::InvalidMessage(_) => "the other end does not speak TLS".to_owned(),
-        error => format!("TLS failed: {error}"),
-    }
+    /// The key has an unsupported type or size, or is damaged. The field names the certificate's key algorithm.
+    #[error("{KEY_FILE} is not a supported key (the certificate uses {0}); use {HOLDER_KEYS}")]
+    UnsupportedKey(String),
+    /// Every replica would reject the certificate, whichever CAs it trusts.
+    #[error("the certificate is not acceptable: {}", explain_certificate(.0, CA_FILE))]
+    Unacceptable(rustls::Error),
 }

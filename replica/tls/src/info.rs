@@ -5,12 +5,9 @@ use std::time::SystemTime;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use sha2::{Digest, Sha256};
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
-use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
 
 use crate::error::TlsError;
+use crate::fields::{Fields, Name};
 use crate::identity::{Identity, SCHEME};
 
 /// A description of a certificate.
@@ -36,21 +33,18 @@ impl CertificateInfo {
     /// # Errors
     /// The certificate is malformed.
     pub fn from_der(der: &[u8]) -> Result<Self, TlsError> {
-        let malformed = |error: x509_cert::der::Error| TlsError::Malformed(error.to_string());
-        let certificate = Certificate::from_der(der).map_err(malformed)?;
-        let fields = certificate.tbs_certificate();
-        let names = fields.get_extension::<SubjectAltName>().map_err(malformed)?;
-        let names = names.map(|(_, names)| names.0).unwrap_or_default();
-        let uri = |name: &GeneralName| match name {
-            GeneralName::UniformResourceIdentifier(uri) if uri.as_str().starts_with(SCHEME) => Some(uri.to_string()),
+        let fields = Fields::parse(der).map_err(malformed)?;
+        let names = fields.names().map_err(malformed)?;
+        let uri = |name: &Name<'_>| match name {
+            Name::Uri(uri) if uri.starts_with(SCHEME) => Some((*uri).to_owned()),
             _ => None,
         };
         Ok(CertificateInfo {
             fingerprint: hex::encode(Sha256::digest(der)),
-            not_before: fields.validity().not_before.to_system_time(),
-            not_after: fields.validity().not_after.to_system_time(),
+            not_before: fields.validity.not_before.to_system_time(),
+            not_after: fields.validity.not_after.to_system_time(),
             hosts: names.iter().filter_map(host).collect(),
-            common_name: fields.subject().common_name().ok().flatten().map(|it| it.value().into()).unwrap_or_default(),
+            common_name: fields.common_name(),
             uris: names.iter().filter_map(uri).collect(),
         })
     }
@@ -86,12 +80,16 @@ impl CertificateInfo {
     }
 }
 
-fn host(name: &GeneralName) -> Option<String> {
+pub(crate) fn malformed(error: x509_cert::der::Error) -> TlsError {
+    TlsError::Malformed(error.to_string())
+}
+
+fn host(name: &Name<'_>) -> Option<String> {
     match name {
-        GeneralName::DnsName(name) => Some(name.to_string()),
-        GeneralName::IpAddress(address) => {
-            let v4 = <[u8; 4]>::try_from(address.as_bytes()).map(std::net::IpAddr::from);
-            let v6 = <[u8; 16]>::try_from(address.as_bytes()).map(std::net::IpAddr::from);
+        Name::Dns(name) => Some((*name).to_owned()),
+        Name::Address(address) => {
+            let v4 = <[u8; 4]>::try_from(*address).map(std::net::IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(*address).map(std::net::IpAddr::from);
             v4.or(v6).ok().map(|address| address.to_string())
         }
         _ => None,

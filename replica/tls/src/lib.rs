@@ -7,27 +7,38 @@
 //! port-forward.
 //!
 //! [`Certificates`] holds a process's certificate, key and trusted CAs in the layout of a cert-manager Secret, and
-//! picks up new files without a restart. With the feature `authority`, `Authority` issues certificates.
+//! picks up new files without a restart. With the feature `authority`, `Authority` issues certificates. With the
+//! feature `servers`, `ServerTrust` verifies the servers of other programs, such as registries.
 
 // Programs depend on this crate, so a new public type must be able to grow.
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
+mod algorithms;
 #[cfg(feature = "authority")]
 mod authority;
 mod certificates;
+mod constraints;
 mod error;
+mod explain;
+mod fields;
 mod identity;
 mod info;
 mod material;
+mod roots;
+#[cfg(feature = "servers")]
+mod servers;
 mod verify;
 
 #[cfg(feature = "authority")]
 pub use authority::{Authority, Issued, Validity};
 pub use certificates::Certificates;
-pub use error::{TlsError, explain};
+pub use error::TlsError;
+pub use explain::{explain, explain_certificate};
 pub use identity::{Grant, Identity, IdentityError, Principal, Role, ServiceName};
 pub use info::CertificateInfo;
 pub use material::{Material, Pem, Port};
+#[cfg(feature = "servers")]
+pub use servers::ServerTrust;
 
 /// The name of the file, or Secret entry, with the holder's certificate and any intermediate certificates.
 pub const CERTIFICATE_FILE: &str = "tls.crt";

@@ -9,14 +9,17 @@ use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, ServerConfig};
 
+use crate::algorithms;
 use crate::error::TlsError;
+use crate::explain::webpki_error;
+use crate::fields::Fields;
 use crate::identity::{Identity, Principal};
-use crate::info::{CertificateInfo, parse_certificates, plain_text};
+use crate::info::{CertificateInfo, malformed, parse_certificates, plain_text};
+use crate::roots::Roots;
 use crate::verify::Verifier;
 use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 
@@ -95,10 +98,20 @@ impl Material {
             file: KEY_FILE,
             problem: "it contains no unencrypted PEM private key".to_owned(),
         })?;
-        let own = CertifiedKey::from_der(chain.clone(), key, &provider).map_err(TlsError::Key)?;
+        let key_algorithm = Fields::parse(&chain[0]).map_err(malformed)?.key_algorithm;
+        let own = CertifiedKey::from_der(chain.clone(), key, &provider).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => TlsError::Key(error),
+            rustls::Error::InvalidCertificate(_) => TlsError::Unacceptable(error),
+            _ => TlsError::UnsupportedKey(algorithms::name(key_algorithm)),
+        })?;
         let own = Arc::new(SingleCertAndKey::from(own));
 
-        let any_holder = verifier(&identity, &pem.ca, &provider)?;
+        let any_holder = Verifier {
+            service: identity.service.clone(),
+            needs_replica: false,
+            roots: Arc::new(Roots::from_pem(CA_FILE, &pem.ca, &provider)?),
+            algorithms: provider.signature_verification_algorithms,
+        };
         let only_replicas = Arc::new(Verifier { needs_replica: true, ..any_holder.clone() });
         let any_holder = Arc::new(any_holder);
         Ok(Material {
@@ -115,7 +128,7 @@ impl Material {
     }
 
     /// Checks that the certificate is valid at `now`. For a replica, also checks that its peers would accept it. A
-    /// client's certificate may come from a CA that only the replicas trust.
+    /// client's certificate may come from a CA that only the replicas trust, so it is checked without its chain.
     ///
     /// # Errors
     /// The certificate fails one of these checks.
@@ -124,8 +137,29 @@ impl Material {
         if self.identity.principal == Principal::Replica {
             self.verify_server(&self.chain, now).map_err(TlsError::Unverified)?;
             self.verify_caller(Port::Peers, &self.chain, now).map_err(TlsError::Unverified)?;
+            return Ok(());
         }
-        Ok(())
+        self.check_alone(now).map_err(TlsError::Unacceptable)
+    }
+
+    /// Finds the faults of a client's certificate that do not depend on its CA. A replica's alert could not name them.
+    fn check_alone(&self, now: SystemTime) -> Result<(), rustls::Error> {
+        let used = Fields::parse(&self.chain[0]).map_err(|_| CertificateError::BadEncoding)?.signature_algorithm;
+        let supported_algorithms: Vec<_> =
+            self.any_holder.algorithms.all.iter().map(|algorithm| algorithm.signature_alg_id()).collect();
+        if supported_algorithms.iter().all(|supported| **supported != *used) {
+            let signature_algorithm_id = used.to_vec();
+            return Err(CertificateError::UnsupportedSignatureAlgorithmContext {
+                signature_algorithm_id,
+                supported_algorithms,
+            }
+            .into());
+        }
+        let Err(error) = self.verify_caller(Port::Clients, &self.chain[..1], now) else { return Ok(()) };
+        let is_own_fault =
+            matches!(error, rustls::Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. }))
+                || webpki_error(&error) == Some(&webpki::Error::CaUsedAsEndEntity);
+        if is_own_fault { Err(error) } else { Ok(()) }
     }
 
     /// Returns the identity in the holder's certificate.
@@ -186,23 +220,6 @@ impl Material {
 
 fn unix_time(time: SystemTime) -> UnixTime {
     UnixTime::since_unix_epoch(time.duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
-fn verifier(own: &Identity, ca: &[u8], provider: &Arc<CryptoProvider>) -> Result<Verifier, TlsError> {
-    let invalid = |problem: String| TlsError::Pem { file: CA_FILE, problem };
-    let mut roots = RootCertStore::empty();
-    for certificate in parse_certificates(CA_FILE, ca)? {
-        roots.add(certificate).map_err(|error| invalid(error.to_string()))?;
-    }
-    let roots = Arc::new(roots);
-    let webpki = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider)).build();
-    Ok(Verifier {
-        service: own.service.clone(),
-        needs_replica: false,
-        roots,
-        algorithms: provider.signature_verification_algorithms,
-        webpki: webpki.map_err(|error| invalid(error.to_string()))?,
-    })
 }
 
 fn server_config(

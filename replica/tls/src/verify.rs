@@ -3,18 +3,16 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
-};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use thiserror::Error;
 
+use crate::explain::refused;
 use crate::identity::{Identity, Principal, ServiceName};
 use crate::info::CertificateInfo;
+use crate::roots::{Roots, Usage};
 
 /// A certificate is valid, but not for this connection.
 #[derive(Debug, Error)]
@@ -31,10 +29,8 @@ pub(crate) struct Verifier {
     pub service: ServiceName,
     /// Whether the other end must be a replica.
     pub needs_replica: bool,
-    pub roots: Arc<RootCertStore>,
+    pub roots: Arc<Roots>,
     pub algorithms: WebPkiSupportedAlgorithms,
-    /// Verifies the chains of clients, and all handshake signatures.
-    pub webpki: Arc<dyn ClientCertVerifier>,
 }
 
 impl Verifier {
@@ -45,7 +41,7 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<Identity, Error> {
-        self.webpki.verify_client_cert(leaf, intermediates, now)?;
+        self.roots.verify(Usage::Client, leaf, intermediates, now)?;
         self.holder(leaf)
     }
 
@@ -56,26 +52,21 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<Identity, Error> {
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+        self.roots.verify(Usage::Server, leaf, intermediates, now)?;
         self.holder(leaf)
     }
 
     fn holder(&self, leaf: &CertificateDer<'_>) -> Result<Identity, Error> {
-        let found = CertificateInfo::from_der(leaf).and_then(|info| info.identity()).map_err(unacceptable)?;
+        let found = CertificateInfo::from_der(leaf).and_then(|info| info.identity()).map_err(refused)?;
         if found.service == self.service && (found.principal == Principal::Replica || !self.needs_replica) {
             return Ok(found);
         }
-        Err(unacceptable(WrongHolder { found, service: self.service.clone(), needs_replica: self.needs_replica }))
+        Err(refused(WrongHolder { found, service: self.service.clone(), needs_replica: self.needs_replica }))
     }
 }
 
-fn unacceptable(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
-    CertificateError::Other(OtherError(Arc::new(reason))).into()
-}
-
-/// Implements the methods that both of rustls's verifier traits have.
-macro_rules! verify_signatures_with_webpki {
+/// Implements the methods that both of rustls's verifier traits have, for a type with the field `algorithms`.
+macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(
             &self,
@@ -83,7 +74,7 @@ macro_rules! verify_signatures_with_webpki {
             leaf: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.webpki.verify_tls12_signature(message, leaf, signature)
+            rustls::crypto::verify_tls12_signature(message, leaf, signature, &self.algorithms)
         }
 
         fn verify_tls13_signature(
@@ -92,14 +83,16 @@ macro_rules! verify_signatures_with_webpki {
             leaf: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.webpki.verify_tls13_signature(message, leaf, signature)
+            rustls::crypto::verify_tls13_signature(message, leaf, signature, &self.algorithms)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.webpki.supported_verify_schemes()
+            self.algorithms.supported_schemes()
         }
     };
 }
+#[cfg(feature = "servers")]
+pub(crate) use verify_signatures;
 
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
@@ -113,7 +106,7 @@ impl ServerCertVerifier for Verifier {
         self.server(leaf, intermediates, now).map(|_| ServerCertVerified::assertion())
     }
 
-    verify_signatures_with_webpki!();
+    verify_signatures!();
 }
 
 impl ClientCertVerifier for Verifier {
@@ -131,5 +124,5 @@ impl ClientCertVerifier for Verifier {
         self.caller(leaf, intermediates, now).map(|_| ClientCertVerified::assertion())
     }
 
-    verify_signatures_with_webpki!();
+    verify_signatures!();
 }

@@ -122,7 +122,7 @@ fn reload_keeps_the_old_certificates_until_the_new_ones_are_usable() {
     for (pem, message) in [
         (Pem { key: first.key.clone(), ..second.clone() }, "not a usable key"),
         (Pem { ca: Vec::new(), ..second.clone() }, "ca.crt is invalid"),
-        (Pem { ca: authority().certificate().into(), ..second.clone() }, "must be valid under ca.crt"),
+        (Pem { ca: authority().certificate().into(), ..second.clone() }, "its CA is not in ca.crt"),
         (files(&ca, "other/replica"), "the one in use is for lockstep://shop/kv/replica"),
         (files(&ca, "kv/admin"), "the one in use is for lockstep://shop/kv/replica"),
     ] {

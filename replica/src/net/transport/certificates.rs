@@ -4,9 +4,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use lockstep_tls::{Certificates, HANDSHAKE_BYTE, Material, Port};
+use lockstep_tls::{Certificates, HANDSHAKE_BYTE, Material, Port, explain};
 use lockstep_wire::{Warning, v1};
-use rustls::CertificateError;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -184,17 +183,4 @@ impl Tls {
 /// Returns the TLS error of a failed handshake, if it has one.
 pub(super) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
-}
-
-/// Explains a failed handshake. The text omits the current time, so that callers can recognize a repeated error.
-pub(super) fn explain(error: &io::Error) -> Option<String> {
-    match tls_error(error)? {
-        rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { .. }) => {
-            Some("the other end's certificate has expired".to_owned())
-        }
-        rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }) => {
-            Some("the other end's certificate is not valid yet; check the clocks".to_owned())
-        }
-        error => lockstep_tls::explain(error),
-    }
 }

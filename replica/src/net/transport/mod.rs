@@ -158,7 +158,7 @@ impl Transport {
         };
         // A replica without certificates starts with an HTTP/2 frame. No other failure may lead to plaintext.
         let is_plaintext = certificates::tls_error(&error) == Some(&InvalidMessage::InvalidContentType.into());
-        match certificates::explain(&error) {
+        match lockstep_tls::explain(&error) {
             _ if is_plaintext && !tls.is_required(Port::Peers) => Ok(None),
             Some(reason) => Err(Status::failed_precondition(format!("TLS handshake failed: {reason}"))),
             None => Err(Status::unavailable(format!("TLS handshake failed: {error}"))),
