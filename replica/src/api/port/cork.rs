@@ -3,7 +3,8 @@
 //! h2 flushes after every data frame of 256 bytes or more, so each such response would cost a system call and a packet
 //! on both ends. While the connection is *corked*, its writes collect in a buffer and flushes do nothing.
 //!
-//! The buffer also takes the frames that announce the [stream limit](super::stream_limit).
+//! The buffer also takes the frames that announce the [stream limit](super::stream_limit). The input passes through
+//! the [filter of authorities](super::authority).
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,7 +15,9 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::authority::AuthorityFilter;
 use super::stream_limit::amend_settings;
+use crate::net::listen::PREFACE_BYTES;
 
 /// The size of the buffer. It exists only while it has data, and a write that is half as large bypasses it.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -52,8 +55,9 @@ impl Cork {
 
 pub(super) struct Corked<S> {
     stream: S,
-    /// Input that was read before h2 got the stream.
-    peeked: Bytes,
+    filter: AuthorityFilter,
+    /// Filtered input that h2 has not read yet.
+    unread: Bytes,
     cork: Arc<Cork>,
     buffer: Vec<u8>,
     /// The part of the buffer that the stream has accepted.
@@ -63,9 +67,11 @@ pub(super) struct Corked<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
+    /// Wraps a stream from which `peeked` has already been read.
     pub fn new(stream: S, peeked: Bytes) -> (Self, Arc<Cork>) {
-        let cork = Arc::<Cork>::default();
-        (Corked { stream, peeked, cork: Arc::clone(&cork), buffer: Vec::new(), sent: 0, is_between_frames: true }, cork)
+        let (control, mut filter) = (Arc::<Cork>::default(), AuthorityFilter::new(PREFACE_BYTES));
+        let (unread, cork) = (filter.replace(&peeked).map_or(peeked, Bytes::from), Arc::clone(&control));
+        (Corked { stream, filter, unread, cork, buffer: Vec::new(), sent: 0, is_between_frames: true }, control)
     }
 
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -82,11 +88,18 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Corked<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.peeked.is_empty() {
-            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        let start = buf.filled().len();
+        while self.unread.is_empty() {
+            // An empty slice would keep its buffer alive while the connection is idle.
+            self.unread = Bytes::new();
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            let input = Some(&buf.filled()[start..]).filter(|input| !input.is_empty());
+            let Some(output) = input.and_then(|input| self.filter.replace(input)) else { return Poll::Ready(Ok(())) };
+            buf.set_filled(start);
+            self.unread = output.into();
         }
-        let bytes = self.peeked.len().min(buf.remaining());
-        buf.put_slice(&self.peeked.split_to(bytes));
+        let bytes = self.unread.len().min(buf.remaining());
+        buf.put_slice(&self.unread.split_to(bytes));
         Poll::Ready(Ok(()))
     }
 }

@@ -3,6 +3,7 @@
 //! | Module | Subject |
 //! |---|---|
 //! | [`http2`] | One HTTP/2 connection: its calls, pings and shutdown |
+//! | [`authority`] | Accepting the irregular `:authority` of etcd's older clients |
 //! | [`cork`] | Combining its writes |
 //! | [`inbox`] | The unread part of a request body |
 //! | [`interrupt`] | Ending streams when the client's certificate is not valid any more |
@@ -11,6 +12,7 @@
 //! | [`stream_limit`] | How many streams a client may open |
 //! | [`windows`] | How much a client may send ahead of its turn |
 
+mod authority;
 mod cork;
 mod http2;
 mod inbox;
@@ -88,7 +90,7 @@ async fn serve_connection(router: Arc<Router>, connection: Connection) {
 }
 
 async fn secure_and_serve(router: Arc<Router>, mut connection: Connection) -> Result<(), tower::BoxError> {
-    let account = Account::new(&router.ingress.budget);
+    let account = Account::at(&router.ingress.budget, Some(connection.connect_info().address.ip()));
     let (ingress, holder) = (Arc::clone(&router.ingress), account.clone());
     connection.judge_blocked_writes(move |waited| ingress.gives_up_on(&holder, waited));
     // The boxes keep a connection from paying for the state of the handshake and of both protocols.

@@ -1,5 +1,6 @@
 //! etcd's API on real replicas.
 
+mod authority;
 mod concurrency;
 mod differential;
 mod json;
