@@ -70,6 +70,22 @@ async fn keys_and_leases_have_etcds_json_form() {
 }
 
 #[tokio::test]
+async fn base64_may_have_line_breaks_either_alphabet_and_no_padding() {
+    let service = start(1).await;
+    let replica = &service.replicas[0];
+    for value in ["+/8=", "+/8", "-_8=", "-_8", "+/9=", "+/8=\n", "+/\r\n8=\r\n", "\n-\n_8"] {
+        let put = json!({"key": "YQ\n", "value": value});
+        call(replica, "/v3/kv/txn", json!({"success": [{"requestTxn": {"success": [{"request_put": put}]}}]})).await;
+        let range = call(replica, "/v3/kv/deleterange", json!({"key": "YQ==\n", "prev_kv": true})).await;
+        assert_eq!(range["prev_kvs"][0]["value"], "+/8=", "{value:?}");
+    }
+    // Other fields keep their line breaks.
+    for body in [r#"{"key": "Y Q==\n"}"#, r#"{"key": "YQ==", "revision": "1\n"}"#] {
+        assert_eq!(post(replica, "/v3/kv/range", &[], body.as_bytes()).await.status, 400, "{body}");
+    }
+}
+
+#[tokio::test]
 async fn largest_value_is_stored_and_returned() {
     let service = start(1).await;
     let replica = &service.replicas[0];

@@ -9,7 +9,8 @@ use futures::{StreamExt, stream};
 use http_body_util::{BodyDataStream, BodyExt};
 use lockstep_etcd::Error;
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor};
+use serde_json::Value;
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -192,10 +193,35 @@ impl Scanner {
 /// Converts a JSON object to an encoded message. serde_json limits its nesting to 128 levels.
 fn parse(descriptor: MessageDescriptor, json: Vec<u8>) -> Result<Bytes, Status> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut parser = serde_json::Deserializer::from_slice(&json);
-    let message = DynamicMessage::deserialize_with_options(descriptor, &mut parser, &options).map_err(malformed)?;
-    drop(json);
-    Ok(message.encode_to_vec().into())
+    // A string can hold a line break only as an escape.
+    let message = if json.contains(&b'\\') {
+        let mut value = serde_json::from_slice(&json).map_err(malformed)?;
+        drop(json);
+        join_base64_lines(&mut value, &Kind::Message(descriptor.clone()));
+        DynamicMessage::deserialize_with_options(descriptor, value, &options)
+    } else {
+        let mut parser = serde_json::Deserializer::from_slice(&json);
+        let message = DynamicMessage::deserialize_with_options(descriptor, &mut parser, &options);
+        drop(json);
+        message
+    };
+    Ok(message.map_err(malformed)?.encode_to_vec().into())
+}
+
+/// Removes the line breaks that many encoders put into base64. etcd's decoder skips them.
+fn join_base64_lines(value: &mut Value, kind: &Kind) {
+    match (value, kind) {
+        (Value::String(base64), Kind::Bytes) => base64.retain(|character| !matches!(character, '\r' | '\n')),
+        (Value::Array(elements), _) => elements.iter_mut().for_each(|element| join_base64_lines(element, kind)),
+        (Value::Object(members), Kind::Message(descriptor)) => {
+            for (name, member) in members {
+                if let Some(field) = descriptor.get_field_by_json_name(name).or(descriptor.get_field_by_name(name)) {
+                    join_base64_lines(member, &field.kind());
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 async fn in_time<T>(read: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
