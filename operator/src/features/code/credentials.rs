@@ -27,16 +27,17 @@ struct Entry {
     password: Option<String>,
 }
 
-/// Returns the credentials of the most specific entry of `config` that covers the repository.
+/// Returns the credentials of the entry of `config` that the kubelet would try first. A host without a wildcard comes
+/// before one with it, and then a longer path before a shorter one.
 ///
 /// # Errors
 /// The end of a sentence about the Secret. It never quotes the Secret's content.
 pub fn find(config: &[u8], registry: &str, repository: &str) -> Result<Credentials, String> {
     let config = config.strip_prefix("\u{feff}".as_bytes()).unwrap_or(config);
     let config: Config = serde_json::from_slice(config).map_err(|_| "does not hold a valid Docker config")?;
-    let path = format!("{}/{repository}/", canonical(registry));
-    let scoped = config.auths.iter().map(|(key, entry)| (scope(key), entry));
-    let found = scoped.filter(|(scope, _)| path.starts_with(scope)).max_by_key(|(scope, _)| scope.len());
+    let (host, path) = (canonical(registry), format!("{repository}/"));
+    let scoped = config.auths.iter().map(|(key, entry)| (Scope::parse(key), entry));
+    let found = scoped.filter(|(scope, _)| scope.covers(&host, &path)).max_by(|(a, _), (b, _)| a.cmp(b));
     let (_, entry) = found.ok_or_else(|| format!("has no entry for {registry}"))?;
     entry.credentials().ok_or_else(|| format!("has no user name and password for {registry}"))
 }
@@ -51,13 +52,42 @@ impl Entry {
     }
 }
 
-/// Returns the prefix of the repositories that a key covers. A key may be a URL, such as `https://index.docker.io/v1/`.
-fn scope(key: &str) -> String {
-    let key = key.split_once("://").map_or(key, |(_, rest)| rest).trim_end_matches('/');
-    match key.split_once('/').unwrap_or((key, "")) {
-        (host, "" | "v1" | "v2") => format!("{}/", canonical(host)),
-        (host, path) => format!("{}/{path}/", canonical(host)),
+/// The repositories that a key covers. `*` sorts before all other characters of a host.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Scope {
+    host: String,
+    /// Empty, or a prefix that ends with a slash.
+    path: String,
+}
+
+impl Scope {
+    /// A key may be a URL with the API's version, such as `https://index.docker.io/v1/`.
+    fn parse(key: &str) -> Self {
+        let key = format!("{}/", key.split_once("://").map_or(key, |(_, rest)| rest).trim_end_matches('/'));
+        let (host, path) = key.split_once('/').unwrap_or_default();
+        let path = ["v1/", "v2/"].iter().find_map(|version| path.strip_prefix(version)).unwrap_or(path);
+        Scope { host: canonical(host), path: path.to_owned() }
     }
+
+    fn covers(&self, host: &str, path: &str) -> bool {
+        fn split(host: &str) -> (Vec<&str>, &str) {
+            let (name, port) = host.split_once(':').unwrap_or((host, ""));
+            (name.split('.').collect(), port)
+        }
+        let ((patterns, own_port), (labels, port)) = (split(&self.host), split(host));
+        own_port == port
+            && patterns.len() == labels.len()
+            && patterns.iter().zip(labels).all(|(pattern, label)| matches(pattern, label))
+            && path.starts_with(&self.path)
+    }
+}
+
+/// Compares a label of a host name with a pattern in which `*` stands for any characters.
+fn matches(pattern: &str, label: &str) -> bool {
+    let Some((first, rest)) = pattern.split_once('*') else { return pattern == label };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = label.strip_prefix(first).and_then(|label| label.strip_suffix(last));
+    inner.and_then(|inner| middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1))).is_some()
 }
 
 fn canonical(host: &str) -> String {
@@ -94,6 +124,30 @@ mod tests {
     fn credentials_never_go_to_another_registry() {
         assert_eq!(user("example.com.test", "a"), Err("has no entry for example.com.test".into()));
         assert_eq!(user("example.com:5000", "a"), Err("has no user name and password for example.com:5000".into()));
+    }
+
+    #[test]
+    fn wildcard_stands_for_part_of_one_label() {
+        let user = |registry: &str, repository: &str| {
+            let keys = ["*.example.com", "a.example.com", "*.example.com/team", "https://eu-*-1.*.test:5000/v2/team"];
+            let auths: BTreeMap<_, _> = keys.map(|key| (key, json!({"username": key, "password": "p"}))).into();
+            find(json!({"auths": auths}).to_string().as_bytes(), registry, repository).ok().map(|it| it.username)
+        };
+        assert_eq!(user("B.example.com", "bank").as_deref(), Some("*.example.com"));
+        assert_eq!(user("b.example.com", "team/bank").as_deref(), Some("*.example.com/team"));
+        assert_eq!(user("a.example.com", "team/bank").as_deref(), Some("a.example.com"));
+        assert!(user("eu-west-1.a.test:5000", "team/bank").is_some());
+        for registry in [
+            "example.com",
+            "a.b.example.com",
+            "b.example.com:5000",
+            "b.example.com.test",
+            "eu-west-1.a.test",
+            "eu-1.a.test:5000",
+            "eu-west-12.a.test:5000",
+        ] {
+            assert_eq!(user(registry, "team/bank"), None, "{registry}");
+        }
     }
 
     #[test]

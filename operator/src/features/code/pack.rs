@@ -3,6 +3,7 @@
 //! Only the compressed form is ever held in memory. Whether the file is a valid component is checked later.
 
 use std::io::{Read, Write};
+use std::ops::Range;
 
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
@@ -15,6 +16,8 @@ use super::problem::{Cause, Problem, quote};
 
 /// The first byte of a gzip stream. A WebAssembly file starts with zero.
 const GZIP: u8 = 0x1f;
+/// The position of the word `ustar` in a tar archive.
+const TAR_MARK: Range<usize> = 257..262;
 
 /// Receives a raw or compressed file in parts.
 pub struct Packer {
@@ -25,6 +28,8 @@ pub struct Packer {
     hasher: Sha256,
     /// The number of uncompressed bytes that were hashed.
     size: usize,
+    /// The first of those bytes, up to the end of [`TAR_MARK`].
+    head: Vec<u8>,
 }
 
 enum Packed {
@@ -35,7 +40,7 @@ enum Packed {
 impl Packer {
     /// Creates a packer for the file at `source`.
     pub fn new(source: String) -> Self {
-        Packer { source, packed: None, hasher: Sha256::new(), size: 0 }
+        Packer { source, packed: None, hasher: Sha256::new(), size: 0, head: Vec::new() }
     }
 
     /// Appends a part of the file. Fails as soon as the file is too large.
@@ -96,6 +101,15 @@ impl Packer {
     }
 
     fn hash(&mut self, raw: &[u8]) -> Result<(), Problem> {
+        self.head.extend(raw.iter().take(TAR_MARK.end - self.head.len()));
+        // A media type proves nothing, because ORAS labels every file as a tar archive by default.
+        if self.head.get(TAR_MARK) == Some(b"ustar") && !self.head.starts_with(b"\0asm") {
+            return Err(Cause::ArtifactInvalid.because(format!(
+                "the file in {} is a tar archive, like the layers of a container image; supply the WebAssembly file \
+                 itself, to a registry with oras push REFERENCE FILE:application/wasm",
+                self.source
+            )));
+        }
         self.size += raw.len();
         if self.size > CODE_BYTES_MAX {
             return Err(too_large(&self.source));

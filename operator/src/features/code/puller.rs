@@ -1,7 +1,7 @@
 //! Runs a [`Pull`] in a child process with limited memory and time.
 //!
-//! The registry client buffers manifests and error responses of any size. In the operator's own process, one faulty
-//! registry could therefore stop the operator for all services. The child also returns its memory when it exits.
+//! A pull parses and compresses whatever a registry of the user's choice sends. In the operator's own process, one
+//! faulty registry could therefore stall the operator for all services. The child also returns its memory on exit.
 //!
 //! The child reads the pull as JSON from standard input, so that credentials stay out of its command line. It writes
 //! either the packed code, or a [`Problem`] as JSON, to standard output.
@@ -39,7 +39,7 @@ pub async fn run(pull: &Pull) -> Result<Vec<u8>, Problem> {
     Err(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let error = quote(String::from_utf8_lossy(&output.stderr));
         tracing::warn!(reference = pull.reference, status = %output.status, error, "pull process failed");
-        pull.invalid("the pull was aborted, probably by an oversized response; see the operator's log")
+        pull.invalid("the pull was aborted, probably for lack of memory; see the operator's log")
     }))
 }
 

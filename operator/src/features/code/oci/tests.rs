@@ -3,9 +3,11 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use oci_client::client::{Config, ImageLayer};
+use oci_client::Client;
+use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol, Config, ImageLayer};
+use oci_client::secrets::RegistryAuth;
 use tempfile::TempDir;
 
 use super::*;
@@ -78,7 +80,15 @@ impl Registry {
             layers.iter().map(|(kind, data)| ImageLayer::new(data.to_vec(), (*kind).to_owned(), None)).collect();
         let config = Config::new(b"{}".to_vec(), "application/vnd.wasm.config.v0+json".to_owned(), None);
         let (reference, auth) = (pull.reference.parse().unwrap(), RegistryAuth::Basic("ann".into(), "secret".into()));
-        pull.client().unwrap().push(&reference, &layers, config, &auth, None).await.unwrap();
+        // An error means that the provider is already installed.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let authority = pull.authorities.clone().map(|data| Certificate { encoding: CertificateEncoding::Pem, data });
+        let settings = ClientConfig {
+            protocol: if self.private { ClientProtocol::Https } else { ClientProtocol::Http },
+            extra_root_certificates: authority.into_iter().collect(),
+            ..ClientConfig::default()
+        };
+        Client::try_from(settings).unwrap().push(&reference, &layers, config, &auth, None).await.unwrap();
         pull
     }
 }
