@@ -2636,10 +2636,43 @@ spec:
                     - admin
                     - replica
                     type: object
+                  trustBundle:
+                    description: |-
+                      The CA certificates to trust in place of the entry ca.crt of each Secret in secrets, such as a bundle of
+                      trust-manager. Adding or changing this field restarts the pods one at a time. New contents need no restart.
+                    nullable: true
+                    properties:
+                      key:
+                        description: The key that holds the certificates.
+                        maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "key must be a key of the object, such as ca.crt: use letters, digits, '-', '_' and '.'"
+                          rule: self.matches('^[.]?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$')
+                      kind:
+                        default: ConfigMap
+                        description: "The kind of the object: ConfigMap or Secret."
+                        enum:
+                        - ConfigMap
+                        - Secret
+                        type: string
+                      name:
+                        description: The name of the object.
+                        maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                          rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                    required:
+                    - key
+                    - name
+                    type: object
                 type: object
                 x-kubernetes-validations:
                 - message: "the operator issues no certificates if secrets is set: remove clientCertificates and extraHosts, and use your own CA for them"
                   rule: "!has(self.secrets) || ((!has(self.clientCertificates) || self.clientCertificates.size() == 0) && (!has(self.extraHosts) || self.extraHosts.size() == 0))"
+                - message: "trustBundle applies only to your own certificates: set secrets too, or remove it"
+                  rule: "!has(self.trustBundle) || has(self.secrets)"
             required:
             - replicas
             - stateMachine
@@ -2991,6 +3024,44 @@ spec:
                     description: What a rotation of the CA is waiting for. Absent if none is in progress.
                     nullable: true
                     type: string
+                  trustBundle:
+                    description: >-
+                      The trust bundle to use with adminSecret. It follows spec.tls.trustBundle once
+                      the operator has checked it.
+                    nullable: true
+                    properties:
+                      key:
+                        description: The key that holds the certificates.
+                        maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "key must be a key of the object, such as ca.crt: use letters, digits, '-', '_' and '.'"
+                          rule: self.matches('^[.]?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$')
+                      kind:
+                        default: ConfigMap
+                        description: "The kind of the object: ConfigMap or Secret."
+                        enum:
+                        - ConfigMap
+                        - Secret
+                        type: string
+                      name:
+                        description: The name of the object.
+                        maxLength: 253
+                        type: string
+                        x-kubernetes-validations:
+                        - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                          rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                    required:
+                    - key
+                    - name
+                    type: object
+                  trusted:
+                    description: |-
+                      The SHA-256 fingerprints of the certificates in the trust bundle that the operator and all replicas have loaded.
+                      Absent without a bundle, and while a replica does not respond.
+                    items:
+                      type: string
+                    type: array
                 type: object
               unprovisioned:
                 description: |-

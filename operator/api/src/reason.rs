@@ -150,8 +150,8 @@ reasons! {
         SecretsForbidden: "The operator may not read Secrets in this namespace."
             => "Add the namespace to the chart's \
                 [`secretNamespaces`](chart.md#limit-access-to-secrets).",
-        CertificateInvalid: "A Secret that TLS needs is missing, or holds no usable certificate."
-            => "Create or correct the Secret, or the entry of `clientCertificates`.",
+        CertificateInvalid: "A Secret or the trust bundle is missing, or holds no usable certificate."
+            => "Create or correct the Secret, the bundle, or the entry of `clientCertificates`.",
         CertificateExpiring: "A certificate in `spec.tls.secrets` is in the last tenth of its lifetime."
             => "Renew your certificate. It is in the last tenth of its lifetime.",
         CertificateRejected: "A replica cannot load its new certificate, or it and the operator reject each other."
@@ -218,7 +218,7 @@ reasons! {
             => "Correct the pull secret. It needs an entry for the registry's host and port.",
         SourceUnreadable: "The operator failed to read a ConfigMap, a Secret or a certificate."
             => "Check that the operator may get ConfigMaps and Secrets in this namespace.",
-        RegistryUnreachable: "The registry does not respond, fails, or has a certificate that is not trusted."
+        RegistryUnreachable: "The registry or its token server is down, fails, or has an untrusted certificate."
             => "Check the network from the operator's pod, `caConfigMap` and `plainHttp`.",
         RegistryDenied: "The registry requires other credentials."
             => "Correct the pull secret. It needs an entry for the registry's host and port.",

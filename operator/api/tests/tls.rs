@@ -23,6 +23,8 @@ fn valid_settings_are_accepted() {
     for field in [
         "tls: {clients: Required, certificateLifetime: 60m, caOverlap: 1s, extraHosts: ['*.a.example', '::1']}",
         "tls: {peers: Optional, secrets: {replica: a, admin: b}}",
+        "tls: {secrets: {replica: a, admin: b}, trustBundle: {name: c, key: ca.crt}}",
+        "tls: {secrets: {replica: a, admin: b}, trustBundle: {kind: Secret, name: c, key: ca.crt}}",
         "tls: {clientCertificates: [{secretName: a, role: write, prefixes: [a/]}, {secretName: b, role: admin}]}",
         "networkPolicy: {clients: [{podSelector: {matchLabels: {a: b}}}], metrics: [{namespaceSelector: {}}]}",
     ] {
@@ -42,6 +44,8 @@ fn invalid_settings_name_their_rule() {
         ("clientCertificates: [{secretName: a, role: replica}]", rules::CLIENT_ROLE),
         ("clientCertificates: [{secretName: a, role: admin, prefixes: [a]}]", rules::ADMIN_UNLIMITED),
         ("secrets: {replica: a, admin: b}, clientCertificates: [{secretName: c, role: read}]", rules::TLS_ISSUER),
+        ("trustBundle: {name: c, key: ca.crt}", rules::TRUST_BUNDLE),
+        ("secrets: {replica: a, admin: b}, trustBundle: {name: c, key: a/b}", rules::BUNDLE_KEY),
     ] {
         let errors = with(&format!("tls: {{{field}}}")).expect_err(field);
         assert!(errors.len() == 1 && errors[0].ends_with(rule.1), "{field}: {errors:?}");

@@ -9,9 +9,11 @@ use k8s_openapi::api::core::v1::{Affinity, Container, PodSpec, PodTemplateSpec, 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use lockstep_api::quantity::Amount;
+use lockstep_api::resource::TrustBundle;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::tls::certificate_source;
 use super::{CLIENT_PORT, TOKEN_KEY, pod_template};
 use crate::model::command_pod::CONTAINER;
 use crate::model::object::MANAGER;
@@ -33,8 +35,8 @@ pub fn typed<T: DeserializeOwned>(literal: Value) -> T {
     serde_json::from_value(literal).expect("the literal fits the type")
 }
 
-/// A pod with one container.
-pub struct CommandPod(pub PodSpec);
+/// A pod with one container, and the trust bundle with which it would call the replicas.
+pub struct CommandPod(pub PodSpec, Option<TrustBundle>);
 
 impl CommandPod {
     /// Returns a pod that runs `lockstep` with these arguments, and has no credentials.
@@ -54,7 +56,7 @@ impl CommandPod {
             ..Default::default()
         };
         let node_affinity = replica.affinity.and_then(|affinity| affinity.node_affinity);
-        CommandPod(PodSpec {
+        let spec = PodSpec {
             containers: vec![container],
             service_account_name: replica.service_account_name,
             automount_service_account_token: Some(false),
@@ -66,7 +68,8 @@ impl CommandPod {
             priority_class_name: replica.priority_class_name,
             image_pull_secrets: replica.image_pull_secrets,
             ..Default::default()
-        })
+        };
+        CommandPod(spec, service.status.tls.as_ref().and_then(|tls| tls.trust_bundle.clone()))
     }
 
     /// Keeps the limits of a replica, but lowers the requests to those of a command that holds no state.
@@ -92,8 +95,9 @@ impl CommandPod {
 
     /// Gives the pod the certificate in `secret`.
     pub fn add_certificate(&mut self, secret: &str) {
-        let directory = self.add_secret("tls", secret);
-        self.add_option("tls", &directory);
+        let (directory, mode) = ("/etc/lockstep/tls", Some(self.secret_mode()));
+        self.mount("tls", directory, true, certificate_source(secret, self.1.as_ref(), mode));
+        self.add_option("tls", directory);
     }
 
     /// Gives the pod the admin token.

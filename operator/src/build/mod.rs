@@ -141,7 +141,12 @@ pub mod tests {
 
     /// Returns the objects of a new service with the default TLS settings.
     pub fn new_objects(service: &Service) -> Vec<Object> {
-        let tls = TlsMode { secret: "kv.lockstep-replica".to_owned(), clients_required: false, peers_required: true };
+        let tls = TlsMode {
+            secret: "kv.lockstep-replica".to_owned(),
+            trust_bundle: None,
+            clients_required: false,
+            peers_required: true,
+        };
         build(service, initial_sizing(service), None, Some(&tls))
     }
 

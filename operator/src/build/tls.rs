@@ -2,9 +2,13 @@
 //!
 //! The template uses environment variables and no flags, because an image of release 0.1.0 ignores unknown variables.
 
-use k8s_openapi::api::core::v1::{EnvVar, PodSpec, Secret, SecretVolumeSource, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{EnvVar, PodSpec, Secret, Volume, VolumeMount};
+use lockstep_api::resource::{BundleKind, TrustBundle};
+use lockstep_tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use lockstep_types::FaultModel;
+use serde_json::{Value, json};
 
+use super::command_pod::typed;
 use super::metadata::meta;
 use super::pod::{CONTAINER, METRICS_PORT};
 use crate::model::object::CERTIFICATE;
@@ -25,8 +29,10 @@ impl TlsMode {
         let value = |name: &str| variables.iter().find(|variable| variable.name == name)?.value.as_deref();
         value(DIRECTORY_VARIABLE)?;
         let volume = pod.volumes.iter().flatten().find(|volume| volume.name == VOLUME)?;
+        let (secret, trust_bundle) = read_source(volume)?;
         Some(TlsMode {
-            secret: volume.secret.as_ref()?.secret_name.clone()?,
+            secret,
+            trust_bundle,
             clients_required: value(CLIENTS_VARIABLE) != Some(OPTIONAL),
             peers_required: value(PEERS_VARIABLE) != Some(OPTIONAL),
         })
@@ -37,8 +43,9 @@ impl TlsMode {
         let volumes = pod.volumes.get_or_insert_default();
         // The key needs the same permissions as the admin token.
         let default_mode = volumes.iter().find_map(|volume| volume.secret.as_ref()?.default_mode);
-        let source = SecretVolumeSource { secret_name: Some(self.secret.clone()), default_mode, ..Default::default() };
-        volumes.push(Volume { name: VOLUME.to_owned(), secret: Some(source), ..Default::default() });
+        let mut volume = certificate_source(&self.secret, self.trust_bundle.as_ref(), default_mode);
+        volume["name"] = VOLUME.into();
+        volumes.push(typed(volume));
 
         let container = &mut pod.containers[0];
         container.volume_mounts.get_or_insert_default().push(VolumeMount {
@@ -63,6 +70,28 @@ impl TlsMode {
     }
 }
 
+/// Returns the source of a volume with a holder's three files. A projection puts the bundle in the place of `ca.crt`,
+/// so that programs need not know about it, and the kubelet still replaces all files together.
+pub(super) fn certificate_source(secret: &str, bundle: Option<&TrustBundle>, mode: Option<i32>) -> Value {
+    let Some(bundle) = bundle else { return json!({"secret": {"secretName": secret, "defaultMode": mode}}) };
+    let own = [CERTIFICATE_FILE, KEY_FILE].map(|file| json!({"key": file, "path": file}));
+    let kind = if bundle.kind == BundleKind::Secret { "secret" } else { "configMap" };
+    let trusted = json!({kind: {"name": bundle.name, "items": [{"key": bundle.key, "path": CA_FILE}]}});
+    json!({"projected": {"sources": [{"secret": {"name": secret, "items": own}}, trusted], "defaultMode": mode}})
+}
+
+/// The inverse of [`certificate_source`].
+fn read_source(volume: &Volume) -> Option<(String, Option<TrustBundle>)> {
+    let Some(projected) = &volume.projected else { return Some((volume.secret.as_ref()?.secret_name.clone()?, None)) };
+    let [own, trusted] = projected.sources.as_deref()? else { return None };
+    let (kind, name, items) = match (&trusted.secret, &trusted.config_map) {
+        (Some(secret), _) => (BundleKind::Secret, &secret.name, &secret.items),
+        (None, map) => map.as_ref().map(|map| (BundleKind::ConfigMap, &map.name, &map.items))?,
+    };
+    let bundle = TrustBundle::new(kind, name, &items.as_ref()?.first()?.key);
+    Some((own.secret.as_ref()?.name.clone(), Some(bundle)))
+}
+
 /// Builds a Secret for a certificate, without its entries.
 pub fn certificate_secret(service: &Service, name: &str) -> Secret {
     let mut metadata = meta(service, name.to_owned());
@@ -72,15 +101,15 @@ pub fn certificate_secret(service: &Service, name: &str) -> Secret {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::build::command_pod::CommandPod;
     use crate::build::pod::template;
     use crate::model::observed::tls::TlsMode;
     use crate::model::validate::tests::{byzantine, example};
 
     fn pod(service: &Service, clients_required: bool, peers_required: bool) -> (TlsMode, PodSpec) {
-        let mode = TlsMode { secret: "kv.lockstep-replica".to_owned(), clients_required, peers_required };
+        let trust_bundle = service.tls.trust_bundle.clone();
+        let mode = TlsMode { secret: "kv.lockstep-replica".to_owned(), trust_bundle, clients_required, peers_required };
         let mut pod = template(service).spec.expect("a spec");
         assert_eq!(TlsMode::read(&pod), None);
         mode.add_to(&mut pod, service);
@@ -93,6 +122,25 @@ mod tests {
         for (service, clients, peers) in [(&crash, false, false), (&crash, true, true), (&byzantine, false, true)] {
             let (mode, pod) = pod(service, clients, peers);
             assert_eq!(TlsMode::read(&pod), Some(mode));
+        }
+    }
+
+    #[test]
+    fn trust_bundle_takes_the_place_of_the_ca_file_in_every_pod() {
+        for (kind, field) in [(BundleKind::ConfigMap, "configMap"), (BundleKind::Secret, "secret")] {
+            let mut service = example();
+            service.tls.trust_bundle = Some(TrustBundle::new(kind, "roots", "all.pem"));
+            service.status.tls.get_or_insert_default().trust_bundle = service.tls.trust_bundle.clone();
+            let (mode, replica) = pod(&service, true, true);
+            assert_eq!(TlsMode::read(&replica), Some(mode));
+            let mut command = CommandPod::new(&service, vec![]);
+            command.add_certificate("kv.lockstep-replica");
+
+            let own = json!([{"key": "tls.crt", "path": "tls.crt"}, {"key": "tls.key", "path": "tls.key"}]);
+            let sources = json!([{"secret": {"name": "kv.lockstep-replica", "items": own}},
+                                 {field: {"name": "roots", "items": [{"key": "all.pem", "path": "ca.crt"}]}}]);
+            let expected = json!({"name": "tls", "projected": {"sources": sources, "defaultMode": 0o440}});
+            assert_eq!([&json!(replica)["volumes"][1], &json!(command.0)["volumes"][0]], [&expected; 2]);
         }
     }
 

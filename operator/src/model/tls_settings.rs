@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
-use lockstep_api::resource::{self, ClientCertificate, TlsMode, TlsSettings};
+use lockstep_api::resource::{self, ClientCertificate, TlsMode, TlsSettings, TrustBundle};
 use lockstep_tls::{Identity, Role, ServiceName};
 
 /// The validated TLS settings of a service.
@@ -27,6 +27,8 @@ pub struct Settings {
     pub admin_secret: String,
     /// The Secret with the delivery worker's certificate. `None` without a worker, or if the user has named none.
     pub delivery_secret: Option<String>,
+    /// The CAs that all holders trust in place of those in their Secrets.
+    pub trust_bundle: Option<TrustBundle>,
     /// The lifetime of an issued certificate.
     pub lifetime: Duration,
     /// The value of `caGeneration`.
@@ -61,6 +63,7 @@ impl Settings {
             replica_secret,
             admin_secret,
             delivery_secret: delivery_secret.filter(|_| has_worker),
+            trust_bundle: spec.trust_bundle,
             lifetime: duration("certificateLifetime", &spec.certificate_lifetime)?,
             generation: spec.ca_generation,
             overlap: duration("caOverlap", &spec.ca_overlap)?,

@@ -37,6 +37,7 @@ impl Successor {
             notes.push(format!("The old service keeps node port {port}; the new one gets another."));
         }
         if let Some(tls) = &mut spec.tls {
+            tls.trust_bundle = None;
             if tls.secrets.take().is_some() {
                 notes.push(
                     "The certificates in spec.tls.secrets name the old service, so the operator issues new ones."

@@ -42,6 +42,8 @@ pub struct Tls {
     pub clients: &'static str,
     /// False if every request for a Secret is forbidden.
     pub may_read_secrets: bool,
+    /// The value of `status.tls.trustBundle`. With one, the admin's Secret has no CA, and the objects `roots` have it.
+    pub bundle: Option<Value>,
     /// The last patch of the resource. The Secret `app` exists while there is one.
     pub applied: Arc<Mutex<Option<Value>>>,
 }
@@ -49,8 +51,17 @@ pub struct Tls {
 impl Tls {
     fn secret(&self, holder: &str) -> Value {
         let file = |name: &str| ByteString(fs::read(self.directory.join(holder).join(name)).unwrap());
-        json!({"kind": "Secret", "apiVersion": "v1", "metadata": {},
-               "data": {"tls.crt": file("tls.crt"), "tls.key": file("tls.key"), "ca.crt": file("ca.crt")}})
+        let mut data = json!({"tls.crt": file("tls.crt"), "tls.key": file("tls.key")});
+        if self.bundle.is_none() {
+            data["ca.crt"] = json!(file("ca.crt"));
+        }
+        json!({"kind": "Secret", "apiVersion": "v1", "metadata": {}, "data": data})
+    }
+
+    fn roots(&self, kind: &str) -> Value {
+        let pem = fs::read_to_string(self.directory.join("admin/ca.crt")).unwrap();
+        let value = if kind == "Secret" { json!(ByteString(pem.into())) } else { json!(pem) };
+        json!({"kind": kind, "apiVersion": "v1", "metadata": {}, "data": {kind: value}})
     }
 }
 
@@ -170,6 +181,8 @@ impl Cluster {
         let value = match (core, of_services) {
             (_, Some("")) => list(vec![self.service()]),
             (_, Some("/kv")) => self.service(),
+            (Some("configmaps/roots"), _) => self.tls.as_ref()?.roots("ConfigMap"),
+            (Some("secrets/roots"), _) => self.tls.as_ref()?.roots("Secret"),
             (Some("pods"), _) => {
                 list((0..3 + u16::from(self.credentials.is_some())).map(|ordinal| self.pod(ordinal)).collect())
             }
@@ -211,7 +224,8 @@ impl Cluster {
         service["status"] =
             json!({"observedGeneration": 1, "readyReplicas": 3, "leader": "kv-0", "conditions": [ready]});
         if let Some(tls) = &self.tls {
-            service["status"]["tls"] = json!({"clients": tls.clients, "adminSecret": "kv.lockstep-admin"});
+            service["status"]["tls"] =
+                json!({"clients": tls.clients, "adminSecret": "kv.lockstep-admin", "trustBundle": tls.bundle});
         }
         service
     }

@@ -30,12 +30,13 @@ fn plugin_uses_the_admin_secret_and_issues_credentials() {
     let mut dev = Dev::start_of(&resource, &dir, base);
     dev.wait_for("ready after");
     let directory = dir.path().join(".lockstep/kv/tls");
-    let with = |clients, may_read_secrets| {
-        let tls = Tls { directory: directory.clone(), clients, may_read_secrets, applied: Default::default() };
+    let trusting = |clients, may_read_secrets, bundle| {
+        let tls = Tls { directory: directory.clone(), clients, may_read_secrets, bundle, applied: Default::default() };
         // The token is wrong, so an admin command succeeds only with the certificate.
         let cluster = Cluster { tls: Some(tls.clone()), token: "wrong".to_owned(), ..cluster(&dir, base, None) };
         (serve(dir.path(), cluster), tls.applied)
     };
+    let with = |clients, may_read_secrets| trusting(clients, may_read_secrets, None);
 
     let (admin, applied) = with("Required", true);
     assert_eq!(stdout_of(&admin, &["put", "a/1", "b"]), "1\n");
@@ -47,6 +48,12 @@ fn plugin_uses_the_admin_secret_and_issues_credentials() {
         "get a/1",
         "requires TLS, but you are not allowed to get secrets/kv.lockstep-admin in namespace apps",
     );
+
+    let bundle = |kind, key| trusting("Required", true, Some(json!({"kind": kind, "name": "roots", "key": key}))).0;
+    for kind in ["ConfigMap", "Secret"] {
+        assert!(stdout_of(&bundle(kind, kind), &["snapshot"]).contains("a quorum has it"));
+    }
+    fails(&bundle("ConfigMap", "typo"), "get a/1", "key typo of ConfigMap roots in namespace apps, does not exist");
 
     let copy = dir.path().join("copy").display().to_string();
     let text = stdout_of(&admin, &["credentials", "app", "--role", "write", "--prefix", "a/", "--output-dir", &copy]);

@@ -32,10 +32,10 @@ pub use restore::{Restore, RestorePhase, RestoreStatus, SurvivingVolume};
 pub use service::ServiceSettings;
 pub use spec::{ReplicatedService, Spec, StateMachine};
 pub use status::{CodeStatus, Status};
-pub use store::{S3Store, Store, VolumeStore};
+pub use store::{S3Encryption, S3Store, Store, VolumeStore, WorkloadIdentity};
 pub use tls::{
-    ClientCertificate, NetworkPolicySettings, TlsLevel, TlsMode, TlsSecrets, TlsSettings, TlsStatus, admin_tls_secret,
-    ca_secret, replica_tls_secret,
+    BundleKind, ClientCertificate, NetworkPolicySettings, TlsLevel, TlsMode, TlsSecrets, TlsSettings, TlsStatus,
+    TrustBundle, admin_tls_secret, ca_secret, replica_tls_secret,
 };
 pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
 

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
@@ -32,7 +33,7 @@ pub fn admin_tls_secret(service: &str) -> String {
 /// Settings for mutual TLS.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = rules::TLS_ISSUER)]
+#[x_kube(validation = rules::TLS_ISSUER, validation = rules::TRUST_BUNDLE)]
 #[non_exhaustive]
 pub struct TlsSettings {
     /// Optional: the client port also accepts plaintext, to which no roles apply. Required: every client needs a
@@ -48,6 +49,11 @@ pub struct TlsSettings {
     /// Your own certificates, such as those of cert-manager, in place of the operator's CA.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secrets: Option<TlsSecrets>,
+
+    /// The CA certificates to trust in place of the entry ca.crt of each Secret in secrets, such as a bundle of
+    /// trust-manager. Adding or changing this field restarts the pods one at a time. New contents need no restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trust_bundle: Option<TrustBundle>,
 
     /// The lifetime of the certificates that the operator issues, from 1h to 8760h. It renews them after two thirds of
     /// that time.
@@ -103,6 +109,7 @@ impl Default for TlsSettings {
             clients: TlsMode::Optional,
             peers: TlsMode::Required,
             secrets: None,
+            trust_bundle: None,
             certificate_lifetime: Self::lifetime_default(),
             ca_generation: Self::generation_default(),
             ca_overlap: Self::overlap_default(),
@@ -155,6 +162,61 @@ pub struct TlsSecrets {
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub delivery: Option<String>,
+}
+
+/// A key of a ConfigMap or a Secret in the resource's namespace that holds CA certificates in PEM format.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct TrustBundle {
+    /// The kind of the object: ConfigMap or Secret.
+    #[serde(default)]
+    pub kind: BundleKind,
+
+    /// The name of the object.
+    #[schemars(length(max = 253))]
+    #[x_kube(validation = rules::OBJECT_NAME)]
+    pub name: String,
+
+    /// The key that holds the certificates.
+    #[schemars(length(max = 253))]
+    #[x_kube(validation = rules::BUNDLE_KEY)]
+    pub key: String,
+}
+
+impl TrustBundle {
+    /// Creates a reference to a bundle.
+    pub fn new(kind: BundleKind, name: impl Into<String>, key: impl Into<String>) -> Self {
+        TrustBundle { kind, name: name.into(), key: key.into() }
+    }
+
+    /// Returns the bundle if `object`, a ConfigMap, has its key.
+    pub fn in_config_map(&self, object: &ConfigMap) -> Option<Vec<u8>> {
+        let text = object.data.as_ref().and_then(|data| data.get(&self.key)).map(|text| text.clone().into_bytes());
+        text.or_else(|| Some(object.binary_data.as_ref()?.get(&self.key)?.0.clone()))
+    }
+
+    /// Returns the bundle if `object`, a Secret, has its key.
+    pub fn in_secret(&self, object: &Secret) -> Option<Vec<u8>> {
+        Some(object.data.as_ref()?.get(&self.key)?.0.clone())
+    }
+}
+
+impl fmt::Display for TrustBundle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "key {} of {:?} {}", self.key, self.kind, self.name)
+    }
+}
+
+/// The kind of object that holds a trust bundle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub enum BundleKind {
+    /// A ConfigMap.
+    #[default]
+    ConfigMap,
+    /// A Secret.
+    Secret,
 }
 
 /// A client certificate that the operator keeps in a Secret.
@@ -221,6 +283,15 @@ pub struct TlsStatus {
     /// The Secret with an admin certificate. It is set whenever all replicas accept TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_secret: Option<String>,
+
+    /// The trust bundle to use with adminSecret. It follows spec.tls.trustBundle once the operator has checked it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trust_bundle: Option<TrustBundle>,
+
+    /// The SHA-256 fingerprints of the certificates in the trust bundle that the operator and all replicas have loaded.
+    /// Absent without a bundle, and while a replica does not respond.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trusted: Vec<String>,
 
     /// The time at which the first of the certificates in the service's Secrets expires.
     #[serde(skip_serializing_if = "Option::is_none")]

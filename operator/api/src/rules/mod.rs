@@ -302,6 +302,16 @@ pub const TLS_ISSUER: Rule = (
     "the operator issues no certificates if secrets is set: remove clientCertificates and extraHosts, and use your \
      own CA for them",
 );
+/// Allows `spec.tls.trustBundle` only with the user's own certificates.
+pub const TRUST_BUNDLE: Rule = (
+    "!has(self.trustBundle) || has(self.secrets)",
+    "trustBundle applies only to your own certificates: set secrets too, or remove it",
+);
+/// Checks the key of a trust bundle. The kubelet reserves names that start with two periods.
+pub const BUNDLE_KEY: Rule = (
+    "self.matches('^[.]?[-_a-zA-Z0-9][-._a-zA-Z0-9]*$')",
+    "key must be a key of the object, such as ca.crt: use letters, digits, '-', '_' and '.'",
+);
 /// Checks the role of a client certificate.
 pub const CLIENT_ROLE: Rule = ("self in ['read', 'write', 'admin']", "role must be read, write or admin");
 /// Forbids prefixes for the role admin.

@@ -114,13 +114,22 @@ fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan,
     };
     let block = plan.block.clone().or_else(unusable);
     let mode = if block.is_some() { seen.current() } else { Some(mode::next(service, observed)) };
-    let is_mounted = mode.as_ref().is_some_and(|mode| mode.secret == service.tls.replica_secret);
+    let is_mounted = mode
+        .as_ref()
+        .is_some_and(|it| it.secret == service.tls.replica_secret && it.trust_bundle == service.tls.trust_bundle);
     let not_after = check::first_expiry(service, secrets);
 
     let before = service.status.tls.clone().unwrap_or_default();
     let status = mode::levels(service, seen, mode.as_ref()).map(|mut status| {
-        let admin = before.admin_secret.filter(|_| block.is_some()).unwrap_or_else(|| service.tls.admin_secret.clone());
-        status.admin_secret = (status.clients != TlsLevel::Plaintext).then_some(admin);
+        if status.clients != TlsLevel::Plaintext {
+            (status.admin_secret, status.trust_bundle) = match before.admin_secret.filter(|_| block.is_some()) {
+                Some(admin) => (Some(admin), before.trust_bundle),
+                None => (Some(service.tls.admin_secret.clone()), service.tls.trust_bundle.clone()),
+            };
+        }
+        if let Some(bundle) = &status.trust_bundle {
+            status.trusted = check::trusted(secrets, bundle, &loaded(service, observed), observed.size.unwrap_or(0));
+        }
         status.not_after = not_after.and_then(|time| Timestamp::try_from(time).ok()).map(Time);
         status.ca_generation = plan.generation.or(before.ca_generation).filter(|_| service.tls.is_issuer);
         status.rotation = plan.rotation;

@@ -34,6 +34,7 @@ pub fn next(service: &Service, observed: &Observed) -> TlsMode {
     let keeps_peers = peers && !seen.pods.values().any(PodTls::is_plaintext);
     TlsMode {
         secret: settings.replica_secret.clone(),
+        trust_bundle: settings.trust_bundle.clone(),
         clients_required: settings.clients_required && (all_speak_tls || clients),
         peers_required: is_byzantine || (settings.peers_required && (all_speak_tls || keeps_peers)),
     }

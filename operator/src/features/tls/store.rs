@@ -12,12 +12,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::try_join_all;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::ResourceExt;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use lockstep_api::reason::Reason;
-use lockstep_api::resource::ReplicatedService;
-use lockstep_tls::Certificates;
+use lockstep_api::resource::{BundleKind, ReplicatedService, TrustBundle};
+use lockstep_tls::{CA_FILE, Certificates};
 use serde_json::json;
 
 use super::check::Holder;
@@ -39,7 +39,7 @@ const CONCURRENT_READS: usize = 8;
 /// The rounds of writes in one reconcile. The recovery from a lost CA needs four.
 const ROUNDS_MAX: usize = 6;
 
-/// The existing Secrets, by name.
+/// The existing Secrets, by name. A trust bundle is among them in the form that [`bundle_entry`] gives it.
 pub type Secrets = BTreeMap<String, Secret>;
 /// The entries of a Secret.
 pub type Entries = BTreeMap<&'static str, Vec<u8>>;
@@ -48,6 +48,16 @@ pub type Entries = BTreeMap<&'static str, Vec<u8>>;
 pub fn entry<'a>(secret: &'a Secret, name: &str) -> Result<&'a [u8], String> {
     let bytes = secret.data.as_ref().and_then(|data| data.get(name)).filter(|bytes| !bytes.0.is_empty());
     bytes.map(|bytes| &bytes.0[..]).ok_or_else(|| format!("it has no entry {name}"))
+}
+
+/// Returns a bundle as an element of [`Secrets`]. Its name contains spaces, so it is not that of a real Secret.
+pub fn bundle_entry(bundle: &TrustBundle, pem: Vec<u8>) -> (String, Secret) {
+    (bundle.to_string(), Secret { data: Some([(CA_FILE.to_owned(), ByteString(pem))].into()), ..Secret::default() })
+}
+
+/// Returns the contents of a bundle, if it exists and is not empty.
+pub fn bundle<'a>(secrets: &'a Secrets, bundle: &TrustBundle) -> Option<&'a [u8]> {
+    entry(secrets.get(&bundle.to_string())?, CA_FILE).ok()
 }
 
 /// Classifies a Secret. One that the resource owns for another purpose is foreign, so it is never overwritten.
@@ -92,8 +102,10 @@ impl Store {
             self.read(context, service).await?;
         }
         let (identity, now) = (service.tls.admin_identity(), SystemTime::now());
-        let usable = |name: &String| Holder::usable(self.secrets.get(name), &identity, now).ok();
-        let holder = admin_in_use(service).and_then(usable).or_else(|| usable(&service.tls.admin_secret));
+        let usable =
+            |name, bundle: Option<&TrustBundle>| Holder::usable(&self.secrets, name, bundle, &identity, now).ok();
+        let holder = admin_in_use(service).and_then(|name| usable(name, bundle_in_use(service)));
+        let holder = holder.or_else(|| usable(&service.tls.admin_secret, service.tls.trust_bundle.as_ref()));
         self.admin = holder.and_then(|holder| Certificates::from_pem(holder.pem).ok()).or(self.admin.take());
         Ok(self.admin.clone())
     }
@@ -118,6 +130,11 @@ impl Store {
                 secret.metadata.managed_fields = None;
                 secrets.insert(name.clone(), secret);
             }
+        }
+        let mut bundles = Vec::from_iter(service.tls.trust_bundle.iter().chain(bundle_in_use(service)));
+        bundles.dedup();
+        for bundle in bundles {
+            secrets.extend(read_bundle(context, service, bundle).await?.map(|pem| bundle_entry(bundle, pem)));
         }
         (self.secrets, self.read, self.is_fresh) = (secrets, Some((Instant::now(), service.generation)), true);
         Ok(())
@@ -208,9 +225,22 @@ impl Store {
     }
 }
 
+async fn read_bundle(context: &Context, service: &Service, bundle: &TrustBundle) -> Result<Option<Vec<u8>>, Error> {
+    Ok(if bundle.kind == BundleKind::Secret {
+        read::secret(context, service, &bundle.name).await?.and_then(|secret| bundle.in_secret(&secret))
+    } else {
+        read::get::<ConfigMap>(context, service, &bundle.name).await?.and_then(|map| bundle.in_config_map(&map))
+    })
+}
+
 /// Returns the admin Secret that works with the running pods. It lags behind the spec until new Secrets are accepted.
-fn admin_in_use(service: &Service) -> Option<&String> {
+pub fn admin_in_use(service: &Service) -> Option<&String> {
     service.status.tls.as_ref()?.admin_secret.as_ref()
+}
+
+/// Returns the trust bundle that goes with [`admin_in_use`].
+pub fn bundle_in_use(service: &Service) -> Option<&TrustBundle> {
+    service.status.tls.as_ref()?.trust_bundle.as_ref()
 }
 
 /// Omits the keys.

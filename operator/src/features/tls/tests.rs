@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use lockstep_api::resource::{BundleKind, TrustBundle};
 use lockstep_tls::{Certificates, HANDSHAKE_BYTE};
+use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
 use super::check::Holder;
 use super::fixtures::{issued, with_tls};
 use super::*;
+use crate::cluster::fake_api::{FakeApi, Reply};
 use crate::cluster::link::contact_pods;
 use crate::model::observed::Token;
 use crate::model::observed::tls::PodTls;
@@ -17,7 +22,7 @@ use crate::model::validate::tests::{byzantine, example, genesis};
 const OWN: &str = "{secrets: {replica: own, admin: own-admin}}";
 
 fn mode(clients_required: bool, peers_required: bool) -> Option<TlsMode> {
-    Some(TlsMode { secret: "kv.lockstep-replica".to_owned(), clients_required, peers_required })
+    Some(TlsMode { secret: "kv.lockstep-replica".to_owned(), trust_bundle: None, clients_required, peers_required })
 }
 
 /// Returns `size` pods that have this template and respond.
@@ -130,7 +135,7 @@ fn wrong_secret_of_the_user_does_not_reach_the_template() {
     let (service, now) = (with_tls(OWN), SystemTime::now());
     let (good, other) = (own_secrets(now), own_secrets(now));
     let observed = running(3, None, Contact::Plaintext);
-    let with = |name: &str, secret: &k8s_openapi::api::core::v1::Secret| {
+    let with = |name: &str, secret: &Secret| {
         good.clone().into_iter().chain([(name.to_owned(), secret.clone())]).collect::<Secrets>()
     };
     let mut no_ca = good["own"].clone();
@@ -192,12 +197,134 @@ fn admin_certificate_that_the_running_pods_would_reject_is_not_used() {
     let (mut replica, mut admin) = (secrets["kv.lockstep-replica"].clone(), own_secrets(now)["own-admin"].clone());
     let both = [&replica, &admin].map(|secret| store::entry(secret, "ca.crt").expect("a CA").to_vec()).concat();
     for secret in [&mut replica, &mut admin] {
-        secret.data.get_or_insert_default().insert("ca.crt".into(), k8s_openapi::ByteString(both.clone()));
+        secret.data.get_or_insert_default().insert("ca.crt".into(), ByteString(both.clone()));
     }
     secrets.extend([("own".into(), replica), ("own-admin".into(), admin)]);
     let step = assess(&service, &observed, &secrets, Plan::default(), now);
     assert!(refusal(&step).contains("set spec.replicas to 0"), "{}", refusal(&step));
     assert_eq!(step.status.and_then(|status| status.admin_secret).as_deref(), Some("kv.lockstep-admin"));
+}
+
+fn bundle() -> TrustBundle {
+    TrustBundle::new(BundleKind::ConfigMap, "roots", "all.pem")
+}
+
+fn with_bundle() -> Service {
+    with_tls("{secrets: {replica: own, admin: own-admin}, trustBundle: {name: roots, key: all.pem}}")
+}
+
+/// Returns a bundle with the CAs of these Secrets.
+fn bundle_of(holders: &[&Secret]) -> (String, Secret) {
+    let authorities = holders.iter().flat_map(|secret| store::entry(secret, "ca.crt").expect("a CA"));
+    store::bundle_entry(&bundle(), authorities.copied().collect())
+}
+
+/// Assesses `secrets`, stores the status, and returns the step and the pods after its rollout.
+fn reconcile(service: &mut Service, observed: &Observed, secrets: &Secrets) -> (Step, Observed) {
+    let step = assess(service, observed, secrets, Plan::default(), SystemTime::now());
+    service.status.tls = step.status.clone();
+    let rolled = running(3, step.mode.clone(), Contact::Tls);
+    (step, rolled)
+}
+
+#[test]
+fn trust_bundle_lets_each_holder_change_its_ca_separately() {
+    let (old, new) = (own_secrets(SystemTime::now()), own_secrets(SystemTime::now()));
+    let mut service = with_tls(OWN);
+    let (_, observed) = reconcile(&mut service, &running(3, None, Contact::Tls), &old);
+    let (_, observed) = reconcile(&mut service, &observed, &old);
+    let mut secrets = old.clone();
+    secrets.insert("own".into(), new["own"].clone());
+    let message = refusal(&reconcile(&mut service, &observed, &secrets).0);
+    assert!(message.contains("the client rejects the replicas' certificate: its CA is not in ca.crt"), "{message}");
+
+    // A bundle that is missing or incomplete reaches neither the template nor the status.
+    service.tls = with_bundle().tls;
+    for (entry, cause) in [(None, "the bundle does not exist"), (Some(bundle_of(&[&old["own"]])), "its CA is not in")] {
+        secrets.extend(entry);
+        let (step, _) = reconcile(&mut service, &observed, &secrets);
+        let message = refusal(&step);
+        assert!(message.contains("key all.pem of ConfigMap roots") && message.contains(cause), "{message}");
+        assert_eq!((&step.mode, store::bundle_in_use(&service)), (&observed.tls.template, None));
+        assert!(!step.hold.expect("a hold").prevents_restarts);
+    }
+
+    secrets.extend([bundle_of(&[&old["own"], &new["own"]])]);
+    secrets.get_mut("own").and_then(|secret| secret.data.as_mut()).expect("entries").remove("ca.crt");
+    let (step, observed) = reconcile(&mut service, &observed, &secrets);
+    assert_eq!((refusal(&step).as_str(), step.mode.and_then(|it| it.trust_bundle)), ("None", Some(bundle())));
+    assert_eq!(store::bundle_in_use(&service), Some(&bundle()));
+    for change in [("own-admin".into(), new["own-admin"].clone()), bundle_of(&[&new["own"]])] {
+        secrets.extend([change]);
+        let (step, _) = reconcile(&mut service, &observed, &secrets);
+        assert_eq!((refusal(&step).as_str(), &step.mode), ("None", &observed.tls.template));
+    }
+}
+
+#[test]
+fn secrets_of_another_ca_are_accepted_once_a_bundle_with_both_is_rolled_out() {
+    let (mut service, mut secrets) = (example(), issued(&example(), SystemTime::now()));
+    secrets.extend(own_secrets(SystemTime::now()));
+    secrets.extend([bundle_of(&[&secrets["own"], &secrets["kv.lockstep-replica"]])]);
+    let (_, before) = reconcile(&mut service, &running(3, mode(false, true), Contact::Tls), &secrets);
+    let switch = |service: &Service, observed: &Observed| {
+        refusal(&reconcile(&mut Service { tls: with_bundle().tls, ..service.clone() }, observed, &secrets).0)
+    };
+    assert!(switch(&service, &before).contains("first roll out a spec.tls.trustBundle"));
+    service.tls.trust_bundle = Some(bundle());
+    let (_, after) = reconcile(&mut service, &before, &secrets);
+    assert!(switch(&service, &before).contains("first roll out a spec.tls.trustBundle"));
+    assert_eq!(switch(&service, &after), "None");
+}
+
+#[test]
+fn ca_counts_as_trusted_once_every_replica_reports_it() {
+    let holders = [own_secrets(SystemTime::now()), own_secrets(SystemTime::now())].map(|it| it["own"].clone());
+    let secrets = Secrets::from([bundle_of(&[&holders[0], &holders[1]])]);
+    let both = holders.map(|it| Holder::read(&it).expect("usable files").material.authorities()[0].fingerprint.clone());
+    let replica = |authorities: &[String]| Loaded {
+        pod: String::new(),
+        certificate: String::new(),
+        authorities: [authorities, &["invented".to_owned()]].concat(),
+    };
+    let trusted = |replicas: &[Loaded]| check::trusted(&secrets, &bundle(), replicas, 2);
+    assert_eq!(trusted(&[replica(&both), replica(&both)]), both);
+    assert_eq!(trusted(&[replica(&both), replica(&both[..1])]), both[..1]);
+    assert!(trusted(&[replica(&both)]).is_empty());
+}
+
+#[tokio::test]
+async fn operator_calls_with_the_bundle_of_either_kind() {
+    let (own, other) = (own_secrets(SystemTime::now()), own_secrets(SystemTime::now()));
+    let pem = store::entry(&other["own"], "ca.crt").expect("a CA").to_vec();
+    let expected = Holder::read(&other["own"]).expect("usable files").material.authorities().to_vec();
+    let api = FakeApi::new(move |_: &str, path: &str| match path.trim_start_matches("/api/v1/namespaces/apps/") {
+        "configmaps/roots" => Reply::Ok(json!({"metadata": {}, "data": {"all.pem": str::from_utf8(&pem).ok()}})),
+        "secrets/hidden" => Reply::Ok(json!({"metadata": {}, "data": {"all.pem": ByteString(pem.clone())}})),
+        "secrets/own-admin" => Reply::Ok(json!(own["own-admin"])),
+        _ => Reply::NotFound,
+    });
+    for bundle in [bundle(), TrustBundle::new(BundleKind::Secret, "hidden", "all.pem")] {
+        let mut service = with_bundle();
+        service.tls.trust_bundle = Some(bundle);
+        let admin = Store::default().refresh(&api.context(), &service).await.expect("readable");
+        assert_eq!(admin.expect("a certificate").current().authorities(), expected);
+    }
+}
+
+#[test]
+fn unsupported_certificate_is_reported_with_its_cause() {
+    let chain = include_str!("../../../../replica/tls/tests/company/sha512.pem");
+    let key = include_str!("../../../../replica/tls/tests/company/p256.key");
+    let root = chain.split_inclusive("-----END CERTIFICATE-----\n").last().expect("a root");
+    let entries = [("tls.crt", chain), ("tls.key", key), ("ca.crt", root)];
+    let data = Some(entries.map(|(name, pem)| (name.to_owned(), ByteString(pem.into()))).into());
+    let secrets = Secrets::from([("own".to_owned(), Secret { data, ..Secret::default() })]);
+    let material = Holder::read(&secrets["own"]).expect("well-formed files").material;
+    let mut service = with_tls(OWN);
+    service.tls.service = material.identity().service.clone();
+    let step = assess(&service, &Observed::default(), &secrets, Plan::default(), material.certificate().not_before);
+    assert!(refusal(&step).contains("ECDSA with SHA-512, which is not supported; have it"), "{}", refusal(&step));
 }
 
 fn admin() -> Certificates {

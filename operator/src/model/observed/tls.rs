@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use lockstep_api::resource::TrustBundle;
 use lockstep_tls::Certificates;
 
 /// The TLS settings of a pod.
@@ -9,6 +10,8 @@ use lockstep_tls::Certificates;
 pub struct TlsMode {
     /// The Secret that the pod mounts.
     pub secret: String,
+    /// The bundle that it mounts in place of the Secret's CAs.
+    pub trust_bundle: Option<TrustBundle>,
     /// True if the client port refuses plaintext.
     pub clients_required: bool,
     /// True if the replica refuses plaintext to and from its peers.

@@ -54,6 +54,12 @@ pub async fn run(scope: &Scope) -> Result {
         ("a certificate without TLS", sending("tlsSecret: a"), destination::TLS.1),
         ("a timeout that is too long", sending("timeout: 2h"), destination::TIMEOUT.1),
         ("a first delay above the longest", sending("retry: {initialDelay: 6m}"), destination::DELAYS_ORDERED.1),
+        ("a bundle alone", manifest("kv", 3, "  tls: {trustBundle: {name: a, key: b}}"), rules::TRUST_BUNDLE.1),
+        (
+            "a bucket without credentials",
+            manifest("kv", 3, "  backup: {store: {s3: {bucket: b}}}"),
+            rules::backup::CREDENTIALS.1,
+        ),
         ("a name that is too long", manifest(&long, 3, ""), rules::NAME_LENGTH.1),
         ("a name that is not a DNS label", manifest("a.b", 3, ""), rules::NAME_DNS.1),
         ("an invalid size", with("100Mi", "lots"), rules::SIZE_QUANTITY.1),
