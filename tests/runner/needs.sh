@@ -49,8 +49,10 @@ lacks_disks() {
   lacks_root
   ! is_root || losetup --find >/dev/null 2>&1 || echo 'loop devices: the tests cut the power of their own disks'
   installed_by_root mkfs.ext4 e2fsprogs
-  installed_by_root ip iproute2
+  lacks_ip
 }
+
+lacks_ip() { installed_by_root ip iproute2; }
 
 lacks_rust() {
   has cargo || echo 'cargo: install Rust from https://rustup.rs'
@@ -106,8 +108,15 @@ lacks_history() {
     echo 'the full Git history: use a clone, and run git fetch --unshallow if it is shallow'
 }
 
+lacks_java() {
+  installed_by_root javac default-jdk-headless
+  installed_by_root mvn maven
+}
+
+lacks_micromamba() { has micromamba || echo 'micromamba: see https://mamba.readthedocs.io'; }
+
 lacks_seaweedfs() {
-  has micromamba || is_cached 'seaweedfs-*/complete' || echo 'micromamba: see https://mamba.readthedocs.io'
+  is_cached 'seaweedfs-*/complete' || lacks_micromamba
   program curl curl
 }
 

@@ -1,0 +1,46 @@
+"""The commands of old releases of etcdctl, which derive an irregular `:authority` from each form of an address."""
+
+import json
+from collections.abc import Iterator
+
+import pytest
+from clusters import LOCKSTEP, Lockstep
+from processes import BUILT, run
+
+
+@pytest.fixture(scope="module", params=["http", "https"])
+def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Lockstep]]:
+    directory = tmp_path_factory.mktemp(request.param)
+    cluster = Lockstep(directory, directory)
+    if request.param == "https":
+        run(LOCKSTEP, "certificate", "create-ca", "ca", cwd=directory)
+        issue = [LOCKSTEP, "certificate", "issue", "--ca=ca", "--name=etcd"]
+        run(*issue, "replica", "--role=replica", *(f"--host={host}" for host in cluster.hosts), cwd=directory)
+        run(*issue, "admin", "--role=admin", cwd=directory)
+        cluster.replica_options.append(f"--tls-dir={directory}/replica")
+        cluster.cli_options.append(f"--tls={directory}/admin")
+    try:
+        cluster.start()
+        yield request.param, cluster
+    finally:
+        cluster.run_only(())
+
+
+@pytest.mark.parametrize("has_scheme", [False, True], ids=["host", "url"])
+@pytest.mark.parametrize("release", ["3.4", "3.5"])
+def test_commands(service: tuple[str, Lockstep], release: str, has_scheme: bool) -> None:
+    scheme, cluster = service
+    options = ["--cacert=admin/ca.crt", "--cert=admin/tls.crt", "--key=admin/tls.key"] if scheme == "https" else []
+    options.append("--endpoints=" + ",".join(f"{scheme}://{it}" if has_scheme else it for it in cluster.endpoints))
+
+    def etcdctl(*arguments: str) -> str:
+        return run(BUILT / f"etcdctl-{release}", *options, "--command-timeout=20s", *arguments, cwd=cluster.directory)
+
+    assert etcdctl("put", "release", release) == "OK\n"
+    assert etcdctl("get", "release") == f"release\n{release}\n"
+    assert etcdctl("lock", "lock", "echo", "locked") == "locked\n"
+    assert len(etcdctl("member", "list").splitlines()) == 3
+    for scope in [[], ["--cluster"]]:
+        for command in ["status", "hashkv", "health"]:
+            assert len(json.loads(etcdctl("endpoint", command, "--write-out=json", *scope))) == 3
+        assert etcdctl("defrag", *scope).count("Finished defragmenting") == 3
