@@ -3,6 +3,9 @@
 use lockstep_types::{Failure, FailureCode};
 use tonic::{Code, Status};
 
+/// The answer to a request that is meant for another machine or for a higher feature level.
+pub(crate) const FOREIGN_REQUEST: &str = "this service has etcd's API; use etcdctl or an etcd client library";
+
 /// Defines [`Error`] from a table of tags, gRPC codes and texts. The tags are part of the execution digest.
 macro_rules! errors {
     ($($variant:ident = $tag:literal, $code:ident, $text:literal;)*) => {
@@ -60,6 +63,28 @@ errors! {
     TxnTooLarge = 24, InvalidArgument,
         "lockstep: a transaction may nest 32 levels deep and have 16,384 operations and comparisons in total";
     Inconsistent = 25, DataLoss, "lockstep: the imported state contradicts itself, so this key cannot be written";
+    NoRootUser = 26, FailedPrecondition, "etcdserver: root user does not exist";
+    NoRootRole = 27, FailedPrecondition, "etcdserver: root user does not have root role";
+    UserExists = 28, FailedPrecondition, "etcdserver: user name already exists";
+    UserEmpty = 29, InvalidArgument, "etcdserver: user name is empty";
+    UserNotFound = 30, FailedPrecondition, "etcdserver: user name not found";
+    RoleExists = 31, FailedPrecondition, "etcdserver: role name already exists";
+    RoleNotFound = 32, FailedPrecondition, "etcdserver: role name not found";
+    RoleEmpty = 33, InvalidArgument, "etcdserver: role name is empty";
+    AuthFailed = 34, InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
+    PermissionNotGiven = 35, InvalidArgument, "etcdserver: permission not given";
+    RoleNotGranted = 36, FailedPrecondition, "etcdserver: role is not granted to the user";
+    PermissionNotGranted = 37, FailedPrecondition, "etcdserver: permission is not granted to the role";
+    AuthNotEnabled = 38, FailedPrecondition, "etcdserver: authentication is not enabled";
+    InvalidToken = 39, Unauthenticated, "etcdserver: invalid auth token";
+    InvalidAuthManagement = 40, InvalidArgument, "etcdserver: invalid auth management";
+    AuthOldRevision = 41, InvalidArgument, "etcdserver: revision of auth store is old";
+    AccountTooLarge = 42, InvalidArgument,
+        "lockstep: a user or a role may have a name of 1,024 bytes, and 256 KiB of roles or permissions";
+    NotLeader = 43, FailedPrecondition, "etcdserver: not leader";
+    BadTransferee = 44, FailedPrecondition, "etcdserver: bad leader transferee";
+    UnknownRequest = 45, FailedPrecondition,
+        "lockstep: this needs every member to run the current release; upgrade and start all of them, then retry";
 }
 
 impl Error {
@@ -67,6 +92,7 @@ impl Error {
     pub fn of(failure: &Failure) -> Option<Self> {
         match (failure.code, &*failure.detail) {
             (FailureCode::Rejected, [tag]) => Error::from_tag(*tag),
+            (FailureCode::Rejected, detail) if detail == FOREIGN_REQUEST.as_bytes() => Some(Error::UnknownRequest),
             (FailureCode::QuotaExceeded | FailureCode::DiskFull, _) => Some(Error::NoSpace),
             (FailureCode::Busy, _) => Some(Error::TooManyRequests),
             _ => None,

@@ -3,26 +3,39 @@
 //! | Key | Value |
 //! |---|---|
 //! | `a`, lease id, key | Empty. The key is attached to the lease. |
+//! | `b` | The service clock at the last election, if there were leases then and have been since |
 //! | `e`, position | An event: its [`Meta`], the length of its key, the key and the value |
 //! | `h` | The [`Head`] |
 //! | `k`, key | The [`Meta`] of the key's newest event |
 //! | `l`, lease id | The [`Lease`] |
 //! | `n` | The number of leases, unless it is 0 |
 //! | `o`, position | The part of an event's value beyond [`INLINE_BYTES`] |
+//! | `r`, name | A role, as etcd's message |
+//! | `s` | The [`Settings`](crate::auth::Settings) of authentication, once they have changed |
+//! | `t`, digest | A [`Token`](crate::auth::Token) |
+//! | `u`, name | A [`StoredUser`](crate::auth::StoredUser) |
+//!
+//! The tables `b` and `r` to `u` need feature level 5.
 //!
 //! A snapshot is checked entry by entry, so readers tolerate a missing counterpart.
 
 use lockstep_machine::Store;
+use lockstep_types::FeatureLevel;
 
 use crate::limits::{KEY_BYTES_MAX, LEASE_KEYS_MAX, TTL_MAX};
 
 pub(crate) const ATTACHED: u8 = b'a';
+pub(crate) const ELECTED: u8 = b'b';
 pub(crate) const EVENT: u8 = b'e';
 pub(crate) const HEAD: u8 = b'h';
 pub(crate) const KEY: u8 = b'k';
 pub(crate) const LEASE: u8 = b'l';
 pub(crate) const LEASE_COUNT: u8 = b'n';
 pub(crate) const OVERFLOW: u8 = b'o';
+pub(crate) const ROLE: u8 = b'r';
+pub(crate) const AUTH: u8 = b's';
+pub(crate) const TOKEN: u8 = b't';
+pub(crate) const USER: u8 = b'u';
 
 /// The largest part of a value that its event holds. etcd's values can be larger than those of the store.
 pub(crate) const INLINE_BYTES: usize = 1 << 20;
@@ -199,13 +212,6 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Returns the whole seconds that remain at a time of the service clock. As in etcd, a lease that has just been
-    /// renewed has one second less than its TTL.
-    pub fn remaining(&self, clock: u64) -> i64 {
-        let elapsed = clock.wrapping_sub(self.renewed).cast_signed().max(0).cast_unsigned() / 1_000_000;
-        (self.ttl - 1).saturating_sub_unsigned(elapsed).max(0)
-    }
-
     pub(crate) fn encode(&self) -> Vec<u8> {
         [self.ttl.cast_unsigned(), self.renewed, self.keys].map(u64::to_be_bytes).as_flattened().to_vec()
     }
@@ -246,11 +252,18 @@ pub(crate) fn is_valid(key: &[u8], mut value: &[u8]) -> bool {
         Some((&LEASE, id)) => id.len() == 8 && Lease::decode(value).is_some(),
         Some((&LEASE_COUNT, [])) => value.len() == 4,
         Some((&OVERFLOW, position)) => position.len() == 12 && value.len() <= INLINE_BYTES,
-        _ => false,
+        Some((&ELECTED, [])) => value.len() == 8,
+        Some((&table, name)) => crate::auth::is_valid(table, name, value),
+        None => false,
     }
 }
 
-fn fixed_numbers<const N: usize>(bytes: &[u8]) -> Option<[i64; N]> {
+/// Returns the feature level that an entry needs.
+pub(crate) fn level_of(key: &[u8]) -> FeatureLevel {
+    if matches!(key.first(), Some(&(ELECTED | ROLE..=USER))) { FeatureLevel::CLOCKS } else { FeatureLevel::BASE }
+}
+
+pub(crate) fn fixed_numbers<const N: usize>(bytes: &[u8]) -> Option<[i64; N]> {
     let (numbers, []) = bytes.as_chunks() else { return None };
     Some(<[[u8; 8]; N]>::try_from(numbers).ok()?.map(i64::from_be_bytes))
 }

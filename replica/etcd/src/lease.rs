@@ -1,11 +1,15 @@
 //! Leases. Each has a timer on the service clock, which never runs faster than real time and stands still while there
-//! is no leader. An election or an outage therefore neither resets leases nor expires them all at once.
+//! is no leader. An outage therefore expires no lease.
+//!
+//! A client may still miss a renewal in an outage, and many try again only after their usual interval. As in etcd, an
+//! election therefore restarts all TTLs. It only stores its time, which a lease consults when its timer fires. Unlike
+//! in etcd, elections cannot keep an abandoned lease for ever.
 
 use lockstep_machine::{Context, Transaction};
 use lockstep_types::{Failure, planted};
 
 use crate::Error;
-use crate::layout::{self, LEASE, LEASE_COUNT, Lease};
+use crate::layout::{self, ELECTED, LEASE, LEASE_COUNT, Lease};
 use crate::limits::{LEASES_MAX, TTL_MAX, TTL_MIN};
 use crate::view::View;
 use crate::write::Revision;
@@ -13,8 +17,55 @@ use crate::write::Revision;
 /// The milliseconds that a lease lasts beyond its TTL. A client starts to count when the response arrives, which is
 /// later than the renewal in the log.
 pub const GRACE_MS: u64 = 500;
+/// The seconds that an election adds to a TTL, in which clients find the new leader.
+const RECONNECT_SECONDS: i64 = 3;
+/// The number of such extended TTLs that a lease can last after its last renewal.
+const RESTARTS_MAX: i64 = 3;
+const SECOND: i64 = 1_000_000;
 /// A bit that every chosen id has. CoreDNS reads the low 32 bits of a lease id as the TTL of a record.
 const ID_BIT: u64 = 1 << 30;
+
+impl View<'_> {
+    /// Returns the whole seconds that remain of a lease at a time of the service clock. As in etcd, a lease that has
+    /// just been renewed has one second less than its TTL.
+    pub fn remaining(self, lease: &Lease, clock: u64) -> i64 {
+        let own = (lease.ttl * SECOND).saturating_sub(since(lease.renewed, clock).max(0));
+        (own.max(self.extension(lease, clock)).saturating_sub(1) / SECOND).clamp(0, lease.ttl)
+    }
+
+    /// Returns the microseconds that the last election leaves to a lease, without the grace. They may be negative.
+    fn extension(self, lease: &Lease, clock: u64) -> i64 {
+        let elected = self.get(&[ELECTED]).and_then(|time| time.first_chunk().copied()).map(u64::from_be_bytes);
+        let Some(elected) = elected.filter(|elected| since(lease.renewed, *elected) >= 0) else { return i64::MIN };
+        let period = (lease.ttl + RECONNECT_SECONDS) * SECOND;
+        let in_total = (RESTARTS_MAX * period).saturating_sub(since(lease.renewed, clock));
+        period.saturating_sub(since(elected, clock)).min(in_total)
+    }
+}
+
+/// Returns the microseconds from one time of the service clock to another.
+fn since(earlier: u64, later: u64) -> i64 {
+    later.wrapping_sub(earlier).cast_signed()
+}
+
+/// Records an election.
+pub(crate) fn restart_all(context: &Context, transaction: &mut Transaction) -> Result<(), Failure> {
+    let has_leases = View::Live(transaction.store()).lease_count() > 0;
+    if has_leases { transaction.put(&[ELECTED], context.clock.to_be_bytes()) } else { Ok(()) }
+}
+
+/// Handles the timer of a lease. Returns whether the lease has ended. If an election has extended it, the timer is set
+/// again.
+pub(crate) fn has_ended(context: &Context, transaction: &mut Transaction, id: i64) -> Result<bool, Failure> {
+    let view = View::Live(transaction.store());
+    let Some(lease) = view.lease(id) else { return Ok(false) };
+    let left = view.extension(&lease, context.clock).saturating_add(GRACE_MS.cast_signed() * 1000);
+    if left <= 0 {
+        return Ok(true);
+    }
+    let name = layout::lease_entry(LEASE, id).to_vec();
+    transaction.set_timer(name, left.cast_unsigned().div_ceil(1000)).map(|()| false)
+}
 
 /// Grants a lease, and returns its id and its TTL.
 pub(crate) fn grant(context: &Context, transaction: &mut Transaction, id: i64, ttl: i64) -> Result<[i64; 2], Failure> {
@@ -79,7 +130,7 @@ pub(crate) fn revoke(revision: &mut Revision<'_>, id: i64) -> Result<(), Failure
 
 fn change_count(transaction: &mut Transaction, change: i32) -> Result<(), Failure> {
     match View::Live(transaction.store()).lease_count().saturating_add_signed(change) {
-        0 => transaction.delete(&[LEASE_COUNT]).map(drop),
+        0 => [LEASE_COUNT, ELECTED].into_iter().try_for_each(|key| transaction.delete(&[key]).map(drop)),
         count if change > 0 && count > LEASES_MAX => Err(Error::TooManyLeases.into()),
         count => transaction.put(&[LEASE_COUNT], count.to_be_bytes()),
     }

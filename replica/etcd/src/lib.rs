@@ -26,12 +26,14 @@
 //! | `plan` | The comparisons of a transaction, and the choice of its operations |
 //! | `write` | Puts and deletes |
 //! | `lease` | Leases and their expiry |
+//! | [`auth`] | Users, roles and tokens |
 //! | `load` | [`Loader`], which builds a state from the keys of another store |
 //! | `compaction` | Compaction, and the removal of compacted events |
 //! | `response` | Responses to reads and writes |
 //! | [`watch`] | Watches |
 //! | [`pb`] | etcd's protocol buffers |
 
+pub mod auth;
 mod compaction;
 mod error;
 mod layout;
@@ -53,6 +55,7 @@ pub mod watch;
 mod weight;
 mod write;
 
+pub use auth::Accounts;
 pub use error::Error;
 pub use layout::{Head, Lease, Meta, Position};
 pub use lease::GRACE_MS;
@@ -62,7 +65,7 @@ pub use pb::request_op::Request as Operation;
 pub use pb::response_op::Response;
 pub use range::range;
 pub use range_stream::RangeStream;
-pub use request::{Receipt, Request, may_put};
+pub use request::{Guard, Receipt, Request, is_reserved, may_put};
 pub use response::{header_of, needs_history, read, render};
 pub use size::count_in_txn;
 pub use validate::{is_read_only, validate};

@@ -4,7 +4,8 @@
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
 /// The maximum size of a key. etcd has no such limit.
 pub const KEY_BYTES_MAX: usize = 4000;
-/// The maximum number of comparisons, and of operations in each branch, which is etcd's default.
+/// The maximum number of comparisons, and of operations in each branch, below feature level 5. It is etcd's default.
+/// From that level on, the machine accepts [`TXN_TOTAL_MAX`], and each replica applies its own option.
 pub const TXN_OPERATIONS_MAX: usize = 128;
 /// The maximum number of keys of one lease.
 pub const LEASE_KEYS_MAX: u64 = 200_000;
@@ -24,6 +25,12 @@ pub const LEASES_MAX: u32 = 250_000;
 pub const TTL_MIN: i64 = 2;
 /// The maximum TTL in seconds.
 pub const TTL_MAX: i64 = 9_000_000_000;
+/// The maximum size of the name of a user or a role.
+pub const NAME_BYTES_MAX: usize = 1024;
+/// The maximum size of a user with the names of its roles, and of a role with its permissions.
+pub const ACCOUNT_BYTES_MAX: usize = 256 << 10;
+/// The number of tokens from which each login ends one that has been unused for long.
+pub const TOKENS_MAX: u64 = 100_000;
 
 const _: () = assert!((LEASES_MAX as u64) < lockstep_machine::TIMERS_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX + 16 <= lockstep_types::limits::LARGE_REQUEST_BYTES_MAX);

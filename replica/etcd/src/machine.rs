@@ -5,21 +5,20 @@ use lockstep_machine::{Code, Context, Inputs, Instance, StateMachine, Store, Tra
 use lockstep_types::limits::LARGE_REQUEST_BYTES_MAX;
 use lockstep_types::{Failure, FeatureLevel};
 
+use crate::auth::{self, Settings};
+use crate::error::FOREIGN_REQUEST;
 use crate::layout::{self, HEAD, Head};
-use crate::limits::{DELETES_MAX, EARLIER_MAXIMA, EXAMINED_MAX};
+use crate::limits::{DELETES_MAX, EARLIER_MAXIMA, EXAMINED_MAX, TXN_OPERATIONS_MAX, TXN_TOTAL_MAX};
 use crate::plan::Plan;
 use crate::view::{Budget, KeyRange, View};
 use crate::write::Revision;
-use crate::{Error, Operation, Receipt, Request, compaction, is_read_only, lease, may_put, read, validate};
+use crate::{Error, Guard, Operation, Receipt, Request, compaction, is_read_only, is_reserved, lease, may_put, read, validate};
 
 /// The steps for examining a key and for deleting one. A block ends after about a second of such work.
 const EXAMINE_STEPS: u64 = 200;
 const DELETE_STEPS: u64 = 2000;
 /// The bytes of stored values that one write may compare or copy. Sixteen of those bytes are a step.
 const VALUE_BYTES_MAX: usize = 256 << 20;
-
-/// The answer to a request that is meant for another machine.
-const FOREIGN_REQUEST: &str = "this service has etcd's API; use etcdctl or an etcd client library";
 
 /// The state machine of etcd's v3 API.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,6 +33,10 @@ impl StateMachine for Etcd {
         if layout::is_valid(key, value) { Ok(()) } else { Err("malformed entry of the etcd machine") }
     }
 
+    fn level_of(&self, key: &[u8]) -> FeatureLevel {
+        layout::level_of(key)
+    }
+
     fn runs_inline(&self) -> bool {
         true
     }
@@ -43,7 +46,7 @@ impl StateMachine for Etcd {
     }
 
     fn may_free_space(&self, request: &[u8]) -> bool {
-        Request::decode(request).is_some_and(|request| request.may_free_space())
+        Request::decode(Guard::split(request).1).is_some_and(|request| request.may_free_space())
     }
 
     fn request_bytes_max(&self) -> usize {
@@ -67,22 +70,39 @@ impl StateMachine for Etcd {
 struct EtcdInstance {
     steps: u64,
     wanted_level: FeatureLevel,
+    /// A copy of the stored settings, which saves each request a lookup.
+    auth: Option<Settings>,
 }
 
 impl Instance for EtcdInstance {
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
+        let (is_new, (guard, request)) = (is_reserved(request), Guard::split(request));
         let request = Request::decode(request).ok_or_else(|| Failure::rejected(FOREIGN_REQUEST))?;
-        let receipt = self.execute(context, &request, transaction)?;
-        Ok(receipt.encode())
+        // Leases need the level before an election, because a member may be down from then on.
+        if is_new || matches!(request, Request::Grant { .. } | Request::KeepAlive { .. }) {
+            self.wanted_level = FeatureLevel::CLOCKS;
+        }
+        if is_new && context.level < FeatureLevel::CLOCKS {
+            return Err(Failure::rejected(FOREIGN_REQUEST));
+        }
+        if request.is_guarded() {
+            self.admit(guard, transaction.store())?;
+        }
+        if matches!(request, Request::Auth(_)) {
+            self.auth = None;
+        }
+        Ok(self.execute(context, &request, transaction)?.encode())
     }
 
     /// Answers with etcd's `ResponseOp`. It fails with [`Error::ResponseTooLarge`] above [`Budget::INLINE`].
     fn query(&mut self, _: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        let (guard, request) = Guard::split(request);
         let operation = match Request::decode(request) {
             Some(Request::Operation(operation)) if is_read_only(&operation) => operation,
             _ => return Err(Failure::rejected(FOREIGN_REQUEST)),
         };
-        validate(&operation)?;
+        self.admit(guard, store)?;
+        validate(&operation, TXN_TOTAL_MAX)?;
         let mut budget = Budget::INLINE;
         let response = read(View::Live(store), &operation, &mut budget);
         self.steps += (Budget::INLINE.entries - budget.entries) * EXAMINE_STEPS;
@@ -99,9 +119,11 @@ impl Instance for EtcdInstance {
             transaction.exempt_from_quota();
             return compaction::step(transaction);
         }
-        match lease::of_timer(name).filter(|id| View::Live(transaction.store()).lease(*id).is_some()) {
-            Some(id) => self.execute(context, &Request::Revoke { id }, transaction).map(drop),
-            None => Ok(()),
+        match lease::of_timer(name) {
+            Some(id) if lease::has_ended(context, transaction, id)? => {
+                self.execute(context, &Request::Revoke { id }, transaction).map(drop)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -119,6 +141,10 @@ impl Instance for EtcdInstance {
 }
 
 impl EtcdInstance {
+    fn admit(&mut self, guard: Guard, store: &Store) -> Result<(), Error> {
+        self.auth.get_or_insert_with(|| View::Live(store).auth()).admit(guard)
+    }
+
     /// Executes a request and counts its work, whether it succeeds or not.
     fn execute(
         &mut self,
@@ -133,7 +159,7 @@ impl EtcdInstance {
         let mut receipt = Receipt { height: context.height, base: revision.head.revision, ..Receipt::default() };
         let mut budget = Budget { entries: examined_max, bytes: VALUE_BYTES_MAX };
         let adds_data = run(context, request, &mut revision, &mut receipt, &mut budget);
-        if adds_data.as_ref().err().and_then(Error::of) == Some(Error::TooManyKeys) {
+        if matches!(adds_data.as_ref().err().and_then(Error::of), Some(Error::TooManyKeys | Error::TooManyOperations)) {
             self.wanted_level = FeatureLevel::CLOCKS;
         }
         self.steps += (examined_max - budget.entries) * EXAMINE_STEPS
@@ -148,7 +174,7 @@ impl EtcdInstance {
     }
 }
 
-/// Executes a request. Returns whether it has put a key or granted a lease.
+/// Executes a request. Returns whether it has put a key, granted a lease or added an account.
 fn run(
     context: &Context,
     request: &Request,
@@ -157,7 +183,16 @@ fn run(
     budget: &mut Budget,
 ) -> Result<bool, Failure> {
     match *request {
-        Request::Operation(ref operation) => return run_operation(operation, revision, receipt, budget),
+        Request::Operation(ref operation) => {
+            let is_earlier = context.level < FeatureLevel::CLOCKS;
+            validate(operation, if is_earlier { TXN_OPERATIONS_MAX } else { TXN_TOTAL_MAX })?;
+            return run_operation(operation, revision, receipt, budget);
+        }
+        Request::Auth(ref change) => {
+            receipt.results.extend(auth::apply(context, change, revision.transaction)?);
+            return Ok(change.adds_data());
+        }
+        Request::Elected => lease::restart_all(context, revision.transaction)?,
         Request::Compact { revision: oldest } => compaction::compact(revision.transaction, oldest)?,
         Request::Reclaim => compaction::reclaim(revision.transaction)?,
         Request::Grant { id, ttl } => receipt.results.extend(lease::grant(context, revision.transaction, id, ttl)?),
@@ -173,7 +208,6 @@ fn run_operation(
     receipt: &mut Receipt,
     budget: &mut Budget,
 ) -> Result<bool, Failure> {
-    validate(operation)?;
     let plan = Plan::new(revision.view(), operation, budget);
     let plan = plan.map_err(|error| if error == Error::ResponseTooLarge { Error::TooManyKeys } else { error })?;
     for write in &plan.writes {

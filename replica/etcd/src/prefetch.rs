@@ -2,6 +2,7 @@
 
 use lockstep_machine::Store;
 
+use crate::Guard;
 use crate::layout::{EVENT, key_entry};
 use crate::request::OPERATION;
 use crate::size::{COMPARE, NESTED, messages};
@@ -26,7 +27,7 @@ pub(crate) fn prefetch(requests: &[&[u8]], store: &Store) {
 /// Returns the kind of an operation and its key, without decoding it. For a transaction, that is the key of its first
 /// comparison. In all these messages, the key is the first field that has a length.
 fn first_key(request: &[u8]) -> Option<(u32, &[u8])> {
-    let (kind, mut message) = messages(request.strip_prefix(&[OPERATION])?).next()?;
+    let (kind, mut message) = messages(Guard::split(request).1.strip_prefix(&[OPERATION])?).next()?;
     if kind == NESTED {
         (_, message) = messages(message).next().filter(|(field, _)| *field == COMPARE)?;
     }

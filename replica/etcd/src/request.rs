@@ -4,6 +4,7 @@ use bytes::Bytes;
 use lockstep_types::Height;
 use prost::Message;
 
+use crate::auth::Change;
 use crate::layout::{read_number, write_numbers};
 use crate::validate::operations;
 use crate::{Operation, pb};
@@ -15,6 +16,36 @@ const GRANT: u8 = 0xe2;
 const REVOKE: u8 = 0xe3;
 const KEEP_ALIVE: u8 = 0xe4;
 const RECLAIM: u8 = 0xe5;
+// These need feature level 5.
+const ELECTED: u8 = 0xe6;
+const AUTH: u8 = 0xe7;
+const GUARD: u8 = 0xe8;
+
+/// Returns whether only a replica may submit an encoded request, because it vouches for a password or a permission.
+pub fn is_reserved(request: &[u8]) -> bool {
+    matches!(request.first(), Some(ELECTED..=GUARD))
+}
+
+/// The revision of the users and roles against which a replica has checked a request, or `None` if authentication was
+/// disabled. It is an optional prefix of the encoded request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Guard(pub Option<u64>);
+
+impl Guard {
+    /// Returns an encoded request with this guard.
+    pub fn attach(self, request: Bytes) -> Bytes {
+        let Some(revision) = self.0 else { return request };
+        let mut out = vec![GUARD];
+        write_numbers(&mut out, [revision]);
+        [&out, &*request].concat().into()
+    }
+
+    /// Separates an encoded request from its guard.
+    pub fn split(request: &[u8]) -> (Guard, &[u8]) {
+        let guarded = request.strip_prefix(&[GUARD]).and_then(|mut rest| Some((read_number(&mut rest)?, rest)));
+        guarded.map_or((Guard(None), request), |(revision, rest)| (Guard(Some(revision)), rest))
+    }
+}
 
 /// A request to the machine.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,6 +77,10 @@ pub enum Request {
         /// The lease.
         id: i64,
     },
+    /// Restarts the TTLs of all leases. A new leader submits it.
+    Elected,
+    /// Changes a user, a role or a token.
+    Auth(Box<Change>),
 }
 
 /// Returns whether either branch of an operation has a put.
@@ -65,6 +100,16 @@ impl Request {
             // Refusing a renewal would expire the lease.
             Request::Compact { .. } | Request::Reclaim | Request::Revoke { .. } | Request::KeepAlive { .. } => true,
             Request::Grant { .. } => false,
+            Request::Elected => true,
+            Request::Auth(change) => !change.adds_data(),
+        }
+    }
+
+    /// Returns whether the request needs a permission, and so a [`Guard`] while authentication is enabled.
+    pub fn is_guarded(&self) -> bool {
+        match self {
+            Request::Auth(change) => !matches!(**change, Change::Login(_) | Change::Renew(_)),
+            request => !matches!(request, Request::Elected),
         }
     }
 
@@ -74,6 +119,12 @@ impl Request {
             Request::Operation(operation) => return Request::encode_operation(operation),
             Request::Compact { revision } => (COMPACT, &[*revision][..]),
             Request::Reclaim => (RECLAIM, &[][..]),
+            Request::Elected => (ELECTED, &[][..]),
+            Request::Auth(change) => {
+                let mut out = vec![AUTH];
+                change.encode(&mut out);
+                return out.into();
+            }
             Request::Grant { id, ttl } => (GRANT, &[*id, *ttl][..]),
             Request::Revoke { id } => (REVOKE, &[*id][..]),
             Request::KeepAlive { id } => (KEEP_ALIVE, &[*id][..]),
@@ -91,7 +142,7 @@ impl Request {
         out.into()
     }
 
-    /// Decodes a request. Returns `None` if it is malformed.
+    /// Decodes a request that has no guard. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (tag, mut rest) = bytes.split_first()?;
         if *tag == OPERATION {
@@ -102,6 +153,8 @@ impl Request {
         let request = match *tag {
             COMPACT => Request::Compact { revision: number()? },
             RECLAIM => Request::Reclaim,
+            ELECTED => Request::Elected,
+            AUTH => return Change::decode(&bytes[1..]).map(|change| Request::Auth(Box::new(change))),
             GRANT => Request::Grant { id: number()?, ttl: number()? },
             REVOKE => Request::Revoke { id: number()? },
             KEEP_ALIVE => Request::KeepAlive { id: number()? },

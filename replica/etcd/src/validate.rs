@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::limits::{KEY_BYTES_MAX, TXN_OPERATIONS_MAX};
+use crate::limits::KEY_BYTES_MAX;
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::{Error, Operation, pb};
 
-/// Checks an operation, including both branches of each transaction.
+/// Checks an operation, including both branches of each transaction. `operations_max` limits a transaction as
+/// etcd's `--max-txn-ops` does.
 ///
 /// # Errors
 /// The operation is invalid in any state.
-pub fn validate(operation: &Operation) -> Result<(), Error> {
-    check_operation(operation, TXN_OPERATIONS_MAX)?;
+pub fn validate(operation: &Operation, operations_max: usize) -> Result<(), Error> {
+    check_operation(operation, operations_max)?;
     if let Operation::RequestTxn(txn) = operation {
         check_overlaps(&txn.success)?;
         check_overlaps(&txn.failure)?;
@@ -32,7 +33,7 @@ pub(crate) fn operations(branch: &[pb::RequestOp]) -> impl Iterator<Item = &Oper
     branch.iter().filter_map(|operation| operation.request.as_ref())
 }
 
-fn require(condition: bool, error: Error) -> Result<(), Error> {
+pub(crate) fn require(condition: bool, error: Error) -> Result<(), Error> {
     if condition { Ok(()) } else { Err(error) }
 }
 
@@ -101,10 +102,11 @@ fn check_overlaps(branch: &[pb::RequestOp]) -> Result<Writes<'_>, Error> {
             writes.deletes.extend(success.deletes.into_iter().chain(failure.deletes));
         }
     }
+    let mut puts = BTreeSet::new();
     for operation in operations(branch) {
         if let Operation::RequestPut(put) = operation {
-            writes.add_puts(BTreeSet::from([&*put.key]))?;
+            require(puts.insert(&*put.key), Error::DuplicateKey)?;
         }
     }
-    Ok(writes)
+    writes.add_puts(puts).map(|()| writes)
 }

@@ -83,7 +83,7 @@ impl<'a> StoredEvent<'a> {
     }
 }
 
-type Entries<'a> = Box<dyn Iterator<Item = (&'a [u8], &'a Value)> + 'a>;
+pub(crate) type Entries<'a> = Box<dyn Iterator<Item = (&'a [u8], &'a Value)> + 'a>;
 
 /// The state of the etcd machine at one height.
 #[derive(Clone, Copy, Debug)]
@@ -190,14 +190,14 @@ impl<'a> View<'a> {
         Ok(Some(meta).filter(|meta| !meta.is_delete()))
     }
 
-    fn get(self, key: &[u8]) -> Option<&'a Value> {
+    pub(crate) fn get(self, key: &[u8]) -> Option<&'a Value> {
         match self {
             View::Live(store) => store.get(key),
             View::Frozen(store) => store.get(key),
         }
     }
 
-    fn scan(self, start: &[u8], end: &[u8]) -> Entries<'a> {
+    pub(crate) fn scan(self, start: &[u8], end: &[u8]) -> Entries<'a> {
         let bounds = (Bound::Included(start), Bound::Excluded(end));
         match self {
             _ if start >= end => Box::new(std::iter::empty()),

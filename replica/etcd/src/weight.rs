@@ -5,10 +5,11 @@
 
 use lockstep_machine::Inputs;
 
+use crate::auth::Change;
 use crate::limits::TXN_DEPTH_MAX;
 use crate::request::OPERATION;
 use crate::size::{COMPARE, NESTED, messages};
-use crate::{Budget, KeyRange, Position, Request, View, lease};
+use crate::{Budget, Guard, KeyRange, Position, Request, View, lease};
 
 /// The keys that a block may visit on the consensus thread. Deleting them takes about 20 ms.
 const INLINE_KEYS_MAX: u64 = 4096;
@@ -27,7 +28,7 @@ const COMPARE_FIELDS: [u32; 2] = [3, 64];
 
 pub(crate) fn is_slow(mut requests: Inputs<'_, '_>, timers: Inputs<'_, '_>, view: View<'_>) -> bool {
     let mut count = Count { view, left: Budget { entries: INLINE_KEYS_MAX, bytes: 0 } };
-    (&mut requests).try_for_each(|request| count.request(request)).is_none()
+    (&mut requests).try_for_each(|request| count.request(Guard::split(request).1)).is_none()
         || timers.filter_map(lease::of_timer).try_for_each(|id| count.lease(id)).is_none()
 }
 
@@ -42,16 +43,22 @@ impl Count<'_> {
         if let Some(operation) = request.strip_prefix(&[OPERATION]) {
             return self.operation(operation, 0);
         }
-        if let Some(Request::Revoke { id }) = Request::decode(request) { self.lease(id) } else { Some(()) }
+        match Request::decode(request) {
+            Some(Request::Revoke { id }) => self.lease(id),
+            // It visits all users.
+            Some(Request::Auth(change)) if matches!(*change, Change::DeleteRole(_)) => None,
+            _ => Some(()),
+        }
     }
 
     fn operation(&mut self, operation: &[u8], depth: usize) -> Option<()> {
         messages(operation).try_for_each(|(kind, message)| match kind {
             PUT => self.put(message),
             DELETE => self.range(message, DELETE_FIELDS),
-            NESTED if depth <= TXN_DEPTH_MAX => messages(message).try_for_each(|(field, part)| match field {
-                COMPARE => self.range(part, COMPARE_FIELDS),
-                _ => self.operation(part, depth + 1),
+            NESTED if depth <= TXN_DEPTH_MAX => messages(message).try_for_each(|(field, part)| {
+                // Each nested transaction is compared with the deletes around it.
+                self.add((depth > 0).into())?;
+                if field == COMPARE { self.range(part, COMPARE_FIELDS) } else { self.operation(part, depth + 1) }
             }),
             _ => Some(()),
         })

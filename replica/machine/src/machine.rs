@@ -61,6 +61,11 @@ pub trait StateMachine: Debug + Send + Sync {
         Ok(())
     }
 
+    /// Returns the feature level from which every member accepts an entry with this key in an import.
+    fn level_of(&self, _key: &[u8]) -> FeatureLevel {
+        FeatureLevel::BASE
+    }
+
     /// Returns whether the machine runs code from the log. Its requests then fail until code has been activated.
     fn runs_code(&self) -> bool {
         false

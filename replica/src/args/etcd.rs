@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use jiff::SignedDuration;
 
+/// The default limit of a transaction.
+pub(super) const TXN_OPERATIONS: u16 = lockstep_etcd::limits::TXN_OPERATIONS_MAX as u16;
 /// The shortest interval between the progress notifications of a watch.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The shortest time for which automatic compaction keeps history.
@@ -25,6 +27,12 @@ pub(super) fn progress_interval(text: &str) -> Result<Duration, String> {
     duration(text)
         .filter(|interval| *interval >= PROGRESS_INTERVAL_MIN)
         .ok_or_else(|| "expected a time of at least 100ms, with the unit ms, s, m or h, such as 5s".to_owned())
+}
+
+pub(super) fn token_ttl(text: &str) -> Result<Duration, String> {
+    duration(text)
+        .filter(|ttl| ttl.as_secs() >= 1)
+        .ok_or_else(|| "expected a time of at least 1s, with the unit s, m or h, such as 5m".to_owned())
 }
 
 pub(super) fn retention(text: &str) -> Result<Retention, String> {

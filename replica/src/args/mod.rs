@@ -186,6 +186,20 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_ETCD_COMPACTION", value_name = "REVISIONS|TIME", value_parser = etcd::retention)]
     pub etcd_compaction: Option<Retention>,
 
+    /// Most operations in a branch of an etcd transaction, as etcd's --max-txn-ops. At most 16384
+    #[arg(
+        long,
+        env = "LOCKSTEP_ETCD_MAX_TXN_OPS",
+        value_name = "COUNT",
+        default_value_t = etcd::TXN_OPERATIONS,
+        value_parser = clap::value_parser!(u16).range(1..=lockstep_etcd::limits::TXN_TOTAL_MAX as i64)
+    )]
+    pub etcd_max_txn_ops: u16,
+
+    /// Time after which an unused token of an etcd user expires, such as 1h. At least 1s
+    #[arg(long, env = "LOCKSTEP_ETCD_TOKEN_TTL", value_name = "TIME", default_value = "5m", value_parser = etcd::token_ttl)]
+    pub etcd_token_ttl: Duration,
+
     /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
     pub parent_pid: Option<i32>,
@@ -257,6 +271,8 @@ impl Default for Args {
             shutdown_delay_ms: None,
             etcd_progress_interval: Duration::from_secs(600),
             etcd_compaction: None,
+            etcd_max_txn_ops: etcd::TXN_OPERATIONS,
+            etcd_token_ttl: Duration::from_secs(300),
             parent_pid: None,
             #[cfg(feature = "faulty")]
             faulty: None,

@@ -136,6 +136,9 @@ impl Call<'_> {
 
     fn check(&self, body: &[u8]) -> Result<(), CallError> {
         self.ingress.check_accepting(None).map_err(CallError::Refused)?;
+        if self.ingress.is_reserved(body) {
+            return Err(Denial::Reserved.into());
+        }
         if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(()) }
     }
 

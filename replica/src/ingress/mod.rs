@@ -9,7 +9,7 @@
 //! | [`call`] | One read, write or session command | The certificate's role and prefixes ([`access`]) |
 //! | [`stream`] | A stream of those | The same, for each request |
 //! | [`frames`] | A stream of signed frames | Their signatures, and then consensus |
-//! | [`etcd`] | The reads and writes of etcd's API | The certificate's role and prefixes |
+//! | [`etcd`] | The reads and writes of etcd's API | The certificate's role and prefixes, and the user's roles |
 //! | [`admin`] | The commands of admin calls | An admin certificate or the [`token`] |
 //! | [`control`] | Requests to the outbox | The same, or a declared worker's certificate |
 //! | [`watch`] | A stream of events | The certificate's role |
@@ -41,8 +41,8 @@ use bytes::Bytes;
 use futures::TryFutureExt;
 use lockstep_consensus::Moment;
 use lockstep_engine::{Answer, Operation, SessionState};
-use lockstep_machine::MachineView;
-use lockstep_types::{Height, Outcome, ServiceId, SessionId};
+use lockstep_machine::{MachineKind, MachineView};
+use lockstep_types::{Command, Height, Outcome, ServiceId, SessionId};
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Refusal, WireError, convert, limits, v1};
 use tokio::sync::{Semaphore, oneshot};
@@ -144,7 +144,23 @@ impl Ingress {
     pub fn prepare(&self, request: v1::Request) -> Result<(lockstep_wire::Operation, Duration), Unprepared> {
         let requested = convert::service_id("service_id", &request.service_id).map_err(Unprepared::Invalid)?;
         self.check_accepting(requested).map_err(Unprepared::Refused)?;
-        Ok((convert::operation(request.operation).map_err(Unprepared::Invalid)?, timeout_of(request.timeout_ms)))
+        let operation = convert::operation(request.operation).map_err(Unprepared::Invalid)?;
+        let body = match &operation {
+            lockstep_wire::Operation::Read { body }
+            | lockstep_wire::Operation::Command(Command::Plain { body } | Command::Execute { body, .. }) => &**body,
+            lockstep_wire::Operation::Command(_) => &[],
+        };
+        if self.is_reserved(body) {
+            return Err(Unprepared::Reserved);
+        }
+        Ok((operation, timeout_of(request.timeout_ms)))
+    }
+
+    /// Returns whether a request may come only from etcd's API, which checks the caller's user. That holds for all once
+    /// authentication is enabled. If this replica does not know that yet, the machine refuses them for their guard.
+    fn is_reserved(&self, body: &[u8]) -> bool {
+        let running = self.process.running().filter(|running| running.machine == MachineKind::Etcd);
+        running.is_some_and(|running| lockstep_etcd::is_reserved(body) || running.core.etcd_auth.borrow().enabled)
     }
 
     /// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
@@ -325,6 +341,8 @@ pub(crate) enum Unprepared {
     Refused(Refusal),
     /// The request is malformed.
     Invalid(WireError),
+    /// Only etcd's API may submit the request.
+    Reserved,
 }
 
 fn canonical(operation: lockstep_wire::Operation) -> Operation {

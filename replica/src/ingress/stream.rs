@@ -15,7 +15,7 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use crate::ingress::access::{Access, Cancellations, Screen, Verdict};
+use crate::ingress::access::{Access, Cancellations, Denial, Screen, Verdict};
 use crate::ingress::failures::AcceptsFailures;
 use crate::ingress::slots::Slots;
 use crate::ingress::{self, Ingress, Unprepared, unsigned};
@@ -167,6 +167,9 @@ impl Reader {
                     requests.push((id, operation, deadline));
                 }
                 Err(Unprepared::Refused(refusal)) => self.answer(id, lockstep_wire::Answer::Refused(refusal)),
+                Err(Unprepared::Reserved) => {
+                    self.answer(id, lockstep_wire::Answer::Invalid { reason: Denial::Reserved.to_string() })
+                }
                 Err(Unprepared::Invalid(error)) => {
                     self.answer(id, lockstep_wire::Answer::Invalid { reason: error.to_string() })
                 }

@@ -22,9 +22,7 @@ pub(crate) struct StreamHealth {
 }
 
 impl StreamHealth {
-    pub const NO_LEADER: &str = "has no leader";
-
-    /// Returns the health for a caller that detects the loss of the leader itself.
+    /// Returns the health of streams that wait while there is no leader.
     pub fn ignoring_the_leader() -> Self {
         StreamHealth { outage_since: None, ignores_leader: true }
     }
@@ -44,7 +42,7 @@ impl StreamHealth {
         }
         let core_idle = Duration::from_micros(ingress.process.clock.now().since(core.last_iteration()));
         let outages = [
-            (status.leader.is_none() && !self.ignores_leader, Self::NO_LEADER),
+            (status.leader.is_none() && !self.ignores_leader, "has no leader"),
             (status.stall.is_some(), "cannot execute the state machine's code"),
             (core_idle >= OUTAGE_MAX, "has an unresponsive core thread"),
         ];

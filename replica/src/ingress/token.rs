@@ -48,7 +48,7 @@ impl AdminToken {
     }
 
     /// Compares `given` with the admin token in constant time. Fails if the token is not configured or unreadable.
-    async fn matches(&self, given: &str) -> Result<bool, String> {
+    pub async fn matches(&self, given: &str) -> Result<bool, String> {
         let expected = match self {
             AdminToken::None => {
                 return Err("this replica has no admin token; start it with --admin-token-file".to_owned());

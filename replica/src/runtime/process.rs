@@ -21,7 +21,7 @@ use crate::clock::Clock;
 use crate::error::{RunError, system};
 use crate::metrics::Metrics;
 use crate::net::transport::{Tls, Transport};
-use crate::runtime::core::{self, ClientInlet, Conduct, Control, CoreHandle, CoreParts, Threads};
+use crate::runtime::core::{self, ClientInlet, Conduct, Control, CoreHandle, CoreParts, Inspector, Threads};
 use crate::runtime::disk_probe::DiskProbe;
 use crate::runtime::key::OwnKey;
 use crate::runtime::machine;
@@ -295,6 +295,7 @@ impl Process {
                 engine,
                 conduct,
                 runs_inline,
+                inspector: Inspector::new(kind == MachineKind::Etcd),
                 disk,
                 clock,
                 peers: others,

@@ -21,7 +21,8 @@ impl FeatureLevel {
     pub const IMPORTS: FeatureLevel = FeatureLevel(4);
     /// Adds snapshot format 5, imports that skip revisions and event numbers, backoff for failed timers, and higher
     /// limits for idempotency keys and for etcd's deletes. In the Byzantine model, it adds ticks, and budgets that
-    /// replayed frames cannot use up. For a user's machine, it adds callers, the outbox and backfills.
+    /// replayed frames cannot use up. For a user's machine, it adds callers, the outbox and backfills. For etcd's API,
+    /// it adds users and roles, larger transactions, and the restart of TTLs after an election.
     pub const CLOCKS: FeatureLevel = FeatureLevel(5);
     /// The highest level that this release supports.
     pub const LATEST: FeatureLevel = FeatureLevel::CLOCKS;

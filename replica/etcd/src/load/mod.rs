@@ -15,7 +15,7 @@ use lockstep_types::{
 
 use crate::layout::{HEAD, Head, Lease, Meta, Position};
 use crate::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, TTL_MAX, TTL_MIN};
-use crate::{Error, Etcd, lease, pb, write};
+use crate::{Accounts, Error, Etcd, lease, pb, write};
 
 /// The number of entries, and the size of their values, at which the loader writes them to the store.
 const BATCH_ENTRIES: usize = 1024;
@@ -43,7 +43,7 @@ pub enum LoadError {
         /// The size of both.
         bytes: usize,
     },
-    /// There are too many leases, or too many keys on one.
+    /// There are too many leases or too many keys on one, or the users and roles are not valid.
     #[error("{}", .0.to_string().trim_start_matches("lockstep: "))]
     Limit(Error),
     /// No etcd could have stored this.
@@ -131,6 +131,15 @@ impl Loader {
         self.push(Entry::Key { key, meta, value })
     }
 
+    /// Adds the users and roles. Call it at most once.
+    ///
+    /// # Errors
+    /// A limit is exceeded, or authentication is enabled without a root user.
+    pub fn accounts(&mut self, accounts: Accounts) -> Result<(), LoadError> {
+        self.batch.push(Entry::Accounts(accounts));
+        self.flush()
+    }
+
     /// Returns the number of leases so far.
     pub fn leases(&self) -> usize {
         self.leases.len()
@@ -193,6 +202,7 @@ impl Loader {
 #[derive(Debug)]
 enum Entry {
     Head(Head),
+    Accounts(Accounts),
     Lease { id: i64, ttl: i64, remaining: i64 },
     Key { key: Bytes, meta: Meta, value: Bytes },
 }
@@ -217,6 +227,7 @@ impl Instance for Loading {
         for entry in self.0.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
             match entry {
                 Entry::Head(head) => transaction.put(&[HEAD], head.encode())?,
+                Entry::Accounts(accounts) => accounts.load(transaction)?,
                 Entry::Lease { id, ttl, remaining } => {
                     let renewed = context.clock.wrapping_sub((ttl - remaining).cast_unsigned() * 1_000_000);
                     lease::store(transaction, id, Lease { ttl, renewed, keys: 0 }, remaining)?;

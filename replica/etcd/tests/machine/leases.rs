@@ -35,7 +35,7 @@ fn outage_neither_expires_nor_resets_a_lease() {
     service.0.advance(5000);
     service.0.block(&[Command::Tick { elapsed: 3_600_000_000 }]);
     let clock = service.0.executor().context().clock;
-    assert_eq!(service.view().lease(7).map(|lease| lease.remaining(clock)), Some(3));
+    assert_eq!(service.view().lease(7).map(|lease| service.view().remaining(&lease, clock)), Some(3));
 }
 
 #[test]

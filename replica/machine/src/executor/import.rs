@@ -142,6 +142,7 @@ impl Run<'_> {
             let ascends = last.replace((*kind, key)).is_none_or(|last| last < (*kind, key));
             let fits = key.len() <= Store::KEY_BYTES_MAX && 9 + key.len() + value.len() <= RECORD_BYTES_MAX;
             let is_valid = match *kind {
+                STORE if self.machine.level_of(key) > self.system.level() => false,
                 STORE => value.len() <= Store::VALUE_BYTES_MAX && self.machine.check(key, value).is_ok(),
                 SYSTEM => self.system.accepts_entry(key, value),
                 _ => false,

@@ -14,7 +14,6 @@ use tokio::time::sleep;
 
 use super::EtcdApi;
 use crate::args::Retention;
-use crate::ingress::access::Access;
 
 /// A compaction is due when the history exceeds the retention by one of this many parts.
 const PARTS: u32 = 10;
@@ -33,7 +32,7 @@ pub(super) async fn run(api: Arc<EtcdApi>, retention: Retention) {
                 .process
                 .running()
                 .is_some_and(|running| running.core.status.borrow().role == RoleName::Leader)
-            && let Ok(request) = Access::UNRESTRICTED.authorize(&Request::Compact { revision })
+            && let Ok(request) = api.own(&Request::Compact { revision })
         {
             match api.requests.write(&api.ingress.account, request, TIMEOUT).await {
                 Ok(Outcome::Committed { .. }) => tracing::debug!(revision, "compacted the history"),

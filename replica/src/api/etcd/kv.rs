@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use lockstep_etcd::{Budget, Error, Head, Operation, Receipt, Request, Response, View, pb};
+use lockstep_etcd::{Budget, Error, Guard, Head, Operation, Receipt, Request, Response, View, pb};
 use lockstep_session::{Outcome, Rejection};
 use lockstep_types::{Failure, FeatureLevel};
 use tokio::time::{Instant, sleep};
@@ -26,10 +26,7 @@ const PAGED_READS_MAX: usize = 64;
 impl Call {
     /// Authorizes and executes an operation. The response has a complete header.
     pub(super) async fn operation(&self, operation: Operation) -> Result<Response, Status> {
-        let body = self.access.authorize_operation(&operation)?;
-        if self.access.is_limited() {
-            Box::pin(self.check_leases_of(&operation)).await?;
-        }
+        let body = self.authorize_operation(&operation).await?;
         let mut response = if lockstep_etcd::is_read_only(&operation) {
             self.read(operation, body, usize::MAX).await??
         } else {
@@ -42,7 +39,7 @@ impl Call {
     }
 
     pub(super) async fn compact(&self, request: pb::CompactionRequest) -> Result<pb::CompactionResponse, Status> {
-        let receipt = self.write(self.access.authorize(&Request::Compact { revision: request.revision })?).await?;
+        let receipt = self.write(self.authorize(&Request::Compact { revision: request.revision }).await?).await?;
         if request.physical {
             self.until_head(|head| head.retained.revision >= request.revision).await?;
         }
@@ -75,17 +72,19 @@ impl Call {
     pub(super) async fn commit(&self, body: Authorized) -> Result<Receipt, Status> {
         let level = self.api.running()?.core.status.borrow().feature_level;
         match self.write_once(body.clone(), self.timeout).await? {
-            Err(error @ (Error::TooManyRequests | Error::NoSpace)) => Box::pin(self.write_again(body, error)).await,
-            // The failure makes the leader raise the feature level, and with it the limit.
-            Err(Error::TooManyKeys) if level < FeatureLevel::CLOCKS => {
+            Err(error @ (Error::TooManyRequests | Error::NoSpace | Error::AuthOldRevision | Error::UserEmpty)) => {
+                Box::pin(self.write_again(body, error)).await
+            }
+            // The failure makes the leader raise the feature level, at which the request may succeed.
+            Err(Error::TooManyKeys | Error::TooManyOperations | Error::UnknownRequest) if level < FeatureLevel::CLOCKS => {
                 Ok(Box::pin(self.write_once(body, self.timeout)).await??)
             }
             result => Ok(result?),
         }
     }
 
-    /// Repeats a request that has failed for lack of capacity, if waiting can help.
-    async fn write_again(&self, body: Authorized, mut error: Error) -> Result<Receipt, Status> {
+    /// Repeats a request that has failed for lack of capacity or for its guard, if that can help.
+    async fn write_again(&self, mut body: Authorized, mut error: Error) -> Result<Receipt, Status> {
         let deadline = Instant::now() + self.timeout / 2;
         let mut has_waited_for_compaction = false;
         while Instant::now() < deadline {
@@ -95,6 +94,12 @@ impl Call {
                     has_waited_for_compaction = true;
                     let head = self.api.head().await?;
                     if !head.is_reclaimable() || self.reclaim(head.compacted).await.is_err() {
+                        break;
+                    }
+                }
+                Error::AuthOldRevision | Error::UserEmpty => {
+                    let again = self.authorize_again(&body).await?;
+                    if std::mem::replace(&mut body, again).guard() == body.guard() {
                         break;
                     }
                 }
@@ -110,12 +115,12 @@ impl Call {
 
     /// Frees all space that a compaction can free.
     async fn reclaim(&self, compacted: i64) -> Result<(), Status> {
-        self.write_once(self.access.authorize(&Request::Reclaim)?, self.timeout / 2).await??;
+        self.write_once(self.authorize(&Request::Reclaim).await?, self.timeout / 2).await??;
         self.until_head(|head| head.retained.revision > compacted).await.map(drop)
     }
 
     /// Submits a request. After the inner error, the request has not been executed and never will be.
-    async fn write_once(&self, body: Authorized, within: Duration) -> Result<Result<Receipt, Error>, Status> {
+    pub(super) async fn write_once(&self, body: Authorized, within: Duration) -> Result<Result<Receipt, Error>, Status> {
         match self.api.requests.write(&self.account, body, within).await.map_err(refusal_status)? {
             Outcome::Committed { reply } => {
                 Receipt::decode(&reply).map(Ok).ok_or_else(|| Status::internal("lockstep: malformed receipt"))
@@ -154,25 +159,45 @@ impl Call {
         body: Authorized,
         bytes_max: usize,
     ) -> Result<Result<Response, Error>, Status> {
-        let is_serializable = is_serializable(&operation);
-        if let Some(count) = self.api.pages.count(&operation) {
-            if !is_serializable {
-                self.barrier().await?;
-            }
-            return Box::pin(self.read_frozen(operation, Some(count), bytes_max)).await;
+        let (count, guard) = (self.api.pages.count(&operation), body.guard());
+        let needs_barrier = match is_serializable(&operation) {
+            true => false,
+            false if count.is_some() => true,
+            false => match self.query(body).await? {
+                // The state is at least as new as that of this attempt.
+                Err(Error::ResponseTooLarge) => false,
+                Err(Error::AuthOldRevision | Error::UserEmpty) => true,
+                result => return Ok(result),
+            },
+        };
+        Box::pin(self.read_own_state(operation, guard, needs_barrier, count, bytes_max)).await
+    }
+
+    /// Answers a read from this replica's state. `count` is the number of keys in its range, if that is known.
+    async fn read_own_state(
+        &self,
+        operation: Operation,
+        guard: Guard,
+        needs_barrier: bool,
+        count: Option<i64>,
+        bytes_max: usize,
+    ) -> Result<Result<Response, Error>, Status> {
+        if needs_barrier {
+            self.barrier().await?;
         }
-        let result = if is_serializable {
+        let mut result = Err(Error::ResponseTooLarge);
+        if count.is_none() && is_serializable(&operation) {
             let operation = operation.clone();
             let read = move |store: View<'_>, budget: &mut Budget| lockstep_etcd::read(store, &operation, budget);
-            Box::pin(self.read_small(read)).await?
-        } else {
-            self.query(body).await?
-        };
-        match result {
-            // The state is at least as new as that of the first attempt, so the read needs no further barrier.
-            Err(Error::ResponseTooLarge) => Box::pin(self.read_frozen(operation, None, bytes_max)).await,
-            result => Ok(result),
+            result = self.read_small(read).await?;
         }
+        if matches!(result, Err(Error::ResponseTooLarge)) {
+            result = Box::pin(self.read_frozen(operation.clone(), count, bytes_max)).await?;
+        }
+        if self.api.auth().guard() != guard {
+            Box::pin(self.authorize_operation(&operation)).await?;
+        }
+        Ok(result)
     }
 
     /// Has the engine answer a small linearizable read.

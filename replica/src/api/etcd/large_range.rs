@@ -35,7 +35,7 @@ const PIN_TIME: Duration = Duration::from_secs(600);
 impl Call {
     pub(super) async fn range(&self, request: pb::RangeRequest) -> Result<Reply, Status> {
         let (operation, is_divisible) = (Operation::RequestRange(request.clone()), RangeStream::supports(&request));
-        let body = self.access.authorize_operation(&operation)?;
+        let body = self.authorize_operation(&operation).await?;
         match self.read(operation, body, if is_divisible { WHOLE_BYTES_MAX } else { usize::MAX }).await? {
             Ok(Response::ResponseRange(response)) => {
                 let header = self.api.header(response.header.map_or(0, |header| header.revision));

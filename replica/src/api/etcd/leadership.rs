@@ -1,7 +1,7 @@
 //! Decides when this replica has lost its leader. An ordinary election is too short to count.
 //!
-//! The loss ends all watch streams, and fails the calls that have the metadata `hasleader: true`. Clients set it so
-//! that they leave a replica that is cut off.
+//! The loss fails the calls that have the metadata `hasleader: true`. Clients set it so that they leave a replica that
+//! is cut off. All other watches and locks wait, as in etcd, because many clients never resume one.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -11,6 +11,7 @@ use futures::{StreamExt, stream};
 use lockstep_etcd::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tonic::Status;
 
 use super::Messages;
 use crate::runtime::process::Process;
@@ -35,8 +36,9 @@ impl Leadership {
         Leadership(leader)
     }
 
-    pub fn is_lost(&self) -> bool {
-        *self.0.borrow() == Leader::Lost
+    /// Waits until the leader is lost, or the replica stops.
+    pub async fn lost(&self) {
+        let _ = self.0.clone().wait_for(|leader| *leader == Leader::Lost).await;
     }
 
     /// Waits for the end of an election. It runs before a call, so the error means that nothing was executed.
@@ -68,6 +70,11 @@ impl Leadership {
         });
         guarded.boxed()
     }
+}
+
+/// Returns whether a call has failed because it reached no leader in time.
+pub(super) fn is_outage(status: &Status) -> bool {
+    [Error::NoLeader, Error::Timeout].iter().any(|error| status.message() == error.to_string())
 }
 
 /// Publishes the changes until the core thread stops.

@@ -1,4 +1,4 @@
-//! The Lease service. Grants and renewals go through the log, so a change of leader does not reset any TTL.
+//! The Lease service. Grants and renewals go through the log, so a new leader knows how long each lease has left.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use lockstep_etcd::{Budget, Error, Operation, Request, View, pb};
+use lockstep_tls::Role;
 use tonic::Status;
 
 use super::methods::{decode, encode};
 use super::{Call, Messages};
-use crate::ingress::access::Denial;
+use crate::ingress::access::{Rights, User};
 use crate::net::budget::Pool;
 use crate::runtime::process::Stage;
 
@@ -21,14 +22,13 @@ const RENEWAL_BYTES: usize = 2 << 10;
 
 impl Call {
     pub(super) async fn grant(&self, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse, Status> {
-        let receipt = self.write(self.access.authorize(&Request::Grant { id: request.id, ttl: request.ttl })?).await?;
+        let receipt = self.write(self.authorize(&Request::Grant { id: request.id, ttl: request.ttl }).await?).await?;
         let [id, ttl] = receipt.results[..] else { return Err(Status::internal("lockstep: malformed receipt")) };
         Ok(pb::LeaseGrantResponse { header: self.api.header(receipt.revision), id, ttl, error: String::new() })
     }
 
     pub(super) async fn revoke(&self, request: pb::LeaseRevokeRequest) -> Result<pb::LeaseRevokeResponse, Status> {
-        self.check_leases(&[request.id]).await?;
-        let receipt = self.write(self.access.authorize(&Request::Revoke { id: request.id })?).await?;
+        let receipt = self.write(self.authorize(&Request::Revoke { id: request.id }).await?).await?;
         Ok(pb::LeaseRevokeResponse { header: self.api.header(receipt.revision) })
     }
 
@@ -48,10 +48,7 @@ impl Call {
         let id = decode::<pb::LeaseKeepAliveRequest>(request)?.id;
         let mut charge = self.account.empty_charge(Pool::Calls);
         charge.grow(RENEWAL_BYTES).await?;
-        if self.access.is_limited() {
-            Box::pin(self.check_leases(&[id])).await?;
-        }
-        let (started, body) = (Instant::now(), self.access.authorize(&Request::KeepAlive { id })?);
+        let (body, started) = (Box::pin(self.authorize(&Request::KeepAlive { id })).await?, Instant::now());
         let mut receipt = self.commit(body.clone()).await?;
         // The client counts the TTL from the response. After a pause, the renewal may be much older than that.
         if started.elapsed() > Duration::from_millis(lockstep_etcd::GRACE_MS) {
@@ -66,12 +63,13 @@ impl Call {
         pb::LeaseTimeToLiveRequest { id, keys: wants_keys }: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
         self.barrier().await?;
-        let look_up = move |view: View<'_>, clock| (view.head().revision, view.lease(id), clock);
-        let (revision, lease, clock) =
+        let look_up = move |view: View<'_>, clock| {
+            (view.head().revision, view.lease(id).map_or((-1, 0), |lease| (view.remaining(&lease, clock), lease.ttl)))
+        };
+        let (revision, (ttl, granted_ttl)) =
             self.api.inspect(move |state| look_up(View::Live(state.store()), state.context().clock)).await?;
-        let keys = if wants_keys { self.attached(id).await? } else { Vec::new() };
-        keys.iter().try_for_each(|key| self.access.check_etcd_read(key, &[])).map_err(|_| Denial::Lease.for_etcd())?;
-        let (ttl, granted_ttl) = lease.map_or((-1, 0), |lease| (lease.remaining(clock), lease.ttl));
+        let keys = if wants_keys { self.keys_of(move |_| vec![id]).await? } else { Vec::new() };
+        self.permit(|rights| rights.check_attached(Role::Read, &keys)).await?;
         Ok(pb::LeaseTimeToLiveResponse { header: self.api.header(revision), id, ttl, granted_ttl, keys })
     }
 
@@ -82,16 +80,29 @@ impl Call {
             Ok((view.head().revision, view.leases().map(|id| pb::LeaseStatus { id }).collect()))
         };
         let (revision, leases) = self.read_state(list).await??;
+        let is_limited = |rights: &Rights<'_>| rights.require_login().map(|()| matches!(rights.user, User::Limited(_)));
+        if self.permit(is_limited).await? {
+            let keys = self.keys_of(|view| view.leases().collect()).await?;
+            self.permit(|rights| rights.check_attached(Role::Read, &keys)).await?;
+        }
         Ok(pb::LeaseLeasesResponse { header: self.api.header(revision), leases })
     }
 
-    async fn attached(&self, id: i64) -> Result<Vec<Bytes>, Status> {
+    /// Returns the keys of some leases.
+    async fn keys_of(
+        &self,
+        leases: impl Fn(View<'_>) -> Vec<i64> + Clone + Send + Sync + 'static,
+    ) -> Result<Vec<Bytes>, Status> {
         let list = move |view: View<'_>, budget: &mut Budget| {
-            let copy = |key: &[u8]| {
+            let mut keys = Vec::new();
+            for id in leases(view) {
                 budget.examine()?;
-                budget.hold(size_of::<Bytes>() + key.len()).map(|()| Bytes::copy_from_slice(key))
-            };
-            view.attached(id).map(copy).collect()
+                for key in view.attached(id) {
+                    budget.examine().and_then(|()| budget.hold(size_of::<Bytes>() + key.len()))?;
+                    keys.push(Bytes::copy_from_slice(key));
+                }
+            }
+            Ok(keys)
         };
         Ok(self.read_state(list).await??)
     }
@@ -103,21 +114,16 @@ impl Call {
         self.check_leases(&Vec::from_iter(ids)).await
     }
 
-    /// Checks that a client with prefixes may write all keys of these leases. Whoever revokes or renews a lease decides
+    /// Checks that a limited client may write all keys of these leases. Whoever revokes or renews a lease decides
     /// when its keys end, and a foreign key on a lease would deny both to the lease's owner.
-    async fn check_leases(&self, ids: &[i64]) -> Result<(), Status> {
-        if ids.is_empty() || !self.access.is_limited() {
+    pub(super) async fn check_leases(&self, ids: &[i64]) -> Result<(), Status> {
+        if ids.is_empty() {
             return Ok(());
         }
         self.barrier().await?;
-        for id in ids {
-            let keys = self.attached(*id).await?;
-            // The denial of a key would reveal its name.
-            keys.iter()
-                .try_for_each(|key| self.access.check_etcd_write(key, &[]))
-                .map_err(|_| Denial::Lease.for_etcd())?;
-        }
-        Ok(())
+        let ids = ids.to_vec();
+        let keys = self.keys_of(move |_| ids.clone()).await?;
+        self.permit(|rights| rights.check_attached(Role::Write, &keys)).await
     }
 }
 

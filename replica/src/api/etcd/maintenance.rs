@@ -1,12 +1,17 @@
-//! The Maintenance service: status, alarms, hashes and defragmentation. Each call describes the replica that serves it,
-//! and needs no leader.
+//! The Maintenance service: status, alarms, hashes, defragmentation and the transfer of leadership. Each call concerns
+//! the replica that serves it.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use flate2::Crc;
+use lockstep_consensus::RoleName;
 use lockstep_etcd::{Budget, Error, KeyRange, Position, View, pb};
 use prost::Message;
 use tonic::Status;
 
 use super::{Call, VERSION, member_id};
+use crate::api::admin::AdminService;
 
 const ALL_KEYS: KeyRange<'static> = KeyRange { key: &[0], end: &[0] };
 
@@ -51,6 +56,22 @@ impl Call {
         let compacted = self.api.head().await?.compacted;
         let head = self.until_head(|head| head.retained.revision >= compacted).await?;
         Ok(pb::DefragmentResponse { header: self.api.header(head.revision) })
+    }
+
+    pub(super) async fn move_leader(&self, request: pb::MoveLeaderRequest) -> Result<pb::MoveLeaderResponse, Status> {
+        let running = self.api.running()?;
+        let status = running.core.fresh_status().await;
+        if status.role != RoleName::Leader {
+            return Err(Error::NotLeader.into());
+        }
+        let target = status.members.iter().find(|it| it.votes && member_id(it.replica) == request.target_id);
+        let target = Bytes::copy_from_slice(target.ok_or(Error::BadTransferee)?.replica.as_bytes());
+        let admin = AdminService { ingress: Arc::clone(&self.api.ingress) };
+        let transferred = admin.transfer_leadership(running, &target).await;
+        match transferred.map_err(|it| Status::new(it.code(), format!("lockstep: {}", it.message())))? {
+            response if response.leader_id == target => Ok(pb::MoveLeaderResponse { header: self.api.header(0) }),
+            _ => Err(Status::unavailable("etcdserver: leader changed")),
+        }
     }
 
     pub(super) async fn hash_kv(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {

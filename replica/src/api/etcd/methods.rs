@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_etcd::{Operation, Response, pb};
+use lockstep_etcd::{Operation, Response};
 use prost::Message;
 use tonic::Status;
 
 use super::json::Probe;
 use super::refusals::refusal;
 use super::{Call, Messages};
+use crate::ingress::access::needs_root;
 use crate::net::budget::Pool;
 
 /// The memory of a transaction's decoded operation and of its response.
@@ -81,6 +82,7 @@ impl Call {
     }
 
     async fn other_unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
+        self.admit_user(path).await?;
         Ok(match path {
             "/etcdserverpb.KV/Compact" => encode(&self.compact(decode(request)?).await?),
             "/etcdserverpb.Lease/LeaseGrant" => encode(&self.grant(decode(request)?).await?),
@@ -93,9 +95,8 @@ impl Call {
             "/etcdserverpb.Maintenance/Defragment" => encode(&self.defragment().await?),
             "/etcdserverpb.Maintenance/Hash" => encode(&self.hash().await?),
             "/etcdserverpb.Maintenance/HashKV" => encode(&self.hash_kv(decode(request)?).await?),
-            "/etcdserverpb.Auth/AuthStatus" => {
-                encode(&pb::AuthStatusResponse { header: self.api.header(0), enabled: false, auth_revision: 1 })
-            }
+            "/etcdserverpb.Maintenance/MoveLeader" => encode(&self.move_leader(decode(request)?).await?),
+            _ if path.starts_with("/etcdserverpb.Auth/") => self.auth(path, request).await?,
             "/v3lockpb.Lock/Lock" => encode(&self.lock(decode(request)?).await?),
             "/v3lockpb.Lock/Unlock" => encode(&self.unlock(decode(request)?).await?),
             "/v3electionpb.Election/Campaign" => encode(&self.campaign(decode(request)?).await?),
@@ -104,6 +105,15 @@ impl Call {
             "/v3electionpb.Election/Resign" => encode(&self.resign(decode(request)?).await?),
             _ => return Err(refusal(path)),
         })
+    }
+
+    /// Checks the user of a method that needs the role root.
+    async fn admit_user(&self, path: &str) -> Result<(), Status> {
+        if !needs_root(path) {
+            return Ok(());
+        }
+        self.catch_up().await?;
+        self.permit(|rights| rights.require_root()).await
     }
 
     /// Serves a method for which [`is_stream`] holds.
@@ -118,6 +128,7 @@ impl Call {
     }
 
     async fn open_stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
+        self.admit_user(path).await?;
         match path {
             "/etcdserverpb.Watch/Watch" => self.watch(requests),
             "/etcdserverpb.KV/RangeStream" => self.range_stream(requests).await,

@@ -10,7 +10,9 @@
 //! | [`kv`] | Ranges, puts, deletes, transactions and compaction |
 //! | [`large_range`] | Ranges that are read as the client downloads them |
 //! | [`range_stream`] | Ranges in chunks |
-//! | [`lease`] | Leases |
+//! | [`lease`], [`elections`] | Leases, and their restart by a new leader |
+//! | [`auth`], [`passwords`], [`tokens`] | Users, roles and logins |
+//! | [`identity`] | The user of a call, and that user's rights |
 //! | [`concurrency`], [`queue`] | Locks and elections |
 //! | [`cluster`], [`maintenance`] | Members, status, alarms and hashes |
 //! | [`refusals`] | The methods that are not served |
@@ -20,10 +22,13 @@
 //! | [`watch_hub`] | The task that follows the store for all watches |
 //! | [`state`] | Reading this replica's state |
 
+mod auth;
 mod cluster;
 mod compactor;
 mod concurrency;
+mod elections;
 mod grpc;
+mod identity;
 mod json;
 mod kv;
 mod large_range;
@@ -31,10 +36,12 @@ mod leadership;
 mod lease;
 mod maintenance;
 mod methods;
+mod passwords;
 mod queue;
 mod range_stream;
 mod refusals;
 mod state;
+mod tokens;
 mod watch;
 mod watch_hub;
 
@@ -76,6 +83,9 @@ pub(crate) struct EtcdApi {
     requests: EtcdRequests,
     readers: state::Readers,
     pages: kv::PageCounts,
+    passwords: passwords::Passwords,
+    permissions: identity::PermissionCache,
+    tokens: tokens::TokenCache,
     watches: watch_hub::Watches,
 }
 
@@ -88,8 +98,12 @@ impl EtcdApi {
             requests: EtcdRequests::start(ingress),
             readers: state::Readers::default(),
             pages: kv::PageCounts::default(),
+            passwords: passwords::Passwords::default(),
+            permissions: identity::PermissionCache::default(),
+            tokens: tokens::TokenCache::default(),
             watches: watch_hub::Watches::default(),
         });
+        spawn_while_serving(&ingress.process, elections::run(Arc::clone(&api)));
         if let Some(retention) = ingress.process.args.etcd_compaction {
             spawn_while_serving(&ingress.process, compactor::run(Arc::clone(&api), retention));
         }
@@ -138,6 +152,7 @@ impl EtcdApi {
 struct Call {
     api: Arc<EtcdApi>,
     access: Access,
+    credential: Option<Arc<identity::Credential>>,
     /// The memory of the client's connection.
     account: Account,
     /// The time that one read or write may take.
@@ -151,10 +166,16 @@ impl Call {
         Call {
             api: Arc::clone(api),
             access: Access::of(extensions).clone(),
+            credential: identity::Credential::of(headers),
             account: account.clone(),
             timeout: metadata::timeout(headers),
             needs_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
         }
+    }
+
+    /// Returns a call that this replica makes itself.
+    fn of_replica(api: &Arc<EtcdApi>) -> Self {
+        Call::new(api, &HeaderMap::new(), &Extensions::new(), &api.ingress.account)
     }
 }
 

@@ -13,8 +13,10 @@ use lockstep_etcd::pb::event::EventType;
 use lockstep_etcd::pb::range_request::{SortOrder, SortTarget};
 use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::{Error, Operation, Response, pb};
+use tokio::time::sleep;
 use tonic::Status;
 
+use super::leadership::is_outage;
 use super::methods::{decode, encode};
 use super::{Call, Messages};
 use crate::net::budget::{Charge, Pool};
@@ -23,6 +25,8 @@ use crate::net::budget::{Charge, Pool};
 const DEFAULT_TTL: i64 = 60;
 /// The time for adding or removing a waiter's key. Both outlive a cancelled call, so its deadline does not apply.
 const DETACHED_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a waiter reads again after it has reached no leader.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
 /// The memory of the task that adds or removes a key, apart from the key and the value.
 const TASK_BYTES: usize = 8 << 10;
 
@@ -151,7 +155,13 @@ impl Call {
     async fn advance(&self, queue: &Queue, place: &mut Place) -> Result<bool, Status> {
         loop {
             let ahead = Operation::RequestRange(queue.ahead_of(place.created));
-            let response = self.if_created(&place.key, place.created, ahead).await?;
+            let response = match self.if_created(&place.key, place.created, ahead).await {
+                Err(status) if is_outage(&status) && !self.needs_leader => {
+                    sleep(OUTAGE_PAUSE).await;
+                    continue;
+                }
+                response => response?,
+            };
             place.header = response.header;
             let Some(ahead) = found(&response) else { return Ok(response.succeeded) };
             let mut events = self.events_after(response.header, ahead.key.clone(), Bytes::new()).await?;

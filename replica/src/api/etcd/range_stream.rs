@@ -3,6 +3,7 @@
 use futures::{StreamExt, stream};
 use lockstep_etcd::limits::REQUEST_BYTES_MAX;
 use lockstep_etcd::{Budget, Error, Operation, RangeStream, View, pb};
+use lockstep_tls::Role;
 use tonic::Status;
 
 use super::methods::{decode, encode};
@@ -15,14 +16,14 @@ impl Call {
             return Err(Error::RequestTooLarge.into());
         }
         let request: pb::RangeRequest = decode(message)?;
-        lockstep_etcd::validate(&Operation::RequestRange(request.clone()))?;
+        lockstep_etcd::validate(&Operation::RequestRange(request.clone()), 0)?;
         let range = RangeStream::new(request.clone())?;
-        self.access.check_etcd_read(&request.key, &request.range_end)?;
-        let is_serializable = request.serializable;
-        drop(request);
-        if !is_serializable {
+        if !request.serializable {
             self.barrier().await?;
         }
+        // The caller is checked against a state that can be read.
+        self.api.head().await?;
+        self.permit(|rights| rights.check_range(Role::Read, &request.key, &request.range_end)).await?;
         let chunks = stream::try_unfold(Some(range), move |range| {
             let call = self.clone();
             async move {

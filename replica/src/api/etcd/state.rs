@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::leadership::is_outage;
 use super::{Call, EtcdApi, refusal_status};
 use crate::net::budget::SCANS_MAX;
 use crate::threads::blocking;
@@ -152,5 +153,16 @@ impl Call {
     /// Waits until this replica has applied everything that was committed before the call.
     pub(super) async fn barrier(&self) -> Result<(), Status> {
         self.api.ingress.barrier(self.timeout).await.map(drop).map_err(refusal_status)
+    }
+
+    /// Like [`Call::barrier`], but settles for this replica's state if it cannot reach a leader. That state is
+    /// readable, and [`EtcdApi::auth`] is at least as new.
+    pub(super) async fn catch_up(&self) -> Result<Head, Status> {
+        tokio::select! {
+            biased;
+            () = self.api.leadership.lost() => {}
+            result = self.barrier() => result.or_else(|status| if is_outage(&status) { Ok(()) } else { Err(status) })?,
+        }
+        self.api.head().await
     }
 }

@@ -11,12 +11,13 @@ use futures::{FutureExt, StreamExt};
 use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, StreamId, oldest_revision};
 use lockstep_etcd::{Budget, Error, Head, KeyRange, View, pb};
+use lockstep_tls::Role;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
+use super::identity::is_denial;
 use super::methods::{decode, encode};
 use super::{Call, Messages};
-use crate::ingress::stream_health::StreamHealth;
 use crate::net::budget::{Charge, Exhausted, Pool};
 use crate::net::client_limits::WATCH_STREAM_BYTES;
 
@@ -26,12 +27,10 @@ const WATCH_BYTES: usize = 1 << 10;
 const REQUESTS_MAX: usize = 128;
 /// The budget of a read on the core thread.
 const INLINE: Budget = Budget { entries: 2048, bytes: 2 << 20 };
-/// etcd's `cancel_reason` for a watch that the client may not read. Clients compare the whole text.
-const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 const FULL: &str = "has no memory for more watches";
 const TOO_LARGE: &str = "lockstep: the events of one revision do not fit this replica's memory for responses";
 
-/// A request that has been authorized and charged.
+/// A request that has been charged.
 enum Command {
     Create(Options, Charge),
     /// A request for a watch that is refused for this reason.
@@ -75,9 +74,6 @@ impl Call {
         if options.start < 0 {
             return Command::Refuse(Error::Compacted.to_string());
         }
-        if self.access.check_etcd_read(key, end).is_err() {
-            return Command::Refuse(DENIED.to_owned());
-        }
         let bytes = WATCH_BYTES + key.len() + end.len();
         match self.account.charge(Pool::Watches, bytes) {
             Ok(charge) => Command::Create(options, charge),
@@ -85,17 +81,13 @@ impl Call {
         }
     }
 
-    /// Returns the head at which watches start. After a barrier, it includes every acknowledged write.
-    async fn watch_head(&self, needs_barrier: bool) -> Result<Head, Status> {
-        if needs_barrier && let Err(status) = self.barrier().await {
-            let is_leaderless = status.message() == Error::NoLeader.to_string();
-            return Err(if is_leaderless && !self.needs_leader {
-                unavailable(StreamHealth::NO_LEADER)
-            } else {
-                status
-            });
+    /// Returns etcd's `cancel_reason` if the client may not read the keys of a watch. Clients compare the whole text.
+    async fn watch_denial(&self, options: &Options) -> Result<Option<String>, Status> {
+        let KeyRange { key, end } = options.selector.range();
+        match self.permit(|rights| rights.check_range(Role::Read, key, end)).await {
+            Err(it) if is_denial(&it) => Ok(Some(format!("rpc error: code = {:?} desc = {}", it.code(), it.message()))),
+            result => result.map(|()| None),
         }
-        self.api.head().await
     }
 
     /// Collects a batch from the cheapest source that has it. The caller must charge the batch before it yields.
@@ -217,10 +209,14 @@ impl Session {
             self.call.api.leadership.require().await?;
         }
         let starts_now = |command: &Command| matches!(command, Command::Create(options, _) if options.start == 0);
-        let head = self.call.watch_head(commands.iter().any(starts_now)).await?;
+        // While there is a leader, such a watch starts after every acknowledged write.
+        let head = if commands.iter().any(starts_now) { self.call.catch_up().await } else { self.call.api.head().await }?;
         for command in commands {
             match command {
-                Command::Create(options, charge) => self.create(options, charge, &head),
+                Command::Create(options, charge) => match self.call.watch_denial(&options).await? {
+                    Some(reason) => self.refuse(reason, &head),
+                    None => self.create(options, charge, &head),
+                },
                 Command::Refuse(reason) => self.refuse(reason, &head),
                 Command::Cancel(id) => self.cancel(id, head.revision, pb::WatchResponse::default()),
                 Command::Progress => self.call.api.watches.hub().request_progress(self.id, head.revision),

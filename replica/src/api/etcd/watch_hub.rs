@@ -109,8 +109,7 @@ impl EtcdApi {
     async fn check_stream_health(&self, core: &CoreHandle) {
         let mut health = StreamHealth::ignoring_the_leader();
         loop {
-            let leader_loss = self.leadership.is_lost().then_some(StreamHealth::NO_LEADER);
-            let outage = health.check(&self.ingress, core).err().or(leader_loss);
+            let outage = health.check(&self.ingress, core).err();
             self.watches.outage.send_if_modified(|current| std::mem::replace(current, outage) != outage);
             sleep(CHECK_INTERVAL).await;
         }

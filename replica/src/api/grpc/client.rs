@@ -11,7 +11,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::{deadline, idempotency, metadata};
-use crate::ingress::access::Access;
+use crate::ingress::access::{Access, Denial};
 use crate::ingress::call::{Call, CallError};
 use crate::ingress::errors::status;
 use crate::ingress::failures::AcceptsFailures;
@@ -49,6 +49,7 @@ impl ClientService {
         let id = request.id;
         let (operation, timeout) = self.ingress.prepare(request).map_err(|error| match error {
             Unprepared::Refused(refusal) => status(refusal),
+            Unprepared::Reserved => Denial::Reserved.into(),
             Unprepared::Invalid(error) => Status::invalid_argument(error.to_string()),
         })?;
         let timeout = deadline::limit(metadata.as_ref(), limit.map_or(timeout, |limit| limit.min(timeout)))?;

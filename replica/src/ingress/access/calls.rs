@@ -18,6 +18,18 @@ pub(super) fn need(path: &str) -> Need {
     row(path).unwrap_or(Need::Role(Admin))
 }
 
+/// Returns whether a method of etcd's API needs the role root, once authentication is enabled. The others check their
+/// requests. The exceptions reveal nothing that `Admin/Status` does not.
+pub(crate) fn needs_root(path: &str) -> bool {
+    !matches!(
+        path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default(),
+        ("etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "v3lockpb.Lock" | "v3electionpb.Election", _)
+            | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "RoleGet")
+            | ("etcdserverpb.Cluster", "MemberList")
+            | ("etcdserverpb.Maintenance", "Status" | "Alarm")
+    )
+}
+
 /// Returns whether a call gives an empty replica its service.
 pub(super) fn bootstraps(path: &str) -> bool {
     matches!(path, "/lockstep.v1.Admin/Genesis" | "/lockstep.v1.Admin/Join")
@@ -85,7 +97,6 @@ fn row(path: &str) -> Option<Need> {
         ("etcdserverpb.Maintenance", "Hash" | "HashKV") => Need::AllKeys(Read),
         ("etcdserverpb.Maintenance", "Defragment") => Need::AllKeys(Write),
 
-        // These methods only refuse.
         ("etcdserverpb.Cluster", "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote")
         | ("etcdserverpb.Maintenance", "Snapshot" | "MoveLeader" | "Downgrade")
         | ("etcdserverpb.Auth", _) => Need::Role(Admin),

@@ -6,7 +6,9 @@ use thiserror::Error;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use crate::ingress::Ingress;
 use crate::ingress::errors::{failure_status, not_executed};
+use crate::metrics::DENIED;
 
 /// The trailer, or the HTTP header, that explains a denial of etcd's API.
 pub(crate) const EXPLANATION: &str = "lockstep-denial";
@@ -37,8 +39,14 @@ pub(crate) enum Denial {
     Key { key: String, prefixes: String },
     #[error("the scan reaches beyond the certificate's prefixes ({prefixes}); restrict it to one of them")]
     Range { prefixes: String },
-    #[error("the lease has a key outside the certificate's prefixes; use a lease of your own")]
+    #[error("the lease has a key outside the certificate's prefixes or the user's roles; use a lease of your own")]
     Lease,
+    #[error("no role of the user {user} may {role} {keys}")]
+    UserKeys { user: String, role: Role, keys: String },
+    #[error("the user {user} lacks the role {needs}")]
+    UserRole { user: String, needs: &'static str },
+    #[error("only etcd's API can check the user of this request; use etcdctl or an etcd client library")]
+    Reserved,
     #[error("session {0} was opened with another role or other prefixes; open a new session")]
     Session(SessionId),
     #[error("a Byzantine replica with certificates accepts a genesis only over TLS, with an admin certificate")]
@@ -57,10 +65,18 @@ impl Denial {
         status
     }
 
+    /// Counts and logs the denial of an etcd user.
+    pub(super) fn counted(self, ingress: &Ingress) -> Self {
+        ingress.process.metrics.observe_refusal(DENIED);
+        tracing::debug!(cause = self.without_key(), "permission denied");
+        self
+    }
+
     /// Returns the explanation for the log, which must not contain keys.
     pub(super) fn without_key(&self) -> String {
         match self {
             Denial::Key { .. } => "a key is outside the certificate's prefixes".to_owned(),
+            Denial::UserKeys { user, role, .. } => format!("no role of the user {user} may {role} a key"),
             denial => denial.to_string(),
         }
     }

@@ -1,89 +1,159 @@
-//! Checks that a request to etcd's API stays within the role and the prefixes of a certificate.
+//! Checks that a request to etcd's API stays within the caller's certificate and within the roles of the caller's user.
 
 use bytes::Bytes;
+use lockstep_etcd::auth::ROOT;
 use lockstep_etcd::limits::REQUEST_BYTES_MAX;
-use lockstep_etcd::{Error, Operation, Request, pb};
+use lockstep_etcd::{Error, Guard, Operation, Request, pb};
 use lockstep_tls::Role;
 use tonic::Status;
 
+use super::users::{Permissions, User};
 use super::{Access, Denial, Need, is_limited, keys};
+use crate::ingress::Ingress;
 
-/// An encoded request whose content its caller's certificate permits. The ingress takes no other.
+/// An encoded request whose content its caller's rights permit. The ingress takes no other.
 #[derive(Clone)]
 pub(crate) struct Authorized {
+    /// The request and its guard.
     pub(in crate::ingress) body: Bytes,
     /// The result of [`Request::may_free_space`].
     pub(in crate::ingress) may_free_space: bool,
+    /// Whether the caller may write only some keys. The keys of a lease are state, which the Lease service then checks.
+    pub is_limited: bool,
 }
 
-impl Access {
+impl Authorized {
+    pub fn guard(&self) -> Guard {
+        Guard::split(&self.body).0
+    }
+
+    pub fn request(&self) -> Option<Request> {
+        Request::decode(Guard::split(&self.body).1)
+    }
+}
+
+/// What a caller may do at one revision of the users and roles. The certificate and the user must both permit it.
+pub(crate) struct Rights<'a> {
+    pub ingress: &'a Ingress,
+    pub access: &'a Access,
+    pub user: User,
+    pub guard: Guard,
+}
+
+impl<'a> Rights<'a> {
+    /// Returns the rights with which this replica submits requests of its own.
+    pub fn of_replica(ingress: &'a Ingress, guard: Guard) -> Self {
+        Rights { ingress, access: Access::UNRESTRICTED, user: User::Unrestricted, guard }
+    }
+
     /// Authorizes a range, a put, a delete or a transaction.
     pub fn authorize_operation(&self, operation: &Operation) -> Result<Authorized, Status> {
-        lockstep_etcd::validate(operation)?;
+        lockstep_etcd::validate(operation, self.ingress.process.args.etcd_max_txn_ops.into())?;
         let body = Request::encode_operation(operation);
         if body.len() > REQUEST_BYTES_MAX {
             return Err(Error::RequestTooLarge.into());
         }
-        self.check_etcd_operation(operation)?;
-        Ok(Authorized { body, may_free_space: !lockstep_etcd::may_put(operation) })
+        if self.access.0.is_some() || !matches!(self.user, User::Unrestricted) {
+            self.require_login()?;
+            self.check_operation(operation)?;
+        }
+        Ok(self.authorized(body, !lockstep_etcd::may_put(operation)))
     }
 
-    /// Authorizes any request by its content. The keys of a lease are state, which the Lease service checks.
+    /// Authorizes any request by its content.
     pub fn authorize(&self, request: &Request) -> Result<Authorized, Status> {
-        let need = match request {
+        let (need, needs_root) = match request {
             Request::Operation(operation) => return self.authorize_operation(operation),
-            Request::Compact { .. } => Need::AllKeys(Role::Write),
+            Request::Compact { .. } => (Need::AllKeys(Role::Write), true),
             Request::Reclaim | Request::Grant { .. } | Request::Revoke { .. } | Request::KeepAlive { .. } => {
-                Need::Role(Role::Write)
+                (Need::Role(Role::Write), false)
             }
+            Request::Elected | Request::Auth(_) => (Need::Role(Role::Admin), true),
         };
-        self.require(need).map_err(Denial::for_etcd)?;
-        Ok(Authorized { body: request.encode(), may_free_space: request.may_free_space() })
+        self.access.require(need).map_err(Denial::for_etcd)?;
+        if needs_root { self.require_root() } else { self.require_login() }?;
+        Ok(self.authorized(request.encode(), request.may_free_space()))
     }
 
+    fn authorized(&self, body: Bytes, may_free_space: bool) -> Authorized {
+        let has_prefixes = self.access.0.as_ref().and_then(|holder| holder.grant()).is_some_and(is_limited);
+        let is_limited = has_prefixes || matches!(&self.user, User::Limited(user) if !user.writes_all_keys());
+        Authorized { body: self.guard.attach(body), may_free_space, is_limited }
+    }
+
+    pub fn require_login(&self) -> Result<(), Status> {
+        self.require_user(|_| Ok(()))
+    }
+
+    pub fn require_root(&self) -> Result<(), Status> {
+        self.require_root_or(|_| false)
+    }
+
+    /// Checks that the user has the role root, or meets a condition.
+    pub fn require_root_or(&self, condition: impl FnOnce(&Permissions) -> bool) -> Result<(), Status> {
+        let denial = |user: &Permissions| Denial::UserRole { user: keys::shown([&user.name]), needs: ROOT };
+        self.require_user(|user| if condition(user) { Ok(()) } else { Err(denial(user)) })
+    }
+
+    fn require_user(&self, check: impl FnOnce(&Permissions) -> Result<(), Denial>) -> Result<(), Status> {
+        match &self.user {
+            User::Unrestricted => Ok(()),
+            User::Anonymous => Err(Error::UserEmpty.into()),
+            User::Limited(user) => check(user).map_err(|denial| denial.counted(self.ingress).for_etcd()),
+        }
+    }
+
+    /// Checks every key that an operation could read or write, whichever branches it takes.
+    fn check_operation(&self, operation: &Operation) -> Result<(), Status> {
+        let check_write = |key: &[u8], range_end: &[u8], returns_values: bool| {
+            self.check_range(Role::Write, key, range_end)?;
+            if returns_values { self.check_range(Role::Read, key, range_end) } else { Ok(()) }
+        };
+        match operation {
+            Operation::RequestRange(range) => self.check_range(Role::Read, &range.key, &range.range_end),
+            Operation::RequestPut(put) => check_write(&put.key, &[], put.prev_kv),
+            Operation::RequestDeleteRange(delete) => check_write(&delete.key, &delete.range_end, delete.prev_kv),
+            Operation::RequestTxn(pb::TxnRequest { compare, success, failure }) => {
+                compare.iter().try_for_each(|it| self.check_range(Role::Read, &it.key, &it.range_end))?;
+                let mut operations = success.iter().chain(failure).filter_map(|operation| operation.request.as_ref());
+                operations.try_for_each(|operation| self.check_operation(operation))
+            }
+        }
+    }
+
+    /// Checks a read or a write of a range in etcd's notation.
+    pub fn check_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
+        if let Some(holder) = &self.access.0 {
+            let result = holder.counted(holder.require(role).and_then(|grant| match range_end {
+                _ if !is_limited(grant) => Ok(()),
+                [] => keys::check_key(grant, key),
+                [0] => keys::check_range(grant, key, &[]),
+                end => keys::check_range(grant, key, end),
+            }));
+            result.map_err(Denial::for_etcd)?;
+        }
+        self.require_user(|user| {
+            let bounds = [key, range_end].into_iter().filter(|bound| !bound.is_empty());
+            let denial = || Denial::UserKeys { user: keys::shown([&user.name]), role, keys: keys::shown(bounds) };
+            user.covers(role, key, range_end).then_some(()).ok_or_else(denial)
+        })
+    }
+
+    /// Checks the keys of a lease. The denial does not name the key.
+    pub fn check_attached(&self, role: Role, keys: &[Bytes]) -> Result<(), Status> {
+        self.require_login()?;
+        keys.iter().try_for_each(|key| self.check_range(role, key, &[])).map_err(|_| Denial::Lease.for_etcd())
+    }
+}
+
+impl Access {
     /// Returns whether the call came over TLS, which always needs a client certificate.
     pub fn has_certificate(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Returns whether the caller may use only some keys.
-    pub fn is_limited(&self) -> bool {
-        self.0.as_ref().and_then(|holder| holder.grant()).is_some_and(is_limited)
-    }
-
-    /// Checks a read of a range in etcd's notation.
-    pub fn check_etcd_read(&self, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
-        self.check_etcd_range(Role::Read, key, range_end)
-    }
-
-    /// Checks a write to a range in etcd's notation.
-    pub fn check_etcd_write(&self, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
-        self.check_etcd_range(Role::Write, key, range_end)
-    }
-
-    /// Checks every key that an operation could read or write, whichever branches it takes.
-    fn check_etcd_operation(&self, operation: &Operation) -> Result<(), Status> {
-        match operation {
-            _ if self.0.is_none() => Ok(()),
-            Operation::RequestRange(range) => self.check_etcd_read(&range.key, &range.range_end),
-            Operation::RequestPut(put) => self.check_etcd_write(&put.key, &[]),
-            Operation::RequestDeleteRange(delete) => self.check_etcd_write(&delete.key, &delete.range_end),
-            Operation::RequestTxn(pb::TxnRequest { compare, success, failure }) => {
-                compare.iter().try_for_each(|compare| self.check_etcd_read(&compare.key, &compare.range_end))?;
-                let mut operations = success.iter().chain(failure).filter_map(|operation| operation.request.as_ref());
-                operations.try_for_each(|operation| self.check_etcd_operation(operation))
-            }
-        }
-    }
-
-    fn check_etcd_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
-        let Some(holder) = &self.0 else { return Ok(()) };
-        let result = holder.counted(holder.require(role).and_then(|grant| match range_end {
-            _ if !is_limited(grant) => Ok(()),
-            [] => keys::check_key(grant, key),
-            [0] => keys::check_range(grant, key, &[]),
-            end => keys::check_range(grant, key, end),
-        }));
-        result.map_err(Denial::for_etcd)
+    /// Returns whether the caller has an admin certificate.
+    pub fn has_admin_certificate(&self) -> bool {
+        self.0.as_ref().is_some_and(|holder| holder.check(Need::Role(Role::Admin)).is_ok())
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A scan beyond a client's prefixes is denied, not filtered. A filtered result would look complete.
 
+use bytes::Bytes;
 use lockstep_tls::Grant;
 use lockstep_types::Digest;
 use lockstep_types::codec::Writer;
@@ -39,17 +40,24 @@ pub(super) fn check_range(grant: &Grant, start: &[u8], end: &[u8]) -> Result<(),
     if covers_range(grant, start, end) { Ok(()) } else { Err(Denial::Range { prefixes: shown(grant.prefixes()) }) }
 }
 
-/// Returns whether the prefixes cover `start` and all keys from there up to `end`. An empty `end` is no bound.
 fn covers_range(grant: &Grant, start: &[u8], end: &[u8]) -> bool {
-    let mut uncovered = start.to_vec();
-    // The prefixes are sorted, so one pass follows a range across adjacent ones.
-    for prefix in grant.prefixes() {
-        if uncovered.starts_with(prefix) {
-            let after = Scan::prefix(prefix.clone()).end;
-            if after.is_empty() || (!end.is_empty() && end <= &after[..]) {
+    covers(grant.prefixes().iter().map(|prefix| Scan::prefix(prefix.clone())).map(|it| (it.start, it.end)), start, end)
+}
+
+/// Returns whether ranges cover `start` and all keys from there up to `end`. An empty end is no bound. The ranges must
+/// be sorted by their starts, so that one pass can follow the keys across adjacent ones.
+pub(super) fn covers(ranges: impl Iterator<Item = (Bytes, Bytes)>, start: &[u8], end: &[u8]) -> bool {
+    let mut reached: Option<Bytes> = None;
+    for (first, after) in ranges {
+        let uncovered = reached.as_deref().unwrap_or(start);
+        if *first > *uncovered {
+            break;
+        }
+        if after.is_empty() || *uncovered < *after {
+            if after.is_empty() || (!end.is_empty() && *end <= *after) {
                 return true;
             }
-            uncovered = after.into();
+            reached = Some(after);
         }
     }
     false
@@ -65,7 +73,7 @@ pub(super) fn digest(grant: &Grant) -> Digest {
 }
 
 /// Quotes, escapes and shortens keys for a message.
-fn shown(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+pub(super) fn shown(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
     let quoted: Vec<String> = keys.into_iter().map(|key| format!("\"{}\"", key.as_ref().escape_ascii())).collect();
     let text = quoted.join(", ");
     if text.len() > SHOWN_CHARS { format!("{}...", &text[..SHOWN_CHARS]) } else { text }
@@ -73,7 +81,6 @@ fn shown(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use lockstep_tls::Role;
     use lockstep_types::kv::{Compare, Expected, KEY_BYTES_MAX, Transaction};
     use proptest::collection::vec;

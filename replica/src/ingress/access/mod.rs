@@ -4,7 +4,8 @@
 //! |---|---|
 //! | [`calls`] | Which certificates may make a call |
 //! | [`keys`] | Whether a request stays within a certificate's prefixes |
-//! | [`etcd`] | The same for etcd's API |
+//! | [`etcd`] | The same for etcd's API, and whether it stays within a user's roles |
+//! | [`users`] | What the roles of an etcd user add up to |
 //! | [`sessions`] | Which sessions a certificate may use |
 //! | [`status`] | Which parts of the status a certificate may see |
 //!
@@ -17,6 +18,7 @@ mod etcd;
 mod keys;
 mod sessions;
 mod status;
+mod users;
 
 use std::sync::Arc;
 
@@ -29,8 +31,10 @@ use tonic::codegen::http::{Extensions, HeaderName, HeaderValue, Request};
 use tonic::metadata::MetadataMap;
 
 pub(crate) use denial::{Denial, EXPLANATION};
-pub(crate) use etcd::Authorized;
+pub(crate) use calls::needs_root;
+pub(crate) use etcd::{Authorized, Rights};
 pub(super) use sessions::{Cancellations, Screen, Verdict};
+pub(crate) use users::{Permissions, User};
 
 use crate::ingress::Ingress;
 use crate::metrics::DENIED;

@@ -14,6 +14,7 @@ mod responses;
 #[cfg(test)]
 mod tests;
 
+use std::net::IpAddr;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
@@ -132,6 +133,7 @@ struct Holdings {
     /// The bytes of messages that have arrived.
     arrivals: AtomicUsize,
     scans: Arc<Semaphore>,
+    address: Option<IpAddr>,
 }
 
 /// A connection's part of one pool.
@@ -157,18 +159,28 @@ impl std::fmt::Debug for Account {
 
 impl Account {
     pub fn new(budget: &Arc<Budget>) -> Self {
+        Account::at(budget, None)
+    }
+
+    /// Creates the account of a connection from an address.
+    pub fn at(budget: &Arc<Budget>, address: Option<IpAddr>) -> Self {
         let (shares, arrivals) = Default::default();
         Account(Arc::new(Holdings {
             budget: Arc::clone(budget),
             shares,
             arrivals,
             scans: Semaphore::new(SCANS_MAX).into(),
+            address,
         }))
     }
 
     /// Returns the account of a request to a generated gRPC server.
     pub fn of(extensions: &Extensions) -> &Account {
         extensions.get().expect("the router attaches the account")
+    }
+
+    pub fn address(&self) -> Option<IpAddr> {
+        self.0.address
     }
 
     /// Returns a number that no other open connection has.

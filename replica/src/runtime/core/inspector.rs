@@ -1,5 +1,8 @@
-//! Lets other threads read the applied state without a read index, and tells them its height.
+//! Lets other threads read the applied state without a read index, and tells them its height and whether
+//! etcd's clients must log in.
 
+use lockstep_etcd::View;
+use lockstep_etcd::auth::Settings;
 use lockstep_machine::Executor;
 use lockstep_types::Height;
 use tokio::sync::watch;
@@ -7,25 +10,33 @@ use tokio::sync::watch;
 use super::queues::Inspection;
 
 /// The reads that wait for the end of a poll, which compares the digests of new blocks with those of the peers.
-#[derive(Default)]
-pub(super) struct Inspector {
+pub(crate) struct Inspector {
     waiting: Vec<Inspection>,
     applied: watch::Sender<Height>,
+    etcd_auth: watch::Sender<Settings>,
+    is_etcd: bool,
 }
 
 impl Inspector {
-    pub fn subscribe(&self) -> watch::Receiver<Height> {
-        self.applied.subscribe()
+    pub fn new(is_etcd: bool) -> Self {
+        Inspector { waiting: Vec::new(), applied: Default::default(), etcd_auth: Default::default(), is_etcd }
     }
 
-    pub fn push(&mut self, inspection: Inspection) {
+    pub fn subscribe(&self) -> (watch::Receiver<Height>, watch::Receiver<Settings>) {
+        (self.applied.subscribe(), self.etcd_auth.subscribe())
+    }
+
+    pub(super) fn push(&mut self, inspection: Inspection) {
         self.waiting.push(inspection);
     }
 
     /// Publishes the height of the state, and runs the waiting reads on it.
     pub fn serve(&mut self, state: Option<&Executor>) {
-        if let Some(height) = state.map(Executor::applied) {
-            self.applied.send_if_modified(|applied| std::mem::replace(applied, height) != height);
+        if let Some(state) = state.filter(|state| state.applied() != *self.applied.borrow()) {
+            if self.is_etcd {
+                self.etcd_auth.send_replace(View::Live(state.store()).auth());
+            }
+            self.applied.send_replace(state.applied());
         }
         self.waiting.drain(..).for_each(|inspection| inspection(state));
     }

@@ -40,7 +40,7 @@ use callers::Callers;
 pub(crate) use conduct::Conduct;
 use frames::FrameCallers;
 pub(crate) use frames::{ClientFrame, FrameAnswer, FrameReplyTo, FrameSink};
-use inspector::Inspector;
+pub(super) use inspector::Inspector;
 use machine::MachineMonitor;
 pub(crate) use queues::{
     CallSink, ClientInlet, ClientQueue, ClientRequest, Control, CoreHandle, CoreStopped, PeerProcess, ReplyTo, Sink,
@@ -67,6 +67,7 @@ pub(crate) struct CoreParts {
     pub conduct: Conduct,
     /// Whether the state machine runs on the core thread, apart from its slowest blocks.
     pub runs_inline: bool,
+    pub inspector: Inspector,
     pub disk: Arc<FileDisk>,
     pub clock: Clock,
     pub peers: Arc<Peers>,
@@ -109,12 +110,11 @@ pub(crate) fn runtime() -> io::Result<Handle> {
 /// Starts the core loop on `runtime`, and starts the worker threads. Responses to unary calls are delivered on the
 /// caller's runtime.
 pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
-    let CoreParts { mut engine, conduct, runs_inline, disk, clock, peers, metrics, max_queued_bytes, clients, retire } =
+    let CoreParts { mut engine, conduct, runs_inline, inspector, disk, clock, peers, metrics, max_queued_bytes, clients, retire } =
         parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
     let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics), status.borrow().head);
-    let inspector = Inspector::default();
     let (handle, queues) = queues::queues(
         max_queued_bytes,
         clients.batches,

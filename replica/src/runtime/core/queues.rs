@@ -197,6 +197,8 @@ pub(crate) struct CoreHandle {
     pub views: watch::Receiver<Option<MachineView>>,
     /// The height that [`CoreHandle::inspect`] sees.
     pub applied: watch::Receiver<Height>,
+    /// The settings of etcd's authentication at that height.
+    pub etcd_auth: watch::Receiver<lockstep_etcd::auth::Settings>,
     /// The most recent failure of a timer handler.
     pub timer_failure: super::machine::LastTimerFailure,
     /// The time of the last loop iteration, in microseconds on the process clock.
@@ -395,7 +397,7 @@ pub(super) fn queues(
     clients: mpsc::Receiver<ClientBatch>,
     status: watch::Receiver<Status>,
     views: watch::Receiver<Option<MachineView>>,
-    applied: watch::Receiver<Height>,
+    (applied, etcd_auth): (watch::Receiver<Height>, watch::Receiver<lockstep_etcd::auth::Settings>),
     last_iteration: Arc<AtomicU64>,
 ) -> (CoreHandle, Queues) {
     let (control, control_queue) = mpsc::unbounded_channel();
@@ -408,6 +410,7 @@ pub(super) fn queues(
         status,
         views,
         applied,
+        etcd_auth,
         timer_failure: Default::default(),
         last_iteration,
     };

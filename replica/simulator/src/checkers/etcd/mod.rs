@@ -103,7 +103,7 @@ impl EtcdChecker {
             Request::Compact { .. } => counters.add(Kind::HistoryCompacted),
             Request::KeepAlive { .. } => counters.add_many(Kind::LeaseRenewed, (receipt.results != [0]).into()),
             Request::Revoke { .. } => counters.add(Kind::LeaseRevoked),
-            Request::Grant { .. } | Request::Reclaim => {}
+            Request::Grant { .. } | Request::Reclaim | Request::Elected | Request::Auth(_) => {}
         }
         Ok(receipt)
     }

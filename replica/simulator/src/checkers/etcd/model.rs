@@ -106,6 +106,7 @@ impl EtcdModel {
             }
             Request::Revoke { id } if !self.has_lease(id) => return Err(Error::LeaseNotFound),
             Request::Revoke { id } => _ = self.end_lease(id),
+            Request::Elected | Request::Auth(_) => unreachable!("only a replica's front end submits {request:?}"),
         }
         Ok(Receipt { revision: self.revision(), ..receipt })
     }

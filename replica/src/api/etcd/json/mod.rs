@@ -28,6 +28,7 @@ use tokio::task::yield_now;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::identity::Credential;
 use super::methods::Reply;
 use super::{Call, EtcdApi, is_stream};
 use crate::api::http_api::{self, HttpApi};
@@ -65,6 +66,7 @@ impl EtcdApi {
         let (request, body) = request.into_parts();
         let mut call = Call::new(self, &request.headers, &request.extensions, account);
         call.needs_leader |= request.headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
+        call.credential = request.headers.get("grpc-metadata-token").map(Credential::new).or(call.credential);
         let response = route(call, &request, body).await;
         let response = response.unwrap_or_else(|status| failure(&status, error_json(&status).to_string().into()));
         HttpApi::with_common_headers(&request, response)
