@@ -35,6 +35,8 @@ class Cluster(ABC):
         network = f"127.0.{next(networks)}"
         self.hosts = [f"{network}.{member + 1}" for member in MEMBERS]
         self.endpoints = [f"{host}:2379" for host in self.hosts]
+        # The endpoints that the drivers get.
+        self.offered = self.endpoints
         # The address on which the programs listen.
         self.programs_host = f"{network}.100"
         self.running: dict[int, Process] = {}
@@ -97,7 +99,7 @@ class Cluster(ABC):
         """Makes a call once, as root. Returns None if it fails."""
         status, text = http(self.endpoints[member], f"/v3/{path}", json.dumps(request), self.headers)
         if self.has_auth and status in (400, 401):
-            # A restart may invalidate the token.
+            # The token is missing or has become invalid.
             granted, answer = http(self.endpoints[member], "/v3/auth/authenticate", json.dumps(ROOT))
             if granted == 200:
                 self.headers = {"Authorization": json.loads(answer)["token"]}
@@ -131,6 +133,10 @@ class Cluster(ABC):
 
 
 class Etcd(Cluster):
+    def __init__(self, directory: Path, logs: Path) -> None:
+        super().__init__(directory, logs)
+        (directory / "jwt-key").write_text("the signing key of a test")
+
     def command(self, member: int) -> Command:
         client, peer = f"http://{self.endpoints[member]}", f"http://{self.hosts[member]}:2380"
         return [
@@ -141,6 +147,9 @@ class Etcd(Cluster):
             f"--advertise-client-urls={client}",
             f"--listen-peer-urls={peer}",
             f"--initial-advertise-peer-urls={peer}",
+            # The default tokens can reach a member before it knows them, and do not survive a restart.
+            f"--auth-token=jwt,sign-method=HS256,priv-key={self.directory}/jwt-key,ttl=1h",
+            "--bcrypt-cost=4",
             "--initial-cluster=" + ",".join(f"{index}=http://{host}:2380" for index, host in enumerate(self.hosts)),
         ]
 

@@ -50,7 +50,7 @@ class Driver(Program):
         self, name: str, cluster: Cluster, cleanup: ExitStack, *, command: Command, members: int, leases: int = 1
     ) -> None:
         super().__init__(name, cluster, cleanup)
-        self.command, self.endpoints, self.prefix = command, cluster.endpoints[:members], f"/programs/{name}/"
+        self.command, self.endpoints, self.prefix = command, cluster.offered[:members], f"/programs/{name}/"
         self.leases = {str(lease) for lease in range(leases)}
 
     def start(self) -> None:

@@ -61,6 +61,10 @@ def suffer(cluster: Cluster, fault: Fault, has_auth: bool) -> dict[str, Outcome]
         cluster.wait_until_healthy()
         if has_auth:
             cluster.enable_auth()
+        if has_auth and [members for members, _ in fault.phases] == [{0}]:
+            # The Go client logs in again when it moves to another member, which etcd refuses without a quorum. Whether
+            # the client has to move is chance.
+            cluster.offered = cluster.endpoints[:1]
         cluster.elect(fault.leader)
         programs = [create(name, cluster, cleanup) for name, create in PROGRAMS.items()]
         with repeating(write_event):
@@ -89,7 +93,7 @@ def suffer(cluster: Cluster, fault: Fault, has_auth: bool) -> dict[str, Outcome]
 @dataclass(frozen=True)
 class Round:
     name: str
-    fault: Fault
+    has_fault: bool
     etcd: dict[str, Outcome]
     lockstep: dict[str, Outcome]
 
@@ -111,7 +115,7 @@ def round_(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
     base = tmp_path_factory.mktemp(name)
     with ThreadPoolExecutor() as pool:
-        return Round(name, FAULTS[fault], *pool.map(on, [Etcd, Lockstep]))
+        return Round(name, bool(FAULTS[fault].phases), *pool.map(on, [Etcd, Lockstep]))
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
@@ -121,7 +125,7 @@ def test_no_worse_than_etcd(round_: Round, program: str, record_property: Callab
     if etcd.harm or lockstep.harm:
         record_property(f"{round_.name}, {program}", summary)
     # A driver that fails even without a fault would make both sides look alike.
-    is_broken = NO_WORK in etcd.harm or bool(etcd.harm and not round_.fault.phases)
+    is_broken = NO_WORK in etcd.harm or bool(etcd.harm and not round_.has_fault)
     if is_broken or lockstep.harm - etcd.harm:
         lines = (etcd if is_broken else lockstep).log.splitlines()
         unusual = dict.fromkeys(line[:300] for line in lines if not line.startswith(("report: event", "report: renew")))

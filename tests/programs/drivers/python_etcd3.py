@@ -10,7 +10,10 @@ def connect() -> etcd3.Etcd3Client:
     host, port = ENDPOINTS.split(":")
     # gRPC's usual delay before it reconnects is random, and can outlast a lease.
     options = [("grpc.max_reconnect_backoff_ms", 1000)]
-    return etcd3.client(host, port, user=LOGIN or None, password=PASSWORD or None, grpc_options=options)
+    client = etcd3.client(host, port, user=LOGIN or None, password=PASSWORD or None, grpc_options=options)
+    # gRPC refuses call credentials in plaintext. The package also sends its token as metadata.
+    client.call_credentials = client.watcher._credentials = None
+    return client
 
 
 def watch() -> None:

@@ -53,15 +53,20 @@ func lock(client *clientv3.Client) {
 	}
 }
 
-func main() {
-	client := must(clientv3.New(clientv3.Config{
+// Each kind of work has its own client, because in this release a call that renews the token fails concurrent ones.
+func connect() *clientv3.Client {
+	return must(clientv3.New(clientv3.Config{
 		Endpoints: strings.Split(os.Getenv("ENDPOINTS"), ","),
 		Username:  os.Getenv("LOGIN"),
 		Password:  os.Getenv("PASSWORD"),
 	}))
-	go watch(client)
-	go keepLease(client)
-	go lock(client)
+}
+
+func main() {
+	go watch(connect())
+	go keepLease(connect())
+	go lock(connect())
+	client := connect()
 	for range time.Tick(time.Second) {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		if _, err := client.Put(ctx, prefix+"written", ""); err != nil {
