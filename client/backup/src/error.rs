@@ -20,16 +20,15 @@ pub enum BackupError {
         /// The store's error.
         cause: String,
     },
-    /// The store rejected the credentials.
-    #[error(
-        "permission to {action} {object} was denied; check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, \
-         AWS_SESSION_TOKEN and the bucket's policy: {cause}"
-    )]
+    /// The store rejected the credentials, or they lack a permission.
+    #[error("permission to {action} {object} was denied; {advice}: {cause}")]
     Denied {
         /// What the request was to do.
         action: &'static str,
         /// The location of the object.
         object: String,
+        /// What to check.
+        advice: &'static str,
         /// The store's error.
         cause: String,
     },
@@ -73,7 +72,7 @@ pub enum BackupError {
     /// The replicas did not deliver the data. A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The service cannot be backed up like this. A retry does not help.
+    /// The service or the store cannot be used like this. A retry does not help.
     #[error("{0}")]
     Refused(String),
     /// The state could not be rebuilt in this process.

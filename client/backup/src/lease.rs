@@ -51,9 +51,15 @@ pub(crate) const PRUNE: &str = "prune-";
 pub(crate) struct Lease {
     folder: Folder,
     name: String,
-    /// The start of the last put that completed while the lease was valid.
-    renewed: Arc<Mutex<Stamp>>,
+    renewed: Arc<Mutex<Renewed>>,
     renewal: JoinHandle<()>,
+}
+
+struct Renewed {
+    /// The start of the last put that completed while the lease was valid.
+    at: Stamp,
+    /// The error of a later put, if a retry cannot cure it. Some buckets never let an object be replaced.
+    refusal: Option<BackupError>,
 }
 
 /// The leases of other processes.
@@ -81,7 +87,7 @@ impl Lease {
     /// Puts a lease of this kind, [`BACKUP`] or [`PRUNE`].
     pub async fn take(store: &Store, service: ServiceId, kind: &str, contents: Bytes) -> Result<Self, BackupError> {
         let (folder, name) = (store.folder(service, LEASES), format!("{kind}{:032x}", rand::random::<u128>()));
-        let renewed = Arc::new(Mutex::new(Stamp::now()));
+        let renewed = Arc::new(Mutex::new(Renewed { at: Stamp::now(), refusal: None }));
         folder.put(&name, contents.clone()).await?;
         let renewal = tokio::spawn(renew(folder.clone(), name.clone(), contents, Arc::clone(&renewed)));
         Ok(Lease { folder, name, renewed, renewal })
@@ -89,8 +95,8 @@ impl Lease {
 
     /// Fails unless the lease has been valid ever since it was taken.
     pub fn check(&self) -> Result<(), BackupError> {
-        let is_valid = self.renewed.lock().unwrap_or_else(PoisonError::into_inner).is_valid();
-        if is_valid { Ok(()) } else { Err(self.lost()) }
+        let renewed = self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
+        if renewed.at.is_valid() { Ok(()) } else { Err(renewed.refusal.clone().unwrap_or_else(|| self.lost())) }
     }
 
     fn lost(&self) -> BackupError {
@@ -135,16 +141,34 @@ impl Drop for Lease {
     }
 }
 
-async fn renew(folder: Folder, name: String, contents: Bytes, renewed: Arc<Mutex<Stamp>>) {
+async fn renew(folder: Folder, name: String, contents: Bytes, renewed: Arc<Mutex<Renewed>>) {
     loop {
         sleep(RENEW_INTERVAL).await;
         let began = Stamp::now();
         let put = folder.put(&name, contents.clone()).await;
         let mut renewed = renewed.lock().unwrap_or_else(PoisonError::into_inner);
         match put {
-            _ if !renewed.is_valid() => return,
-            Ok(()) => *renewed = began,
-            Err(error) => tracing::warn!(%error, "failed to renew a lease"),
+            _ if !renewed.at.is_valid() => return,
+            Ok(()) => *renewed = Renewed { at: began, refusal: None },
+            Err(error) => {
+                tracing::warn!(%error, "failed to renew a lease");
+                renewed.refusal = Some(error).filter(|error| !error.is_transient());
+            }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn lost_lease_names_the_refusal_of_its_renewal() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path().to_str().unwrap(), &|_| None).unwrap();
+        let lease = Lease::take(&store, ServiceId::from_bytes([7; 16]), BACKUP, Bytes::new()).await.unwrap();
+        directory.close().unwrap();
+        sleep(VALIDITY).await;
+        assert!(lease.check().unwrap_err().to_string().contains("moved or removed"));
     }
 }

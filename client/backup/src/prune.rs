@@ -62,6 +62,8 @@ pub struct Pruned {
     pub segments: usize,
     /// What can still be restored.
     pub ranges: Vec<Range>,
+    /// Whether the bucket has only hidden the objects, and keeps them as old versions. A [`preview`] cannot tell.
+    pub versions_kept: bool,
 }
 
 impl Retention {
@@ -142,7 +144,7 @@ pub async fn prune(store: &Store, service: ServiceId, removal: &Removal) -> Resu
     };
     let result = lease.guard(remove).await;
     lease.release().await;
-    result
+    result.map(|pruned| Pruned { versions_kept: store.keeps_versions(), ..pruned })
 }
 
 /// Returns what [`prune`] would remove. It writes nothing, so it takes no lease and treats all others as live.
@@ -208,7 +210,7 @@ async fn find_unused(
     let heads = catalog.heads.iter().filter(is_obsolete).map(Head::to_string).collect();
     let (records, ranges) =
         (backups.iter().map(Name::to_string).collect(), catalog.without_damage(&inventory).ranges());
-    let pruned = Pruned { chunks: chunks.len(), segments: segments.len(), backups, ranges };
+    let pruned = Pruned { chunks: chunks.len(), segments: segments.len(), backups, ranges, versions_kept: false };
     Ok((
         pruned,
         [

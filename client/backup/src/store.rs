@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -17,23 +18,10 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::BackupError;
-use crate::s3::{self, Environment};
+use crate::s3::{self, Environment, Failure};
 
 /// The number of requests that one operation keeps in flight.
 pub(crate) const CONCURRENCY: usize = 8;
-
-/// The statuses and error codes with which a store refuses credentials. Those about tokens come with status 400.
-const REFUSALS: [&str; 9] = [
-    "401 Unauthorized",
-    "403 Forbidden",
-    ": ExpiredToken",
-    ": InvalidToken",
-    ": TokenRefreshRequired",
-    ": SecurityTokenExpired",
-    ": InvalidSecurity",
-    ": InvalidAccessKeyId",
-    ": AuthorizationHeaderMalformed",
-];
 
 /// A bucket with a prefix, or a directory. Cloning is cheap.
 #[derive(Clone)]
@@ -43,6 +31,7 @@ pub struct Store {
     url: String,
     /// The path of a directory, and a handle that keeps its inode number from changing.
     directory: Option<(PathBuf, Arc<File>)>,
+    keeps_versions: Arc<AtomicBool>,
 }
 
 /// An entry of a listing.
@@ -84,7 +73,8 @@ impl Store {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 let prefix = Path::parse(prefix).map_err(|error| format!("the prefix of {url} is invalid: {error}"))?;
-                Ok(Store { prefix, ..Store::of(s3::connect(bucket, environment)?, url) })
+                let (objects, keeps_versions) = s3::connect(bucket, environment)?;
+                Ok(Store { prefix, keeps_versions, ..Store::of(objects, url) })
             }
             None if !url.is_empty() && !url.starts_with("s3:") => {
                 let unusable = |cause: String| format!("failed to open the directory {url}: {cause}");
@@ -102,7 +92,13 @@ impl Store {
 
     pub(crate) fn of(objects: impl ObjectStore, url: &str) -> Self {
         let url = url.trim_end_matches('/').to_owned();
-        Store { objects: Arc::new(objects), prefix: Path::default(), url, directory: None }
+        Store {
+            objects: Arc::new(objects),
+            prefix: Path::default(),
+            url,
+            directory: None,
+            keeps_versions: Arc::default(),
+        }
     }
 
     /// Returns the URL or the directory, as given.
@@ -113,6 +109,11 @@ impl Store {
     /// Returns the absolute path of the store, unless it is a bucket.
     pub fn directory(&self) -> Option<&FilePath> {
         self.directory.as_ref().map(|(path, _)| path.as_path())
+    }
+
+    /// Returns true if a deletion has only hidden an object, as in a bucket with versioning or Object Lock.
+    pub(crate) fn keeps_versions(&self) -> bool {
+        self.keeps_versions.load(Ordering::Relaxed)
     }
 
     /// Returns the services that have objects in the store.
@@ -252,20 +253,22 @@ impl Folder {
 }
 
 fn failed(action: &'static str, object: String, error: &object_store::Error) -> BackupError {
-    let cause = describe(error);
-    // A failed listing has no typed status.
-    match REFUSALS.iter().any(|refusal| cause.contains(refusal)) {
-        true => BackupError::Denied { action, object, cause },
-        false => BackupError::Store { action, object, cause },
+    match innermost(error).downcast_ref() {
+        Some(Failure::Denied { advice, cause }) => BackupError::Denied { action, object, advice, cause: cause.clone() },
+        Some(Failure::Final(cause)) => BackupError::Refused(format!("failed to {action} {object}: {cause}")),
+        Some(Failure::Transient(cause)) => BackupError::Store { action, object, cause: cause.clone() },
+        None => BackupError::Store { action, object, cause: describe(error) },
     }
 }
 
-/// Returns the innermost cause of an error, because the outer ones only repeat the request. An S3 error document is
-/// reduced to its code and its message.
-pub(crate) fn describe(error: &object_store::Error) -> String {
-    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
-    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-    let element = |tag: &str| Some(cause.split_once(&format!("<{tag}>"))?.1.split_once('<')?.0);
-    let status = cause.split('<').next().unwrap_or_default().trim_end_matches([':', ' ', '\n']);
-    [Some(status), element("Code"), element("Message")].into_iter().flatten().collect::<Vec<_>>().join(": ")
+/// Returns the innermost cause of an error. The outer ones only repeat the request.
+fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
+    error.source().map_or(error, innermost)
+}
+
+/// Describes the innermost cause of an error. An S3 error document is reduced to its code and its message.
+pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    let cause = innermost(error).to_string();
+    let (status, document) = cause.split_at(cause.find('<').unwrap_or(cause.len()));
+    s3::summary(status.trim_end_matches([':', ' ', '\n']), document)
 }

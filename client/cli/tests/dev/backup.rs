@@ -26,6 +26,12 @@ impl Store {
         Store { url, environment: server.environment(), files: server.bucket().join("team/kv") }
     }
 
+    /// Returns the store with further variables, which replace earlier ones.
+    pub fn with(mut self, variables: &[(&'static str, &str)]) -> Self {
+        self.environment.extend(variables.iter().map(|(name, value)| (*name, (*value).to_owned())));
+        self
+    }
+
     pub fn directory(parent: &TempDir) -> Self {
         let files = parent.path().join("new/store");
         Store { url: files.display().to_string(), environment: Vec::new(), files }

@@ -11,6 +11,7 @@
 //! | `interruption` | signals, hung replicas and closed pipes |
 //! | `output` | structured output and benchmarks |
 //! | `examples`, `documents` | the examples in the help texts, the tutorial and the README |
+//! | `hosts` | the page on hosts without Kubernetes |
 //! | `machine` | services that run WebAssembly code |
 //! | `delivery` | their messages, callers and backfills |
 //! | `inspection`, `replay` | reading, repairing and replaying their state |
@@ -21,19 +22,23 @@
 //! | `backup` | backups, the archive and restores |
 //! | `completeness` | backups, archives and chains that lack something |
 //! | `import` | imports from etcd's API |
+//! | `etcd_files` | etcd's snapshot files, and imports of its users |
 //! | `validation` | rejected ports, directories and resources |
 //! | `support`, `app` | shared helpers |
 
 mod app;
 mod backup;
+mod bucket;
 mod byzantine;
 mod completeness;
 mod damage;
 mod delivery;
 mod documents;
 mod etcd;
+mod etcd_files;
 mod examples;
 mod format_v4;
+mod hosts;
 mod import;
 mod inspection;
 mod interruption;

@@ -81,9 +81,12 @@ Examples:
 #[derive(Debug, Args)]
 pub(super) struct StoreOptions {
     /// s3://BUCKET/PREFIX or a directory. S3 needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL or
-    /// AWS_REGION in the environment. AWS_SESSION_TOKEN and LOCKSTEP_S3_CA_FILE are optional.
+    /// AWS_REGION in the environment. docs/reference/s3.md has the variables for roles, encryption and TLS.
     #[arg(long = "store", env = "LOCKSTEP_STORE", value_name = "URL")]
     url: String,
+    /// The operator passes this with variables that release 0.1.1 would ignore, so that its image fails instead.
+    #[arg(long = "s3-settings", hide = true, value_name = "VERSION", value_parser = ["2"])]
+    _s3_settings: Option<String>,
 }
 
 impl StoreOptions {

@@ -99,13 +99,21 @@ pub(super) async fn delete(args: DeleteArgs) -> Result<Printed, CliError> {
 
 async fn remove(store: &Store, service: ServiceId, removal: &Removal, dry_run: bool) -> Result<Printed, CliError> {
     let _spinner = progress::spinner("pruning");
-    let (verb, Pruned { backups, chunks, segments, ranges, .. }) = match dry_run {
+    let (verb, Pruned { backups, chunks, segments, ranges, versions_kept, .. }) = match dry_run {
         true => ("would remove", lockstep_backup::preview(store, service, removal).await?),
         false => ("removed", lockstep_backup::prune(store, service, removal).await?),
     };
     let names: Vec<&str> = backups.iter().map(Name::as_str).collect();
     let mut text: String = names.iter().map(|name| format!("{verb} backup {name}\n")).collect();
     text += &range_lines(&ranges);
+    if versions_kept {
+        text +=
+            "the bucket keeps removed objects as old versions, which take space until a lifecycle rule expires them\n";
+    }
     text += &format!("{verb} backups: {}, chunks: {chunks}, archive segments: {segments}", names.len());
-    Ok((text, json!({"removed": names, "removedChunks": chunks, "removedSegments": segments, "dryRun": dry_run})))
+    let mut value = json!({"removed": names, "removedChunks": chunks, "removedSegments": segments, "dryRun": dry_run});
+    if !dry_run {
+        value["versionsKept"] = json!(versions_kept);
+    }
+    Ok((text, value))
 }

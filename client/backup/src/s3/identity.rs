@@ -1,0 +1,158 @@
+//! Exchanges a token, such as that of a Kubernetes ServiceAccount, for the temporary credentials of a role.
+//!
+//! The call is AssumeRoleWithWebIdentity of a security token service (STS). The credentials are renewed halfway through
+//! their lifetime, so an outage of that service has no effect until they expire. `object_store` has such a client too,
+//! but it fails at the first missed renewal, puts the token into the URL, and keeps the newline at the end of a file.
+
+use std::fs::File;
+use std::io::Read;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use object_store::aws::AwsCredential;
+use object_store::client::{HttpRequest, HttpService};
+use reqwest::header::{CONTENT_TYPE, HeaderValue};
+use reqwest::{Method, StatusCode, Url};
+use tokio::sync::Mutex;
+
+use super::failure::{Failure, document, element, no_response, summary};
+use super::settings::is_word;
+
+/// The timeout of a call. Requests to the store wait for it, so it is well below the validity of a lease.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after which a failed renewal is repeated.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
+/// The size limit of the token's file.
+const TOKEN_BYTES_MAX: usize = 65_536;
+
+/// A role, and the way to its credentials.
+#[derive(Debug)]
+pub(super) struct Identity {
+    endpoint: Url,
+    role: String,
+    session_name: String,
+    token_file: String,
+    session: Mutex<Option<Session>>,
+}
+
+/// Credentials. Their times are by the wall clock, which keeps running while the machine is suspended.
+#[derive(Debug)]
+struct Session {
+    credential: Arc<AwsCredential>,
+    renewal: SystemTime,
+    expiry: SystemTime,
+}
+
+impl Identity {
+    /// Fails if the token is unreadable. This sends no request.
+    pub fn new(endpoint: Url, role: String, session_name: String, token_file: String) -> Result<Self, String> {
+        let identity = Identity { endpoint, role, session_name, token_file, session: Mutex::default() };
+        identity.token().map(|_| identity)
+    }
+
+    /// Returns valid credentials.
+    pub async fn credential(&self, client: &reqwest::Client) -> Result<Arc<AwsCredential>, Failure> {
+        let mut current = self.session.lock().await;
+        if let Some(session) = current.as_ref().filter(|session| SystemTime::now() < session.renewal) {
+            return Ok(Arc::clone(&session.credential));
+        }
+        let (exchanged, now) = (self.exchange(client).await, SystemTime::now());
+        match (exchanged, current.as_mut().filter(|session| now < session.expiry)) {
+            (Ok(session), _) => Ok(Arc::clone(&current.insert(session).credential)),
+            (Err(error), Some(session)) => {
+                tracing::warn!(%error, "failed to renew the credentials, which are still valid");
+                session.renewal = session.expiry.min(now + RENEWAL_PAUSE);
+                Ok(Arc::clone(&session.credential))
+            }
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    /// Drops the credentials, because they have expired by the store's clock.
+    pub async fn forget(&self) {
+        *self.session.lock().await = None;
+    }
+
+    /// Reads the token. Its issuer replaces the file before it expires.
+    fn token(&self) -> Result<String, String> {
+        let unusable =
+            |cause: &str| format!("failed to read {} (AWS_WEB_IDENTITY_TOKEN_FILE): {cause}", self.token_file);
+        let mut bytes = Vec::new();
+        let read =
+            File::open(&self.token_file).and_then(|it| it.take(TOKEN_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
+        if read.map_err(|error| unusable(&error.to_string()))? > TOKEN_BYTES_MAX {
+            return Err(unusable(&format!("it has more than {TOKEN_BYTES_MAX} bytes")));
+        }
+        let token = encoding_rs::UTF_8.decode(&bytes).0.trim().to_owned();
+        if is_word(&token) { Ok(token) } else { Err(unusable("it must contain one token and nothing else")) }
+    }
+
+    async fn exchange(&self, client: &reqwest::Client) -> Result<Session, Failure> {
+        // The file may be missing or empty for a moment while it is replaced.
+        let token = self.token().map_err(Failure::Transient)?;
+        let failed = |cause: &str| {
+            format!("failed to assume the role {} at {}: {}", self.role, self.endpoint, cause.replace(&token, "TOKEN"))
+        };
+        let response = tokio::time::timeout(EXCHANGE_TIMEOUT, self.call(client, &token)).await;
+        let response = response.unwrap_or_else(|_| Err(format!("no response within {EXCHANGE_TIMEOUT:?}")));
+        let (status, body) = response.map_err(|cause| Failure::Transient(failed(&cause)))?;
+        if status.is_success() {
+            return Session::parse(&body).map_err(|cause| Failure::Final(failed(&cause)));
+        }
+        let cause = summary(&status.to_string(), &body);
+        Err(match advice(status, &element(&body, "Code").unwrap_or_default()) {
+            Some(advice) => Failure::Final(failed(&format!("{advice}: {cause}"))),
+            None => Failure::Transient(failed(&cause)),
+        })
+    }
+
+    async fn call(&self, client: &reqwest::Client, token: &str) -> Result<(StatusCode, String), String> {
+        let fields = [
+            ("Action", "AssumeRoleWithWebIdentity"),
+            ("Version", "2011-06-15"),
+            ("RoleArn", &self.role),
+            ("RoleSessionName", &self.session_name),
+            ("WebIdentityToken", token),
+        ];
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let mut request = HttpRequest::new(form.into());
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = self.endpoint.as_str().parse().map_err(|error| no_response(&error))?;
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
+        let response = client.call(request).await.map_err(|error| no_response(&error))?;
+        Ok((response.status(), document(response.into_body()).await.map_err(|error| no_response(&error))?))
+    }
+}
+
+/// Returns what to check after an error response, unless a retry may succeed.
+fn advice(status: StatusCode, code: &str) -> Option<&'static str> {
+    Some(match code {
+        _ if status.is_server_error() || matches!(status.as_u16(), 408 | 429) => return None,
+        "Throttling" | "RequestLimitExceeded" | "IDPCommunicationError" => return None,
+        "AccessDenied" => {
+            "check that the role exists, and that its trust policy accepts the token's subject and audience"
+        }
+        "InvalidIdentityToken" | "IDPRejectedClaim" => "check that the provider trusts the token's issuer and audience",
+        "ExpiredToken" | "ExpiredTokenException" => "the token in AWS_WEB_IDENTITY_TOKEN_FILE has expired",
+        "RegionDisabledException" => "activate STS in this region, or set AWS_ENDPOINT_URL_STS",
+        _ => "check AWS_ENDPOINT_URL_STS, AWS_ROLE_ARN and the token",
+    })
+}
+
+impl Session {
+    fn parse(response: &str) -> Result<Self, String> {
+        let field = |name: &str| {
+            let missing = || format!("the response has no valid {name}; check AWS_ENDPOINT_URL_STS");
+            element(response, name).filter(|text| is_word(text)).ok_or_else(missing)
+        };
+        let (key_id, secret_key, token) = (field("AccessKeyId")?, field("SecretAccessKey")?, field("SessionToken")?);
+        let expiry: jiff::Timestamp =
+            field("Expiration")?.parse().map_err(|_| "the response has an Expiration that is not a time")?;
+        let now = SystemTime::now();
+        let lifetime = SystemTime::from(expiry).duration_since(now);
+        let lifetime =
+            lifetime.map_err(|_| format!("the credentials expire at {expiry}, in the past; check the clocks"))?;
+        let credential = Arc::new(AwsCredential { key_id, secret_key, token: Some(token) });
+        Ok(Session { credential, renewal: now + lifetime / 2, expiry: expiry.into() })
+    }
+}
