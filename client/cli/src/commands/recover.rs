@@ -77,7 +77,7 @@ impl NumberingOptions {
 /// Fails if no directory is usable, the user does not confirm, or the new service refuses the state.
 pub async fn run(args: RecoverArgs) -> Result<(), CliError> {
     let (text, value) = recover(&args).await?;
-    args.report.write(&value)?;
+    if args.inspect { args.report.write_long(&value) } else { args.report.write(&value) }?;
     args.output.output.print(text.as_bytes(), &value)
 }
 

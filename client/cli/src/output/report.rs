@@ -1,6 +1,6 @@
 //! The `--report` option, with which a Kubernetes Job leaves its result in its termination message.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -9,6 +9,9 @@ use crate::CliError;
 
 /// The size limit of a report. Kubernetes truncates a termination message at 4,096 bytes.
 const REPORT_BYTES_MAX: usize = 4000;
+/// The size limit of a termination message. The kubelet divides 12 KiB evenly among all containers of a pod, including
+/// init containers, so this leaves room for eleven others.
+const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// The option of the commands that Jobs run.
 #[derive(Clone, Debug, Default, Args)]
@@ -24,9 +27,26 @@ impl ReportOptions {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn write(&self, value: &Value) -> Result<(), CliError> {
+        self.write_within(value, self.limit())
+    }
+
+    /// Like [`ReportOptions::write`], for a result that would be useless if it were shortened for sidecars.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn write_long(&self, value: &Value) -> Result<(), CliError> {
+        self.write_within(value, REPORT_BYTES_MAX)
+    }
+
+    fn limit(&self) -> usize {
+        let is_message = self.report.as_deref() == Some(Path::new("/dev/termination-log"));
+        if is_message { MESSAGE_BYTES_MAX } else { REPORT_BYTES_MAX }
+    }
+
+    fn write_within(&self, value: &Value, limit: usize) -> Result<(), CliError> {
         let Some(file) = &self.report else { return Ok(()) };
         // The file is written in place, because Kubernetes mounts it.
-        let written = std::fs::write(file, fit(value.clone()));
+        let written = std::fs::write(file, fit(value.clone(), limit));
         written.map_err(|error| CliError::Failed(format!("failed to write the report to {}: {error}", file.display())))
     }
 
@@ -40,10 +60,10 @@ impl ReportOptions {
 }
 
 /// Serializes an object, and shortens its largest list or text until it fits. It then has `truncated: true`.
-fn fit(mut value: Value) -> String {
+fn fit(mut value: Value, limit: usize) -> String {
     loop {
         let text = value.to_string();
-        let fields = value.as_object_mut().filter(|_| text.len() > REPORT_BYTES_MAX).map(|object| object.values_mut());
+        let fields = value.as_object_mut().filter(|_| text.len() > limit).map(|object| object.values_mut());
         match fields.and_then(|fields| fields.max_by_key(|field| field.to_string().len())) {
             Some(Value::Array(items)) if !items.is_empty() => items.truncate(items.len() * 9 / 10),
             Some(Value::String(words)) if !words.is_empty() => {
@@ -63,10 +83,28 @@ mod tests {
     fn long_report_is_shortened_to_valid_json() {
         let names: Vec<String> = (0..1000).map(|number| format!("backup-{number}")).collect();
         for value in [json!({"removed": names, "count": 1000}), json!({"error": "é\"".repeat(5000), "count": 1000})] {
-            let text = fit(value);
+            let text = fit(value, REPORT_BYTES_MAX);
             assert!((REPORT_BYTES_MAX / 2..=REPORT_BYTES_MAX).contains(&text.len()), "{}", text.len());
             let report: Value = serde_json::from_str(&text).unwrap();
             assert_eq!((&report["count"], &report["truncated"]), (&json!(1000), &json!(true)));
+        }
+    }
+
+    #[test]
+    fn termination_message_fits_beside_eleven_containers_and_keeps_what_the_operator_reads() {
+        let limit = ReportOptions { report: Some("/dev/termination-log".into()) }.limit();
+        let (id, time) = ("a".repeat(32), "2027-01-15T08:00:00.000Z");
+        let names: Vec<String> = (0..1000).map(|number| format!("{}-{number}", "n".repeat(70))).collect();
+        let heights = vec![json!({"service": id, "fromHeight": u64::MAX, "toHeight": u64::MAX}); 100];
+        let archives = json!([{"service": id, "archivedUntil": time, "chainFromHeight": u64::MAX}]);
+        let listing = json!({
+            "archives": archives, "backups": names, "ranges": heights, "gaps": heights, "chain": heights,
+            "unreadable": names, "storeNearlyFull": true,
+        });
+        for (value, needed) in [(json!({"removed": names}), "/removed/0"), (listing, "/archives/0")] {
+            let text = fit(value.clone(), limit);
+            assert!(text.len() <= 12 * 1024 / 12, "{}", text.len());
+            assert_eq!(serde_json::from_str::<Value>(&text).unwrap().pointer(needed), value.pointer(needed));
         }
     }
 }
