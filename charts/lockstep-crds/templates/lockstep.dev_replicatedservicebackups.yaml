@@ -82,9 +82,9 @@ spec:
                         - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
                           rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
                       caConfigMap:
-                        description: >-
-                          A ConfigMap in this namespace with the PEM certificates of the storage's
-                          private certificate authority.
+                        description: |-
+                          A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority, or with
+                          its self-signed certificate.
                         nullable: true
                         properties:
                           key:
@@ -108,12 +108,47 @@ spec:
                       credentialsSecret:
                         description: |-
                           The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                          AWS_SESSION_TOKEN. No other credentials are used.
+                          AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
                         maxLength: 253
                         type: string
                         x-kubernetes-validations:
                         - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
                           rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                      encryption:
+                        description: >-
+                          The server-side encryption that each upload asks for. Without it, the bucket's
+                          default applies.
+                        nullable: true
+                        properties:
+                          algorithm:
+                            description: "`AES256` for keys that the storage manages (SSE-S3), or `aws:kms` for a key management service (SSE-KMS)."
+                            maxLength: 16
+                            type: string
+                            x-kubernetes-validations:
+                            - message: algorithm must be AES256 or aws:kms
+                              rule: self in ['AES256', 'aws:kms']
+                          bucketKey:
+                            description: >-
+                              Whether `aws:kms` uses an S3 Bucket Key, which saves calls to the key service.
+                              Defaults to the bucket's setting.
+                            nullable: true
+                            type: boolean
+                          kmsKeyId:
+                            description: >-
+                              The id, alias or ARN of the key for `aws:kms`. Defaults to the provider's own
+                              key.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: kmsKeyId must be the id, alias or ARN of a key
+                              rule: self.matches('^[-.:/_a-zA-Z0-9]+$')
+                        required:
+                        - algorithm
+                        type: object
+                        x-kubernetes-validations:
+                        - message: kmsKeyId and bucketKey need the algorithm aws:kms
+                          rule: self.algorithm == 'aws:kms' || !(has(self.kmsKeyId) || has(self.bucketKey))
                       endpoint:
                         description: |-
                           The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
@@ -141,10 +176,60 @@ spec:
                         x-kubernetes-validations:
                         - message: region must be a name such as eu-west-1
                           rule: self.matches('^[-_a-zA-Z0-9]+$')
+                      virtualHosted:
+                        description: >-
+                          Put the bucket's name into the host name, as in `backups.s3.example.com`, and
+                          not into the path.
+                        type: boolean
+                      workloadIdentity:
+                        description: >-
+                          Get temporary credentials in exchange for a token of the ServiceAccount that
+                          has the service's name.
+                        nullable: true
+                        properties:
+                          audience:
+                            description: The audience of the token. Defaults to sts.amazonaws.com.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: audience must be a name or a URL, such as sts.amazonaws.com
+                              rule: self.matches('^[-.@:/_a-zA-Z0-9]+$')
+                          roleArn:
+                            description: |-
+                              The role, such as `arn:aws:iam::123456789012:role/backups`. It must trust the subject
+                              `system:serviceaccount:NAMESPACE:SERVICE`.
+                            maxLength: 2048
+                            type: string
+                            x-kubernetes-validations:
+                            - message: roleArn must be an ARN such as arn:aws:iam::123456789012:role/backups
+                              rule: self.matches('^arn:[-+=,.@:/_a-zA-Z0-9]+$')
+                          stsEndpoint:
+                            description: |-
+                              The URL of the security token service. It is required if the store has an endpoint, and otherwise defaults to
+                              that of AWS in the bucket's region.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                              rule: >-
+                                self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                        required:
+                        - roleArn
+                        type: object
                     required:
                     - bucket
-                    - credentialsSecret
                     type: object
+                    x-kubernetes-validations:
+                    - message: an S3 store needs exactly one of credentialsSecret and workloadIdentity
+                      rule: has(self.credentialsSecret) != has(self.workloadIdentity)
+                    - message: >-
+                        a store with an endpoint also needs workloadIdentity.stsEndpoint, which is
+                        often the same URL
+                      rule: "!has(self.endpoint) || !has(self.workloadIdentity) || has(self.workloadIdentity.stsEndpoint)"
+                    - message: virtualHosted needs an endpoint with a host name, not an IP address
+                      rule: "!has(self.virtualHosted) || !self.virtualHosted || !has(self.endpoint) || self.endpoint.matches('^https?://[.0-9]*[-_a-zA-Z]')"
                   volume:
                     description: >-
                       A directory on a volume. Several pods use it at once, so it should have the
@@ -276,9 +361,9 @@ spec:
                         - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
                           rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
                       caConfigMap:
-                        description: >-
-                          A ConfigMap in this namespace with the PEM certificates of the storage's
-                          private certificate authority.
+                        description: |-
+                          A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority, or with
+                          its self-signed certificate.
                         nullable: true
                         properties:
                           key:
@@ -302,12 +387,47 @@ spec:
                       credentialsSecret:
                         description: |-
                           The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                          AWS_SESSION_TOKEN. No other credentials are used.
+                          AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
                         maxLength: 253
                         type: string
                         x-kubernetes-validations:
                         - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
                           rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                      encryption:
+                        description: >-
+                          The server-side encryption that each upload asks for. Without it, the bucket's
+                          default applies.
+                        nullable: true
+                        properties:
+                          algorithm:
+                            description: "`AES256` for keys that the storage manages (SSE-S3), or `aws:kms` for a key management service (SSE-KMS)."
+                            maxLength: 16
+                            type: string
+                            x-kubernetes-validations:
+                            - message: algorithm must be AES256 or aws:kms
+                              rule: self in ['AES256', 'aws:kms']
+                          bucketKey:
+                            description: >-
+                              Whether `aws:kms` uses an S3 Bucket Key, which saves calls to the key service.
+                              Defaults to the bucket's setting.
+                            nullable: true
+                            type: boolean
+                          kmsKeyId:
+                            description: >-
+                              The id, alias or ARN of the key for `aws:kms`. Defaults to the provider's own
+                              key.
+                            maxLength: 2048
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: kmsKeyId must be the id, alias or ARN of a key
+                              rule: self.matches('^[-.:/_a-zA-Z0-9]+$')
+                        required:
+                        - algorithm
+                        type: object
+                        x-kubernetes-validations:
+                        - message: kmsKeyId and bucketKey need the algorithm aws:kms
+                          rule: self.algorithm == 'aws:kms' || !(has(self.kmsKeyId) || has(self.bucketKey))
                       endpoint:
                         description: |-
                           The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
@@ -335,10 +455,60 @@ spec:
                         x-kubernetes-validations:
                         - message: region must be a name such as eu-west-1
                           rule: self.matches('^[-_a-zA-Z0-9]+$')
+                      virtualHosted:
+                        description: >-
+                          Put the bucket's name into the host name, as in `backups.s3.example.com`, and
+                          not into the path.
+                        type: boolean
+                      workloadIdentity:
+                        description: >-
+                          Get temporary credentials in exchange for a token of the ServiceAccount that
+                          has the service's name.
+                        nullable: true
+                        properties:
+                          audience:
+                            description: The audience of the token. Defaults to sts.amazonaws.com.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: audience must be a name or a URL, such as sts.amazonaws.com
+                              rule: self.matches('^[-.@:/_a-zA-Z0-9]+$')
+                          roleArn:
+                            description: |-
+                              The role, such as `arn:aws:iam::123456789012:role/backups`. It must trust the subject
+                              `system:serviceaccount:NAMESPACE:SERVICE`.
+                            maxLength: 2048
+                            type: string
+                            x-kubernetes-validations:
+                            - message: roleArn must be an ARN such as arn:aws:iam::123456789012:role/backups
+                              rule: self.matches('^arn:[-+=,.@:/_a-zA-Z0-9]+$')
+                          stsEndpoint:
+                            description: |-
+                              The URL of the security token service. It is required if the store has an endpoint, and otherwise defaults to
+                              that of AWS in the bucket's region.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                              rule: >-
+                                self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                        required:
+                        - roleArn
+                        type: object
                     required:
                     - bucket
-                    - credentialsSecret
                     type: object
+                    x-kubernetes-validations:
+                    - message: an S3 store needs exactly one of credentialsSecret and workloadIdentity
+                      rule: has(self.credentialsSecret) != has(self.workloadIdentity)
+                    - message: >-
+                        a store with an endpoint also needs workloadIdentity.stsEndpoint, which is
+                        often the same URL
+                      rule: "!has(self.endpoint) || !has(self.workloadIdentity) || has(self.workloadIdentity.stsEndpoint)"
+                    - message: virtualHosted needs an endpoint with a host name, not an IP address
+                      rule: "!has(self.virtualHosted) || !self.virtualHosted || !has(self.endpoint) || self.endpoint.matches('^https?://[.0-9]*[-_a-zA-Z]')"
                   volume:
                     description: >-
                       A directory on a volume. Several pods use it at once, so it should have the

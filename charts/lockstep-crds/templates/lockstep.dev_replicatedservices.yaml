@@ -106,18 +106,18 @@ spec:
                       rule: self.matches('^[1-9][0-9]{0,3}(min|[mhd])$')
                   schedule:
                     description: |-
-                      A cron expression with five fields, in UTC, such as "0 3 * * *". The first backup starts as soon as the service
-                      is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
+                      A schedule as in a CronJob, in UTC, such as "0 3 * * *", "@daily" or "@every 6h". The first backup starts as
+                      soon as the service is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
                     maxLength: 128
                     nullable: true
                     type: string
                     x-kubernetes-validations:
                     - message: >-
-                        schedule must be a cron expression with five fields in UTC, such as "0 3 * *
-                        *", or one of @hourly, @daily, @weekly and @monthly
+                        schedule must be a cron expression with five fields in UTC and without a time
+                        zone, such as "0 3 * * *", a macro such as @daily, or an interval such as "@every
+                        6h"
                       rule: >-
-                        self.matches('^(@(hourly|daily|weekly|monthly)|[-*,/0-9]+(
-                        +[-*,/?0-9a-zA-Z]+){4})$')
+                        self.matches('^[[:space:]]*(@(hourly|daily|midnight|weekly|monthly|yearly|annually)|@every [.0-9hms]+|[-*,/?0-9]+([[:space:]]+[-*,/?0-9a-zA-Z]+){4})[[:space:]]*$')
                   store:
                     description: |-
                       The place that holds the backups. Nothing in it is deleted with this resource. Deleting the namespace deletes
@@ -135,9 +135,9 @@ spec:
                             - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
                               rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
                           caConfigMap:
-                            description: >-
-                              A ConfigMap in this namespace with the PEM certificates of the storage's
-                              private certificate authority.
+                            description: |-
+                              A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority, or with
+                              its self-signed certificate.
                             nullable: true
                             properties:
                               key:
@@ -161,12 +161,47 @@ spec:
                           credentialsSecret:
                             description: |-
                               The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                              AWS_SESSION_TOKEN. No other credentials are used.
+                              AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
                             maxLength: 253
                             type: string
                             x-kubernetes-validations:
                             - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
                               rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          encryption:
+                            description: >-
+                              The server-side encryption that each upload asks for. Without it, the bucket's
+                              default applies.
+                            nullable: true
+                            properties:
+                              algorithm:
+                                description: "`AES256` for keys that the storage manages (SSE-S3), or `aws:kms` for a key management service (SSE-KMS)."
+                                maxLength: 16
+                                type: string
+                                x-kubernetes-validations:
+                                - message: algorithm must be AES256 or aws:kms
+                                  rule: self in ['AES256', 'aws:kms']
+                              bucketKey:
+                                description: >-
+                                  Whether `aws:kms` uses an S3 Bucket Key, which saves calls to the key service.
+                                  Defaults to the bucket's setting.
+                                nullable: true
+                                type: boolean
+                              kmsKeyId:
+                                description: >-
+                                  The id, alias or ARN of the key for `aws:kms`. Defaults to the provider's own
+                                  key.
+                                maxLength: 2048
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: kmsKeyId must be the id, alias or ARN of a key
+                                  rule: self.matches('^[-.:/_a-zA-Z0-9]+$')
+                            required:
+                            - algorithm
+                            type: object
+                            x-kubernetes-validations:
+                            - message: kmsKeyId and bucketKey need the algorithm aws:kms
+                              rule: self.algorithm == 'aws:kms' || !(has(self.kmsKeyId) || has(self.bucketKey))
                           endpoint:
                             description: |-
                               The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
@@ -194,10 +229,60 @@ spec:
                             x-kubernetes-validations:
                             - message: region must be a name such as eu-west-1
                               rule: self.matches('^[-_a-zA-Z0-9]+$')
+                          virtualHosted:
+                            description: >-
+                              Put the bucket's name into the host name, as in `backups.s3.example.com`, and
+                              not into the path.
+                            type: boolean
+                          workloadIdentity:
+                            description: >-
+                              Get temporary credentials in exchange for a token of the ServiceAccount that
+                              has the service's name.
+                            nullable: true
+                            properties:
+                              audience:
+                                description: The audience of the token. Defaults to sts.amazonaws.com.
+                                maxLength: 256
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: audience must be a name or a URL, such as sts.amazonaws.com
+                                  rule: self.matches('^[-.@:/_a-zA-Z0-9]+$')
+                              roleArn:
+                                description: |-
+                                  The role, such as `arn:aws:iam::123456789012:role/backups`. It must trust the subject
+                                  `system:serviceaccount:NAMESPACE:SERVICE`.
+                                maxLength: 2048
+                                type: string
+                                x-kubernetes-validations:
+                                - message: roleArn must be an ARN such as arn:aws:iam::123456789012:role/backups
+                                  rule: self.matches('^arn:[-+=,.@:/_a-zA-Z0-9]+$')
+                              stsEndpoint:
+                                description: |-
+                                  The URL of the security token service. It is required if the store has an endpoint, and otherwise defaults to
+                                  that of AWS in the bucket's region.
+                                maxLength: 256
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                                  rule: >-
+                                    self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                            required:
+                            - roleArn
+                            type: object
                         required:
                         - bucket
-                        - credentialsSecret
                         type: object
+                        x-kubernetes-validations:
+                        - message: an S3 store needs exactly one of credentialsSecret and workloadIdentity
+                          rule: has(self.credentialsSecret) != has(self.workloadIdentity)
+                        - message: >-
+                            a store with an endpoint also needs workloadIdentity.stsEndpoint, which is
+                            often the same URL
+                          rule: "!has(self.endpoint) || !has(self.workloadIdentity) || has(self.workloadIdentity.stsEndpoint)"
+                        - message: virtualHosted needs an endpoint with a host name, not an IP address
+                          rule: "!has(self.virtualHosted) || !self.virtualHosted || !has(self.endpoint) || self.endpoint.matches('^https?://[.0-9]*[-_a-zA-Z]')"
                       volume:
                         description: >-
                           A directory on a volume. Several pods use it at once, so it should have the
@@ -314,6 +399,18 @@ spec:
                   time.
                 nullable: true
                 properties:
+                  clientCertificateOptional:
+                    description: |-
+                      Whether etcd's clients may use TLS without a client certificate. Such a client can do everything in etcd's API
+                      until you enable its authentication. Needs spec.tls. Defaults to false.
+                    nullable: true
+                    type: boolean
+                  commonNameUsers:
+                    description: |-
+                      Whether etcd's API accepts any client certificate from a trusted CA, and takes its common name as the etcd user,
+                      as with etcd's --client-cert-auth. Needs spec.tls. Defaults to false.
+                    nullable: true
+                    type: boolean
                   compaction:
                     description: |-
                       The history that automatic compaction keeps: a number of revisions, such as "10000" (YAML needs the quotes), or
@@ -327,6 +424,16 @@ spec:
                         of seconds, minutes or hours, such as 90s, 30m or 1h; omit it to disable
                         automatic compaction
                       rule: self.matches('^([1-9][0-9]{0,8}|[1-9][0-9]{0,5}[smh])$')
+                  maxTxnOps:
+                    description: |-
+                      The maximum number of operations in a branch of a transaction, as with etcd's --max-txn-ops: from 1 to 16384.
+                      Defaults to 128.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: maxTxnOps must be from 1 to 16384; the default is 128
+                      rule: self >= 1 && self <= 16384
                   progressInterval:
                     description: |-
                       The interval at which an idle watch receives the current revision, if it asked for progress notifications.
@@ -339,6 +446,18 @@ spec:
                         progressInterval must be a whole number with the unit ms, s, m or h, and at
                         least 100ms; the default is 10m
                       rule: self.matches('^([1-9][0-9]{2,5}ms|[1-9][0-9]{0,5}[smh])$')
+                  tokenTtl:
+                    description: >-
+                      The time after which an unused token of an etcd user expires, such as 90s or
+                      1h. Defaults to 5m.
+                    maxLength: 32
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        tokenTtl must be a whole number of seconds, minutes or hours, such as 90s or
+                        1h; the default is 5m
+                      rule: self.matches('^[1-9][0-9]{0,5}[smh]$')
                 type: object
               faultModel:
                 default: Crash
@@ -1862,9 +1981,9 @@ spec:
                             - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
                               rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
                           caConfigMap:
-                            description: >-
-                              A ConfigMap in this namespace with the PEM certificates of the storage's
-                              private certificate authority.
+                            description: |-
+                              A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority, or with
+                              its self-signed certificate.
                             nullable: true
                             properties:
                               key:
@@ -1888,12 +2007,47 @@ spec:
                           credentialsSecret:
                             description: |-
                               The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                              AWS_SESSION_TOKEN. No other credentials are used.
+                              AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
                             maxLength: 253
                             type: string
                             x-kubernetes-validations:
                             - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
                               rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          encryption:
+                            description: >-
+                              The server-side encryption that each upload asks for. Without it, the bucket's
+                              default applies.
+                            nullable: true
+                            properties:
+                              algorithm:
+                                description: "`AES256` for keys that the storage manages (SSE-S3), or `aws:kms` for a key management service (SSE-KMS)."
+                                maxLength: 16
+                                type: string
+                                x-kubernetes-validations:
+                                - message: algorithm must be AES256 or aws:kms
+                                  rule: self in ['AES256', 'aws:kms']
+                              bucketKey:
+                                description: >-
+                                  Whether `aws:kms` uses an S3 Bucket Key, which saves calls to the key service.
+                                  Defaults to the bucket's setting.
+                                nullable: true
+                                type: boolean
+                              kmsKeyId:
+                                description: >-
+                                  The id, alias or ARN of the key for `aws:kms`. Defaults to the provider's own
+                                  key.
+                                maxLength: 2048
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: kmsKeyId must be the id, alias or ARN of a key
+                                  rule: self.matches('^[-.:/_a-zA-Z0-9]+$')
+                            required:
+                            - algorithm
+                            type: object
+                            x-kubernetes-validations:
+                            - message: kmsKeyId and bucketKey need the algorithm aws:kms
+                              rule: self.algorithm == 'aws:kms' || !(has(self.kmsKeyId) || has(self.bucketKey))
                           endpoint:
                             description: |-
                               The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
@@ -1921,10 +2075,60 @@ spec:
                             x-kubernetes-validations:
                             - message: region must be a name such as eu-west-1
                               rule: self.matches('^[-_a-zA-Z0-9]+$')
+                          virtualHosted:
+                            description: >-
+                              Put the bucket's name into the host name, as in `backups.s3.example.com`, and
+                              not into the path.
+                            type: boolean
+                          workloadIdentity:
+                            description: >-
+                              Get temporary credentials in exchange for a token of the ServiceAccount that
+                              has the service's name.
+                            nullable: true
+                            properties:
+                              audience:
+                                description: The audience of the token. Defaults to sts.amazonaws.com.
+                                maxLength: 256
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: audience must be a name or a URL, such as sts.amazonaws.com
+                                  rule: self.matches('^[-.@:/_a-zA-Z0-9]+$')
+                              roleArn:
+                                description: |-
+                                  The role, such as `arn:aws:iam::123456789012:role/backups`. It must trust the subject
+                                  `system:serviceaccount:NAMESPACE:SERVICE`.
+                                maxLength: 2048
+                                type: string
+                                x-kubernetes-validations:
+                                - message: roleArn must be an ARN such as arn:aws:iam::123456789012:role/backups
+                                  rule: self.matches('^arn:[-+=,.@:/_a-zA-Z0-9]+$')
+                              stsEndpoint:
+                                description: |-
+                                  The URL of the security token service. It is required if the store has an endpoint, and otherwise defaults to
+                                  that of AWS in the bucket's region.
+                                maxLength: 256
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                                  rule: >-
+                                    self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                            required:
+                            - roleArn
+                            type: object
                         required:
                         - bucket
-                        - credentialsSecret
                         type: object
+                        x-kubernetes-validations:
+                        - message: an S3 store needs exactly one of credentialsSecret and workloadIdentity
+                          rule: has(self.credentialsSecret) != has(self.workloadIdentity)
+                        - message: >-
+                            a store with an endpoint also needs workloadIdentity.stsEndpoint, which is
+                            often the same URL
+                          rule: "!has(self.endpoint) || !has(self.workloadIdentity) || has(self.workloadIdentity.stsEndpoint)"
+                        - message: virtualHosted needs an endpoint with a host name, not an IP address
+                          rule: "!has(self.virtualHosted) || !self.virtualHosted || !has(self.endpoint) || self.endpoint.matches('^https?://[.0-9]*[-_a-zA-Z]')"
                       volume:
                         description: >-
                           A directory on a volume. Several pods use it at once, so it should have the
@@ -3116,6 +3320,12 @@ spec:
         - fieldPath: .spec.etcd
           message: "spec.etcd applies only to the machine Etcd: remove it, or create a service with stateMachine.builtin Etcd"
           rule: "!has(self.spec.etcd) || self.spec.stateMachine.builtin == 'Etcd'"
+        - fieldPath: .spec.etcd
+          message: "clientCertificateOptional and commonNameUsers need spec.tls: set it, or remove them"
+          rule: >-
+            has(self.spec.tls) || !has(self.spec.etcd) ||
+            ((!has(self.spec.etcd.clientCertificateOptional) || !self.spec.etcd.clientCertificateOptional) &&
+            (!has(self.spec.etcd.commonNameUsers) || !self.spec.etcd.commonNameUsers))
         - fieldPath: .spec.consensus.preferredLeaderZone
           message: "preferredLeaderZone needs faultModel Crash: the voters of a Byzantine service lead in a fixed order; remove it"
           rule: >-

@@ -15,6 +15,10 @@ fn s3(fields: &str) -> String {
     format!("backup: {{store: {{s3: {{credentialsSecret: s3, {fields}}}}}}}")
 }
 
+fn with_role(fields: &str, role: &str) -> String {
+    format!("restore: {{store: {{s3: {{bucket: b, workloadIdentity: {{{role}}}, {fields}}}}}}}")
+}
+
 #[test]
 fn example_with_a_manual_backup_is_accepted_without_warnings() {
     let parsed = resource::parse_file(include_str!("../../../examples/backup.yaml"), None).expect("the example");
@@ -26,6 +30,15 @@ fn example_with_a_manual_backup_is_accepted_without_warnings() {
 fn valid_settings_are_accepted() {
     for field in [
         &s3("bucket: b.1, prefix: team/kv/, endpoint: 'http://[fd00::1]:8333', region: eu-west-1"),
+        &s3("bucket: b, virtualHosted: true, endpoint: 'https://1.example:9000', encryption: {algorithm: AES256}"),
+        &s3(
+            "bucket: b, encryption: {algorithm: 'aws:kms', kmsKeyId: 'arn:aws:kms:eu-west-1:1:key/a-1', bucketKey: true}",
+        ),
+        &with_role("virtualHosted: true", "roleArn: 'arn:aws:iam::123456789012:role/team/backups'"),
+        &with_role(
+            "endpoint: 'https://a'",
+            "roleArn: 'arn:minio:iam:::role/a_-', audience: a, stsEndpoint: 'https://a'",
+        ),
         "backup: {STORE, schedule: '*/5 0-6 * * MON,FRI', keep: 3, keepFor: 30d, archive: true}",
         "backup: {STORE, schedule: '@daily', keepFor: 3m}",
         "backup: {STORE, schedule: '@daily', keepFor: 3min}",
@@ -45,6 +58,18 @@ fn invalid_settings_name_their_rule() {
         (&s3("bucket: 's3://b'"), rules::BUCKET),
         (&s3("bucket: b, prefix: $(AWS_SECRET_ACCESS_KEY)"), rules::PATH),
         (&s3("bucket: b, endpoint: 'https://user:secret@host'"), rules::ENDPOINT),
+        ("backup: {store: {s3: {bucket: b}}}", rules::CREDENTIALS),
+        (&with_role("credentialsSecret: s3", "roleArn: 'arn:a'"), rules::CREDENTIALS),
+        (&with_role("endpoint: 'https://a'", "roleArn: 'arn:a'"), rules::STS_NAMED),
+        (&with_role("", "roleArn: 'arn:$(HOME)'"), rules::ROLE),
+        (&with_role("", "roleArn: 'arn:a', audience: ''"), rules::AUDIENCE),
+        (&with_role("", "roleArn: 'arn:a', stsEndpoint: sts"), rules::ENDPOINT),
+        (&s3("bucket: b, virtualHosted: true, endpoint: 'http://127.0.0.1:9000/a'"), rules::VIRTUAL_HOST),
+        (&s3("bucket: b, virtualHosted: true, endpoint: 'http://[::1]'"), rules::VIRTUAL_HOST),
+        (&s3("bucket: b, encryption: {algorithm: kms}"), rules::ALGORITHM),
+        (&s3("bucket: b, encryption: {algorithm: AES256, bucketKey: true}"), rules::KMS_ONLY),
+        (&s3("bucket: b, encryption: {algorithm: 'aws:kms', kmsKeyId: $(HOME)}"), rules::KMS_KEY),
+        ("backup: {STORE, schedule: 'TZ=CET 0 3 * * *'}", rules::SCHEDULE),
         ("backup: {store: {volume: {claimName: a, path: a/../..}}}", rules::PATH),
         ("backup: {STORE, schedule: '* * * * * *'}", rules::SCHEDULE),
         ("backup: {STORE, schedule: '@daily', keep: 0}", rules::KEEP),

@@ -21,8 +21,8 @@ pub struct BackupSettings {
     /// the claim of a volume, whose data then survives only with the reclaim policy Retain.
     pub store: Store,
 
-    /// A cron expression with five fields, in UTC, such as "0 3 * * *". The first backup starts as soon as the service
-    /// is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
+    /// A schedule as in a CronJob, in UTC, such as "0 3 * * *", "@daily" or "@every 6h". The first backup starts as
+    /// soon as the service is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 128))]
     #[x_kube(validation = backup::SCHEDULE)]

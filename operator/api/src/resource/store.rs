@@ -21,9 +21,25 @@ pub struct Store {
     pub volume: Option<VolumeStore>,
 }
 
+impl Store {
+    /// Returns true if both hold the same backups, even if they use other credentials, certificates or headers.
+    pub fn is_same_place(&self, other: &Store) -> bool {
+        fn trimmed(path: Option<&String>) -> Option<&str> {
+            path.map(|path| path.trim_end_matches('/'))
+        }
+        fn place(store: &Store) -> impl PartialEq {
+            let s3 =
+                store.s3.as_ref().map(|it| (trimmed(it.endpoint.as_ref()), &it.bucket, trimmed(it.prefix.as_ref())));
+            (s3, store.volume.as_ref().map(|it| (&it.claim_name, trimmed(it.path.as_ref()))))
+        }
+        place(self) == place(other)
+    }
+}
+
 /// A bucket in S3-compatible storage.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = backup::CREDENTIALS, validation = backup::STS_NAMED, validation = backup::VIRTUAL_HOST)]
 #[non_exhaustive]
 pub struct S3Store {
     /// The name of the bucket, which must exist.
@@ -50,15 +66,78 @@ pub struct S3Store {
     #[x_kube(validation = backup::REGION)]
     pub region: Option<String>,
 
+    /// Put the bucket's name into the host name, as in `backups.s3.example.com`, and not into the path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_hosted: bool,
+
     /// The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-    /// AWS_SESSION_TOKEN. No other credentials are used.
+    /// AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub credentials_secret: String,
 
-    /// A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority.
+    /// Get temporary credentials in exchange for a token of the ServiceAccount that has the service's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workload_identity: Option<WorkloadIdentity>,
+
+    /// The server-side encryption that each upload asks for. Without it, the bucket's default applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<S3Encryption>,
+
+    /// A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority, or with
+    /// its self-signed certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_config_map: Option<ConfigMapKey>,
+}
+
+/// The role that backup pods assume with AssumeRoleWithWebIdentity.
+// There is no field for another ServiceAccount. Together with the audience and the endpoint, it would hand the token of
+// any account in the namespace to whoever may create a backup.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WorkloadIdentity {
+    /// The role, such as `arn:aws:iam::123456789012:role/backups`. It must trust the subject
+    /// `system:serviceaccount:NAMESPACE:SERVICE`.
+    #[schemars(length(max = 2048))]
+    #[x_kube(validation = backup::ROLE)]
+    pub role_arn: String,
+
+    /// The audience of the token. Defaults to sts.amazonaws.com.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    #[x_kube(validation = backup::AUDIENCE)]
+    pub audience: Option<String>,
+
+    /// The URL of the security token service. It is required if the store has an endpoint, and otherwise defaults to
+    /// that of AWS in the bucket's region.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256))]
+    #[x_kube(validation = backup::ENDPOINT)]
+    pub sts_endpoint: Option<String>,
+}
+
+/// The server-side encryption of uploads.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = backup::KMS_ONLY)]
+#[non_exhaustive]
+pub struct S3Encryption {
+    /// `AES256` for keys that the storage manages (SSE-S3), or `aws:kms` for a key management service (SSE-KMS).
+    #[schemars(length(max = 16))]
+    #[x_kube(validation = backup::ALGORITHM)]
+    pub algorithm: String,
+
+    /// The id, alias or ARN of the key for `aws:kms`. Defaults to the provider's own key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 2048))]
+    #[x_kube(validation = backup::KMS_KEY)]
+    pub kms_key_id: Option<String>,
+
+    /// Whether `aws:kms` uses an S3 Bucket Key, which saves calls to the key service. Defaults to the bucket's setting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bucket_key: Option<bool>,
 }
 
 /// A directory on a volume.

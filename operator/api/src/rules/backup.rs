@@ -24,11 +24,45 @@ pub const ENDPOINT: Rule = (
 );
 /// Checks the name of a region.
 pub const REGION: Rule = ("self.matches('^[-_a-zA-Z0-9]+$')", "region must be a name such as eu-west-1");
+/// Requires exactly one source of S3 credentials.
+pub const CREDENTIALS: Rule = (
+    "has(self.credentialsSecret) != has(self.workloadIdentity)",
+    "an S3 store needs exactly one of credentialsSecret and workloadIdentity",
+);
+/// Keeps a token that is meant for another provider from going to AWS.
+pub const STS_NAMED: Rule = (
+    "!has(self.endpoint) || !has(self.workloadIdentity) || has(self.workloadIdentity.stsEndpoint)",
+    "a store with an endpoint also needs workloadIdentity.stsEndpoint, which is often the same URL",
+);
+/// Allows virtual-hosted addresses only with a host name.
+pub const VIRTUAL_HOST: Rule = (
+    "!has(self.virtualHosted) || !self.virtualHosted || !has(self.endpoint) || \
+     self.endpoint.matches('^https?://[.0-9]*[-_a-zA-Z]')",
+    "virtualHosted needs an endpoint with a host name, not an IP address",
+);
+/// Checks the ARN of a role.
+pub const ROLE: Rule = (
+    "self.matches('^arn:[-+=,.@:/_a-zA-Z0-9]+$')",
+    "roleArn must be an ARN such as arn:aws:iam::123456789012:role/backups",
+);
+/// Checks the audience of a token.
+pub const AUDIENCE: Rule =
+    ("self.matches('^[-.@:/_a-zA-Z0-9]+$')", "audience must be a name or a URL, such as sts.amazonaws.com");
+/// Checks the kind of server-side encryption.
+pub const ALGORITHM: Rule = ("self in ['AES256', 'aws:kms']", "algorithm must be AES256 or aws:kms");
+/// Checks the name of an encryption key.
+pub const KMS_KEY: Rule = ("self.matches('^[-.:/_a-zA-Z0-9]+$')", "kmsKeyId must be the id, alias or ARN of a key");
+/// Allows the settings of a key service only with that kind of encryption.
+pub const KMS_ONLY: Rule = (
+    "self.algorithm == 'aws:kms' || !(has(self.kmsKeyId) || has(self.bucketKey))",
+    "kmsKeyId and bucketKey need the algorithm aws:kms",
+);
 /// Checks the shape of `spec.backup.schedule`. The operator checks the ranges of its fields.
 pub const SCHEDULE: Rule = (
-    "self.matches('^(@(hourly|daily|weekly|monthly)|[-*,/0-9]+( +[-*,/?0-9a-zA-Z]+){4})$')",
-    "schedule must be a cron expression with five fields in UTC, such as \"0 3 * * *\", or one of @hourly, @daily, \
-     @weekly and @monthly",
+    "self.matches('^[[:space:]]*(@(hourly|daily|midnight|weekly|monthly|yearly|annually)|@every [.0-9hms]+|\
+     [-*,/?0-9]+([[:space:]]+[-*,/?0-9a-zA-Z]+){4})[[:space:]]*$')",
+    "schedule must be a cron expression with five fields in UTC and without a time zone, such as \"0 3 * * *\", a \
+     macro such as @daily, or an interval such as \"@every 6h\"",
 );
 /// Limits the range of `spec.backup.keep`.
 pub const KEEP: Rule = ("self >= 1 && self <= 1000", "keep must be from 1 to 1000");

@@ -70,6 +70,7 @@ pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveS
     let listed = match &job.progress {
         Progress::Succeeded(report) => Ok(report),
         Progress::Failed(cause) => Err(cause.as_str()),
+        Progress::Unreported => Err(job::UNREPORTED),
         _ if job.age < CHECK_INTERVAL => return None,
         Progress::Stuck { cause, .. } | Progress::Retrying(cause) => Err(cause.as_str()),
         Progress::Running => Err("it did not end in time"),

@@ -35,7 +35,7 @@ impl Health {
 fn own<'a>(service: &Service, settings: &BackupSettings, backups: &'a [Backup]) -> Vec<(String, &'a BackupStatus)> {
     let id = service.recorded.as_ref().map(|genesis| genesis.service.to_string());
     let statuses = backups.iter().rev().filter_map(|backup| Some((backup.name_any(), backup.status.as_ref()?)));
-    statuses.filter(|(_, status)| status.service_id == id && status.store.as_ref() == Some(&settings.store)).collect()
+    statuses.filter(|(_, status)| status.service_id == id && super::plan::is_in(status, &settings.store)).collect()
 }
 
 /// Returns `status.backup`. It never goes back, so deleting a resource neither repeats nor forgets its backup.

@@ -22,6 +22,9 @@ const ATTEMPTS: i32 = 3;
 const DEADLINE: Duration = Duration::from_secs(21_600);
 /// The time after which a backup fails if its pod has not started.
 pub const START_TIMEOUT: Duration = Duration::from_secs(600);
+/// The cause of [`Progress::Unreported`].
+pub const UNREPORTED: &str =
+    "its report is missing, or was cut short because the pod has many sidecars; upgrade spec.image, or remove sidecars";
 
 /// How far a Job has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub enum Progress {
     Stuck { cause: String, waited: Duration },
     /// The command has ended with this report.
     Succeeded(Value),
+    /// The command has succeeded, but its report is unreadable. [`UNREPORTED`] says why.
+    Unreported,
     /// The Job has given up with this error.
     Failed(String),
 }
@@ -94,7 +99,7 @@ pub fn progress(job: &Job, pods: &[Pod], warning: Option<&str>, now: &Time) -> P
     if let Some(ended) = pods.iter().filter_map(termination).find(|ended| ended.exit_code == 0) {
         return match serde_json::from_str(ended.message.as_deref().unwrap_or_default()) {
             Ok(report) => Progress::Succeeded(report),
-            Err(_) => Progress::Failed("the command wrote no report".to_owned()),
+            Err(_) => Progress::Unreported,
         };
     }
     let error = pods.iter().rev().find_map(last_error);

@@ -12,6 +12,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Resource, ResourceExt};
 use lockstep_api::backup::{self, BackupStatus, Phase, ReplayStatus, ReplicatedServiceBackup as Backup};
+use lockstep_api::resource::Store;
 use serde_json::Value;
 
 use super::job::{self, Progress, START_TIMEOUT};
@@ -142,6 +143,11 @@ fn is_stored(backup: &Backup) -> bool {
     backup.status.as_ref().is_some_and(|status| status.digest.is_some())
 }
 
+/// Returns true if the backup went to `store`, with whatever credentials.
+pub fn is_in(status: &BackupStatus, store: &Store) -> bool {
+    status.store.as_ref().is_some_and(|own| own.is_same_place(store))
+}
+
 /// A backup that has started.
 struct Running<'a> {
     service: &'a Service,
@@ -172,6 +178,9 @@ impl Running<'_> {
                 note(backup, Some(format!("Job {}: {cause}", self.job))).into_iter().collect()
             }
             Some(Progress::Failed(error)) => vec![self.fail(error)],
+            // The next pruning deletes the resources of the backups that this one has removed.
+            Some(Progress::Unreported) if backup.phase() == Phase::Pruning => vec![self.finish(None), delete_job],
+            Some(Progress::Unreported) => vec![self.fail(job::UNREPORTED)],
             Some(Progress::Succeeded(report)) => [self.conclude(report), vec![delete_job]].concat(),
         }
     }
@@ -188,7 +197,8 @@ impl Running<'_> {
                 None => Task::Verify { store, name, digest: status.digest.as_deref()? },
             }),
             _ => {
-                let settings = self.service.backup.as_ref().filter(|it| it.schedule.is_some() && it.store == *store)?;
+                let settings =
+                    self.service.backup.as_ref().filter(|it| it.schedule.is_some() && it.store.is_same_place(store))?;
                 let stored: Vec<_> = self.siblings().map(|(_, status)| status).collect();
                 let (keep, keep_for) = (retention::keep(settings, &stored, self.now), settings.keep_for.as_deref());
                 let prefix = schedule::prefix(self.service).filter(|_| is_same_service)?;
@@ -203,18 +213,15 @@ impl Running<'_> {
         let store = self.backup.status.as_ref().and_then(|status| status.store.as_ref());
         let stored = self.backups.iter().rev().filter(|backup| is_scheduled(self.service, backup) && is_stored(backup));
         let statuses = stored.filter_map(|backup| Some((backup.name_any(), backup.status.as_ref()?)));
-        statuses.filter(move |(_, status)| status.store.as_ref() == store)
+        statuses.filter(move |(_, status)| store.is_some_and(|store| is_in(status, store)))
     }
 
     /// Plans the replay if the service archives to this backup's store. A backup from before the archive has no
     /// `replay`, and is not expected to lead anywhere.
     fn plan_replay(&self, own: &BackupStatus) -> Option<ReplayStatus> {
-        self.service
-            .backup
-            .as_ref()
-            .filter(|settings| settings.archive && Some(&settings.store) == own.store.as_ref())?;
+        let store = &self.service.backup.as_ref().filter(|it| it.archive && is_in(own, &it.store))?.store;
         let statuses = self.backups.iter().filter_map(|backup| backup.status.as_ref());
-        let earlier = statuses.filter(|it| it.verified && it.store == own.store && it.service_id == own.service_id);
+        let earlier = statuses.filter(|it| it.verified && is_in(it, store) && it.service_id == own.service_id);
         let mut replay = ReplayStatus::default();
         if let Some(previous) = earlier.max_by_key(|it| it.height).filter(|previous| previous.replay.is_some()) {
             (replay.from_backup, replay.start_time) =

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, PodTemplateSpec, SecretKeySelector};
-use lockstep_api::resource::{BACKUP_OF_LABEL, S3Store};
+use lockstep_api::resource::{BACKUP_OF_LABEL, S3Store, WorkloadIdentity};
 use lockstep_types::FaultModel;
 use serde_json::json;
 
@@ -56,25 +56,61 @@ fn add_source(pod: &mut CommandPod, service: &Service, task: &Task<'_>) {
 }
 
 fn add_s3(pod: &mut CommandPod, s3: &S3Store) {
-    for (key, optional) in [("AWS_ACCESS_KEY_ID", false), ("AWS_SECRET_ACCESS_KEY", false), ("AWS_SESSION_TOKEN", true)]
-    {
-        let (name, key) = (s3.credentials_secret.clone(), key.to_owned());
-        let secret_key_ref = Some(SecretKeySelector { name, key: key.clone(), optional: Some(optional) });
-        let value_from = Some(EnvVarSource { secret_key_ref, ..Default::default() });
-        pod.0.containers[0].env.get_or_insert_default().push(EnvVar { name: key, value: None, value_from });
+    match &s3.workload_identity {
+        Some(identity) => add_identity(pod, identity),
+        None => add_keys(pod, &s3.credentials_secret),
     }
     let authority = s3.ca_config_map.as_ref().map(|map| {
         let source = json!({"name": map.name, "items": [{"key": map.key, "path": "ca.crt"}]});
         pod.mount("s3-ca", "/etc/lockstep/s3", true, json!({"configMap": source}));
-        "/etc/lockstep/s3/ca.crt".to_owned()
+        "/etc/lockstep/s3/ca.crt"
     });
+    let encryption = s3.encryption.as_ref();
     let settings = [
-        ("AWS_ENDPOINT_URL", s3.endpoint.clone()),
-        ("AWS_REGION", Some(s3.region.clone().unwrap_or_else(|| "us-east-1".to_owned()))),
+        ("AWS_ENDPOINT_URL", s3.endpoint.as_deref()),
+        ("AWS_REGION", Some(s3.region.as_deref().unwrap_or("us-east-1"))),
         ("LOCKSTEP_S3_CA_FILE", authority),
+        ("LOCKSTEP_S3_VIRTUAL_HOSTED", s3.virtual_hosted.then_some("true")),
+        ("LOCKSTEP_S3_ENCRYPTION", encryption.map(|it| it.algorithm.as_str())),
+        ("LOCKSTEP_S3_KMS_KEY_ID", encryption.and_then(|it| it.kms_key_id.as_deref())),
+        ("LOCKSTEP_S3_BUCKET_KEY", encryption.and_then(|it| it.bucket_key).map(|on| if on { "true" } else { "false" })),
     ];
-    for (name, value) in settings.into_iter().filter(|(_, value)| value.is_some()) {
-        let variable = EnvVar { name: name.to_owned(), value, value_from: None };
+    add_variables(pod, &settings);
+    // An image of release 0.1.1 would ignore these variables, and upload without the encryption. It rejects the option.
+    if s3.virtual_hosted || encryption.is_some() || s3.workload_identity.is_some() {
+        pod.add_option("s3-settings", "2");
+    }
+}
+
+fn add_keys(pod: &mut CommandPod, secret: &str) {
+    for (key, optional) in [("AWS_ACCESS_KEY_ID", false), ("AWS_SECRET_ACCESS_KEY", false), ("AWS_SESSION_TOKEN", true)]
+    {
+        let (name, key) = (secret.to_owned(), key.to_owned());
+        let secret_key_ref = Some(SecretKeySelector { name, key: key.clone(), optional: Some(optional) });
+        let value_from = Some(EnvVarSource { secret_key_ref, ..Default::default() });
+        pod.0.containers[0].env.get_or_insert_default().push(EnvVar { name: key, value: None, value_from });
+    }
+}
+
+/// Mounts a token of the pod's ServiceAccount. The kubelet replaces the file before the token expires.
+fn add_identity(pod: &mut CommandPod, identity: &WorkloadIdentity) {
+    let audience = identity.audience.as_deref().unwrap_or("sts.amazonaws.com");
+    let token = json!({"serviceAccountToken": {"audience": audience, "expirationSeconds": 3600, "path": "token"}});
+    let source = json!({"projected": {"sources": [token], "defaultMode": pod.secret_mode()}});
+    pod.mount("s3-identity", "/etc/lockstep/s3-identity", true, source);
+    let settings = [
+        ("LOCKSTEP_S3_WORKLOAD_IDENTITY", Some("true")),
+        ("AWS_ROLE_ARN", Some(identity.role_arn.as_str())),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", Some("/etc/lockstep/s3-identity/token")),
+        ("AWS_ENDPOINT_URL_STS", identity.sts_endpoint.as_deref()),
+    ];
+    add_variables(pod, &settings);
+}
+
+/// Adds the variables that have a value.
+fn add_variables(pod: &mut CommandPod, settings: &[(&str, Option<&str>)]) {
+    for (name, value) in settings.iter().filter(|(_, value)| value.is_some()) {
+        let variable = EnvVar { name: (*name).to_owned(), value: value.map(str::to_owned), value_from: None };
         pod.0.containers[0].env.get_or_insert_default().push(variable);
     }
 }

@@ -212,7 +212,7 @@ fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option
     };
     let is_outdated = annotation(&job.metadata, HASH) != annotation(&desired.metadata, HASH);
     let report = match &job.progress {
-        Progress::Running | Progress::Succeeded(_) => Report::new(RestorePhase::Running, None),
+        Progress::Running | Progress::Succeeded(_) | Progress::Unreported => Report::new(RestorePhase::Running, None),
         Progress::Retrying(error) => Report::stuck(RestorePhase::Running, format!("Job {name} is retrying: {error}")),
         Progress::Stuck { .. } | Progress::Failed(_) if is_outdated => {
             return (pending("starting the Job"), Some(Change::Delete));

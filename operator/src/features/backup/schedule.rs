@@ -1,11 +1,13 @@
 //! The times of scheduled backups, and the names that tell them from manual ones.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
 use croner::Cron;
+use croner::parser::CronParser;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use lockstep_api::backup::{BackupSpec, ReplicatedServiceBackup};
 use lockstep_api::resource::BACKUP_OF_LABEL;
@@ -14,8 +16,16 @@ use serde_json::json;
 use crate::model::drift;
 use crate::model::validate::Service;
 
-/// A cron expression in UTC.
-pub struct Schedule(Cron);
+/// The range of `@every`. The names of backups differ only in the minute.
+const INTERVALS: RangeInclusive<Duration> = Duration::from_mins(1)..=Duration::from_hours(366 * 24);
+
+/// A schedule in the syntax of a CronJob, in UTC.
+pub enum Schedule {
+    /// Five fields, or a macro such as `@daily`.
+    Cron(Box<Cron>),
+    /// The multiples of this number of seconds since 1970, so that a restart of the operator shifts nothing.
+    Every(i64),
+}
 
 impl Schedule {
     /// Parses `spec.backup.schedule`.
@@ -23,14 +33,25 @@ impl Schedule {
     /// # Errors
     /// A message for the status, if the expression is malformed or matches no date.
     pub fn parse(text: &str, now: &Time) -> Result<Self, String> {
-        let cron = text.parse().map_err(|error| format!("spec.backup.schedule is invalid: {error}"))?;
-        let schedule = Schedule(cron);
+        if let Some(interval) = text.trim().strip_prefix("@every ") {
+            let is_valid = |it: &SignedDuration| INTERVALS.contains(&it.unsigned_abs()) && it.is_positive();
+            let every = interval.parse().ok().filter(is_valid).map(|it| Schedule::Every(it.as_secs()));
+            return every.ok_or_else(|| "@every in spec.backup.schedule needs an interval from 1m to 8784h".to_owned());
+        }
+        let cron = CronParser::builder().sloppy_ranges(true).build().parse(&for_croner(text));
+        let schedule =
+            Schedule::Cron(cron.map_err(|error| format!("spec.backup.schedule is invalid: {error}"))?.into());
         schedule.next(now).map(|_| schedule).ok_or_else(|| "spec.backup.schedule matches no date".to_owned())
     }
 
     /// Returns the latest time in the schedule that is not after `now`. Earlier ones that were missed are skipped.
     pub fn latest(&self, now: &Time) -> Option<Time> {
-        from_chrono(self.0.find_previous_occurrence(&to_chrono(now)?, true).ok()?)
+        match self {
+            Schedule::Cron(cron) => {
+                from_second(cron.find_previous_occurrence(&to_chrono(now)?, true).ok()?.timestamp())
+            }
+            Schedule::Every(seconds) => from_second(now.0.as_second() / seconds * seconds),
+        }
     }
 
     /// Returns the time between two runs. For an irregular schedule, it always takes the same two.
@@ -41,16 +62,33 @@ impl Schedule {
 
     /// Returns the first time in the schedule after `time`.
     pub fn next(&self, time: &Time) -> Option<Time> {
-        from_chrono(self.0.find_next_occurrence(&to_chrono(time)?, false).ok()?)
+        match self {
+            Schedule::Cron(cron) => from_second(cron.find_next_occurrence(&to_chrono(time)?, false).ok()?.timestamp()),
+            Schedule::Every(seconds) => from_second(self.latest(time)?.0.as_second() + seconds),
+        }
     }
+}
+
+/// Rewrites what `croner` reads differently from Kubernetes: `?` in any field, empty items in lists, and a step from a
+/// weekday, which ends on Saturday and not on the second Sunday, 7.
+fn for_croner(text: &str) -> String {
+    const WEEKDAY: usize = 4;
+    let rewrite = |(position, field): (usize, &str)| {
+        let item = |item: &str| match item.split_once('/') {
+            Some((day, step)) if position == WEEKDAY && !day.contains(['*', '-']) => format!("{day}-6/{step}"),
+            _ => item.to_owned(),
+        };
+        field.split(',').filter(|item| !item.is_empty()).map(item).collect::<Vec<_>>().join(",")
+    };
+    text.replace('?', "*").split_whitespace().enumerate().map(rewrite).collect::<Vec<_>>().join(" ")
 }
 
 fn to_chrono(time: &Time) -> Option<DateTime<Utc>> {
     DateTime::from_timestamp(time.0.as_second(), 0)
 }
 
-fn from_chrono(time: DateTime<Utc>) -> Option<Time> {
-    Timestamp::from_second(time.timestamp()).ok().map(Time)
+fn from_second(second: i64) -> Option<Time> {
+    Timestamp::from_second(second).ok().map(Time)
 }
 
 /// Returns the start of the names of the service's scheduled backups. It has a part of the service's id, because

@@ -17,12 +17,12 @@ fn pod(phase: &str, state: Value) -> Pod {
     typed(json!({"metadata": {"creationTimestamp": at("08:00")}, "status": status}))
 }
 
-fn exited(code: i32, message: &str) -> Pod {
+pub fn exited(code: i32, message: &str) -> Pod {
     pod("Running", json!({"terminated": {"exitCode": code, "message": message}}))
 }
 
 /// Returns the progress of a Job that was created at 08:00, and that has failed for this `reason`, if any.
-fn progress(reason: Option<&str>, pods: &[Pod], warning: Option<&str>, clock: &str) -> Progress {
+pub fn progress(reason: Option<&str>, pods: &[Pod], warning: Option<&str>, clock: &str) -> Progress {
     let conditions = reason.map(|reason| json!([{"type": "Failed", "status": "True", "reason": reason}]));
     let job = json!({"metadata": {"creationTimestamp": at("08:00")}, "status": {"conditions": conditions}});
     job::progress(&typed(job), pods, warning, &at(clock))
@@ -33,6 +33,7 @@ fn result_comes_from_the_container_even_if_a_sidecar_keeps_the_pod_running() {
     let pods = [exited(1, r#"{"error": "timeout"}"#), exited(0, r#"{"height": 7}"#)];
     assert_eq!(progress(None, &pods[..1], None, "08:01"), Progress::Retrying("timeout".into()));
     assert_eq!(progress(None, &pods, None, "08:01"), Progress::Succeeded(json!({"height": 7})));
+    assert_eq!(progress(None, &[exited(0, r#"{"heig"#)], None, "08:01"), Progress::Unreported);
 }
 
 #[test]
@@ -43,7 +44,6 @@ fn failure_names_its_cause_on_one_line() {
         (exited(2, "error: unrecognized subcommand 'backup'\n\nUsage: lockstep"), "image old:1 is too old"),
         (exited(2, "error: invalid value\n\nFor more information, try '--help'.\n"), "error: invalid value"),
         (exited(101, "starting\npanicked\n\n"), "panicked"),
-        (exited(0, "{\"trunc"), "the command wrote no report"),
         (killed, "the pod exceeded its memory limit"),
     ] {
         let found = progress(Some("BackoffLimitExceeded"), &[pod], None, "08:01");

@@ -214,6 +214,34 @@ fn failed_pruning_leaves_the_backup_completed() {
 }
 
 #[test]
+fn pruning_succeeds_although_the_kubelet_has_cut_its_report() {
+    let mut world = World::new("backup: {S3, schedule: '@hourly', keep: 1}");
+    world.back_up("08:00", &[]);
+    world.take_and_verify("09:00");
+    let cut = jobs::exited(0, r#"{"removed":["kv-09090909-20270115-0800","kv-0909"#);
+    world.set_job(jobs::progress(None, &[cut], None, "09:01"));
+    assert_eq!((world.last().phase, world.health(None).reason), (Phase::Completed, Reason::BackupVerified));
+    world.back_up("10:00", &["kv-09090909-20270115-0900"]);
+    assert_eq!(world.names(), ["1000"]);
+}
+
+#[test]
+fn other_access_to_a_bucket_keeps_its_backups_and_another_prefix_does_not() {
+    for (from, to, names) in
+        [("keys", "rotated", &["1000"][..]), ("team/kv/", "team/kv", &["1000"]), ("team", "other", &["0800", "1000"])]
+    {
+        let settings = HOURLY.replace("S3", S3);
+        let mut world = World::new(&settings);
+        world.back_up("08:00", &[]);
+        world.service.backup = with(&settings.replace(from, to)).backup;
+        world.back_up("09:00", &[]);
+        assert_eq!(world.last().replay.as_ref().is_some_and(|it| it.from_backup.is_some()), names.len() == 1, "{to}");
+        world.back_up("10:00", &["kv-09090909-20270115-0900"]);
+        assert_eq!(world.names(), names, "{to}");
+    }
+}
+
+#[test]
 fn stuck_job_is_reported_and_times_out_and_old_failures_go() {
     let mut world = World::new(HOURLY);
     for clock in ["08:00", "09:00", "10:00", "11:00"] {

@@ -6,6 +6,7 @@ mod jobs;
 mod lifecycle;
 mod pods;
 mod restore;
+mod schedule;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::backup::{BackupSpec, ReplicatedServiceBackup as Backup};

@@ -71,3 +71,59 @@ fn only_verification_reserves_the_memory_of_a_replica() {
     );
     assert_eq!(verify["containers"][0]["args"][4], "--store=/volume/kv");
 }
+
+/// Returns the variables of a pod's container as words. One from a Secret has only its name.
+fn variables(pod: &Value) -> String {
+    let word = |it: &Value| [&it["name"], &it["value"]].map(|part| part.as_str().unwrap_or_default()).join("=");
+    pod["containers"][0]["env"].as_array().expect("variables").iter().map(word).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn store_with_released_fields_gives_the_released_pod() {
+    let [_, verify] = create_and_verify(&with("backup: {S3}"));
+    assert_eq!(
+        variables(&verify["spec"]),
+        "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_SESSION_TOKEN= AWS_ENDPOINT_URL=http://s3:8333 \
+         AWS_REGION=us-east-1"
+    );
+    let arguments =
+        json!(["backup", "verify", "n", "--expect=d", "--store=s3://b/team/kv", "--report=/dev/termination-log"]);
+    assert_eq!((&verify["spec"]["containers"][0]["args"], &verify["spec"]["volumes"]), (&arguments, &Value::Null));
+}
+
+#[test]
+fn backups_the_archiver_and_restores_get_the_role_the_encryption_and_the_addressing() {
+    let store = "store: {s3: {bucket: b, virtualHosted: true, \
+                 workloadIdentity: {roleArn: 'arn:r', audience: store, stsEndpoint: 'https://sts'}, \
+                 encryption: {algorithm: 'aws:kms', kmsKeyId: alias/k, bucketKey: false}}}";
+    let service = with(&format!("backup: {{{store}}}\n  restore: {{{store}}}"));
+    let (store, restore) = (&service.backup.as_ref().unwrap().store, service.restore.as_ref().unwrap());
+    for task in [Task::Create { store, name: "n" }, Task::Archive { store, chain: false }, Task::Restore(restore)] {
+        let pod = json!(pod::template(&service, &task).spec);
+        assert_eq!(
+            variables(&pod),
+            "LOCKSTEP_S3_WORKLOAD_IDENTITY=true AWS_ROLE_ARN=arn:r \
+             AWS_WEB_IDENTITY_TOKEN_FILE=/etc/lockstep/s3-identity/token AWS_ENDPOINT_URL_STS=https://sts \
+             AWS_REGION=us-east-1 LOCKSTEP_S3_VIRTUAL_HOSTED=true LOCKSTEP_S3_ENCRYPTION=aws:kms \
+             LOCKSTEP_S3_KMS_KEY_ID=alias/k LOCKSTEP_S3_BUCKET_KEY=false"
+        );
+        let token = json!({"serviceAccountToken": {"audience": "store", "expirationSeconds": 3600, "path": "token"}});
+        assert_eq!(pod["volumes"][0]["projected"]["sources"], json!([token]));
+        assert_eq!(pod["containers"][0]["volumeMounts"][0]["mountPath"], "/etc/lockstep/s3-identity");
+        assert_eq!((&pod["serviceAccountName"], &pod["automountServiceAccountToken"]), (&json!("kv"), &json!(false)));
+    }
+}
+
+#[test]
+fn image_that_would_ignore_a_setting_gets_an_option_that_it_rejects() {
+    for fields in [
+        "credentialsSecret: s, virtualHosted: true",
+        "credentialsSecret: s, encryption: {algorithm: AES256}",
+        "workloadIdentity: {roleArn: 'arn:r'}",
+    ] {
+        for pod in create_and_verify(&with(&format!("backup: {{store: {{s3: {{bucket: b, {fields}}}}}}}"))) {
+            let arguments = pod["spec"]["containers"][0]["args"].as_array().expect("arguments");
+            assert!(arguments.contains(&json!("--s3-settings=2")), "{fields}");
+        }
+    }
+}
