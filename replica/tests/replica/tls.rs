@@ -156,7 +156,7 @@ async fn bad_certificates_are_refused_with_their_cause() {
     exports(replica, "lockstep_tls_handshake_failures_total{port=\"peers\"} 4").await;
     let warnings: Vec<String> =
         replica.log().lines().filter(|line| line.contains(": TLS handshake failed")).map(str::to_owned).collect();
-    assert!(warnings[0].contains("certificate has expired") && warnings.len() < 7, "{warnings:?}");
+    assert!(warnings[0].contains("it or an intermediate CA expired at") && warnings.len() < 7, "{warnings:?}");
 
     // This client notices first that the replica belongs to another service.
     let other = Identity::client(ServiceName::new("test", "other").expect("a valid name"), Role::Admin);
