@@ -13,7 +13,9 @@ program_version() { # PROGRAM: the version of what it is
     local-path-provisioner) module=github.com/rancher/local-path-provisioner ;;
     helm) module=helm.sh/helm/v3 ;;
     kind) module=sigs.k8s.io/kind ;;
+    cert-manager) module=github.com/cert-manager/cert-manager ;;
     etcd) module=go.etcd.io/etcd/server/v3 ;; # of tests/bench
+    etcdctl | etcdutl) module=go.etcd.io/etcd/$1/v3 ;; # of tests/bench
     etcd-benchmark) module=go.etcd.io/etcd/v3 ;; # of tests/bench
     cometbft) module=github.com/cometbft/cometbft ;; # of tests/bench
     actionlint) module=github.com/rhysd/actionlint ;; # of tests/packaging
@@ -31,6 +33,7 @@ program_package() { # PROGRAM
     helm) echo helm.sh/helm/v3/cmd/helm ;;
     kind) echo sigs.k8s.io/kind ;;
     etcd) echo go.etcd.io/etcd/server/v3 ;;
+    etcdctl | etcdutl) echo "go.etcd.io/etcd/$1/v3" ;;
     etcd-benchmark) echo go.etcd.io/etcd/v3/tools/benchmark ;;
     actionlint) echo github.com/rhysd/actionlint/cmd/actionlint ;;
     promtool) echo github.com/prometheus/prometheus/cmd/promtool ;;
@@ -91,7 +94,7 @@ build_program() { # PROGRAM: prints where it is, after building it if need be
     flock 8 # two runs must not build the same thing at once
     [[ -x $dir/$name ]] && exit
     case $name in
-      kubernetes) log "building $name $(program_version "$name") (once; several minutes)" ;;
+      kubernetes | cert-manager) log "building $name $(program_version "$name") (once; several minutes)" ;;
       promtool) log "building $name $(program_version "$name") (once; two or three minutes)" ;;
       pause | image) log "building $name" ;;
       *) log "building $name $(program_version "$name") (once; about a minute)" ;;

@@ -105,18 +105,30 @@ impl ClientPod {
         load: &[&str],
         secrets: &[&str],
     ) -> Result<Self> {
+        Self::start_with_volumes(service, name, node, load, secrets.iter().map(|it| secret_volume(it)).collect()).await
+    }
+
+    /// Like [`Self::start_with`], with each of `volumes` mounted under [`SECRETS`] by its name.
+    pub async fn start_with_volumes(
+        service: &Service,
+        name: &str,
+        node: &Node,
+        load: &[&str],
+        mut volumes: Vec<Value>,
+    ) -> Result<Self> {
         let client = ClientPod { scope: service.scope.clone(), name: name.to_owned() };
         let endpoints = format!("{},{}", service.peers_endpoint(), service.endpoint());
         let command = ["load", "--endpoints", &endpoints, "--prefix", &format!("{name}/")];
         let mut arguments = [&command[..], &["--progress", "json", "--output", "json"], load].concat();
-        let mut mounted: Vec<_> = secrets.iter().map(|name| (name.to_string(), format!("{SECRETS}/{name}"))).collect();
+        let mount = |name: String| json!({"name": name, "mountPath": format!("{SECRETS}/{name}")});
+        let mut mounts: Vec<_> = volumes.iter().map(|volume| mount(text(volume, "/name"))).collect();
         if service.is_byzantine {
+            let key = lockstep_api::resource::admin_key_secret(&service.name);
             arguments.extend(["--credentials", "/credentials"]);
-            mounted.push((lockstep_api::resource::admin_key_secret(&service.name), "/credentials".to_owned()));
+            mounts.push(json!({"name": key, "mountPath": "/credentials"}));
+            volumes.push(secret_volume(&key));
         }
-        let mounts: Value = mounted.iter().map(|(name, path)| json!({"name": name, "mountPath": path})).collect();
-        let volumes: Value =
-            mounted.iter().map(|(name, _)| json!({"name": name, "secret": {"secretName": name}})).collect();
+        let (mounts, volumes) = (Value::from(mounts), Value::from(volumes));
         let place = json!({"kubernetes.io/hostname": node.name});
         let more = format!("    volumeMounts: {mounts}\n  volumes: {volumes}\n  nodeSelector: {place}\n");
         let manifest = pod(name, service.scope.cluster.image, &arguments, &more);
@@ -176,6 +188,10 @@ impl ClientPod {
     pub async fn lockstep_json(&self, arguments: &[&str]) -> Result<Value> {
         Ok(serde_json::from_str(&self.lockstep(&[arguments, &["--output", "json"]].concat()).await?)?)
     }
+}
+
+fn secret_volume(name: &str) -> Value {
+    json!({"name": name, "secret": {"secretName": name}})
 }
 
 /// Returns the manifest of a run-once pod that meets the *restricted* Pod Security Standard.

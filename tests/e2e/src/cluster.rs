@@ -127,7 +127,8 @@ impl Cluster {
     }
 }
 
-fn variable(name: &str) -> Result<String> {
+/// Returns a variable that `tests/e2e/run` sets.
+pub fn variable(name: &str) -> Result<String> {
     env::var(name).map_err(|_| Failure(format!("{name} is not set: start the tests with tests/e2e/run")))
 }
 

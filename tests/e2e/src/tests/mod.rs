@@ -9,6 +9,7 @@ mod budget;
 mod byzantine;
 mod byzantine_liar;
 mod catch_up;
+mod cert_manager;
 mod deleted_claim;
 mod divergence;
 mod edited;
@@ -199,6 +200,14 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, recoveries| Box::pin(operator::run(scope, recoveries)),
+    },
+    Test {
+        name: "cert-manager",
+        description: "cert-manager issues the certificates, and their CA changes its key with no failed call",
+        suite: Suite::Long,
+        // It installs CRDs.
+        concurrent: false,
+        run: |scope, _| Box::pin(cert_manager::run(scope)),
     },
     Test {
         name: "edited",

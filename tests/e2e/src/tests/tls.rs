@@ -1,6 +1,6 @@
 //! Under load, a plaintext service moves to required TLS and rotates its CA, and no call fails.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
@@ -95,14 +95,8 @@ async fn copy_secret(scope: &Scope, from: &str, to: &str) -> Result {
 async fn rotate(service: &Service) -> Result {
     let (scope, before) = (&service.scope, service.pods().await?);
     change(service, "clients: Required, caGeneration: 2").await?;
-    let (start, mut prompted) = (Instant::now(), Instant::now());
-    wait::until("the end of the rotation", ROTATION_TIMEOUT, async || {
-        // The kubelet updates a pod's Secrets about once a minute, and whenever the pod changes.
-        if prompted.elapsed() >= PROMPT_INTERVAL {
-            prompted = Instant::now();
-            let annotation = format!("example.com/prompted={}", start.elapsed().as_secs());
-            scope.kubectl(&["annotate", "pods", "--all", "--overwrite", &annotation]).await?;
-        }
+    let start = Instant::now();
+    prompting(scope, "the end of the rotation", ROTATION_TIMEOUT, async || {
         let resource = service.resource().await?;
         let waiting = text(&resource, "/status/tls/rotation");
         ensure!(number(&resource, "/status/tls/caGeneration") == 2, "the operator is {waiting:?}");
@@ -115,14 +109,33 @@ async fn rotate(service: &Service) -> Result {
     Ok(())
 }
 
+/// Waits for `check`. The kubelet updates a pod's files about once a minute, and whenever the pod changes.
+pub(super) async fn prompting<T>(
+    scope: &Scope,
+    what: &str,
+    within: Duration,
+    mut check: impl AsyncFnMut() -> Result<T>,
+) -> Result<T> {
+    let mut prompted = Instant::now();
+    wait::until(what, within, async || {
+        if prompted.elapsed() >= PROMPT_INTERVAL {
+            prompted = Instant::now();
+            let annotation = format!("example.com/prompted={:?}", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+            scope.kubectl(&["annotate", "pods", "--all", "--overwrite", &annotation]).await?;
+        }
+        check().await
+    })
+    .await
+}
+
 /// Writes a key from the client's pod, with the certificate in `secret` or in plaintext.
-async fn put(service: &Service, client: &ClientPod, secret: Option<&str>, key: &str) -> Result<String> {
+pub(super) async fn put(service: &Service, client: &ClientPod, secret: Option<&str>, key: &str) -> Result<String> {
     let (endpoint, tls) = (service.endpoint(), secret.map(|secret| format!("--tls={SECRETS}/{secret}")));
     let arguments = ["kv", "put", key, "value", "--endpoints", &endpoint].into_iter().chain(tls.as_deref());
     client.lockstep(&arguments.collect::<Vec<_>>()).await
 }
 
-fn refused(result: Result<String>, cause: &str) -> Result {
+pub(super) fn refused(result: Result<String>, cause: &str) -> Result {
     match result {
         Err(error) if error.to_string().contains(cause) => Ok(()),
         other => fail!("expected an error with {cause:?}, got {other:?}"),
