@@ -31,9 +31,7 @@ fn valid_settings_are_accepted() {
     for field in [
         &s3("bucket: b.1, prefix: team/kv/, endpoint: 'http://[fd00::1]:8333', region: eu-west-1"),
         &s3("bucket: b, virtualHosted: true, endpoint: 'https://1.example:9000', encryption: {algorithm: AES256}"),
-        &s3(
-            "bucket: b, encryption: {algorithm: 'aws:kms', kmsKeyId: 'arn:aws:kms:eu-west-1:1:key/a-1', bucketKey: true}",
-        ),
+        &s3("bucket: b, encryption: {algorithm: 'aws:kms', kmsKeyId: 'arn:aws:kms:a:1:key/a-1', bucketKey: true}"),
         &with_role("virtualHosted: true", "roleArn: 'arn:aws:iam::123456789012:role/team/backups'"),
         &with_role(
             "endpoint: 'https://a'",

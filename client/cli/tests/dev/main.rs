@@ -20,6 +20,7 @@
 //! | `format_v4` | the frozen files of a Byzantine service |
 //! | `tls` | services with certificates, and the command that issues them |
 //! | `backup` | backups, the archive and restores |
+//! | `bucket` | Object Lock, encryption, roles, addresses and certificates of S3 stores |
 //! | `completeness` | backups, archives and chains that lack something |
 //! | `import` | imports from etcd's API |
 //! | `etcd_files` | etcd's snapshot files, and imports of its users |
