@@ -58,6 +58,37 @@ fn progress_interval_is_at_least_100_ms() {
 }
 
 #[test]
+fn transaction_limit_is_from_1_to_16384() {
+    let with = |count: i32| resource::parse(&EXAMPLE.replace("compaction: 1h", &format!("maxTxnOps: {count}")));
+    for count in [1, 16384] {
+        assert_eq!(with(count).expect("in range").spec.etcd.expect("settings").max_txn_ops, Some(count));
+    }
+    for count in [-1, 0, 16385] {
+        assert_eq!(with(count), violates("spec.etcd.maxTxnOps", rules::ETCD_MAX_TXN_OPS), "{count}");
+    }
+}
+
+#[test]
+fn token_ttl_is_at_least_a_second() {
+    for value in ["1s", "5m", "999999h"] {
+        with("tokenTtl", value).expect(value);
+    }
+    for value in ["", "300", "0s", "999ms", "1.5h", "1d", "1000000h"] {
+        assert_eq!(with("tokenTtl", value), violates("spec.etcd.tokenTtl", rules::ETCD_TOKEN_TTL), "{value}");
+    }
+}
+
+#[test]
+fn certificate_settings_need_tls() {
+    for field in ["clientCertificateOptional", "commonNameUsers"] {
+        let yaml = |value: bool| EXAMPLE.replace("compaction: 1h", &format!("{field}: {value}"));
+        assert_eq!(resource::parse(&yaml(true)), violates("spec.etcd", rules::ETCD_CERTIFICATES), "{field}");
+        resource::parse(&yaml(false)).expect(field);
+        resource::parse(&(yaml(true) + "  tls: {}\n")).expect(field);
+    }
+}
+
+#[test]
 fn settings_can_change_but_the_machine_cannot() {
     let parse = |yaml: &str| resource::parse(yaml).expect("a valid resource");
     let (key_value, plain) = (parse(KV), parse(&KV.replace("KeyValue", "Etcd")));

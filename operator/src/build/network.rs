@@ -2,17 +2,23 @@
 
 use k8s_openapi::api::core::v1::{Service as KubernetesService, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use lockstep_types::Genesis;
 
 use super::metadata::meta;
 use super::pod::{CLIENT_PORT, PEER_PORT};
 use crate::model::object::{APPLIED_ANNOTATIONS, APPLIED_LABELS, selector};
 use crate::model::validate::Service;
 
+/// The port on which clients expect etcd.
+const ETCD_PORT: i32 = 2379;
+
 /// Builds the headless Service that gives each replica a stable DNS name. It includes pods that are not ready, because
 /// replicas must find each other before any of them can become ready.
 ///
 /// Its ports are declared as plain TCP. Peers and the operator dial pod addresses, which a mesh that routes HTTP/2 by
 /// host name cannot deliver.
+///
+/// It lacks [`ETCD_PORT`]. A headless Service translates no ports, so each replica would need a second listener.
 pub fn peers(service: &Service) -> KubernetesService {
     KubernetesService {
         metadata: meta(service, service.peers_name()),
@@ -44,12 +50,20 @@ pub fn clients(service: &Service) -> KubernetesService {
     // A proxy that expects plaintext HTTP/2 would break the clients' TLS.
     let protocol = if service.tls.is_explicit { "tcp" } else { "kubernetes.io/h2c" };
     let port = port("client", CLIENT_PORT, settings.app_protocol.as_deref().unwrap_or(protocol));
+    let type_ = settings.type_.unwrap_or_else(|| "ClusterIP".to_owned());
+    // Other types would open the port on the nodes or the load balancer, where a firewall rule or an annotation for
+    // TLS may cover only the first port. An upgrade of the operator must not do that.
+    let etcd_port = (service.machine == Genesis::ETCD && type_ == "ClusterIP").then(|| ServicePort {
+        name: Some("etcd-client".to_owned()),
+        port: ETCD_PORT,
+        ..port.clone()
+    });
     KubernetesService {
         metadata,
         spec: Some(ServiceSpec {
-            type_: Some(settings.type_.unwrap_or_else(|| "ClusterIP".to_owned())),
+            type_: Some(type_),
             selector: Some(selector(&service.name)),
-            ports: Some(vec![ServicePort { node_port: settings.node_port, ..port }]),
+            ports: Some([ServicePort { node_port: settings.node_port, ..port }].into_iter().chain(etcd_port).collect()),
             external_traffic_policy: settings.external_traffic_policy,
             load_balancer_class: settings.load_balancer_class,
             load_balancer_source_ranges: settings.load_balancer_source_ranges,
@@ -114,6 +128,22 @@ mod tests {
             [example(), crate::features::tls::fixtures::with_tls("{}")].map(protocol),
             ["kubernetes.io/h2c", "tcp"]
         );
+    }
+
+    #[test]
+    fn etcds_port_leads_to_the_client_port_only_inside_the_cluster() {
+        let etcd = |more: &str| service(&format!("{}  {more}\n", include_str!("../../../examples/etcd.yaml")));
+        let ports = |built: KubernetesService| built.spec.and_then(|spec| spec.ports).expect("ports");
+        for (more, protocol) in [("", "kubernetes.io/h2c"), ("tls: {}", "tcp")] {
+            let client = port("client", 7400, protocol);
+            let alias = ServicePort { name: Some("etcd-client".to_owned()), port: 2379, ..client.clone() };
+            assert_eq!(ports(clients(&etcd(more))), [client, alias]);
+        }
+        for type_ in ["NodePort", "LoadBalancer"] {
+            let built = clients(&etcd(&format!("service: {{type: {type_}}}")));
+            assert_eq!(ports(built), [port("client", 7400, "kubernetes.io/h2c")], "{type_}");
+        }
+        assert_eq!(ports(peers(&etcd(""))), ports(peers(&example())));
     }
 
     #[test]

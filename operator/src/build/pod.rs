@@ -160,6 +160,8 @@ fn variables(service: &Service) -> Vec<EnvVar> {
         ("LOCKSTEP_ELECTION_MS", text(service.consensus.election_timeout_ms)),
         ("LOCKSTEP_ETCD_COMPACTION", service.etcd.compaction.clone()),
         ("LOCKSTEP_ETCD_PROGRESS_INTERVAL", service.etcd.progress_interval.clone()),
+        ("LOCKSTEP_ETCD_MAX_TXN_OPS", text(service.etcd.max_txn_ops)),
+        ("LOCKSTEP_ETCD_TOKEN_TTL", service.etcd.token_ttl.clone()),
         ("LOCKSTEP_MAX_CONNECTIONS", text(service.client_limits.connections)),
         ("LOCKSTEP_MAX_STREAMS", text(service.client_limits.streams_per_connection)),
         ("LOCKSTEP_MAX_WATCHERS", text(service.client_limits.event_streams)),
@@ -169,6 +171,17 @@ fn variables(service: &Service) -> Vec<EnvVar> {
     .filter(|(_, value)| value.is_some())
     .map(|(name, value)| EnvVar { name: name.to_owned(), value, value_from: None });
     [pod_name].into_iter().chain(settings).collect()
+}
+
+/// Returns the variables that need certificates. A replica without them would refuse to start, and the template has none
+/// until their Secrets are usable.
+pub(super) fn tls_variables(service: &Service) -> impl Iterator<Item = (&'static str, &'static str)> {
+    [
+        ("LOCKSTEP_ETCD_CLIENT_CERTIFICATE_OPTIONAL", service.etcd.client_certificate_optional),
+        ("LOCKSTEP_ETCD_COMMON_NAME_USERS", service.etcd.common_name_users),
+    ]
+    .into_iter()
+    .filter_map(|(name, value)| value?.then_some((name, "true")))
 }
 
 fn arguments(service: &Service) -> Vec<String> {
@@ -256,6 +269,7 @@ fn probe(service: &str, period_seconds: i32, failures: i32) -> Probe {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::observed::tls::TlsMode;
     use crate::model::validate::tests::{example, resource, service};
     use crate::model::validate::{Defaults, validate};
 
@@ -365,6 +379,8 @@ mod tests {
                 "LOCKSTEP_CLIENT_MEMORY_BYTES=67108864"
             ]
         );
+        let etcd = service(&format!("{plain}  etcd: {{maxTxnOps: 500, tokenTtl: 1h}}"));
+        assert_eq!(added(&etcd), ["LOCKSTEP_ETCD_MAX_TXN_OPS=500", "LOCKSTEP_ETCD_TOKEN_TTL=1h"]);
         for field in ["clientLimits: {}", "consensus: {preferredLeaderZone: a}"] {
             assert_eq!(template(&service(&format!("{plain}  {field}"))), template(&example()), "{field}");
         }
@@ -372,6 +388,24 @@ mod tests {
         assert_eq!(added(&by_revisions), ["LOCKSTEP_ETCD_COMPACTION=10000"]);
         assert_eq!(template(&service(&plain)), template(&example()));
         assert_eq!(variables(&example()).len(), 1, "a new variable would restart the pods of existing services");
+    }
+
+    #[test]
+    fn certificate_settings_arrive_with_the_certificates() {
+        let plain = include_str!("../../../examples/kv.yaml").replace("KeyValue", "Etcd");
+        let mode = TlsMode { secret: "a".into(), trust_bundle: None, clients_required: true, peers_required: true };
+        let added = |settings: &str| -> Vec<String> {
+            let service = service(&format!("{plain}  tls: {{}}\n  etcd: {{{settings}}}"));
+            let mut pod = spec(&service);
+            assert_eq!(pod, spec(&example()));
+            mode.add_to(&mut pod, &service);
+            let variables = pod.containers.remove(0).env.expect("variables").into_iter();
+            variables
+                .filter_map(|it| Some(format!("{}={}", it.name.strip_prefix("LOCKSTEP_ETCD_")?, it.value?)))
+                .collect()
+        };
+        assert_eq!(added("clientCertificateOptional: true"), ["CLIENT_CERTIFICATE_OPTIONAL=true"]);
+        assert_eq!(added("clientCertificateOptional: false, commonNameUsers: true"), ["COMMON_NAME_USERS=true"]);
     }
 
     #[test]

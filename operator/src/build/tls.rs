@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::command_pod::typed;
 use super::metadata::meta;
-use super::pod::{CONTAINER, METRICS_PORT};
+use super::pod::{CONTAINER, METRICS_PORT, tls_variables};
 use crate::model::object::CERTIFICATE;
 use crate::model::observed::tls::TlsMode;
 use crate::model::validate::Service;
@@ -66,7 +66,8 @@ impl TlsMode {
         let mode = |is_required| if is_required { "required" } else { OPTIONAL };
         let peers = (service.fault_model == FaultModel::Crash).then_some((PEERS_VARIABLE, mode(self.peers_required)));
         let all = [(DIRECTORY_VARIABLE, DIRECTORY), (CLIENTS_VARIABLE, mode(self.clients_required))].into_iter();
-        all.chain(peers).map(|(name, value)| EnvVar { name: name.into(), value: Some(value.into()), value_from: None })
+        let all = all.chain(peers).chain(tls_variables(service));
+        all.map(|(name, value)| EnvVar { name: name.into(), value: Some(value.into()), value_from: None })
     }
 }
 

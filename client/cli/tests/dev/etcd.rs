@@ -77,6 +77,21 @@ fn suggested_commands_use_the_certificates() {
 }
 
 #[test]
+fn settings_reach_the_replicas() {
+    let (dir, base) = (TempDir::new().unwrap(), ports());
+    let file = dir.path().join("service.yaml");
+    let settings = "maxTxnOps: 500; tokenTtl: 1h; clientCertificateOptional: true; commonNameUsers: true";
+    let resource = fs::read_to_string(etcd_example()).unwrap().replace("replicas: 3", "replicas: 1");
+    fs::write(&file, resource.replace("compaction: 1h", &settings.replace("; ", "\n    ")) + "  tls: {}\n").unwrap();
+    let mut dev = Dev::start_of(&file, &dir, base);
+    dev.wait_for("Ctrl-C");
+    let arguments = fs::read_to_string(format!("/proc/{}/cmdline", dev.children()[0].as_raw_nonzero())).unwrap();
+    for option in ["max-txn-ops=500", "token-ttl=1h", "client-certificate-optional", "common-name-users"] {
+        assert!(arguments.contains(&format!("\0--etcd-{option}\0")), "{arguments:?}");
+    }
+}
+
+#[test]
 fn demo_is_refused_before_anything_is_created() {
     let dir = TempDir::new().unwrap();
     let result = command_of(&etcd_example(), &dir, ports(), &["--demo"]).output().unwrap();

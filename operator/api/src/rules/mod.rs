@@ -156,6 +156,21 @@ pub const ETCD_PROGRESS_INTERVAL: Rule = (
     "self.matches('^([1-9][0-9]{2,5}ms|[1-9][0-9]{0,5}[smh])$')",
     "progressInterval must be a whole number with the unit ms, s, m or h, and at least 100ms; the default is 10m",
 );
+/// Limits the range of `spec.etcd.maxTxnOps`.
+pub const ETCD_MAX_TXN_OPS: Rule =
+    ("self >= 1 && self <= 16384", "maxTxnOps must be from 1 to 16384; the default is 128");
+/// Requires `spec.etcd.tokenTtl` to be a duration with one unit.
+pub const ETCD_TOKEN_TTL: Rule = (
+    "self.matches('^[1-9][0-9]{0,5}[smh]$')",
+    "tokenTtl must be a whole number of seconds, minutes or hours, such as 90s or 1h; the default is 5m",
+);
+/// Allows the settings for the certificates of etcd's clients only with `spec.tls`.
+pub const ETCD_CERTIFICATES: Rule = (
+    "has(self.spec.tls) || !has(self.spec.etcd) || \
+     ((!has(self.spec.etcd.clientCertificateOptional) || !self.spec.etcd.clientCertificateOptional) && \
+     (!has(self.spec.etcd.commonNameUsers) || !self.spec.etcd.commonNameUsers))",
+    "clientCertificateOptional and commonNameUsers need spec.tls: set it, or remove them",
+);
 /// Checks the format of `spec.stateMachine.wasm.sha256`.
 pub const WASM_SHA256: Rule = (
     "self.matches('^[0-9a-f]{64}$')",

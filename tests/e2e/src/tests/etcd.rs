@@ -20,6 +20,7 @@ use crate::{Result, ensure, wait};
 
 const EXAMPLE: &str = include_str!("../../../../examples/etcd.yaml");
 const LEASE: i64 = 7;
+const ETCD_PORT: u16 = 2379;
 
 /// Applies the example with another name and size, and with `more` appended to its spec.
 pub async fn apply(scope: &Scope, name: &str, replicas: usize, more: &str) -> Result<Service> {
@@ -32,7 +33,13 @@ pub async fn apply(scope: &Scope, name: &str, replicas: usize, more: &str) -> Re
 pub async fn run(scope: &Scope) -> Result {
     let service = apply(scope, "etcd", 3, "").await?;
     service.until_ready(READY_WITHIN).await?;
-    let client = CountingPod::start(scope, "client", &[etcd_client::FLAG, &service.endpoint()]).await?;
+    let forward = Forward::open(&scope.cluster, &scope.namespace, "service/etcd", ETCD_PORT).await?;
+    let found = contents(&channel(format!("http://{}", forward.address))?).await?;
+    ensure!(found == (1, Vec::new()), "port {ETCD_PORT} of the new service has the revision and keys {found:?}");
+    drop(forward);
+
+    let endpoint = format!("{}.{}.svc:{ETCD_PORT}", service.name, scope.namespace);
+    let client = CountingPod::start(scope, "client", &[etcd_client::FLAG, &endpoint]).await?;
     client.until_more().await?;
 
     let (leader, _) = wait::until("a leader", READY_WITHIN, async || service.leader().await).await?;
