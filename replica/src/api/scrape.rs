@@ -28,12 +28,15 @@ pub(crate) fn routes(ingress: Arc<Ingress>, etcd: Arc<EtcdApi>) -> axum::Router 
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found; metrics are at /metrics\n").into_response() })
 }
 
-async fn page(ingress: &Ingress, etcd: &EtcdApi) -> String {
+/// Samples and encodes the metrics.
+pub(super) async fn page(ingress: &Ingress, etcd: &EtcdApi) -> String {
     let dir = ingress.process.args.data_dir.clone();
     let volume = timeout(SAMPLE_TIMEOUT, blocking(move || Volume::of(&dir)));
-    let (volume, sample) = tokio::join!(volume, timeout(SAMPLE_TIMEOUT, etcd.sample()));
-    if let Ok(Some(sample)) = sample {
-        ingress.process.metrics.etcd.observe(&sample);
+    let (sample, keys) = (timeout(SAMPLE_TIMEOUT, etcd.sample()), timeout(SAMPLE_TIMEOUT, etcd.count_keys()));
+    let (volume, sample, keys) = tokio::join!(volume, sample, keys);
+    let (sample, keys) = (sample.ok().flatten(), keys.ok().flatten());
+    if let Some(sample) = &sample {
+        ingress.process.metrics.etcd.observe(sample);
     }
     ingress.process.metrics.observe_at_scrape(is_ready(&ingress.process), ingress.queued(), volume.ok().flatten());
     let (metrics, connections) = (&ingress.process.metrics, ingress.connections.status());
@@ -44,5 +47,5 @@ async fn page(ingress: &Ingress, etcd: &EtcdApi) -> String {
     if let Some(view) = ingress.process.running().and_then(|running| running.core.view()) {
         metrics.outbox.observe(&view.outbox_status());
     }
-    metrics.page()
+    etcd.scrape(sample, keys).map_or_else(|| metrics.page(), |scrape| metrics.page_with_etcd(&scrape))
 }

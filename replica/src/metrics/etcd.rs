@@ -11,6 +11,7 @@ pub(crate) struct EtcdSample {
     pub head: Head,
     pub leases: u32,
     pub watches: usize,
+    pub watch_streams: usize,
     pub watch_lag: i64,
 }
 

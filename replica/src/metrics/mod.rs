@@ -4,6 +4,7 @@
 //! event as an increase.
 
 mod byzantine;
+mod compatible;
 mod corruption;
 mod declare;
 mod etcd;
@@ -29,6 +30,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
+pub(crate) use compatible::{Calls, EtcdScrape, Method, PeerTraffic};
 pub(crate) use etcd::EtcdSample;
 pub(crate) use tls::{TlsMetrics, unix_seconds};
 
@@ -177,6 +179,9 @@ metrics! {
         pub tls: TlsMetrics = TlsMetrics::new,
         pub byzantine: ByzantineMetrics = ByzantineMetrics::register,
         links: LinkMetrics = LinkMetrics::register,
+        pub peer_traffic: PeerTraffic = unexported,
+        commands_pending: Gauge = unexported,
+        commands_failed: Counter = unexported,
         last: LastObserved = unexported,
         last_finding: LastFinding = unexported,
         registry: Registry = unexported,
@@ -309,6 +314,7 @@ impl Metrics {
         self.usage.observe_status(status);
         self.byzantine.observe_status(status);
         self.links.observe_status(status);
+        self.peer_traffic.observe_status(status);
         self.sessions.set(signed(status.machine.sessions as u64));
         self.reply_bytes.set(signed(status.machine.reply_bytes));
         self.keys.set(signed(status.machine.keys as u64));
@@ -390,6 +396,7 @@ impl Metrics {
 
     /// Counts requests that reached the engine.
     pub fn observe_arrivals(&self, commands: u64, reads: u64) {
+        self.commands_pending.inc_by(signed(commands));
         for (kind, count) in [(COMMAND, commands), (READ, reads)] {
             if count > 0 {
                 self.requests.get_or_create(&KindLabel { kind }).inc_by(count);
@@ -401,6 +408,12 @@ impl Metrics {
     pub fn observe_answer(&self, kind: RequestKind, answer: &Answer, took: Duration) {
         if let Answer::Outcome(Outcome::Failed { failure }) = answer {
             self.machine.observe_failure(failure.code);
+        }
+        if kind == RequestKind::Command {
+            self.commands_pending.dec();
+            if matches!(answer, Answer::Refused(_)) {
+                self.commands_failed.inc();
+            }
         }
         match (answer, kind) {
             (Answer::Refused(refusal), _) => {
@@ -423,8 +436,13 @@ impl Metrics {
 
     /// Encodes all metrics in the OpenMetrics text format.
     pub fn page(&self) -> String {
+        self.page_with(&Registry::default())
+    }
+
+    fn page_with(&self, more: &Registry) -> String {
         let mut page = String::with_capacity(16 << 10);
-        text::encode(&mut page, &self.registry).expect("writing to a string cannot fail");
+        let written = text::encode_registry(&mut page, &self.registry).and_then(|()| text::encode(&mut page, more));
+        written.expect("writing to a string cannot fail");
         page
     }
 }

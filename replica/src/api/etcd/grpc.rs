@@ -10,6 +10,7 @@ use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{Response, Uri};
 
 use super::methods::Reply;
+use super::tally::Tally;
 use super::{Call, EtcdApi, is_stream};
 use crate::api::port::Resumable;
 use crate::net::budget::Account;
@@ -28,14 +29,20 @@ impl EtcdApi {
         mut requests: Messages,
         account: &Account,
     ) -> BoxFuture<'static, Result<Response<Body>, Status>> {
+        let mut tally = Tally::start(self, request.uri.path(), &request.headers);
         let (call, uri) = (Call::new(self, &request.headers, &request.extensions, account), request.uri);
         if is_stream(uri.path()) {
-            return Box::pin(serve_stream(call, uri, requests));
+            return Box::pin(serve_stream(call, tally, uri, requests));
         }
         Box::pin(async move {
             // The message holds its charge until the call has its response.
-            let message = requests.next().await?.ok_or_else(|| Status::internal("the call has no request message"))?;
-            let Reply { first, rest } = call.unary(uri.path(), message.bytes()).await?;
+            let message = requests
+                .next()
+                .await
+                .and_then(|message| message.ok_or_else(|| Status::internal("the call has no request message")))
+                .inspect_err(|status| tally.fail(status))?;
+            let reply = call.unary(uri.path(), tally.request(message.bytes())).await;
+            let Reply { first, rest } = tally.reply(reply)?;
             Ok(match rest {
                 None => encoded_response(stream::iter([Ok(first)]).boxed()),
                 Some((bytes, pieces)) => piecewise_response(&first, bytes, pieces),
@@ -44,11 +51,11 @@ impl EtcdApi {
     }
 }
 
-async fn serve_stream(call: Call, uri: Uri, requests: Messages) -> Result<Response<Body>, Status> {
+async fn serve_stream(call: Call, tally: Tally, uri: Uri, requests: Messages) -> Result<Response<Body>, Status> {
     let requests = stream::try_unfold(requests, |mut requests| async move {
         Ok(requests.next().await?.map(|message| (message.bytes(), requests)))
     });
-    let mut response = encoded_response(call.stream(uri.path(), requests.boxed()).await?);
+    let mut response = encoded_response(tally.stream(call, uri.path(), requests.boxed()).await?);
     if uri.path() == "/etcdserverpb.Watch/Watch" {
         response.extensions_mut().insert(Resumable);
     }

@@ -20,6 +20,7 @@
 //! | [`compactor`] | Automatic compaction |
 //! | [`watch`] | A stream of watches |
 //! | [`watch_hub`] | The task that follows the store for all watches |
+//! | [`tally`], [`key_count`] | Measurements for etcd's metrics |
 //! | [`state`] | Reading this replica's state |
 
 mod auth;
@@ -30,6 +31,7 @@ mod elections;
 mod grpc;
 mod identity;
 mod json;
+mod key_count;
 mod kv;
 mod large_range;
 mod leadership;
@@ -41,11 +43,12 @@ mod queue;
 mod range_stream;
 mod refusals;
 mod state;
+mod tally;
 mod tokens;
 mod watch;
 mod watch_hub;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,7 +69,7 @@ use crate::api::metadata;
 use crate::ingress::Ingress;
 use crate::ingress::access::Access;
 use crate::ingress::etcd::EtcdRequests;
-use crate::metrics::EtcdSample;
+use crate::metrics::{Calls, EtcdSample, EtcdScrape};
 use crate::net::budget::Account;
 use crate::runtime::process::{Process, Running};
 
@@ -87,6 +90,8 @@ pub(crate) struct EtcdApi {
     permissions: identity::PermissionCache,
     tokens: tokens::TokenCache,
     watches: watch_hub::Watches,
+    calls: LazyLock<Calls>,
+    keys: key_count::KeyCount,
 }
 
 impl EtcdApi {
@@ -102,6 +107,8 @@ impl EtcdApi {
             permissions: identity::PermissionCache::default(),
             tokens: tokens::TokenCache::default(),
             watches: watch_hub::Watches::default(),
+            calls: LazyLock::new(tally::methods),
+            keys: key_count::KeyCount::default(),
         });
         spawn_while_serving(&ingress.process, elections::run(Arc::clone(&api)));
         if let Some(retention) = ingress.process.args.etcd_compaction {
@@ -115,8 +122,23 @@ impl EtcdApi {
         let running = self.ingress.process.running().filter(|running| running.machine == MachineKind::Etcd)?;
         let read = |view: View<'_>| (view.head(), view.lease_count());
         let (head, leases) = running.core.inspect(move |state| read(View::Live(state.store()))).await.ok()??;
-        let hub = self.watches.hub();
-        Some(EtcdSample { head, leases, watches: hub.watches(), watch_lag: hub.lag(head.revision) })
+        let (hub, watch_streams) = (self.watches.hub(), Arc::strong_count(&self.watches.streams) - 1);
+        Some(EtcdSample { head, leases, watches: hub.watches(), watch_streams, watch_lag: hub.lag(head.revision) })
+    }
+
+    /// Returns the number of keys, under the same condition.
+    pub async fn count_keys(&self) -> Option<u64> {
+        self.keys.get(&self.ingress.process.running().filter(|it| it.machine == MachineKind::Etcd)?.core).await
+    }
+
+    /// Returns the input of the metrics that have etcd's names, if the service has the etcd machine.
+    pub fn scrape(&self, sample: Option<EtcdSample>, keys: Option<u64>) -> Option<EtcdScrape<'_>> {
+        let process = &self.ingress.process;
+        self.has_machine().then(|| {
+            let status = process.running().map(|running| running.core.status.borrow().clone());
+            let replica = process.startup_identity.replica;
+            EtcdScrape { version: VERSION, replica, member_id, calls: &self.calls, status, sample, keys }
+        })
     }
 
     /// Returns the running replica, if it has the etcd machine and is accepting requests.

@@ -225,7 +225,7 @@ async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
             reopen(process, peers, address, peer).await
         };
         let next = tokio::select! {
-            status = pump(&drain, &opened.frames, || peers.check_peer(&peer)) => return StreamEnd::Lost(status),
+            status = pump(&drain, &opened.frames, peers, &peer) => return StreamEnd::Lost(status),
             status = express::receive(&receiver, &mut opened.hellos) => return StreamEnd::Lost(status),
             next = renewed => next,
         };
@@ -327,17 +327,19 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
     Ok(Opened { remote, frames, hellos, lease })
 }
 
-/// Moves messages from the outbox to the stream until the stream ends or `check` fails. Returns the reason. This
-/// function is cancel safe.
-async fn pump(drain: &Drain<'_>, frames: &Frames, check: impl Fn() -> Result<(), HelloError>) -> Status {
+/// Moves messages from the outbox to the stream until the stream ends or the peer fails its check. Returns the reason.
+/// This function is cancel safe.
+async fn pump(drain: &Drain<'_>, frames: &Frames, peers: &Peers, peer: &PeerProcess) -> Status {
     loop {
         let (room, messages) = (frames.reserve().await, drain.next().await);
         let Some(messages) = messages else { return Status::aborted("replaced by a newer stream to the same replica") };
-        if let Err(error) = check() {
+        if let Err(error) = peers.check_peer(peer) {
             return error.into();
         }
         let Ok(room) = room else { return Status::unavailable("the connection was closed") };
-        room.send(v1::PeerFrame { hello: None, messages: messages.into_iter().map(convert::encode).collect() });
+        let messages: Vec<_> = messages.into_iter().map(convert::encode).collect();
+        peers.count_sent(peer.slot, &messages);
+        room.send(v1::PeerFrame { hello: None, messages });
     }
 }
 

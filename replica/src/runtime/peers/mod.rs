@@ -222,8 +222,17 @@ impl Peers {
 
     /// Queues a message. Returns false and drops the message if the peer is not connected or its queue is full.
     pub fn send(&self, outgoing: Outgoing) -> bool {
-        let outbox = lock(&self.outboxes).get(&outgoing.to).cloned();
-        outbox.is_some_and(|outbox| outbox.push(outgoing))
+        let (to, outbox) = (outgoing.to, lock(&self.outboxes).get(&outgoing.to).cloned());
+        let is_queued = outbox.is_some_and(|outbox| outbox.push(outgoing));
+        if !is_queued {
+            self.metrics.peer_traffic.observe_failure(to);
+        }
+        is_queued
+    }
+
+    /// Counts messages that a stream has taken for a member.
+    fn count_sent(&self, to: Slot, messages: &[v1::PeerMessage]) {
+        self.metrics.peer_traffic.observe_sent(to, messages.iter().map(prost::Message::encoded_len).sum());
     }
 
     /// Returns a member's send queue, creating it if necessary.

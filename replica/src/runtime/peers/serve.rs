@@ -85,7 +85,9 @@ impl v1::peer_server::Peer for PeerService {
                 let _ = tokio::join!(answers.send(Err(ended)), disconnected);
             });
         }
-        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
+        let peers = Arc::clone(&running.peers);
+        let count = move |hello: &v1::PeerHello| peer.iter().for_each(|to| peers.count_sent(to.slot, &hello.express));
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream).inspect_ok(count))))
     }
 
     async fn prepare_code(
@@ -171,6 +173,7 @@ impl Receiver {
         if messages.is_empty() {
             return Ok(());
         }
+        self.peers.metrics.peer_traffic.observe_received(self.peer.slot, bytes);
         if self.peers.is_superseded(self.peer.slot, self.peer.report.boot) {
             return Err(Status::aborted("a newer process of the same replica has connected"));
         }

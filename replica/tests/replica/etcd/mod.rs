@@ -7,6 +7,7 @@ mod json;
 mod kv;
 mod large_requests;
 mod many_watchers;
+mod metrics;
 mod range_stream;
 mod restart;
 mod roles;

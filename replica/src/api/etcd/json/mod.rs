@@ -5,7 +5,7 @@
 //! | [`routes`] | The path of each method |
 //! | [`requests`] | Reading JSON messages from a request body |
 //! | [`text`] | Converting a response to JSON |
-//! | [`probes`] | `/version`, `/health`, `/livez` and `/readyz` |
+//! | [`probes`] | `/version`, `/metrics`, `/health`, `/livez` and `/readyz` |
 
 mod probes;
 mod requests;
@@ -30,6 +30,7 @@ use tonic::{Code, Status};
 
 use super::identity::Credential;
 use super::methods::Reply;
+use super::tally::Tally;
 use super::{Call, EtcdApi, is_stream};
 use crate::api::http_api::{self, HttpApi};
 use crate::ingress::access::{Denial, EXPLANATION};
@@ -54,11 +55,15 @@ impl JsonLines {
 impl EtcdApi {
     /// Returns whether the JSON gateway serves a path. It serves none unless the service has the etcd machine.
     pub fn serves_json(&self, path: &str) -> bool {
+        self.has_machine() && (routes::without_version(path).is_some() || Probe::of(path).is_some())
+    }
+
+    /// Returns whether the service has the etcd machine, even if the engine has not started.
+    pub(super) fn has_machine(&self) -> bool {
         // While the log loads, clients need the status after which they try another replica.
         let stored = self.ingress.process.startup_identity.genesis.as_ref();
         let genesis = self.ingress.process.running().map(|running| &running.genesis).or(stored);
         genesis.is_some_and(|genesis| genesis.machine.parse() == Ok(MachineKind::Etcd))
-            && (routes::without_version(path).is_some() || Probe::of(path).is_some())
     }
 
     /// Serves a request for which [`Self::serves_json`] holds.
@@ -76,7 +81,7 @@ impl EtcdApi {
 async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>, Status> {
     HttpApi::check_origin(request).map_err(|reason| Status::permission_denied(format!("lockstep: {reason}")))?;
     if let Some(probe) = Probe::of(request.uri.path()) {
-        call.access.admit(&call.api.ingress, HttpApi::STATUS).map_err(Denial::for_etcd)?;
+        call.access.admit(&call.api.ingress, probe.admitted_as()).map_err(Denial::for_etcd)?;
         return Ok(probe.answer(&call, request).await);
     }
     let (path, method) = routes::find(request.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
@@ -85,12 +90,13 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
     }
     call.access.admit(&call.api.ingress, path).map_err(Denial::for_etcd)?;
     let requests = Requests::new(body, method.input(), &call.account);
+    let mut tally = Tally::start(&call.api, path, &request.headers);
     if is_stream(path) {
-        return serve_stream(call, path, method, requests).await;
+        return serve_stream(call, tally, path, method, requests).await;
     }
     // The message holds its charge until the call has its response.
-    let (message, _charge) = requests.only().await?;
-    unary_response(call.unary(path, message).await?, &method, call.account.clone())
+    let (message, _charge) = requests.only().await.inspect_err(|status| tally.fail(status))?;
+    unary_response(tally.reply(call.unary(path, tally.request(message)).await)?, &method, call.account.clone())
 }
 
 /// Converts a large response only as fast as the client reads it.
@@ -114,6 +120,7 @@ fn unary_response(reply: Reply, method: &MethodDescriptor, account: Account) -> 
 
 async fn serve_stream(
     call: Call,
+    mut tally: Tally,
     path: &str,
     method: MethodDescriptor,
     requests: Requests,
@@ -121,10 +128,11 @@ async fn serve_stream(
     let requests = if method.is_client_streaming() {
         requests.into_stream()
     } else {
-        stream::iter([Ok(requests.only().await?.0)]).boxed()
+        stream::iter([Ok(requests.only().await.inspect_err(|status| tally.fail(status))?.0)]).boxed()
     };
     let (output, account) = (method.output(), call.account.clone());
-    let responses = call.stream(path, requests).await.unwrap_or_else(|status| stream::iter([Err(status)]).boxed());
+    let responses = tally.stream(call, path, requests).await;
+    let responses = responses.unwrap_or_else(|status| stream::iter([Err(status)]).boxed());
     let mut lines = responses.and_then(move |message| line(Text::new(output.clone(), account.hold(message)))).boxed();
     // As in etcd, an error before the first message decides the HTTP status.
     let first = match lines.next().await {

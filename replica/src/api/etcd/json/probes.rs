@@ -1,4 +1,4 @@
-//! etcd's endpoints for its version and its health.
+//! etcd's endpoints for its version, its metrics and its health.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use tonic::body::Body;
 
 use super::JSON;
 use crate::api::etcd::{Call, VERSION};
-use crate::api::http_api;
+use crate::api::http_api::{self, HttpApi};
+use crate::api::scrape;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -32,6 +33,7 @@ const READYZ: &[&str] = &["data_corruption", SERIALIZABLE_READ, LINEARIZABLE_REA
 #[derive(Clone, Copy)]
 pub(crate) enum Probe {
     Version,
+    Metrics,
     Health,
     /// `/livez`, `/readyz` or one of their checks, with the names of the checks.
     Checks(&'static [&'static str]),
@@ -44,6 +46,7 @@ impl Probe {
         };
         match path {
             "/version" => Some(Probe::Version),
+            "/metrics" => Some(Probe::Metrics),
             "/health" => Some(Probe::Health),
             "/livez" => Some(Probe::Checks(LIVEZ)),
             "/readyz" => Some(Probe::Checks(READYZ)),
@@ -53,6 +56,11 @@ impl Probe {
                 _ => None,
             },
         }
+    }
+
+    /// Returns the call whose rule for certificates applies.
+    pub(super) fn admitted_as(self) -> &'static str {
+        if matches!(self, Probe::Metrics) { "/lockstep.v1.Admin/Metrics" } else { HttpApi::STATUS }
     }
 
     pub(super) async fn answer(self, call: &Call, request: &Parts) -> Response<Body> {
@@ -66,6 +74,10 @@ impl Probe {
             Probe::Version => {
                 let versions = json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION });
                 http_api::response(StatusCode::OK, JSON, versions.to_string().into())
+            }
+            Probe::Metrics => {
+                let page = Box::pin(scrape::page(&call.api.ingress, &call.api)).await;
+                http_api::response(StatusCode::OK, lockstep_telemetry::MEDIA_TYPE, page.into())
             }
             Probe::Health => health(call, parameters.contains(&"serializable=true")).await,
             // A failed liveness probe would restart the replica, and with it the rebuild.
