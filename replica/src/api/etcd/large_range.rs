@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 use lockstep_etcd::{Budget, Error, Operation, RangeStream, Response, View, pb};
 use lockstep_machine::FrozenStore;
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -49,7 +49,8 @@ impl Call {
     }
 
     async fn download(self, request: pb::RangeRequest) -> Result<Reply, Status> {
-        let (pinned, pin) = self.pin().await?;
+        let (pin, released) = oneshot::channel();
+        let pinned = self.pin(while_permitted(Arc::clone(&self.api.readers.pins), released)).await?;
         let range = RangeStream::new(request)?.with_chunks_of(PIECE_BYTES);
         let survey = move |view: View<'_>, budget: &mut Budget| {
             let newest = view.head().revision;
@@ -69,22 +70,28 @@ impl Call {
         Ok(Reply { first, rest: Some((bytes, pieces.boxed())) })
     }
 
-    /// Keeps a frozen copy until the sender is dropped or its time is up.
-    async fn pin(&self) -> Result<(Weak<FrozenStore>, oneshot::Sender<()>), Status> {
-        let (pin, mut released) = oneshot::channel();
-        let pins = Arc::clone(&self.api.readers.pins);
+    /// Keeps a frozen copy until `needed` completes, whether or not the client is reading.
+    pub(super) async fn pin(
+        &self,
+        needed: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<Weak<FrozenStore>, Status> {
         let store = self.api.freeze().await?;
         let pinned = Arc::downgrade(&store);
         tokio::spawn(async move {
-            if timeout(PIN_TIME_MIN, &mut released).await.is_err()
-                && let Ok(_permit) = pins.try_acquire()
-            {
-                let _ = timeout(PIN_TIME, released).await;
-            }
+            needed.await;
             // This may free millions of entries.
             tokio::task::spawn_blocking(move || drop(store));
         });
-        Ok((pinned, pin))
+        Ok(pinned)
+    }
+}
+
+/// Returns when a download has dropped the sender or its time is up.
+async fn while_permitted(pins: Arc<Semaphore>, mut released: oneshot::Receiver<()>) {
+    if timeout(PIN_TIME_MIN, &mut released).await.is_err()
+        && let Ok(_permit) = pins.try_acquire()
+    {
+        let _ = timeout(PIN_TIME, released).await;
     }
 }
 

@@ -9,7 +9,6 @@ pub(super) fn refusal(path: &str) -> Status {
         ("Cluster", "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote") => {
             "etcd's API cannot change the members; use `lockstep members`, or on Kubernetes change `spec.replicas`"
         }
-        ("Maintenance", "Snapshot") => "etcd's snapshot files are not supported; use `lockstep backup`",
         ("Maintenance", "Downgrade") => {
             "there is no etcd version to downgrade; the replicas' image sets the release of Lockstep"
         }

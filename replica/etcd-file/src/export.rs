@@ -1,0 +1,161 @@
+//! Writes the state of the etcd machine as a snapshot file, in pieces.
+//!
+//! The first pages of a database name its size and its root. The export therefore passes over the state twice, and
+//! discards the pages of the first pass.
+//!
+//! The file has no members, no Raft index and no storage version. A restore sets the first two, and each release of
+//! etcd then takes the file for one of its own schema or an older one.
+
+use bytes::Bytes;
+use lockstep_etcd::{Position, View, pb};
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use crate::bolt::Writer;
+use crate::schema::{
+    AUTH, AUTH_ENABLED, AUTH_REVISION, BUCKETS, COMPACTIONS, EVENTS, LEASES, Lease, META, ROLES, USERS, event_key,
+};
+
+/// The size of a piece, without its last node.
+const PIECE_BYTES: usize = 256 << 10;
+/// The number of pieces that one step of the first pass measures.
+const MEASURED_PIECES: usize = 16;
+
+/// A position in the snapshot file of one state, by default the start. Every call must get a view of that state.
+#[derive(Clone, Debug, Default)]
+pub struct Export {
+    stage: Stage,
+    pass: Pass,
+    digest: Sha256,
+    remaining_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    #[default]
+    Measuring,
+    Writing,
+    Digest,
+    Done,
+}
+
+/// The progress of a pass.
+#[derive(Clone, Debug, Default)]
+struct Pass {
+    writer: Writer,
+    /// The index of the current bucket, and the number of its entries so far.
+    bucket: usize,
+    entries: usize,
+    last_event: Option<Position>,
+}
+
+impl Export {
+    /// Does a bounded amount of work, and returns the next bytes of the file. They are empty during the first pass. The
+    /// last piece is the digest.
+    pub fn next_piece(&mut self, view: View<'_>) -> Option<Vec<u8>> {
+        let mut piece = Vec::new();
+        match self.stage {
+            Stage::Measuring => {
+                let is_measured = (0..MEASURED_PIECES).any(|_| {
+                    piece.clear();
+                    self.pass.write_pages(view, &mut piece)
+                });
+                if !is_measured {
+                    return Some(Vec::new());
+                }
+                let measured = std::mem::take(&mut self.pass).writer;
+                (piece, self.remaining_bytes, self.stage) = (measured.first_pages(), measured.bytes(), Stage::Writing);
+            }
+            Stage::Writing => {
+                if self.pass.write_pages(view, &mut piece) {
+                    self.stage = Stage::Digest;
+                }
+            }
+            Stage::Digest => {
+                self.stage = Stage::Done;
+                return Some(self.digest.finalize_reset().to_vec());
+            }
+            Stage::Done => return None,
+        }
+        self.digest.update(&piece);
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(piece.len() as u64);
+        Some(piece)
+    }
+
+    /// Returns the bytes that follow the last piece that was not empty. As in etcd, the digest does not count.
+    pub fn remaining_bytes(&self) -> u64 {
+        self.remaining_bytes
+    }
+}
+
+impl Pass {
+    /// Continues for one piece. Returns whether that was the last.
+    fn write_pages(&mut self, view: View<'_>, out: &mut Vec<u8>) -> bool {
+        while let Some(&name) = BUCKETS.get(self.bucket) {
+            if name == EVENTS {
+                self.write_events(view, out);
+            }
+            let mut entries = self.next_entries(view, name);
+            while out.len() < PIECE_BYTES
+                && let Some((key, value)) = entries.next()
+            {
+                self.writer.put(key, value.into(), out);
+                self.entries += 1;
+            }
+            if out.len() >= PIECE_BYTES {
+                return false;
+            }
+            self.writer.end_bucket(name, out);
+            (self.bucket, self.entries) = (self.bucket + 1, 0);
+        }
+        self.writer.finish(out);
+        true
+    }
+
+    /// Writes events until the piece is full. Those that wait for their removal do no harm: etcd refuses to read below
+    /// the compaction too, and its next one removes them.
+    fn write_events(&mut self, view: View<'_>, out: &mut Vec<u8>) {
+        for event in view.events(self.last_event.unwrap_or_default()).skip(usize::from(self.last_event.is_some())) {
+            if out.len() >= PIECE_BYTES {
+                return;
+            }
+            let (kv, is_delete) = (view.key_value(&event), event.meta.is_delete());
+            let kv = if is_delete { pb::KeyValue { key: kv.key, ..Default::default() } } else { kv };
+            self.writer.put(event_key(event.meta.position, is_delete).into(), kv.encode_to_vec().into(), out);
+            self.last_event = Some(event.meta.position);
+        }
+    }
+
+    /// Returns the entries of a bucket that have not been written, apart from the stored events.
+    fn next_entries<'a>(&self, view: View<'a>, bucket: &str) -> Box<dyn Iterator<Item = (Bytes, Vec<u8>)> + 'a> {
+        let (head, done) = (view.head(), self.entries);
+        let entries: Vec<(Bytes, Vec<u8>)> = match bucket {
+            AUTH => vec![
+                (AUTH_ENABLED.into(), vec![view.auth().enabled.into()]),
+                (AUTH_REVISION.into(), view.auth().revision.to_be_bytes().into()),
+            ],
+            ROLES => return Box::new(view.roles().skip(done).map(|role| (role.name.clone(), role.encode_to_vec()))),
+            USERS => {
+                return Box::new(view.users().skip(done).map(|it| (it.user.name.clone(), it.user.encode_to_vec())));
+            }
+            // etcdutl takes the last event for the newest revision, both in its status and to bump the revision. If
+            // that has no event any more, it gets a delete of the empty key, which no client can read or watch.
+            EVENTS if head.revision > 1 && self.last_event < Some(Position::first(head.revision)) => {
+                vec![(event_key(Position::first(head.revision), true).into(), Vec::new())]
+            }
+            // An etcd without lease checkpoints would never clear a remaining time, and would renew the lease only for
+            // that long. Like a snapshot of such an etcd, the file therefore has none.
+            LEASES => {
+                return Box::new(view.leases().skip(done).map(move |id| {
+                    let lease = Lease { id, ttl: view.lease(id).map_or(0, |lease| lease.ttl), remaining: 0 };
+                    (id.to_be_bytes().to_vec().into(), lease.encode_to_vec())
+                }));
+            }
+            META if head.compacted > 0 => {
+                COMPACTIONS.map(|key| (key.into(), event_key(Position::first(head.compacted), false))).into()
+            }
+            _ => Vec::new(),
+        };
+        Box::new(entries.into_iter().skip(done))
+    }
+}
