@@ -50,6 +50,10 @@ impl Target {
     pub(crate) fn options(&self) -> &ClientOptions {
         &self.options
     }
+
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.token.as_deref()
+    }
 }
 
 impl fmt::Debug for Target {
@@ -177,10 +181,38 @@ pub async fn restore(
     Ok(Restored { service, source: export.source(), parts })
 }
 
+/// Returns the quota of the new service, or the largest number if it reports none.
+pub(crate) async fn quota_of(target: &Target) -> Result<u64, RestoreError> {
+    let (mut importer, started) = (Importer::new(target, 0)?, Instant::now());
+    loop {
+        match async { importer.connect()?.status_report().await }.await {
+            Ok(report) => return Ok(report.usage.and_then(|usage| usage.quota_bytes).unwrap_or(u64::MAX)),
+            Err(error) => CallError::from(error).pause(started, target.options.timeout).await?,
+        }
+    }
+}
+
 /// A failed call.
 enum CallError {
     Temporary(String),
     Permanent(String),
+}
+
+impl CallError {
+    /// Waits before the next attempt, or fails if there should be none.
+    async fn pause(self, started: Instant, timeout: Duration) -> Result<(), RestoreError> {
+        match self {
+            CallError::Permanent(reason) => Err(RestoreError::Call(reason)),
+            CallError::Temporary(reason) if started.elapsed() >= timeout => {
+                Err(RestoreError::Stalled { waited: timeout, reason })
+            }
+            CallError::Temporary(reason) => {
+                tracing::debug!(%reason, "import call failed; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
+                Ok(())
+            }
+        }
+    }
 }
 
 /// The connection to the new service.
@@ -211,19 +243,14 @@ impl<'a> Importer<'a> {
     async fn commit(&mut self, steps: &[ImportStep], timeout: Duration) -> Result<u64, RestoreError> {
         let started = Instant::now();
         loop {
-            let reason = match self.call(steps).await {
+            let error = match self.call(steps).await {
                 Ok(replies) => match self.parts_done(replies)? {
                     Some(done) => return Ok(done),
-                    None => "the steps arrived out of order".to_owned(),
+                    None => CallError::Temporary("the steps arrived out of order".to_owned()),
                 },
-                Err(CallError::Temporary(reason)) => reason,
-                Err(CallError::Permanent(reason)) => return Err(RestoreError::Call(reason)),
+                Err(error) => error,
             };
-            if started.elapsed() >= timeout {
-                return Err(RestoreError::Stalled { waited: timeout, reason });
-            }
-            tracing::debug!(%reason, "import call failed; retrying");
-            tokio::time::sleep(RETRY_PAUSE).await;
+            error.pause(started, timeout).await?;
         }
     }
 

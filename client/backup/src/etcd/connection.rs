@@ -11,6 +11,7 @@ use lockstep_etcd::pb;
 use lockstep_etcd::pb::auth_client::AuthClient;
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::lease_client::LeaseClient;
+use lockstep_etcd::pb::maintenance_client::MaintenanceClient;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -19,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 use tower::BoxError;
 
 use super::Source;
@@ -28,6 +29,9 @@ use super::Source;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The pause after a failed call.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A user whom no etcd is expected to have. The name explains the failed login in etcd's log.
+const PROBING_USER: &str = "lockstep-import-checks-whether-authentication-is-enabled";
 
 /// The channels to the members of one store.
 pub(super) struct Connection {
@@ -39,6 +43,8 @@ pub(super) struct Connection {
     timeout: Duration,
     user: Option<(String, String)>,
     token: Mutex<Option<AsciiMetadataValue>>,
+    /// A service's admin token, which stands for etcd's root user.
+    bearer: Option<AsciiMetadataValue>,
 }
 
 impl Connection {
@@ -48,7 +54,9 @@ impl Connection {
     }
 
     /// Connects to a service that has just answered other calls.
-    pub fn to_service(options: &ClientOptions) -> Result<Self, String> {
+    pub fn to_service(options: &ClientOptions, admin_token: Option<&str>) -> Result<Self, String> {
+        let bearer = admin_token.map(|token| format!("Bearer {}", token.trim()).parse()).transpose();
+        let bearer = bearer.map_err(|_| "the admin token has characters that a header cannot hold")?;
         let tls = options.routes.tls().map(|certificates| certificates.current().client_config());
         let channels = options.endpoints.iter().filter_map(|address| match options.routes.way(address) {
             Way::Direct => channel(address, tls.clone()).ok(),
@@ -56,7 +64,7 @@ impl Connection {
             Way::Nowhere => None,
         });
         let connection =
-            Connection { has_answered: true.into(), ..Connection::new(channels.collect(), options.timeout) };
+            Connection { has_answered: true.into(), bearer, ..Connection::new(channels.collect(), options.timeout) };
         if connection.channels.is_empty() { Err("no endpoint is reachable".to_owned()) } else { Ok(connection) }
     }
 
@@ -68,6 +76,7 @@ impl Connection {
             timeout,
             user: None,
             token: Mutex::default(),
+            bearer: None,
         }
     }
 
@@ -117,6 +126,51 @@ impl Connection {
         self.call(pb::LeaseTimeToLiveRequest { id, keys: false }, send).await
     }
 
+    pub async fn auth_status(&self) -> Result<pb::AuthStatusResponse, Status> {
+        let send = |channel: Channel, request: Request<pb::AuthStatusRequest>| async move {
+            AuthClient::new(channel).auth_status(request).await
+        };
+        self.call(pb::AuthStatusRequest {}, send).await
+    }
+
+    /// Returns whether a source that has answered has authentication enabled. A client certificate can stand for a
+    /// user, so that is possible without a password. etcd 3.4 has no `AuthStatus`, but every release says why a login
+    /// fails.
+    pub async fn has_authentication(&self) -> Result<bool, Status> {
+        if self.user.is_some() {
+            return Ok(true);
+        }
+        let send = |channel: Channel, request: Request<pb::AuthenticateRequest>| async move {
+            AuthClient::new(channel).authenticate(request).await
+        };
+        match self.call(pb::AuthenticateRequest { name: PROBING_USER.to_owned(), password: String::new() }, send).await
+        {
+            Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(false),
+            // Other servers of etcd's API may have no users at all.
+            Err(status) if status.code() == Code::Unimplemented => Ok(false),
+            Err(status) if status.code() != Code::InvalidArgument => Err(status),
+            _ => Ok(true),
+        }
+    }
+
+    pub async fn snapshot(&self) -> Result<Streaming<pb::SnapshotResponse>, Status> {
+        let send = |channel: Channel, request: Request<pb::SnapshotRequest>| async move {
+            MaintenanceClient::new(channel).snapshot(request).await
+        };
+        self.call(pb::SnapshotRequest {}, send).await
+    }
+
+    pub async fn next_piece(
+        &self,
+        pieces: &mut Streaming<pb::SnapshotResponse>,
+    ) -> Result<Option<pb::SnapshotResponse>, Status> {
+        timeout(self.timeout, pieces.message()).await.unwrap_or_else(|_| Err(self.timed_out()))
+    }
+
+    fn timed_out(&self) -> Status {
+        Status::deadline_exceeded(format!("no answer within {:?}", self.timeout))
+    }
+
     /// Repeats a call until it succeeds, fails permanently or times out.
     async fn call<Q: Clone, R, F>(&self, message: Q, send: impl Fn(Channel, Request<Q>) -> F) -> Result<R, Status>
     where
@@ -132,7 +186,7 @@ impl Connection {
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded(format!("no answer within {:?}", self.timeout)),
+                Err(_) => self.timed_out(),
             };
             self.failures.fetch_add(1, Relaxed);
             // A token expires, and a restart of etcd invalidates it.
@@ -149,9 +203,12 @@ impl Connection {
         }
     }
 
-    /// Adds the user's token to a message, and first asks for one if necessary.
+    /// Adds the admin token or the user's token to a message, and first asks for the latter if necessary.
     async fn authenticated<Q>(&self, channel: &Channel, message: Q) -> Result<Request<Q>, Status> {
         let mut request = Request::new(message);
+        if let Some(bearer) = &self.bearer {
+            request.metadata_mut().insert("authorization", bearer.clone());
+        }
         let Some((name, password)) = self.user.clone() else { return Ok(request) };
         let known = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let token = match known {

@@ -1,9 +1,9 @@
-//! `lockstep import etcd`: copies a running etcd into a new service.
+//! `lockstep import etcd`: copies a running etcd or a snapshot file into a new service.
 
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use lockstep_backup::etcd::{ImportError, Imported, Source, import};
+use lockstep_backup::etcd::{ImportError, ImportOptions, Imported, Source, import, import_file};
 use lockstep_backup::{Numbering, Progress};
 use serde_json::json;
 
@@ -21,6 +21,9 @@ const PASSWORD_VARIABLE: &str = "LOCKSTEP_FROM_PASSWORD";
 /// What to do if etcd changes during an import.
 const STOP_WRITERS: &str = "stop etcd's clients, wait until their short leases have expired";
 
+/// The options that describe a running etcd.
+const RUNNING_OPTIONS: [&str; 6] = ["from", "from_cacert", "from_cert", "from_key", "from_user", "from_password_file"];
+
 /// Arguments of `import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -30,18 +33,21 @@ pub struct ImportArgs {
 
 #[derive(Debug, Subcommand)]
 enum ImportCommand {
-    /// Copy a running etcd into a new, empty service with the state machine Etcd.
+    /// Copy a running etcd or a snapshot file into a new, empty service with the state machine Etcd.
     ///
     /// The command copies the keys of etcd's newest revision with their revisions, versions and leases, and then
-    /// compares every key. It does not copy older revisions, users or roles, and it never changes etcd.
+    /// compares every key. It does not copy older revisions, and it never changes etcd. If etcd has authentication
+    /// enabled, so has the service, with the same users, passwords and roles.
     ///
-    /// Stop the clients that write to etcd first. The service would lack their later writes, and would use the same
-    /// revisions for other writes. The command therefore fails if etcd changes meanwhile. With --allow-incomplete,
-    /// the service continues at a much higher revision instead, and watches that resume from etcd get an error.
+    /// Stop the clients that write to a running etcd first. The service would lack their later writes, and would use
+    /// the same revisions for other writes. The command therefore fails if etcd changes meanwhile. With
+    /// --allow-incomplete, the service continues at a much higher revision instead, and watches that resume from etcd
+    /// get an error. That is also the default for a file, because etcd may have taken writes since it was saved.
     #[command(after_help = "\
 Examples:
   lockstep import etcd --from http://127.0.0.1:2379
-  lockstep import etcd --from https://etcd:2379 --from-cacert ca.crt --from-cert tls.crt --from-key tls.key")]
+  lockstep import etcd --from https://etcd:2379 --from-cacert ca.crt --from-cert tls.crt --from-key tls.key
+  lockstep import etcd --from-file snapshot.db")]
     Etcd(EtcdArgs),
 }
 
@@ -49,8 +55,11 @@ Examples:
 #[derive(Debug, Args)]
 pub(crate) struct EtcdArgs {
     /// The client URL of one etcd member.
-    #[arg(long, value_name = "URL")]
-    from: String,
+    #[arg(long, value_name = "URL", required_unless_present = "from_file")]
+    from: Option<String>,
+    /// A file from `etcdctl snapshot save`, or member/snap/db in the data directory of a stopped member.
+    #[arg(long, value_name = "FILE", conflicts_with_all = RUNNING_OPTIONS)]
+    from_file: Option<PathBuf>,
     /// File with the CA certificates of etcd. An https URL needs it.
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
@@ -60,16 +69,19 @@ pub(crate) struct EtcdArgs {
     /// File with the key of that certificate.
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     from_key: Option<PathBuf>,
-    /// An etcd user who may read all keys and leases, such as root.
+    /// An etcd user with the role root. With --without-auth, any user who may read all keys and leases.
     #[arg(long, value_name = "NAME")]
     from_user: Option<String>,
     /// File with that user's password. Without it, the password is read from LOCKSTEP_FROM_PASSWORD.
     #[arg(long, value_name = "FILE", requires = "from_user")]
     from_password_file: Option<PathBuf>,
+    /// Copy no users and roles. The service then asks no client for a password, even if etcd did.
+    #[arg(long)]
+    without_auth: bool,
     #[command(flatten)]
     loss: LossOptions,
-    /// With --allow-incomplete, continue at the copied revision. A client that has seen later ones then misses changes
-    /// without an error.
+    /// With --from-file or --allow-incomplete, continue at the copied revision. A client that has seen later ones then
+    /// misses changes without an error.
     #[arg(long)]
     keep_revisions: bool,
     #[command(flatten)]
@@ -103,31 +115,55 @@ async fn copy(args: &EtcdArgs) -> Result<Printed, CliError> {
         bar.set_length(total);
         bar.set_position(done);
     });
-    let numbering = if args.loss.allow_incomplete && !args.keep_revisions { Numbering::Skip } else { Numbering::Keep };
-    let imported = import(&source, &target, args.loss.allow_incomplete, numbering, &show).await;
+    let LossOptions { allow_incomplete } = args.loss;
+    let may_be_behind = allow_incomplete || args.from_file.is_some();
+    let numbering = if may_be_behind && !args.keep_revisions { Numbering::Skip } else { Numbering::Keep };
+    let options = ImportOptions { allow_incomplete, without_auth: args.without_auth, numbering };
+    let imported = match &args.from_file {
+        Some(path) => import_file(path, &target, options, &show).await,
+        None => import(&source, &target, options, &show).await,
+    };
     drop(show);
-    let Imported { service, revision, keys, leases, source_revision, missed_leases, .. } =
-        imported.map_err(|error| match error {
-            ImportError::Invalid(message) => CliError::Usage(message),
-            ImportError::Moved { read, newest } => {
-                let advice = format!("{STOP_WRITERS}, and try again, or pass --allow-incomplete");
-                incomplete(json!({"revision": read, "sourceRevision": newest}), &error.to_string(), &advice)
-            }
-            error => CliError::Failed(one_line(error.to_string())),
-        })?;
-    let text =
-        format!("imported and verified revision {revision} as service {service} (keys: {keys}, leases: {leases})");
-    let value = json!({
-        "service": service.to_string(),
-        "revision": revision,
-        "keys": keys,
-        "leases": leases,
-        "sourceRevision": source_revision,
-    });
+    let imported = imported.map_err(|error| match error {
+        ImportError::Invalid(message) => CliError::Usage(message),
+        ImportError::Moved { read, newest } => {
+            let advice = format!("{STOP_WRITERS}, and try again, or pass --allow-incomplete");
+            incomplete(json!({"revision": read, "sourceRevision": newest}), &error.to_string(), &advice)
+        }
+        ImportError::Accounts(_) => CliError::Failed(one_line(format!(
+            "{error}; pass --without-auth if the service should have no users and no authentication"
+        ))),
+        error => CliError::Failed(one_line(error.to_string())),
+    })?;
+    let Imported { revision, source_revision, missed_leases, .. } = imported;
+    let missing = missing(revision, source_revision, missed_leases).filter(|_| args.from_file.is_none());
     let advice = format!(
         "do not use the service, which continues at revision {revision}; {STOP_WRITERS}, and import into a new one"
     );
-    args.loss.judge((text, value), missing(revision, source_revision, missed_leases).as_deref(), &advice)
+    args.loss.judge(describe(&imported), missing.as_deref(), &advice)
+}
+
+fn describe(imported: &Imported) -> Printed {
+    let Imported { service, revision, service_revision, keys, leases, users, roles, auth_enabled, .. } = *imported;
+    let mut text =
+        format!("imported and verified revision {revision} as service {service} (keys: {keys}, leases: {leases})");
+    let state = if auth_enabled { "enabled" } else { "disabled" };
+    text += &format!("\netcd's authentication is {state} (users: {users}, roles: {roles})");
+    if service_revision != revision {
+        text += &format!("\nthe service continues at revision {service_revision}");
+    }
+    let value = json!({
+        "service": service.to_string(),
+        "revision": revision,
+        "serviceRevision": service_revision,
+        "keys": keys,
+        "leases": leases,
+        "users": users,
+        "roles": roles,
+        "authEnabled": auth_enabled,
+        "sourceRevision": imported.source_revision,
+    });
+    (text, value)
 }
 
 /// Says what the copy may lack, unless etcd is still at the imported revision.
@@ -144,7 +180,7 @@ fn missing(imported: i64, source: Option<i64>, missed_leases: usize) -> Option<S
 
 fn source(args: &EtcdArgs) -> Result<Source, CliError> {
     let optional = |path: &Option<PathBuf>| path.as_deref().map(read).transpose();
-    let mut source = Source::new(&args.from);
+    let mut source = Source::new(args.from.clone().unwrap_or_default());
     source.ca = optional(&args.from_cacert)?;
     source.identity = optional(&args.from_cert)?.zip(optional(&args.from_key)?);
     if let Some(name) = &args.from_user {

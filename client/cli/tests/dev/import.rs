@@ -18,28 +18,28 @@ use crate::backup::{Service, Store, ok};
 use crate::completeness::incomplete;
 use crate::support::*;
 
-fn etcd(more_spec: &str) -> Service {
+pub fn etcd(more_spec: &str) -> Service {
     let resource = read(&example()).replace("replicas: 3", "replicas: 1").replace("KeyValue", "Etcd");
     Service::of(&(resource + more_spec), TempDir::new().unwrap(), &[])
 }
 
-fn channel(service: &Service) -> Channel {
+pub fn channel(service: &Service) -> Channel {
     Endpoint::from_shared(format!("http://127.0.0.1:{}", service.base)).unwrap().connect_lazy()
 }
 
-fn import(port: u16, target: &Service) -> Command {
+pub fn import(port: u16, target: &Service) -> Command {
     let mut command = crate::program();
     command.args(["import", "etcd", "--from", &format!("http://127.0.0.1:{port}")]);
     target.at(command)
 }
 
 /// Puts a key, and returns the new revision.
-async fn put(service: &Service, key: &str, value: Vec<u8>, lease: i64) -> i64 {
+pub async fn put(service: &Service, key: &str, value: Vec<u8>, lease: i64) -> i64 {
     let request = pb::PutRequest { key: key.to_owned().into(), value: value.into(), lease, ..Default::default() };
     KvClient::new(channel(service)).put(request).await.unwrap().into_inner().header.unwrap().revision
 }
 
-async fn all_keys(service: &Service) -> Vec<pb::KeyValue> {
+pub async fn all_keys(service: &Service) -> Vec<pb::KeyValue> {
     let request = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     KvClient::new(channel(service)).range(request).await.unwrap().into_inner().kvs
 }

@@ -145,6 +145,11 @@ impl Loader {
         self.leases.len()
     }
 
+    /// Returns a lower bound of the size of the state, as the quota counts it. It lags by at most one batch.
+    pub fn bytes(&self) -> u64 {
+        self.executor.store().bytes()
+    }
+
     /// Returns the state, which is only good for an export.
     ///
     /// # Errors

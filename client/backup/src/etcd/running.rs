@@ -1,0 +1,86 @@
+//! Reads a running etcd.
+
+use std::io::Write;
+
+use futures::{StreamExt, TryStreamExt};
+use lockstep_etcd::Accounts;
+use lockstep_etcd_file::Reader;
+use tonic::{Code, Status};
+
+use super::connection::{Connection, describe};
+use super::copy::Draft;
+use super::pages::Pages;
+use super::{ImportError, blocking};
+use crate::Progress;
+
+/// The number of leases that are looked up at a time.
+const LEASE_CALLS_MAX: usize = 32;
+
+pub(super) fn source_error(status: Status) -> ImportError {
+    ImportError::Source(describe(&status))
+}
+
+/// Returns the users and roles, or none if authentication is disabled. Only a snapshot has the password hashes, so
+/// this downloads one into a temporary file, which has no name and is thus gone however the process ends.
+pub(super) async fn accounts(source: &Connection, progress: &Progress) -> Result<Accounts, ImportError> {
+    if !source.has_authentication().await.map_err(source_error)? {
+        return Ok(Accounts::default());
+    }
+    let unwritable = |error| ImportError::Accounts(format!("cannot keep its snapshot in a temporary file: {error}"));
+    let failed = |status: Status| match status.code() {
+        Code::PermissionDenied => {
+            ImportError::Accounts("only a user with the role root may take a snapshot".to_owned())
+        }
+        _ => ImportError::Accounts(describe(&status)),
+    };
+    let (mut file, mut done) = (tempfile::tempfile().map_err(unwritable)?, 0);
+    let mut pieces = source.snapshot().await.map_err(failed)?;
+    while let Some(piece) = source.next_piece(&mut pieces).await.map_err(failed)? {
+        file.write_all(&piece.blob).map_err(unwritable)?;
+        done += piece.blob.len() as u64;
+        progress.report("reading users", done, done.saturating_add(piece.remaining_bytes));
+    }
+    match blocking(move || Reader::open(file, |_, _| {})?.accounts()).await {
+        Ok(accounts) if accounts.enabled => Ok(accounts),
+        Ok(_) => Err(ImportError::Accounts("its snapshot has authentication disabled".to_owned())),
+        Err(error) => Err(ImportError::Accounts(format!("cannot read its snapshot, because {error}"))),
+    }
+}
+
+/// Adds the leases that exist now. etcd keeps no history of leases.
+pub(super) async fn leases(
+    source: &Connection,
+    ids: &[i64],
+    draft: &mut Draft,
+    progress: &Progress,
+) -> Result<(), ImportError> {
+    let (mut done, total) = (0, ids.len() as u64);
+    let mut leases = futures::stream::iter(ids.to_vec()).map(|id| source.lease(id)).buffered(LEASE_CALLS_MAX);
+    while let Some(lease) = leases.try_next().await.map_err(source_error)? {
+        // A lease that has ended meanwhile has no granted TTL. The loader replaces it if a key needs it.
+        if lease.granted_ttl > 0 {
+            draft.lease(lease.id, lease.granted_ttl, lease.ttl)?;
+        }
+        done += 1;
+        progress.report("reading leases", done, total);
+    }
+    Ok(())
+}
+
+/// Adds the keys of a revision.
+pub(super) async fn keys(
+    source: &Connection,
+    revision: i64,
+    draft: &mut Draft,
+    progress: &Progress,
+) -> Result<(), ImportError> {
+    let (mut pages, mut read) = (Pages::new(source, revision), 0);
+    while let Some(page) = pages.next().await.map_err(source_error)? {
+        read += page.len() as u64;
+        page.into_iter().try_for_each(|kv| draft.key(kv, pages.total(), progress))?;
+    }
+    match pages.total() {
+        total if read == total => Ok(()),
+        total => Err(ImportError::Source(format!("it counted {total} keys, but returned {read}"))),
+    }
+}
