@@ -120,7 +120,7 @@ async fn bad_request_gets_etcds_error_and_changes_nothing() {
         ("kv/put", r#"{"key": "YQ=="}{}"#, 400, 3, "only one JSON object"),
         ("kv/put", "key=a", 400, 3, "expected a JSON object"),
         ("kv/get", "{}", 404, 5, "Not Found"),
-        ("auth/enable", "{}", 501, 12, "lockstep: "),
+        ("cluster/member/add", "{}", 501, 12, "`lockstep members`"),
     ] {
         let response = post(replica, &format!("/v3/{path}"), &[], body.as_bytes()).await;
         let (actual, error) = (response.status, response.json().await);
