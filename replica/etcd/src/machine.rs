@@ -12,7 +12,9 @@ use crate::limits::{DELETES_MAX, EARLIER_MAXIMA, EXAMINED_MAX, TXN_OPERATIONS_MA
 use crate::plan::Plan;
 use crate::view::{Budget, KeyRange, View};
 use crate::write::Revision;
-use crate::{Error, Guard, Operation, Receipt, Request, compaction, is_read_only, is_reserved, lease, may_put, read, validate};
+use crate::{
+    Error, Guard, Operation, Receipt, Request, compaction, is_read_only, is_reserved, lease, may_put, read, validate,
+};
 
 /// The steps for examining a key and for deleting one. A block ends after about a second of such work.
 const EXAMINE_STEPS: u64 = 200;

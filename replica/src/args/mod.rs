@@ -200,6 +200,16 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_ETCD_TOKEN_TTL", value_name = "TIME", default_value = "5m", value_parser = etcd::token_ttl)]
     pub etcd_token_ttl: Duration,
 
+    /// Let etcd's clients use TLS without a client certificate. They can do everything in etcd's API until its
+    /// authentication is enabled
+    #[arg(long, env = "LOCKSTEP_ETCD_CLIENT_CERTIFICATE_OPTIONAL")]
+    pub etcd_client_certificate_optional: bool,
+
+    /// Accept any client certificate from a trusted CA for etcd's API, and take its common name as the etcd user, as
+    /// etcd's --client-cert-auth does
+    #[arg(long, env = "LOCKSTEP_ETCD_COMMON_NAME_USERS")]
+    pub etcd_common_name_users: bool,
+
     /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
     pub parent_pid: Option<i32>,
@@ -271,6 +281,8 @@ impl Default for Args {
             shutdown_delay_ms: None,
             etcd_progress_interval: Duration::from_secs(600),
             etcd_compaction: None,
+            etcd_client_certificate_optional: false,
+            etcd_common_name_users: false,
             etcd_max_txn_ops: etcd::TXN_OPERATIONS,
             etcd_token_ttl: Duration::from_secs(300),
             parent_pid: None,
@@ -324,6 +336,10 @@ impl Args {
         }
         if self.tls_dir.is_none() && self.tls_clients.or(self.tls_peers).is_some() {
             return invalid("--tls-clients and --tls-peers", "need certificates; set --tls-dir".to_owned());
+        }
+        if self.tls_dir.is_none() && (self.etcd_client_certificate_optional || self.etcd_common_name_users) {
+            let options = "--etcd-client-certificate-optional and --etcd-common-name-users";
+            return invalid(options, "need certificates; set --tls-dir".to_owned());
         }
         if let Err(reason) = log_filter(&self.log_level) {
             return invalid("--log-level", reason);

@@ -251,6 +251,9 @@ impl Process {
         let wal = lockstep_wal::Options { segment_bytes };
         let snapshots = self.args.snapshots();
         let kind: MachineKind = genesis.machine.parse().map_err(StartError::from)?;
+        if let (Some(tls), MachineKind::Etcd) = (&self.tls, kind) {
+            tls.admit_etcd_clients(&self.args);
+        }
         let (machine, wasm) = machine::create(&genesis, &self.metrics)?;
         let (runs_inline, machine) = (machine.runs_inline(), Some(machine));
         let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));

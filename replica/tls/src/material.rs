@@ -9,17 +9,20 @@ use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::version::TLS13;
-use rustls::{CertificateError, ClientConfig, ServerConfig};
+use rustls::version::{TLS12, TLS13};
+use rustls::{CertificateError, ClientConfig, ServerConfig, SupportedProtocolVersion};
 
 use crate::algorithms;
 use crate::error::TlsError;
 use crate::explain::webpki_error;
 use crate::fields::Fields;
+use crate::guests::{GuestVerifier, Guests};
 use crate::identity::{Identity, Principal};
 use crate::info::{CertificateInfo, malformed, parse_certificates, plain_text};
-use crate::roots::Roots;
+use crate::roots::{Roots, Usage};
 use crate::verify::Verifier;
 use crate::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 
@@ -77,6 +80,7 @@ pub struct Material {
     chain: Vec<CertificateDer<'static>>,
     certificate: CertificateInfo,
     authorities: Vec<CertificateInfo>,
+    own: Arc<SingleCertAndKey>,
     any_holder: Arc<Verifier>,
     only_replicas: Arc<Verifier>,
     for_clients: Arc<ServerConfig>,
@@ -115,13 +119,14 @@ impl Material {
         let only_replicas = Arc::new(Verifier { needs_replica: true, ..any_holder.clone() });
         let any_holder = Arc::new(any_holder);
         Ok(Material {
-            for_clients: server_config(&provider, &own, &any_holder),
-            for_peers: server_config(&provider, &own, &only_replicas),
+            for_clients: server_config(&provider, &[&TLS13], &own, any_holder.clone()),
+            for_peers: server_config(&provider, &[&TLS13], &own, only_replicas.clone()),
             outgoing: client_config(&provider, &own, &only_replicas),
             authorities: CertificateInfo::from_pem(CA_FILE, &pem.ca)?,
             identity,
             chain,
             certificate,
+            own,
             any_holder,
             only_replicas,
         })
@@ -187,6 +192,22 @@ impl Material {
         Arc::clone(if port == Port::Peers { &self.for_peers } else { &self.for_clients })
     }
 
+    /// Returns the configuration for a client port that serves etcd's API. It also accepts TLS 1.2, which is all that
+    /// some releases of etcd's Go client offer.
+    pub fn etcd_server_config(&self, guests: Guests) -> Arc<ServerConfig> {
+        let verifier = Arc::new(GuestVerifier::new(&self.any_holder, guests));
+        server_config(self.for_clients.crypto_provider(), &[&TLS13, &TLS12], &self.own, verifier)
+    }
+
+    /// Like [`Self::verify_caller`], for a guest's chain. It needs no identity.
+    ///
+    /// # Errors
+    /// A handshake with this chain would fail at `now`.
+    pub fn verify_guest(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<(), rustls::Error> {
+        let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        self.any_holder.roots.verify(Usage::Client, leaf, intermediates, unix_time(now)).map(drop)
+    }
+
     /// Returns the configuration for connecting to a replica of the holder's service.
     pub fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.outgoing)
@@ -224,17 +245,19 @@ fn unix_time(time: SystemTime) -> UnixTime {
 
 fn server_config(
     provider: &Arc<CryptoProvider>,
+    versions: &[&'static SupportedProtocolVersion],
     own: &Arc<SingleCertAndKey>,
-    other: &Arc<Verifier>,
+    other: Arc<dyn ClientCertVerifier>,
 ) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
-        .with_protocol_versions(&[&TLS13])
-        .expect("ring supports TLS 1.3")
-        .with_client_cert_verifier(other.clone())
+        .with_protocol_versions(versions)
+        .expect("ring supports TLS 1.2 and 1.3")
+        .with_client_cert_verifier(other)
         .with_cert_resolver(own.clone());
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // A resumed session would skip the verification, and so outlive its certificate.
     config.send_tls13_tickets = 0;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
     Arc::new(config)
 }
 

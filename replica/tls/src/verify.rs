@@ -91,7 +91,6 @@ macro_rules! verify_signatures {
         }
     };
 }
-#[cfg(feature = "servers")]
 pub(crate) use verify_signatures;
 
 impl ServerCertVerifier for Verifier {

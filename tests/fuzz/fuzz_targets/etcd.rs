@@ -7,14 +7,15 @@
 use std::sync::Arc;
 
 use lockstep_etcd::watch::{Hub, Options, Page, Step};
-use lockstep_etcd::{Budget, Error, Etcd, Receipt, Request, View, pb, render};
+use lockstep_etcd::{Budget, Error, Etcd, Guard, Receipt, Request, View, pb, render};
 use lockstep_fuzz::fuzz_target;
 use lockstep_machine::Sandbox;
+use lockstep_types::{Command, FeatureLevel};
 use prost::Message;
 
 /// The first byte of the first kind of request, and the number of kinds.
 const FIRST_TAG: u8 = 0xe0;
-const TAGS: u8 = 6;
+const TAGS: u8 = 9;
 const BUDGET: Budget = Budget { entries: 100_000, bytes: 4 << 20 };
 
 fuzz_target!(|data: &[u8]| run(data));
@@ -22,14 +23,17 @@ fuzz_target!(|data: &[u8]| run(data));
 /// Each step is a kind, a length and that many bytes.
 fn run(mut data: &[u8]) {
     let mut service = Sandbox::new(Arc::new(Etcd));
+    if data.len().is_multiple_of(2) {
+        service.block(&[Command::SetFeatureLevel { level: FeatureLevel::LATEST }]);
+    }
     while let Some((&[kind, length], rest)) = data.split_first_chunk() {
         let body;
         (body, data) = rest.split_at(rest.len().min(length.into()));
         match kind % (TAGS + 4) {
             kind @ 0..TAGS => execute(&mut service, &[&[FIRST_TAG + kind], body].concat()),
             TAGS => execute(&mut service, body),
-            7 => drop(service.query([&[FIRST_TAG], body].concat())),
-            8 => watch(view(&service), body),
+            10 => drop(service.query([&[FIRST_TAG], body].concat())),
+            11 => watch(view(&service), body),
             _ => {
                 let blocks = service.advance(u64::from(kind) * 20);
                 assert!(blocks.iter().all(|block| block.failed_timers.is_empty()), "a timer failed");
@@ -50,7 +54,7 @@ fn execute(service: &mut Sandbox, request: &[u8]) {
     };
     let receipt = Receipt::decode(&reply).expect("a reply is a receipt");
     assert_eq!((receipt.base, receipt.revision), (before.revision, view(service).head().revision));
-    if let Request::Operation(operation) = Request::decode(request).expect("an executed request decodes") {
+    if let Request::Operation(operation) = Request::decode(Guard::split(request).1).expect("an executed request decodes") {
         let error = render(Some(view(service)), &operation, &receipt, &mut { BUDGET }).err();
         assert!(matches!(error, None | Some(Error::ResponseTooLarge)), "{operation:?} has no response: {error:?}");
     }

@@ -98,7 +98,10 @@ fn leases_expire_after_their_remaining_time() {
         sandbox.advance(milliseconds);
         let keys: Vec<u8> = read(&sandbox, 0).unwrap().iter().map(|kv| kv.key[0]).collect();
         let clock = sandbox.executor().context().clock;
-        (String::from_utf8(keys).unwrap(), view(&sandbox).lease(7).map(|lease| (lease.ttl, view(&sandbox).remaining(&lease, clock))))
+        (
+            String::from_utf8(keys).unwrap(),
+            view(&sandbox).lease(7).map(|lease| (lease.ttl, view(&sandbox).remaining(&lease, clock))),
+        )
     };
     assert_eq!(after(0), ("abcde".to_owned(), Some((60, 9))));
     assert_eq!(after(2000), ("abcde".to_owned(), Some((60, 7))));

@@ -47,10 +47,16 @@ fn v6_requests_yield_the_frozen_snapshot() {
     let failures = requests().into_iter().filter_map(|request| service.call(request).err()).count();
     assert_eq!(failures, 1);
     service.finish_compaction();
-    let (frozen, executor, sizes) = (Fixtures::of("v6", "snapshot"), service.0.executor(), ChunkSizes::default());
+    let frozen = Fixtures::of("v6", "snapshot");
+    check_snapshot(&frozen, "etcd", &service);
+    frozen.finish();
+}
+
+pub fn check_snapshot(frozen: &Fixtures, name: &str, service: &Service) {
+    let (executor, sizes) = (service.0.executor(), ChunkSizes::default());
     let summary = |executor: &Executor| (executor.stats().state_bytes, executor.digest());
     frozen.check(
-        "etcd",
+        name,
         &summary(executor),
         |_| encode_body(&executor.freeze().chunks(sizes).collect::<Vec<_>>()).to_vec(),
         |bytes| {
@@ -59,5 +65,4 @@ fn v6_requests_yield_the_frozen_snapshot() {
             summary(&restoring.finish().unwrap())
         },
     );
-    frozen.finish();
 }

@@ -6,7 +6,7 @@ use lockstep_types::Command;
 use crate::{Service, put};
 
 fn with_lease(ttl: i64, keys: &[&str]) -> Service {
-    let mut service = Service::new();
+    let mut service = Service::at_latest_level();
     service.call(Request::Grant { id: 7, ttl }).unwrap();
     keys.iter().for_each(|key| drop(service.run(put(key, "", 7)).unwrap()));
     service
@@ -30,12 +30,42 @@ fn lease_expires_after_its_last_renewal_and_deletes_its_keys_in_one_revision() {
 }
 
 #[test]
-fn outage_neither_expires_nor_resets_a_lease() {
+fn outage_counts_as_a_second_at_most() {
     let mut service = with_lease(10, &["a"]);
     service.0.advance(5000);
     service.0.block(&[Command::Tick { elapsed: 3_600_000_000 }]);
     let clock = service.0.executor().context().clock;
     assert_eq!(service.view().lease(7).map(|lease| service.view().remaining(&lease, clock)), Some(3));
+}
+
+#[test]
+fn election_restarts_the_ttl_of_a_lease_that_was_renewed_before_it() {
+    let mut service = with_lease(10, &["a"]);
+    service.0.advance(9000);
+    service.call(Request::Elected).unwrap();
+    service.0.advance(500);
+    service.call(Request::Grant { id: 8, ttl: 2 }).unwrap();
+    service.0.restart().unwrap();
+    service.0.advance(7000);
+    let (view, clock) = (service.view(), service.0.executor().context().clock);
+    assert_eq!(view.leases().map(|id| view.remaining(&view.lease(id).unwrap(), clock)).collect::<Vec<_>>(), [5]);
+    service.0.advance(5900);
+    assert_eq!(service.all(0).unwrap().len(), 1);
+    service.0.advance(200);
+    assert_eq!((service.all(0).unwrap().len(), service.0.executor().next_timer()), (0, None));
+}
+
+#[test]
+fn elections_do_not_keep_an_abandoned_lease() {
+    let mut service = with_lease(10, &[]);
+    let mut seconds = 0;
+    while service.view().lease(7).is_some() && seconds < 100 {
+        service.call(Request::Elected).unwrap();
+        service.0.advance(1000);
+        seconds += 1;
+    }
+    assert_eq!(seconds, 3 * (10 + 3) + 1);
+    assert!(service.0.executor().store().is_empty());
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Tests of the etcd machine in a sandbox. The replica's tests compare its answers with those of a real etcd.
 
+mod auth;
 mod format_v6;
+mod format_v7;
 mod history;
 mod leases;
 mod limits;
@@ -8,8 +10,9 @@ mod limits;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_etcd::{Budget, Error, Etcd, Head, Operation, Receipt, Request, View, pb};
+use lockstep_etcd::{Budget, Error, Etcd, Guard, Head, Operation, Receipt, Request, View, pb};
 use lockstep_machine::Sandbox;
+use lockstep_types::{Command, FeatureLevel};
 
 const UNLIMITED: Budget = Budget { entries: u64::MAX, bytes: usize::MAX };
 
@@ -18,6 +21,12 @@ struct Service(Sandbox);
 impl Service {
     fn new() -> Self {
         Service(Sandbox::new(Arc::new(Etcd)))
+    }
+
+    fn at_latest_level() -> Self {
+        let mut service = Service::new();
+        service.0.block(&[Command::SetFeatureLevel { level: FeatureLevel::LATEST }]);
+        service
     }
 
     fn view(&self) -> View<'_> {
@@ -29,7 +38,12 @@ impl Service {
     }
 
     fn call(&mut self, request: Request) -> Result<Receipt, Error> {
-        let reply = self.0.call(request.encode()).map_err(|failure| Error::of(&failure).expect("an etcd error"))?;
+        self.guarded(Guard(None), request)
+    }
+
+    fn guarded(&mut self, guard: Guard, request: Request) -> Result<Receipt, Error> {
+        let reply = self.0.call(guard.attach(request.encode()));
+        let reply = reply.map_err(|failure| Error::of(&failure).expect("an etcd error"))?;
         Ok(Receipt::decode(&reply).expect("a receipt"))
     }
 

@@ -181,7 +181,11 @@ impl AdminService {
         report
     }
 
-    pub(super) async fn transfer_leadership(&self, running: &Running, target: &[u8]) -> Result<v1::HandOverResponse, Status> {
+    pub(super) async fn transfer_leadership(
+        &self,
+        running: &Running,
+        target: &[u8],
+    ) -> Result<v1::HandOverResponse, Status> {
         let target = optional_replica_id("target", target)?;
         let config = running.peers.config();
         let not_a_voter = |replica| {

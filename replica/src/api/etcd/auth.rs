@@ -63,7 +63,7 @@ impl Call {
         let hash = stored.as_ref().map(|stored| &*stored.user.password).unwrap_or_default();
         let (true, Some(stored)) = (self.check_password(&name, password, hash).await?, stored) else {
             self.api.ingress.process.metrics.observe_refusal(crate::metrics::DENIED);
-            // A name that belongs to no user may be a password in the wrong field.
+            // The log omits the name, which may be a password in the wrong field.
             tracing::debug!(address = ?self.account.address(), "a login failed");
             return Err(Error::AuthFailed.into());
         };
@@ -137,8 +137,11 @@ impl Call {
 
     async fn new_password(&self, request: pb::AuthUserChangePasswordRequest) -> Result<User, Status> {
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
-        let password =
-            if password.is_empty() { decode_hash(&hashed_password)? } else { self.hash_password(&name, password).await? };
+        let password = if password.is_empty() {
+            decode_hash(&hashed_password)?
+        } else {
+            self.hash_password(&name, password).await?
+        };
         Ok(User { name: name.into(), password, ..User::default() })
     }
 }

@@ -16,7 +16,7 @@ impl Call {
         self.api.inspect(|_| ()).await?;
         let running = self.api.running()?;
         // A port may accept both, and a client that follows these URLs keeps its credentials.
-        let scheme = if self.access.has_certificate() { "https" } else { "http" };
+        let scheme = if self.access.uses_tls() { "https" } else { "http" };
         let mut members = Vec::new();
         for member in running.core.fresh_status().await.members {
             // etcd's clients skip a member without a name, which suits one that has not told this replica its address.

@@ -20,7 +20,8 @@ pub(super) async fn run(api: Arc<EtcdApi>) -> Option<()> {
     let (call, core) = (Call::of_replica(&api), &api.ingress.process.running()?.core);
     let (mut status, mut announced) = (core.status.clone(), None);
     loop {
-        let leading = status.wait_for(|it| it.role == RoleName::Leader && !it.is_rebuilding && Some(it.view) != announced);
+        let leading =
+            status.wait_for(|it| it.role == RoleName::Leader && !it.is_rebuilding && Some(it.view) != announced);
         let view = leading.await.ok()?.view;
         match announce(&call, core).await {
             Ok(()) => announced = Some(view),

@@ -112,7 +112,12 @@ impl Call {
         if self.api.auth().enabled {
             return Box::pin(self.permit_user(check)).await;
         }
-        check(&Rights { ingress: &self.api.ingress, access: &self.access, user: User::Unrestricted, guard: Guard(None) })
+        check(&Rights {
+            ingress: &self.api.ingress,
+            access: &self.access,
+            user: User::Unrestricted,
+            guard: Guard(None),
+        })
     }
 
     async fn permit_user<T>(&self, check: impl Fn(&Rights<'_>) -> Result<T, Status>) -> Result<T, Status> {
@@ -128,15 +133,21 @@ impl Call {
     async fn rights(&self) -> Result<Rights<'_>, Status> {
         let settings = self.api.auth();
         let rights = |user, guard| Rights { ingress: &self.api.ingress, access: &self.access, user, guard };
-        let token = match &self.credential {
+        let (name, issued) = match &self.credential {
             _ if !settings.enabled => return Ok(rights(User::Unrestricted, settings.guard())),
-            Some(credential) if tokens::is_token(credential.text()) => self.accept(credential).await?,
+            Some(credential) if tokens::is_token(credential.text()) => {
+                let token = self.accept(credential).await?;
+                (&token.user, Some(token.issued))
+            }
             _ if self.is_admin().await => return Ok(rights(User::Unrestricted, settings.guard())),
             Some(_) => return Err(Error::InvalidToken.into()),
-            None => return Ok(rights(User::Anonymous, settings.guard())),
+            None => match self.access.user_name() {
+                Some(name) => (name, None),
+                None => return Ok(rights(User::Anonymous, settings.guard())),
+            },
         };
-        let permissions = self.permissions(&token.user, settings.revision).await?;
-        if permissions.since.is_none_or(|since| token.issued < since) {
+        let permissions = self.permissions(name, settings.revision).await?;
+        if issued.is_some_and(|issued| permissions.since.is_none_or(|since| issued < since)) {
             return Err(Error::InvalidToken.into());
         }
         let guard = Guard(Some(permissions.revision));
@@ -146,7 +157,7 @@ impl Call {
     /// Returns whether the caller is an admin of the service, who could also read its backups or replace its state.
     async fn is_admin(&self) -> bool {
         match &self.credential {
-            Some(credential) if !self.access.has_certificate() => {
+            Some(credential) if !self.access.has_identity() => {
                 self.api.ingress.token.matches(credential.text()).await == Ok(true)
             }
             _ => self.access.has_admin_certificate(),

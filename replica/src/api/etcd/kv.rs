@@ -76,7 +76,9 @@ impl Call {
                 Box::pin(self.write_again(body, error)).await
             }
             // The failure makes the leader raise the feature level, at which the request may succeed.
-            Err(Error::TooManyKeys | Error::TooManyOperations | Error::UnknownRequest) if level < FeatureLevel::CLOCKS => {
+            Err(Error::TooManyKeys | Error::TooManyOperations | Error::UnknownRequest)
+                if level < FeatureLevel::CLOCKS =>
+            {
                 Ok(Box::pin(self.write_once(body, self.timeout)).await??)
             }
             result => Ok(result?),
@@ -120,7 +122,11 @@ impl Call {
     }
 
     /// Submits a request. After the inner error, the request has not been executed and never will be.
-    pub(super) async fn write_once(&self, body: Authorized, within: Duration) -> Result<Result<Receipt, Error>, Status> {
+    pub(super) async fn write_once(
+        &self,
+        body: Authorized,
+        within: Duration,
+    ) -> Result<Result<Receipt, Error>, Status> {
         match self.api.requests.write(&self.account, body, within).await.map_err(refusal_status)? {
             Outcome::Committed { reply } => {
                 Receipt::decode(&reply).map(Ok).ok_or_else(|| Status::internal("lockstep: malformed receipt"))

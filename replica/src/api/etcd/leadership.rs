@@ -2,6 +2,9 @@
 //!
 //! The loss fails the calls that have the metadata `hasleader: true`. Clients set it so that they leave a replica that
 //! is cut off. All other watches and locks wait, as in etcd, because many clients never resume one.
+//!
+//! A restarted etcd accepts no connection until it has had a leader, so its clients never get `no leader` from it then.
+//! This replica must answer its status calls, so until that time it gives an error that clients retry.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -19,11 +22,21 @@ use crate::runtime::process::Process;
 /// The time without a leader after which it counts as lost.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 
+const NEVER_FOUND: &str = "lockstep: this replica has found no leader since it started; retry, or try another replica";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Leader {
     Known,
     BeingElected,
     Lost,
+    /// There has been none since the start.
+    NeverFound,
+}
+
+impl Leader {
+    fn is_missing(&self) -> bool {
+        matches!(self, Leader::Lost | Leader::NeverFound)
+    }
 }
 
 /// Whether this replica has a leader.
@@ -38,15 +51,25 @@ impl Leadership {
 
     /// Waits until the leader is lost, or the replica stops.
     pub async fn lost(&self) {
-        let _ = self.0.clone().wait_for(|leader| *leader == Leader::Lost).await;
+        let _ = self.0.clone().wait_for(Leader::is_missing).await;
     }
 
     /// Waits for the end of an election. It runs before a call, so the error means that nothing was executed.
-    pub async fn require(&self) -> Result<(), Error> {
+    pub async fn require(&self) -> Result<(), Status> {
         match self.0.clone().wait_for(|leader| *leader != Leader::BeingElected).await.as_deref() {
             Ok(Leader::Known) => Ok(()),
-            Ok(_) => Err(Error::NoLeader),
-            Err(_) => Err(Error::Stopped),
+            Ok(Leader::NeverFound) => Err(Status::unavailable(NEVER_FOUND)),
+            Ok(_) => Err(Error::NoLeader.into()),
+            Err(_) => Err(Error::Stopped.into()),
+        }
+    }
+
+    /// Returns the error that the client gets for a failed read.
+    pub fn explain(&self, status: Status) -> Status {
+        if *self.0.borrow() == Leader::NeverFound && is_outage(&status) {
+            Status::unavailable(NEVER_FOUND)
+        } else {
+            status
         }
     }
 
@@ -74,16 +97,19 @@ impl Leadership {
 
 /// Returns whether a call has failed because it reached no leader in time.
 pub(super) fn is_outage(status: &Status) -> bool {
-    [Error::NoLeader, Error::Timeout].iter().any(|error| status.message() == error.to_string())
+    status.message() == NEVER_FOUND
+        || [Error::NoLeader, Error::Timeout].iter().any(|error| status.message() == error.to_string())
 }
 
 /// Publishes the changes until the core thread stops.
 async fn follow(process: Arc<Process>, publish: watch::Sender<Leader>) -> Option<()> {
     let mut status = process.running()?.core.status.clone();
+    let mut missing = Leader::NeverFound;
     loop {
         if timeout(ELECTION_MAX, until(&mut status, true)).await.is_err() {
-            publish.send_replace(Leader::Lost);
+            publish.send_replace(missing);
         }
+        missing = Leader::Lost;
         until(&mut status, true).await?;
         publish.send_replace(Leader::Known);
         until(&mut status, false).await?;

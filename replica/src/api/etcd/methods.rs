@@ -18,11 +18,6 @@ const OPERATION_BYTES: usize = 512;
 /// The operations that the charge for a call covers.
 const FREE_OPERATIONS: usize = 4;
 
-/// Returns whether a path belongs to one of etcd's gRPC services.
-pub(crate) fn is_etcd(path: &str) -> bool {
-    ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|package| path.starts_with(package))
-}
-
 /// Returns whether a method's responses are a stream.
 pub(crate) fn is_stream(path: &str) -> bool {
     matches!(
@@ -133,6 +128,7 @@ impl Call {
             "/etcdserverpb.Watch/Watch" => self.watch(requests),
             "/etcdserverpb.KV/RangeStream" => self.range_stream(requests).await,
             "/etcdserverpb.Lease/LeaseKeepAlive" => Ok(self.keep_alive(requests)),
+            "/etcdserverpb.Maintenance/Snapshot" => self.snapshot().await,
             "/v3electionpb.Election/Observe" => Ok(self.observe(requests)),
             _ => Err(refusal(path)),
         }

@@ -15,6 +15,7 @@
 //! | [`identity`] | The user of a call, and that user's rights |
 //! | [`concurrency`], [`queue`] | Locks and elections |
 //! | [`cluster`], [`maintenance`] | Members, status, alarms and hashes |
+//! | [`snapshot`] | Snapshot files |
 //! | [`refusals`] | The methods that are not served |
 //! | [`leadership`] | Calls that need a leader |
 //! | [`compactor`] | Automatic compaction |
@@ -42,6 +43,7 @@ mod passwords;
 mod queue;
 mod range_stream;
 mod refusals;
+mod snapshot;
 mod state;
 mod tally;
 mod tokens;
@@ -63,7 +65,7 @@ use tonic::codegen::http::{Extensions, HeaderMap};
 
 pub(crate) use grpc::MESSAGE_BYTES_MAX;
 pub(crate) use json::JsonLines;
-pub(crate) use methods::{is_etcd, is_status, is_stream};
+pub(crate) use methods::{is_status, is_stream};
 
 use crate::api::metadata;
 use crate::ingress::Ingress;
@@ -86,6 +88,7 @@ pub(crate) struct EtcdApi {
     requests: EtcdRequests,
     readers: state::Readers,
     pages: kv::PageCounts,
+    snapshots: snapshot::Permits,
     passwords: passwords::Passwords,
     permissions: identity::PermissionCache,
     tokens: tokens::TokenCache,
@@ -103,6 +106,7 @@ impl EtcdApi {
             requests: EtcdRequests::start(ingress),
             readers: state::Readers::default(),
             pages: kv::PageCounts::default(),
+            snapshots: snapshot::Permits::default(),
             passwords: passwords::Passwords::default(),
             permissions: identity::PermissionCache::default(),
             tokens: tokens::TokenCache::default(),

@@ -125,7 +125,9 @@ impl Call {
         // A write outlives a cancelled call. The task does too, and then drops the withdrawal.
         let joining = Call { timeout: DETACHED_TIMEOUT, ..self.clone() }.join(put, queue.clone(), charge);
         let (mut place, is_first, mut withdrawal) = tokio::spawn(joining).await.map_err(|_| Error::Stopped)??;
-        let is_first = is_first || self.advance(queue, &mut place).await?;
+        // As in etcd, `hasleader` concerns only the arrival of a unary call.
+        let waiter = Call { needs_leader: false, ..self.clone() };
+        let is_first = is_first || waiter.advance(queue, &mut place).await?;
         withdrawal.0.take();
         Ok(is_first.then_some(place))
     }
@@ -156,7 +158,7 @@ impl Call {
         loop {
             let ahead = Operation::RequestRange(queue.ahead_of(place.created));
             let response = match self.if_created(&place.key, place.created, ahead).await {
-                Err(status) if is_outage(&status) && !self.needs_leader => {
+                Err(status) if is_outage(&status) => {
                     sleep(OUTAGE_PAUSE).await;
                     continue;
                 }

@@ -152,7 +152,8 @@ impl Call {
 
     /// Waits until this replica has applied everything that was committed before the call.
     pub(super) async fn barrier(&self) -> Result<(), Status> {
-        self.api.ingress.barrier(self.timeout).await.map(drop).map_err(refusal_status)
+        let result = self.api.ingress.barrier(self.timeout).await;
+        result.map(drop).map_err(|refusal| self.api.leadership.explain(refusal_status(refusal)))
     }
 
     /// Like [`Call::barrier`], but settles for this replica's state if it cannot reach a leader. That state is

@@ -210,7 +210,8 @@ impl Session {
         }
         let starts_now = |command: &Command| matches!(command, Command::Create(options, _) if options.start == 0);
         // While there is a leader, such a watch starts after every acknowledged write.
-        let head = if commands.iter().any(starts_now) { self.call.catch_up().await } else { self.call.api.head().await }?;
+        let head =
+            if commands.iter().any(starts_now) { self.call.catch_up().await } else { self.call.api.head().await }?;
         for command in commands {
             match command {
                 Command::Create(options, charge) => match self.call.watch_denial(&options).await? {

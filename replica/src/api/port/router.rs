@@ -35,7 +35,7 @@ use crate::api::health::{self, HealthService};
 use crate::api::http_api::HttpApi;
 use crate::api::signed::ByzantineService;
 use crate::ingress::Ingress;
-use crate::ingress::access::Access;
+use crate::ingress::access::{Access, is_etcd};
 use crate::ingress::errors::not_executed;
 use crate::ingress::unsigned::UNSIGNED_REQUEST;
 use crate::net::budget::Account;
@@ -94,9 +94,7 @@ impl Target {
             ("lockstep.v1.Admin", _) => Target::Admin,
             ("lockstep.v1.Backup", _) => Target::Backup,
             ("grpc.health.v1.Health", _) => Target::Health,
-            _ if etcd::is_etcd(path) => {
-                Target::Etcd { is_stream: etcd::is_stream(path), is_status: etcd::is_status(path) }
-            }
+            _ if is_etcd(path) => Target::Etcd { is_stream: etcd::is_stream(path), is_status: etcd::is_status(path) },
             _ => Target::Other,
         }
     }

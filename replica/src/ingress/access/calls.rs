@@ -18,13 +18,20 @@ pub(super) fn need(path: &str) -> Need {
     row(path).unwrap_or(Need::Role(Admin))
 }
 
+/// Returns whether a path belongs to one of etcd's gRPC services.
+pub(crate) fn is_etcd(path: &str) -> bool {
+    ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."].iter().any(|package| path.starts_with(package))
+}
+
 /// Returns whether a method of etcd's API needs the role root, once authentication is enabled. The others check their
 /// requests. The exceptions reveal nothing that `Admin/Status` does not.
 pub(crate) fn needs_root(path: &str) -> bool {
     !matches!(
         path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default(),
-        ("etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "v3lockpb.Lock" | "v3electionpb.Election", _)
-            | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "RoleGet")
+        (
+            "etcdserverpb.KV" | "etcdserverpb.Watch" | "etcdserverpb.Lease" | "v3lockpb.Lock" | "v3electionpb.Election",
+            _
+        ) | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "RoleGet")
             | ("etcdserverpb.Cluster", "MemberList")
             | ("etcdserverpb.Maintenance", "Status" | "Alarm")
     )
@@ -96,9 +103,11 @@ fn row(path: &str) -> Option<Need> {
         | ("etcdserverpb.Auth", "AuthStatus" | "Authenticate") => Need::Role(Read),
         ("etcdserverpb.Maintenance", "Hash" | "HashKV") => Need::AllKeys(Read),
         ("etcdserverpb.Maintenance", "Defragment") => Need::AllKeys(Write),
+        // A snapshot includes the password hashes.
+        ("etcdserverpb.Maintenance", "Snapshot") => Need::Role(Admin),
 
         ("etcdserverpb.Cluster", "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote")
-        | ("etcdserverpb.Maintenance", "Snapshot" | "MoveLeader" | "Downgrade")
+        | ("etcdserverpb.Maintenance", "MoveLeader" | "Downgrade")
         | ("etcdserverpb.Auth", _) => Need::Role(Admin),
 
         _ => return None,

@@ -20,6 +20,8 @@ const EXPLANATION_CHARS_MAX: usize = 1024;
 pub(crate) enum Denial {
     #[error("a replica's certificate allows only status and health calls; use a client certificate")]
     Replica,
+    #[error("without a certificate that has a role, a client may use only etcd's API")]
+    Guest,
     #[error("the certificate has the role {has}, and this call needs the role {needs}")]
     Role { has: Role, needs: Role },
     #[error("the certificate is limited to key prefixes, and this call needs one without prefixes")]

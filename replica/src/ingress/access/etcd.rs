@@ -8,7 +8,7 @@ use lockstep_tls::Role;
 use tonic::Status;
 
 use super::users::{Permissions, User};
-use super::{Access, Denial, Need, is_limited, keys};
+use super::{Access, Denial, Holder, Need, is_limited, keys};
 use crate::ingress::Ingress;
 
 /// An encoded request whose content its caller's rights permit. The ingress takes no other.
@@ -53,7 +53,7 @@ impl<'a> Rights<'a> {
         if body.len() > REQUEST_BYTES_MAX {
             return Err(Error::RequestTooLarge.into());
         }
-        if self.access.0.is_some() || !matches!(self.user, User::Unrestricted) {
+        if self.access.with_identity().is_some() || !matches!(self.user, User::Unrestricted) {
             self.require_login()?;
             self.check_operation(operation)?;
         }
@@ -70,7 +70,9 @@ impl<'a> Rights<'a> {
             }
             Request::Elected | Request::Auth(_) => (Need::Role(Role::Admin), true),
         };
-        self.access.require(need).map_err(Denial::for_etcd)?;
+        if let Some(holder) = self.access.with_identity() {
+            holder.counted(holder.check(need)).map_err(Denial::for_etcd)?;
+        }
         if needs_root { self.require_root() } else { self.require_login() }?;
         Ok(self.authorized(request.encode(), request.may_free_space()))
     }
@@ -123,7 +125,7 @@ impl<'a> Rights<'a> {
 
     /// Checks a read or a write of a range in etcd's notation.
     pub fn check_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
-        if let Some(holder) = &self.access.0 {
+        if let Some(holder) = self.access.with_identity() {
             let result = holder.counted(holder.require(role).and_then(|grant| match range_end {
                 _ if !is_limited(grant) => Ok(()),
                 [] => keys::check_key(grant, key),
@@ -147,9 +149,23 @@ impl<'a> Rights<'a> {
 }
 
 impl Access {
-    /// Returns whether the call came over TLS, which always needs a client certificate.
-    pub fn has_certificate(&self) -> bool {
+    pub fn uses_tls(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Returns whether the caller has a certificate of this service.
+    pub fn has_identity(&self) -> bool {
+        self.with_identity().is_some()
+    }
+
+    fn with_identity(&self) -> Option<&Holder> {
+        self.0.as_ref().filter(|holder| !holder.is_guest())
+    }
+
+    /// Returns the etcd user that the caller's certificate names, if this replica takes users from certificates.
+    pub fn user_name(&self) -> Option<&Bytes> {
+        let holder = self.0.as_ref().filter(|holder| holder.ingress.process.args.etcd_common_name_users)?;
+        Some(&holder.certified.common_name).filter(|name| !name.is_empty())
     }
 
     /// Returns whether the caller has an admin certificate.

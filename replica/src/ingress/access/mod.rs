@@ -30,8 +30,8 @@ use lockstep_types::{Caller, Digest};
 use tonic::codegen::http::{Extensions, HeaderName, HeaderValue, Request};
 use tonic::metadata::MetadataMap;
 
+pub(crate) use calls::{is_etcd, needs_root};
 pub(crate) use denial::{Denial, EXPLANATION};
-pub(crate) use calls::needs_root;
 pub(crate) use etcd::{Authorized, Rights};
 pub(super) use sessions::{Cancellations, Screen, Verdict};
 pub(crate) use users::{Permissions, User};
@@ -49,7 +49,7 @@ static IS_ADMIN: HeaderName = HeaderName::from_static("lockstep-certificate-is-a
 #[derive(Clone)]
 pub(crate) struct Access(Option<Holder>);
 
-/// A caller that has presented a certificate.
+/// A caller that uses TLS.
 #[derive(Clone)]
 struct Holder {
     certified: Arc<Certified>,
@@ -84,6 +84,7 @@ impl Access {
     /// Checks that the caller may call a gRPC method or an HTTP route, whatever the request's content.
     pub fn admit(&self, ingress: &Ingress, path: &str) -> Result<(), Denial> {
         match &self.0 {
+            Some(holder) if holder.is_guest() && calls::is_etcd(path) => Ok(()),
             Some(holder) => holder.counted(holder.check(calls::need(path))),
             // Every replica can read the token, so a faulty one could otherwise give a new replica a false genesis.
             None if ingress.process.args.is_byzantine() && ingress.process.tls.is_some() && calls::bootstraps(path) => {
@@ -152,8 +153,13 @@ impl Access {
 }
 
 impl Holder {
+    /// Returns whether the caller has no identity. Only etcd's users and roles limit it in etcd's API.
+    fn is_guest(&self) -> bool {
+        self.certified.identity.is_none()
+    }
+
     fn grant(&self) -> Option<&Grant> {
-        match &self.certified.identity.principal {
+        match &self.certified.identity.as_ref()?.principal {
             Principal::Client(grant) => Some(grant),
             _ => None,
         }
@@ -171,6 +177,7 @@ impl Holder {
     /// Returns the grant, if it includes this role.
     fn require(&self, needs: Role) -> Result<&Grant, Denial> {
         match self.grant() {
+            None if self.is_guest() => Err(Denial::Guest),
             None => Err(Denial::Replica),
             Some(grant) if grant.role() < needs => Err(Denial::Role { has: grant.role(), needs }),
             Some(grant) => Ok(grant),

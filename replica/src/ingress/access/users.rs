@@ -113,7 +113,8 @@ mod tests {
 
     /// A valid range in etcd's notation.
     fn range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
-        (vec(0..3u8, 1..3), vec(0..3u8, 0..3)).prop_filter("not empty", |(key, end)| matches!(**end, [] | [0]) || key < end)
+        (vec(0..3u8, 1..3), vec(0..3u8, 0..3))
+            .prop_filter("not empty", |(key, end)| matches!(**end, [] | [0]) || key < end)
     }
 
     proptest! {

@@ -14,8 +14,8 @@ mod responses;
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,10 +1,10 @@
 //! Mutual TLS with the certificates in `--tls-dir`, for the client port and for the peers of the crash model.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use lockstep_tls::{Certificates, HANDSHAKE_BYTE, Material, Port, explain};
+use lockstep_tls::{Certificates, Guests, HANDSHAKE_BYTE, Material, Port, explain};
 use lockstep_wire::{Warning, v1};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -32,6 +32,8 @@ pub(crate) struct Tls {
     pub(super) certificates: Certificates,
     clients: PortState,
     peers: PortState,
+    /// Set once the client port is known to serve etcd's API.
+    etcd: OnceLock<Guests>,
     pub(super) leases: Leases,
     /// The reason why the current files are not in use.
     pub(super) reload_error: Mutex<Option<String>>,
@@ -59,6 +61,7 @@ impl Tls {
             certificates,
             clients: port(args.tls_clients != Some(TlsMode::Optional)),
             peers: port(args.tls_peers != Some(TlsMode::Optional) || args.is_byzantine()),
+            etcd: OnceLock::new(),
             leases: Leases::default(),
             reload_error: Mutex::default(),
             metrics: metrics.clone(),
@@ -66,6 +69,14 @@ impl Tls {
         tls.announce();
         reload::start(&tls).map_err(system("start a thread"))?;
         Ok(Some(tls))
+    }
+
+    /// Accepts etcd's clients from now on.
+    pub fn admit_etcd_clients(&self, args: &Args) {
+        let mut guests = Guests::default();
+        guests.without_certificate = args.etcd_client_certificate_optional;
+        guests.without_identity = args.etcd_common_name_users;
+        self.etcd.get_or_init(|| guests);
     }
 
     /// Publishes the certificates that have just been loaded.
@@ -129,8 +140,9 @@ impl Tls {
     async fn handshake(&self, port: Port, connection: Connection) -> io::Result<Secured<Connection>> {
         let (material, address) = (self.certificates.current(), connection.address());
         let capacity = if port == Port::Clients { CLIENT_BUFFER_BYTES } else { READ_BUFFER_BYTES };
-        let handshake =
-            TlsAcceptor::from(material.server_config(port)).accept(BufReader::with_capacity(capacity, connection));
+        let etcd = self.etcd.get().filter(|_| port == Port::Clients);
+        let config = etcd.map_or_else(|| material.server_config(port), |guests| material.etcd_server_config(*guests));
+        let handshake = TlsAcceptor::from(config).accept(BufReader::with_capacity(capacity, connection));
         let (error, socket) = match timeout(HANDSHAKE_TIMEOUT, handshake.into_fallible()).await {
             Ok(Ok(mut stream)) => {
                 if port == Port::Clients {
@@ -164,9 +176,15 @@ impl Tls {
         material: &Arc<Material>,
     ) -> io::Result<Secured<S>> {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let leaf = chain.first().ok_or_else(|| io::Error::other("the other end presented no certificate"))?;
-        let identity = Certified::from_der(leaf).map_err(io::Error::other)?;
-        let proof = Proof::Certificate(Arc::new(identity), self.leases.grant(holder, chain, material));
+        let certified = chain.first().map(|leaf| Certified::from_der(leaf)).transpose().map_err(io::Error::other)?;
+        let leased =
+            |certified, holder| Proof::Certificate(Arc::new(certified), self.leases.grant(holder, chain, material));
+        let proof = match certified {
+            Some(certified) if certified.identity.is_some() => leased(certified, holder),
+            _ if holder != Holder::Caller(Port::Clients) => return Err(io::Error::other("the peer has no identity")),
+            Some(guest) => leased(guest, Holder::Guest),
+            None => Proof::Nothing(Arc::new(Certified::nobody())),
+        };
         Ok(Secured::Tls(Box::new(stream), proof))
     }
 

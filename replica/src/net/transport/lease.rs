@@ -38,8 +38,16 @@ pub(crate) enum LeaseState {
 pub(super) enum Holder {
     /// It connected to this port.
     Caller(Port),
+    /// It connected to the client port, with a certificate that has no identity.
+    Guest,
     /// It is a peer that this replica dialled.
     Server,
+}
+
+impl Holder {
+    fn is_client(self) -> bool {
+        matches!(self, Holder::Caller(Port::Clients) | Holder::Guest)
+    }
 }
 
 /// A connection's view of its lease. Clones share the state.
@@ -92,7 +100,7 @@ impl Leases {
         let (state, lease) = watch::channel(LeaseState::Current);
         let infos: Vec<_> = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok()).collect();
         let expiries = infos.iter().map(|info| info.not_after).collect();
-        let client = infos.into_iter().next().filter(|_| holder == Holder::Caller(Port::Clients));
+        let client = infos.into_iter().next().filter(|_| holder.is_client());
         let (chain, verified_with) = (chain.to_vec(), Arc::downgrade(material));
         let entry = Entry { state, holder, client, chain, verified_with, expiries, closes_at: None };
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
@@ -138,17 +146,18 @@ impl Entry {
         }
         self.verified_with = Arc::downgrade(material);
         let verified = match self.holder {
-            Holder::Caller(port) => material.verify_caller(port, &self.chain, time),
-            Holder::Server => material.verify_server(&self.chain, time),
+            Holder::Caller(port) => material.verify_caller(port, &self.chain, time).map(drop),
+            Holder::Guest => material.verify_guest(&self.chain, time),
+            Holder::Server => material.verify_server(&self.chain, time).map(drop),
         };
         if verified.is_err() {
-            let grace = if self.holder == Holder::Caller(Port::Clients) { CLIENT_GRACE } else { PEER_GRACE };
+            let grace = if self.holder.is_client() { CLIENT_GRACE } else { PEER_GRACE };
             self.closes_at = Some(now + grace);
             self.advance(LeaseState::Closing);
         } else if has_new_files {
             self.advance(LeaseState::Outdated);
         }
-        verified.map(drop)
+        verified
     }
 
     fn advance(&self, next: LeaseState) {

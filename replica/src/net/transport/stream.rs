@@ -23,6 +23,8 @@ pub(crate) enum Secured<S> {
 pub(crate) enum Proof {
     Key(PublicKey),
     Certificate(Arc<Certified>, Lease),
+    /// It is a guest without a certificate.
+    Nothing(Arc<Certified>),
 }
 
 impl<S> Secured<S> {
@@ -37,7 +39,7 @@ impl<S> Secured<S> {
     /// Returns the identity in the other end's certificate.
     pub fn identity(&self) -> Option<&Arc<Certified>> {
         match self {
-            Secured::Tls(_, Proof::Certificate(identity, _)) => Some(identity),
+            Secured::Tls(_, Proof::Certificate(identity, _) | Proof::Nothing(identity)) => Some(identity),
             _ => None,
         }
     }

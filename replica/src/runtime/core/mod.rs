@@ -110,8 +110,19 @@ pub(crate) fn runtime() -> io::Result<Handle> {
 /// Starts the core loop on `runtime`, and starts the worker threads. Responses to unary calls are delivered on the
 /// caller's runtime.
 pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandle, Threads)> {
-    let CoreParts { mut engine, conduct, runs_inline, inspector, disk, clock, peers, metrics, max_queued_bytes, clients, retire } =
-        parts;
+    let CoreParts {
+        mut engine,
+        conduct,
+        runs_inline,
+        inspector,
+        disk,
+        clock,
+        peers,
+        metrics,
+        max_queued_bytes,
+        clients,
+        retire,
+    } = parts;
     let (publish, status) = watch::channel(engine.status(clock.now()));
     let last_iteration = Arc::new(AtomicU64::new(clock.now().as_micros()));
     let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics), status.borrow().head);

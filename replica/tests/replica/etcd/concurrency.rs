@@ -9,10 +9,11 @@ use lockstep_etcd::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
+use super::services::needing_leader;
 use super::{bytes, get, start};
 use crate::service::{Replica, eventually};
 
-async fn grant(replica: &Replica, id: i64) {
+pub async fn grant(replica: &Replica, id: i64) {
     LeaseClient::new(replica.channel()).lease_grant(pb::LeaseGrantRequest { id, ttl: 600 }).await.expect("a lease");
 }
 
@@ -20,12 +21,12 @@ async fn revoke(replica: &Replica, id: i64) {
     LeaseClient::new(replica.channel()).lease_revoke(pb::LeaseRevokeRequest { id }).await.expect("the lease exists");
 }
 
-/// Starts a call for the lock, and waits until it has written its key.
-async fn enqueue(replica: &Replica, lease: i64) -> JoinHandle<Result<LockResponse, Status>> {
+/// Starts a call for the lock as jetcd does, and waits until it has written its key.
+pub async fn enqueue(replica: &Replica, lease: i64) -> JoinHandle<Result<LockResponse, Status>> {
     let key = format!("lock/{lease:x}");
     let before = get(replica, &key).await;
     let (mut client, request) = (LockClient::new(replica.channel()), LockRequest { name: bytes("lock"), lease });
-    let call = tokio::spawn(async move { Ok(client.lock(request).await?.into_inner()) });
+    let call = tokio::spawn(async move { Ok(client.lock(needing_leader(request)).await?.into_inner()) });
     eventually("the waiter has a key", || async { (get(replica, &key).await != before).then_some(()) }).await;
     call
 }

@@ -1,6 +1,8 @@
 //! etcd's API on real replicas.
 
+mod auth;
 mod authority;
+mod caller;
 mod concurrency;
 mod differential;
 mod json;
@@ -8,10 +10,12 @@ mod kv;
 mod large_requests;
 mod many_watchers;
 mod metrics;
+mod outages;
 mod range_stream;
 mod restart;
 mod roles;
 mod services;
+mod snapshot;
 mod watch;
 
 use bytes::Bytes;
@@ -24,6 +28,19 @@ use crate::service::{Replica, Service};
 /// Starts a service with the etcd machine, and waits for a leader.
 async fn start(replicas: usize) -> Service {
     Service::bootstrapped_with(replicas, |genesis| genesis.machine = Genesis::ETCD.to_owned()).await
+}
+
+/// The same with options for the replicas.
+async fn start_with(replicas: usize, options: &[&str]) -> Service {
+    let mut service = Service::stopped(replicas);
+    for replica in &mut service.replicas {
+        options.iter().for_each(|option| replica.option(option));
+        replica.start();
+        replica.up().await;
+    }
+    service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
+    service.leader().await;
+    service
 }
 
 fn bytes(text: &str) -> Bytes {

@@ -33,17 +33,14 @@ async fn check_restart(options: &[&str]) {
     let request = pb::RangeRequest { key: bytes("key"), serializable: true, ..Default::default() };
     let read = || async { KvClient::new(channel.clone()).range(request.clone()).await };
     let watch = async {
-        // A watch without a revision would wait for a leader.
+        // A watch without a revision would first wait for a leader.
         let create = pb::WatchCreateRequest { key: bytes("key"), start_revision: revision, ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
         WatchClient::new(channel.clone()).watch(requests).await?.into_inner().message().await
     };
-    // On a slow machine, the loss of the leader may end the stream first.
-    let ended = watch.await.unwrap_err();
-    let has_cause = ["rebuilding", "no leader"].iter().any(|cause| ended.message().contains(cause));
-    assert!(ended.code() == Code::Unavailable && has_cause, "{ended}");
     let refusals = [
+        watch.await.unwrap_err(),
         read().await.unwrap_err(),
         MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await.unwrap_err(),
         MaintenanceClient::new(channel.clone()).hash_kv(pb::HashKvRequest::default()).await.unwrap_err(),
@@ -52,6 +49,10 @@ async fn check_restart(options: &[&str]) {
     for refusal in refusals {
         assert!(refusal.code() == Code::Unavailable && refusal.message().contains("rebuilding"), "{refusal}");
     }
+    // etcd's Go client would end its watches after `no leader`.
+    let mut auth = pb::auth_client::AuthClient::new(channel.clone());
+    let strict = auth.auth_status(super::services::needing_leader(pb::AuthStatusRequest {})).await.unwrap_err();
+    assert!(strict.code() == Code::Unavailable && strict.message().starts_with("lockstep: "), "{strict}");
     let report = service.replicas[0].status_report().await.unwrap();
     assert_eq!((report.machine, report.usage, report.restore), (None, None, None));
 

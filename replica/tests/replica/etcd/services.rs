@@ -9,11 +9,10 @@ use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::lease_client::LeaseClient;
 use lockstep_etcd::pb::maintenance_client::MaintenanceClient;
 use lockstep_etcd::{Error, pb};
-use lockstep_types::Genesis;
 use tonic::{Code, Request, Status};
 
-use super::{bytes, get, put, put_request, start};
-use crate::service::{Replica, Service, eventually};
+use super::{bytes, get, put, put_request, start, start_with};
+use crate::service::{Replica, eventually};
 
 async fn hash(replica: &Replica, revision: i64) -> Result<pb::HashKvResponse, Status> {
     // The read makes the replica catch up.
@@ -25,7 +24,7 @@ async fn status(replica: &Replica) -> pb::StatusResponse {
     MaintenanceClient::new(replica.channel()).status(pb::StatusRequest {}).await.expect("a status").into_inner()
 }
 
-fn needing_leader<T>(message: T) -> Request<T> {
+pub fn needing_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", "true".parse().expect("valid metadata"));
     request
@@ -85,10 +84,7 @@ async fn refusals_name_the_alternative() {
     let raise = pb::AlarmRequest { action: pb::alarm_request::AlarmAction::Activate.into(), member_id: 1, alarm: 1 };
     let refusals = [
         (ClusterClient::new(channel).member_add(pb::MemberAddRequest::default()).await.err(), "`spec.replicas`"),
-        (maintenance.snapshot(pb::SnapshotRequest {}).await.err(), "`lockstep backup`"),
-        (maintenance.move_leader(pb::MoveLeaderRequest::default()).await.err(), "`lockstep transfer`"),
         (maintenance.alarm(raise).await.err(), "no alarms"),
-        (auth.auth_enable(pb::AuthEnableRequest {}).await.err(), "`spec.tls.clientCertificates`"),
     ];
     for (refusal, hint) in refusals {
         let refusal = refusal.expect(hint);
@@ -107,13 +103,38 @@ async fn refusals_name_the_alternative() {
 }
 
 #[tokio::test]
+async fn only_the_leader_moves_the_leadership() {
+    let mut service = start(3).await;
+    let leader = service.leader().await;
+    let (from, to) = (&service.replicas[leader], &service.replicas[(leader + 1) % 3]);
+    get(to, "key").await;
+    let target_id = status(to).await.header.expect("a header").member_id;
+    let move_leader = async |replica: &Replica, target_id| {
+        let response = MaintenanceClient::new(replica.channel()).move_leader(pb::MoveLeaderRequest { target_id }).await;
+        response.err().map(|status| status.message().to_owned())
+    };
+    assert_eq!(move_leader(to, target_id).await, Some(Error::NotLeader.to_string()));
+    assert_eq!(move_leader(from, 1).await, Some(Error::BadTransferee.to_string()));
+    assert_eq!(move_leader(from, target_id).await, None);
+    assert_eq!(status(from).await.leader, target_id);
+}
+
+#[tokio::test]
+async fn option_sets_the_size_of_a_transaction() {
+    let service = start_with(1, &["--etcd-max-txn-ops=1000"]).await;
+    for (count, expected) in [(1000, None), (1001, Some(Error::TooManyOperations.to_string()))] {
+        let puts = (0..count).map(|key: u32| lockstep_etcd::Operation::RequestPut(put_request(&key.to_string(), "")));
+        let success = puts.map(|put| pb::RequestOp { request: Some(put) }).collect();
+        let response =
+            KvClient::new(service.replicas[0].channel()).txn(pb::TxnRequest { success, ..Default::default() }).await;
+        assert_eq!(response.err().map(|status| status.message().to_owned()), expected);
+    }
+}
+
+#[tokio::test]
 async fn leader_compacts_to_the_retention() {
     let compacts = async |retention: &str, kept: i64| {
-        let mut service = Service::stopped(1);
-        service.replicas[0].option(&format!("--etcd-compaction={retention}"));
-        service.replicas[0].start();
-        service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
-        service.leader().await;
+        let service = start_with(1, &[&format!("--etcd-compaction={retention}")]).await;
         let (replica, mut revision) = (&service.replicas[0], 0);
         for _ in 0..8 {
             revision = put(replica, "key", "value").await;

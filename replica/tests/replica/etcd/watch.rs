@@ -7,11 +7,10 @@ use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::watch_client::WatchClient;
 use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::{Error, pb};
-use lockstep_types::Genesis;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
-use super::{bytes, put, start};
-use crate::service::{Replica, Service};
+use super::{bytes, put, start, start_with};
+use crate::service::Replica;
 
 struct Stream {
     requests: UnboundedSender<pb::WatchRequest>,
@@ -54,12 +53,7 @@ fn revision(response: &pb::WatchResponse) -> i64 {
 
 #[tokio::test]
 async fn stream_follows_the_protocol() {
-    let mut service = Service::stopped(1);
-    service.replicas[0].option("--etcd-progress-interval=100ms");
-    service.replicas[0].start();
-    service.replicas[0].up().await;
-    service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
-    service.leader().await;
+    let service = start_with(1, &["--etcd-progress-interval=100ms"]).await;
     let replica = &service.replicas[0];
     let (first, second) = (put(replica, "a", "1").await, put(replica, "a", "2").await);
     let mut stream = Stream::open(replica, false).await;
@@ -117,7 +111,7 @@ async fn large_revision_arrives_in_fragments() {
 }
 
 #[tokio::test]
-async fn follower_delivers_events_until_it_has_no_leader() {
+async fn only_a_watch_that_asks_for_a_leader_ends_without_one() {
     let mut service = start(3).await;
     let leader = service.leader().await;
     let follower = &service.replicas[(leader + 1) % 3];
@@ -137,7 +131,16 @@ async fn follower_delivers_events_until_it_has_no_leader() {
     service.replicas[leader].kill();
     service.replicas[(leader + 2) % 3].kill();
     assert_eq!(strict.next().await.expect_err("the stream ends").message(), Error::NoLeader.to_string());
-    let status = plain.next().await.expect_err("the stream ends");
-    assert_eq!(status.code(), Code::Unavailable);
-    assert_ne!(status.message(), Error::NoLeader.to_string(), "etcd's Go client would not resume");
+    let mut late = Stream::open(&service.replicas[(leader + 1) % 3], false).await;
+    assert!(!late.create(range("k", "l")).await.canceled);
+
+    service.replicas[leader].start();
+    let leader = service.leader().await;
+    let after = put(&service.replicas[leader], "k0", "").await;
+    for mut stream in [plain, late] {
+        assert_eq!(
+            stream.next().await.expect("the watch has waited").events[0].kv.as_ref().map(|kv| kv.mod_revision),
+            Some(after)
+        );
+    }
 }

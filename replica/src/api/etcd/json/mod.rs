@@ -81,7 +81,9 @@ impl EtcdApi {
 async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>, Status> {
     HttpApi::check_origin(request).map_err(|reason| Status::permission_denied(format!("lockstep: {reason}")))?;
     if let Some(probe) = Probe::of(request.uri.path()) {
-        call.access.admit(&call.api.ingress, probe.admitted_as()).map_err(Denial::for_etcd)?;
+        if call.access.has_identity() {
+            call.access.admit(&call.api.ingress, probe.admitted_as()).map_err(Denial::for_etcd)?;
+        }
         return Ok(probe.answer(&call, request).await);
     }
     let (path, method) = routes::find(request.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;

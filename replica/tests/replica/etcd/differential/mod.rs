@@ -3,6 +3,7 @@
 //! `LOCKSTEP_ETCD` names the etcd program, which `tests/run etcd` builds. `LOCKSTEP_ETCD_SEEDS` selects one seed (`7`)
 //! or a range of at most 1,000 (`0..100`). Each seed has servers of its own, so it can be replayed alone.
 
+mod auth;
 mod calls;
 mod generator;
 mod reference;
