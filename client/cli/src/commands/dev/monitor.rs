@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// The silence after which a process counts as hung. It allows for late responses on a busy machine.
 const HANG_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for which the followers may become ready after the leader.
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time after which a wait prints what it is waiting for.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
@@ -95,15 +97,21 @@ impl Fleet {
     }
 
     /// Waits for a ready leader and returns its index. Fails early if the remaining replicas cannot form a quorum.
+    ///
+    /// It also waits a little for followers that are catching up, because the first command may go to any replica.
     pub async fn leader(&mut self, genesis: &Genesis, limit: Duration) -> Result<usize, StopReason> {
-        let deadline = Instant::now() + limit;
+        let (deadline, mut led_since) = (Instant::now() + limit, None);
         loop {
             let statuses = self.poll().await?;
             if let Some((index, _)) = ready_leader(&statuses) {
-                self.starting = false;
-                return Ok(index);
-            }
-            if Instant::now() >= deadline {
+                let is_catching_up =
+                    |it: &ReplicaStatus| !it.is_ready() && it.genesis.is_some() && it.retired.is_none();
+                let waited = led_since.get_or_insert_with(Instant::now).elapsed();
+                if waited >= FOLLOWERS_TIMEOUT || !statuses.iter().flatten().any(is_catching_up) {
+                    self.starting = false;
+                    return Ok(index);
+                }
+            } else if Instant::now() >= deadline {
                 let descriptions = self.descriptions(&statuses).join("; ");
                 return Err(CliError::Failed(format!(
                     "timed out after {limit:?} waiting for a leader: {descriptions}"
