@@ -5,10 +5,12 @@ use std::iter::successors;
 use std::time::SystemTime;
 
 use lockstep_api::resource::Destination;
-use lockstep_client::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
+use lockstep_tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, ServerTrust};
 use lockstep_types::outbox::{BODY_BYTES_MAX, HttpRequest, HttpResponse, Message};
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
-use reqwest::{Certificate, Client, ClientBuilder, Identity, Method, RequestBuilder, Url, redirect};
+use reqwest::{Client, ClientBuilder, Method, RequestBuilder, Url, redirect};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::outcome::{Outcome, Setback};
 use crate::redact::Redactor;
@@ -135,15 +137,19 @@ fn secret_headers(secret: &Secret) -> Result<HeaderMap, String> {
 
 /// The errors are fixed texts, because those of a PEM parser can quote a key.
 fn with_tls(builder: ClientBuilder, secret: &Secret) -> Result<ClientBuilder, &'static str> {
-    let roots = secret.get(CA_FILE).and_then(|pem| Certificate::from_pem_bundle(pem.as_bytes()).ok());
-    let builder = builder.tls_certs_only(roots.filter(|it| !it.is_empty()).ok_or("it has no certificate in ca.crt")?);
-    match (secret.get(CERTIFICATE_FILE), secret.get(KEY_FILE)) {
-        (None, None) => Ok(builder),
-        (Some(certificate), Some(key)) => Identity::from_pem(format!("{certificate}\n{key}\n").as_bytes())
-            .map(|identity| builder.identity(identity))
-            .map_err(|_| "tls.crt and tls.key are not a certificate and a key in PEM"),
-        _ => Err("it has only one of tls.crt and tls.key"),
-    }
+    let trust = secret.get(CA_FILE).and_then(|pem| ServerTrust::from_pem(CA_FILE, pem.as_bytes()).ok());
+    let config = trust.ok_or("it has no certificate in ca.crt")?.into_builder();
+    let config = match (secret.get(CERTIFICATE_FILE), secret.get(KEY_FILE)) {
+        (None, None) => config.with_no_client_auth(),
+        (Some(certificate), Some(key)) => {
+            let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>().ok();
+            let holder = chain.zip(PrivateKeyDer::from_pem_slice(key.as_bytes()).ok());
+            let config = holder.and_then(|(chain, key)| config.with_client_auth_cert(chain, key).ok());
+            config.ok_or("tls.crt and tls.key are not a certificate and its key in PEM")?
+        }
+        _ => return Err("it has only one of tls.crt and tls.key"),
+    };
+    Ok(builder.tls_backend_preconfigured(config))
 }
 
 fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
@@ -168,6 +174,25 @@ mod tests {
         for path in ["0", "@b", "/../v10", "/%2e%2e/b", "\\..\\b"] {
             assert_eq!(resolve("http://a/v1", path), None, "{path}");
         }
+    }
+
+    #[tokio::test]
+    async fn destination_may_present_the_trusted_certificate_itself() {
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let server = server.with_single_cert(vec![certificate.der().clone()], key).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+
+        let builder = with_tls(Client::builder().no_proxy(), &Secret::from([(CA_FILE.into(), certificate.pem())]));
+        let request = builder.unwrap().build().unwrap().get(format!("https://{}", listener.local_addr().unwrap()));
+        tokio::spawn(request.send());
+        let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(server));
+        acceptor.accept(listener.accept().await.unwrap().0).await.expect("the handshake succeeds");
     }
 
     #[test]

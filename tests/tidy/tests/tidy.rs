@@ -88,7 +88,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lockstep-operator",
         &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-tls", "lockstep-types", "lockstep-wasm"],
     ),
-    ("lockstep-delivery", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-types"]),
+    ("lockstep-delivery", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-tls", "lockstep-types"]),
     (
         "lockstep",
         &[

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use lockstep_tls::ServerTrust;
+use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
 use tonic::transport::Uri;
 
 /// A running etcd. Certificates and keys are PEM text.
@@ -47,19 +48,14 @@ impl Source {
     /// Returns the TLS settings, or `None` for plaintext.
     pub(super) fn tls(&self) -> Result<Option<Arc<ClientConfig>>, String> {
         let Some(ca) = &self.ca else { return Ok(None) };
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates("CA certificate", ca)? {
-            roots.add(certificate).map_err(|error| format!("the CA certificate is invalid: {error}"))?;
-        }
-        let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let builder = builder.with_root_certificates(roots);
+        let trust = ServerTrust::from_pem("the CA file", ca.as_bytes()).map_err(|error| error.to_string())?;
+        let builder = trust.into_builder();
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => {
                 let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
                 let key = key.map_err(|_| "the file of the client key contains no unencrypted PEM key")?;
-                let config = builder.with_client_auth_cert(certificates("client certificate", chain)?, key);
+                let config = builder.with_client_auth_cert(certificates(chain)?, key);
                 config.map_err(|error| format!("cannot use the client certificate with its key: {error}"))?
             }
         };
@@ -74,11 +70,11 @@ impl fmt::Debug for Source {
     }
 }
 
-fn certificates(what: &str, pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     // A bundle that was concatenated from several files can have a byte order mark before each certificate.
     match CertificateDer::pem_slice_iter(pem.replace('\u{feff}', "").as_bytes()).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if found.is_empty() => Err(format!("the file of the {what} contains no PEM certificate")),
-        found => found.map_err(|error| format!("the {what} is invalid: {error}")),
+        Ok(found) if found.is_empty() => Err("the file of the client certificate contains no PEM certificate".into()),
+        found => found.map_err(|error| format!("the client certificate is invalid: {error}")),
     }
 }
 
