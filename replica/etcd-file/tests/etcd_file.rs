@@ -134,13 +134,11 @@ fn accounts_survive_an_import_and_an_export() {
 #[test]
 fn export_has_the_newest_revision_at_each_stage_of_a_compaction() {
     let mut sandbox = Sandbox::new(Arc::new(Etcd));
-    // This raises the feature level, which allows values above 1 MiB.
-    sandbox.allow_applications();
     assert!(!assert_round_trips(sandbox.executor()).enabled);
     for id in [7, -7] {
         sandbox.call(Request::Grant { id, ttl: 600 }.encode()).unwrap();
     }
-    for (index, bytes) in [0, 3000, 5000, REQUEST_BYTES_MAX - 100, 70_000, 1].into_iter().cycle().take(20).enumerate() {
+    for (index, bytes) in [0, 3000, 5000, 1_000_000, 70_000, 1].into_iter().cycle().take(20).enumerate() {
         put(&mut sandbox, &format!("k{}", index % 9), bytes, [0, 7, -7][index % 3]);
     }
     delete_from(&mut sandbox, "k6");
@@ -151,6 +149,16 @@ fn export_has_the_newest_revision_at_each_stage_of_a_compaction() {
         sandbox.advance(2000);
         assert_eq!(assert_round_trips(sandbox.executor()).revision, 22);
     }
+}
+
+#[test]
+fn largest_values_are_exported_whole() {
+    let mut loader = Loader::new(2).unwrap();
+    for byte in 1..5 {
+        let (key, value) = (vec![byte].into(), vec![byte; REQUEST_BYTES_MAX - 1].into());
+        loader.key(pb::KeyValue { key, value, create_revision: 2, mod_revision: 2, version: 1, lease: 0 }).unwrap();
+    }
+    assert_eq!(assert_round_trips(&loader.finish().unwrap()).keys.len(), 4);
 }
 
 #[test]
