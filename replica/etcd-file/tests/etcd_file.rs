@@ -1,9 +1,9 @@
-//! Reads the files of real etcd, exported states, and damaged copies of both. `tests/run etcd` also gives exported files
-//! to etcd.
+//! Reads the files of real etcd, exported states, and damaged copies of both. `tests/run etcd` also gives exported
+//! files to etcd.
 //!
 //! For each file in `data`, that release of etcd got these commands: put `a` twice, put `leased` on a lease of an hour,
-//! put `large`, put and delete `gone`, compact at that revision, add the users `root` and `app` with a role each, enable
-//! authentication, defragment, and save a snapshot.
+//! put `large`, put and delete `gone`, compact at that revision, add the users `root` and `app` with a role each,
+//! enable authentication, defragment, and save a snapshot.
 
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::sync::Arc;

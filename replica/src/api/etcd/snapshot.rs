@@ -106,7 +106,8 @@ impl Download {
 fn still_pinned(store: &Weak<FrozenStore>) -> Result<Arc<FrozenStore>, Status> {
     store.upgrade().ok_or_else(|| {
         Status::aborted(format!(
-            "lockstep: the download of the snapshot paused for {STALL_TIME_MAX:?} or took more than {DOWNLOAD_TIME_MAX:?}"
+            "lockstep: the download of the snapshot paused for {STALL_TIME_MAX:?} or took more than \
+             {DOWNLOAD_TIME_MAX:?}"
         ))
     })
 }
