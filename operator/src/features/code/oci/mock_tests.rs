@@ -158,8 +158,14 @@ async fn credentials_do_not_follow_a_redirect() {
             _ => artifact(request, FILE),
         })
     };
-    let storage = serve(|request| if request.authorization.is_none() { body(FILE) } else { status(400) });
+    let storage = serve(|request| match (&request.authorization, request.path.as_str()) {
+        (Some(_), _) => status(400),
+        (None, "/") => (302, "location: /second\r\n".to_owned(), Vec::new()),
+        (None, _) => body(FILE),
+    });
     assert_eq!(gunzip(&pull(&redirecting(storage)).run().await.unwrap()), FILE);
+    let endless = serve(|_| (302, "location: /\r\n".to_owned(), Vec::new()));
+    assert_fails(pull(&redirecting(endless)), Cause::RegistryUnreachable, "redirects more than 10 times").await;
     // An answer to this challenge would fail with another message.
     let storage = serve(|_| bearer(DOWN));
     let text = format!("{storage}, to which the registry redirects, responded with HTTP status 401");
@@ -197,10 +203,15 @@ async fn self_signed_registry_works_once_its_certificate_is_trusted() {
         .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().unwrap());
-    let registry = serve_with(Some(Arc::new(config.unwrap())), |request| artifact(request, FILE));
+    let config = Some(Arc::new(config.unwrap()));
+    let registry = serve_with(config.clone(), |request| artifact(request, FILE));
     let trusting =
         |pem: Option<String>| Pull { plain_http: false, authorities: pem.map(Into::into), ..pull(&registry) };
     assert_eq!(gunzip(&trusting(Some(certificate.pem())).run().await.unwrap()), FILE);
     assert_fails(trusting(None), Cause::RegistryUnreachable, "oci.caConfigMap").await;
     assert_fails(trusting(Some("text".into())), Cause::SourceUnreadable, "no PEM certificate").await;
+
+    let reference = pull(&serve_with(config, |_| bearer(DOWN))).reference;
+    let downgraded = Pull { reference, ..trusting(Some(certificate.pem())) };
+    assert_fails(downgraded, Cause::RegistryUnreachable, "does not use TLS, although").await;
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use lockstep_tls::ServerTrust;
 use oci_spec::distribution::Reference;
-use reqwest::header::{ACCEPT, WWW_AUTHENTICATE};
-use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use reqwest::header::{ACCEPT, LOCATION, WWW_AUTHENTICATE};
+use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect};
 use serde::Deserialize;
 
-use super::Pull;
+use super::{Pull, addresses};
 use crate::features::code::problem::{Cause, Problem, quote};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,6 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size of a manifest, a token or an error.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+
+const REDIRECTS_MAX: usize = 10;
 
 const CA_FIELD: &str = "spec.stateMachine.wasm.oci.caConfigMap";
 const REGISTRY: &str = "the registry";
@@ -89,15 +91,39 @@ impl<'a> Repository<'a> {
         if response.status().is_success() { Ok(response) } else { Err(self.refusal(response).await) }
     }
 
-    /// The client drops the authorization when it follows a redirect to another server.
     async fn send(&self, url: &str, accept: &str) -> Result<Response, Problem> {
-        let request = self.client.get(url).header(ACCEPT, accept);
-        let request = match &self.authorization {
-            Authorization::None => request,
-            Authorization::Password => self.with_password(request),
-            Authorization::Token(token) => request.bearer_auth(token),
-        };
-        request.send().await.map_err(|error| self.failed(REGISTRY, &error))
+        let url = url.parse().map_err(|error| self.pull.invalid(format!("it does not form a URL: {error}")))?;
+        self.follow(url, accept, &self.authorization, REGISTRY).await
+    }
+
+    /// Follows redirects, and authorizes only the requests to the first server. reqwest would do that for a second
+    /// server too, once it redirects to itself.
+    async fn follow(
+        &self,
+        mut url: Url,
+        accept: &str,
+        authorization: &Authorization,
+        server: &str,
+    ) -> Result<Response, Problem> {
+        let origin = url.origin();
+        for _ in 0..=REDIRECTS_MAX {
+            if addresses::names_forbidden(&url) {
+                return Err(self.pull.unreachable(format!("{} is refused: {}", address(&url), addresses::REFUSAL)));
+            }
+            let request = self.client.get(url.clone()).header(ACCEPT, accept);
+            let request = match authorization {
+                Authorization::Password if url.origin() == origin => self.with_password(request),
+                Authorization::Token(token) if url.origin() == origin => request.bearer_auth(token),
+                _ => request,
+            };
+            let response = request.send().await.map_err(|error| self.failed(server, &error))?;
+            let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
+            match location.and_then(|location| url.join(location.to_str().ok()?).ok()) {
+                Some(next) => url = next,
+                None => return Ok(response),
+            }
+        }
+        Err(self.pull.unreachable(format!("{server} redirects more than {REDIRECTS_MAX} times")))
     }
 
     fn with_password(&self, request: RequestBuilder) -> RequestBuilder {
@@ -142,8 +168,10 @@ impl<'a> Repository<'a> {
         let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.reference.repository()));
         url.query_pairs_mut().append_pair("scope", &scope).extend_pairs(service.map(|name| ("service", name)));
         let server = format!("the registry's token server {}", address(&url));
-        let response = self.with_password(self.client.get(url)).send().await;
-        let response = response.map_err(|error| self.failed(&server, &error))?;
+        if url.scheme() == "http" && !self.pull.plain_http {
+            return Err(self.pull.unreachable(format!("{server} does not use TLS, although the registry does")));
+        }
+        let response = self.follow(url, "*/*", &Authorization::Password, &server).await?;
         match response.status() {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(self.denied()),
             status if !status.is_success() => return Err(self.unexpected(&server, status)),
@@ -235,6 +263,8 @@ fn client(pull: &Pull) -> Result<Client, Problem> {
     };
     Client::builder()
         .tls_backend_preconfigured(trust.into_builder().with_no_client_auth())
+        .redirect(redirect::Policy::none())
+        .dns_resolver(addresses::Resolver)
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("lockstep-operator/", env!("CARGO_PKG_VERSION")))
