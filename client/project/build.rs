@@ -1,4 +1,4 @@
-//! Compresses the files of the SDKs and the examples, which `src/template` embeds.
+//! Compresses the files of the SDKs and the examples, which `src/template` embeds, and assembles the stub of WASI.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -6,11 +6,17 @@ use std::{env, fs, io};
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 
+const STUB: &str = "src/pack/wasi.wat";
 const DIRECTORIES: [&str; 2] = ["examples/machines", "sdk"];
 /// What tools leave in those directories, apart from hidden files and components.
 const GENERATED: [&str; 5] = ["__pycache__", "node_modules", "package-lock.json", "sdk/rust/Cargo.lock", "target"];
 
 fn main() -> io::Result<()> {
+    let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
+    println!("cargo::rerun-if-changed={STUB}");
+    let stub = wat::parse_str(format!("(module {})", fs::read_to_string(STUB)?)).map_err(io::Error::other)?;
+    fs::write(out.join("wasi.wasm"), stub)?;
+
     env::set_current_dir("../..")?;
     let mut files = Vec::new();
     for directory in DIRECTORIES {
@@ -18,7 +24,6 @@ fn main() -> io::Result<()> {
         list(Path::new(directory), &mut files)?;
     }
     files.sort();
-    let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
     let (mut content, mut index, mut end) = (DeflateEncoder::new(Vec::new(), Compression::best()), Vec::new(), 0);
     for file in files {
         let start = end;

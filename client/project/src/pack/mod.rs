@@ -1,8 +1,7 @@
 //! Packs a core WebAssembly module into a component of the machine world.
 
-use std::collections::BTreeMap;
+mod stub;
 
-use wasmparser::{FuncType, Parser, Payload, TypeRef};
 use wit_component::{ComponentEncoder, StringEncoding};
 use wit_parser::Resolve;
 
@@ -21,7 +20,7 @@ pub fn pack(module: Vec<u8>) -> Result<Vec<u8>, Error> {
 /// initialized module.
 pub fn pack_wasi(module: &[u8], finish: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<Vec<u8>, Error> {
     let world = World::of_module(module);
-    let stub = stub(world, module)?;
+    let stub = stub::stub(world, module).map_err(Error::invalid_machine)?;
     let encoder = encoder(world, finish(preinitialize(module, &stub)?))?;
     let stub_wit = format!("package lockstep:stub; world stub {{ import {}; }}", world.host);
     let stub = with_world(world, stub, Some(&stub_wit))?;
@@ -47,38 +46,6 @@ fn with_world(world: World, mut module: Vec<u8>, wit: Option<&str>) -> Result<Ve
     wit_component::embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8)
         .map_err(Error::invalid_machine)?;
     Ok(module)
-}
-
-/// Returns a module with all WASI functions that `module` imports. Those for files and sockets return `EBADF`.
-fn stub(world: World, module: &[u8]) -> Result<Vec<u8>, Error> {
-    let mut text = include_str!("wasi.wat").replace("{host}", world.host);
-    for (name, signature) in wasi_imports(module).map_err(Error::invalid_machine)? {
-        let export = format!("(export {name:?})");
-        if !text.contains(&export) {
-            let parameters: String = signature.params().iter().map(|parameter| format!(" {parameter}")).collect();
-            text += &format!("(func {export} (param{parameters}) (result i32) (i32.const 8))\n");
-        }
-    }
-    wat::parse_str(format!("(module {text})")).map_err(Error::invalid_machine)
-}
-
-fn wasi_imports(module: &[u8]) -> wasmparser::Result<BTreeMap<&str, FuncType>> {
-    let (mut types, mut imports) = (Vec::new(), BTreeMap::new());
-    for payload in Parser::new(0).parse_all(module) {
-        match payload? {
-            Payload::TypeSection(section) => types = section.into_iter_err_on_gc_types().collect::<Result<_, _>>()?,
-            Payload::ImportSection(section) => {
-                for import in section.into_imports() {
-                    let import = import?;
-                    if let (WASI, TypeRef::Func(index)) = (import.module, import.ty) {
-                        imports.extend(types.get(index as usize).map(|found: &FuncType| (import.name, found.clone())));
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(imports)
 }
 
 #[cfg(test)]

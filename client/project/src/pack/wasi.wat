@@ -1,5 +1,6 @@
 ;; The part of WASI preview 1 that Go's runtime needs, without access to anything outside the instance.
-;; mod.rs names the host interface, adds the other functions that a program imports, and wraps all of them in a module.
+;; The build script wraps this in a module. stub.rs names the host interface, and adds the other functions that a
+;; program imports.
 
 (import "env" "memory" (memory 0))
 (import "{host}" "log" (func $log (param i32 i32)))
