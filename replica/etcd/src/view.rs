@@ -165,8 +165,13 @@ impl<'a> View<'a> {
 
     /// Iterates over the keys of a lease in key order.
     pub fn attached(self, id: i64) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.attached_from(id, &[])
+    }
+
+    /// The same from a key on.
+    pub fn attached_from(self, id: i64, first: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let prefix = layout::lease_entry(ATTACHED, id);
-        self.scan(&prefix, &[ATTACHED + 1]).map_while(move |(key, _)| key.strip_prefix(&prefix))
+        self.scan(&layout::attachment(id, first), &[ATTACHED + 1]).map_while(move |(key, _)| key.strip_prefix(&prefix))
     }
 
     /// Returns the metadata of a key's newest event, which may be a delete.

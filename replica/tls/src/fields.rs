@@ -62,10 +62,10 @@ impl<'a> Fields<'a> {
         elements(self.extension(SUBJECT_ALT_NAME)?.unwrap_or_default())?.into_iter().map(Name::parse).collect()
     }
 
-    /// Returns the first common name of the subject, or an empty string.
+    /// Returns the last common name of the subject, which is the most specific one, or an empty string.
     pub fn common_name(&self) -> String {
         let mut attributes = directory_name(self.subject).unwrap_or_default().into_iter().flatten();
-        attributes.find(|(oid, _)| *oid == COMMON_NAME).and_then(|(_, value)| text(value)).unwrap_or_default()
+        attributes.rfind(|(oid, _)| *oid == COMMON_NAME).and_then(|(_, value)| text(value)).unwrap_or_default()
     }
 }
 

@@ -15,6 +15,19 @@ export default async function (t) {
     assert.equal(await page.getByRole("button", { name: /Edit|Delete|New key/ }).count(), 0);
   });
 
+  await t.test("its keys stay visible once authentication is enabled", async () => {
+    for (const [path, request] of [
+      ["kv/put", { key: btoa("/registry/a"), value: btoa("protected") }],
+      ["auth/user/add", { name: "root", password: "secret" }],
+      ["auth/user/grant", { user: "root", role: "root" }],
+      ["auth/enable", {}],
+    ]) {
+      assert((await fetch(`http://${addresses[0]}/v3/${path}`, { method: "POST", body: JSON.stringify(request) })).ok);
+    }
+    await page.reload();
+    await shows(column(page, 2), "protected");
+  });
+
   await t.test("its reads are charted, and it has no other tabs", async () => {
     await go(page, "Overview");
     await page.getByLabel("Send test reads").check();

@@ -34,18 +34,19 @@ use crate::restore::quota_of;
 use crate::{Numbering, Progress, RestoreError, Target};
 
 /// Returns one page of the keys of a service with the `Etcd` machine, and whether more follow. An empty `end` is the
-/// end of all keys.
+/// end of all keys. A store with authentication needs the admin token or an admin certificate.
 ///
 /// # Errors
 /// The message of the failed call.
 pub async fn read_page(
     service: &ClientOptions,
+    admin_token: Option<&str>,
     start: Bytes,
     end: Bytes,
     limit: u32,
 ) -> Result<(Vec<(Bytes, Bytes)>, bool), String> {
     let [key, range_end] = [start, end].map(|bound| if bound.is_empty() { Bytes::from_static(&[0]) } else { bound });
-    let (connection, mut limit) = (Connection::to_service(service, None)?, i64::from(limit));
+    let (connection, mut limit) = (Connection::to_service(service, admin_token)?, i64::from(limit));
     loop {
         let request = pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, ..Default::default() };
         match connection.range(request).await {

@@ -4,12 +4,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use lockstep_etcd::auth::{Change, ROOT};
+use lockstep_etcd::limits::NAME_BYTES_MAX;
 use lockstep_etcd::pb::authpb::{Permission, User, permission};
 use lockstep_etcd::{Budget, Error, Request, View, pb};
 use tonic::Status;
 
 use super::Call;
 use super::methods::{decode, encode};
+use super::passwords::PASSWORD_BYTES_MAX;
 use super::refusals::refusal;
 use crate::ingress::access::Rights;
 
@@ -51,7 +53,10 @@ impl Call {
     }
 
     async fn authenticate(&self, request: pb::AuthenticateRequest) -> Result<pb::AuthenticateResponse, Status> {
-        let (pb::AuthenticateRequest { name, password }, key) = (request.clone(), Bytes::from(request.name));
+        // Anybody can make this call wait, so it keeps only what counts. No user has the empty name.
+        let name = if request.name.len() <= NAME_BYTES_MAX { request.name.clone() } else { String::new() };
+        let (key, password) = (Bytes::from(name.clone()), request.password.bytes().take(PASSWORD_BYTES_MAX).collect());
+        drop(request);
         let (_, (enabled, stored)) = self.look_up(move |view| (view.auth().enabled, view.user(&key))).await?;
         if !enabled {
             // etcd's clients recognize this error, and then go on without a token.

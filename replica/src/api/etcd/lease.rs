@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use lockstep_etcd::{Budget, Error, Operation, Request, View, pb};
-use lockstep_tls::Role;
 use tonic::Status;
 
 use super::methods::{decode, encode};
@@ -69,7 +68,7 @@ impl Call {
         let (revision, (ttl, granted_ttl)) =
             self.api.inspect(move |state| look_up(View::Live(state.store()), state.context().clock)).await?;
         let keys = if wants_keys { self.keys_of(move |_| vec![id]).await? } else { Vec::new() };
-        self.permit(|rights| rights.check_attached(Role::Read, &keys)).await?;
+        self.permit(|rights| rights.check_attached(&keys)).await?;
         Ok(pb::LeaseTimeToLiveResponse { header: self.api.header(revision), id, ttl, granted_ttl, keys })
     }
 
@@ -83,7 +82,7 @@ impl Call {
         let is_limited = |rights: &Rights<'_>| rights.require_login().map(|()| matches!(rights.user, User::Limited(_)));
         if self.permit(is_limited).await? {
             let keys = self.keys_of(|view| view.leases().collect()).await?;
-            self.permit(|rights| rights.check_attached(Role::Read, &keys)).await?;
+            self.permit(|rights| rights.check_attached(&keys)).await?;
         }
         Ok(pb::LeaseLeasesResponse { header: self.api.header(revision), leases })
     }
@@ -121,9 +120,16 @@ impl Call {
             return Ok(());
         }
         self.barrier().await?;
-        let ids = ids.to_vec();
-        let keys = self.keys_of(move |_| ids.clone()).await?;
-        self.permit(|rights| rights.check_attached(Role::Write, &keys)).await
+        for &id in ids {
+            // Each step skips the keys that the same permission covers, so the size of the lease does not matter.
+            let mut from = Some(Bytes::new());
+            while let Some(start) = from {
+                let next = move |view: View<'_>| view.attached_from(id, &start).next().map(Bytes::copy_from_slice);
+                let Some(key) = self.api.inspect(move |state| next(View::Live(state.store()))).await? else { break };
+                from = self.permit(|rights| rights.check_attached_from(&key)).await?;
+            }
+        }
+        Ok(())
     }
 }
 

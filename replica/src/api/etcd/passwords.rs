@@ -1,8 +1,9 @@
 //! Hashes and checks passwords with bcrypt, as etcd does, so that hashes can move between the two.
 //!
 //! A hash takes about 50 ms of a processor. It runs on a thread of its own, and at most half of the processors hash at
-//! a time. Callers wait in lines, so that one which keeps trying cannot lock out the others: each pair of an address
-//! and a user has one caller in the line of its address, and each address has one in the line for the threads.
+//! a time. Callers wait in lines, so that one which keeps trying cannot lock out the others: each connection has one
+//! caller in the line for a user at its address. That line has one in the line of the address, and each address has one
+//! in the line for the threads.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -26,12 +27,21 @@ const COST: u32 = 10;
 /// The highest cost of a hash that is checked. Each step doubles the time.
 const COST_MAX: u32 = 15;
 /// The size above which bcrypt ignores the rest of a password.
-const PASSWORD_BYTES_MAX: usize = 72;
+pub(super) const PASSWORD_BYTES_MAX: usize = 72;
 /// The time after a wrong password before the same address can try the same user again.
 const FAILURE_PAUSE: Duration = Duration::from_millis(250);
 
-/// An address, and the digest of a user's name if the line is that user's.
-type Line = (Option<IpAddr>, Option<Digest>);
+/// The error after too long a wait. etcd's Go client logs in for each stream, and would end its watches after any of
+/// etcd's own errors.
+const BUSY: &str = "lockstep: too many logins are waiting; retry";
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Line {
+    Connection(usize),
+    /// The digest of a user's name.
+    User(Option<IpAddr>, Digest),
+    Address(Option<IpAddr>),
+}
 
 /// The lines for hashing.
 pub(super) struct Passwords {
@@ -64,15 +74,16 @@ impl Passwords {
     /// Runs `hash` in the caller's turn. `None` is its result for a wrong password.
     async fn run<T: Send + 'static>(
         &self,
-        (address, user): (Option<IpAddr>, &str),
+        (address, connection, user): (Option<IpAddr>, usize, &str),
         within: Duration,
         hash: impl FnOnce() -> Option<T> + Send + 'static,
-    ) -> Result<Option<T>, Error> {
+    ) -> Result<Option<T>, Status> {
         let waiting = async {
-            let own = self.turn((address, Some(Digest::of(user.as_bytes())))).await;
-            (own, self.turn((address, None)).await, Arc::clone(&self.threads).acquire_owned().await)
+            let user = Line::User(address, Digest::of(user.as_bytes()));
+            let own = [self.turn(Line::Connection(connection)).await, self.turn(user).await];
+            (own, self.turn(Line::Address(address)).await, Arc::clone(&self.threads).acquire_owned().await)
         };
-        let (own, shared, thread) = timeout(within, waiting).await.map_err(|_| Error::TooManyRequests)?;
+        let (own, shared, thread) = timeout(within, waiting).await.map_err(|_| Status::unavailable(BUSY))?;
         // The task keeps the turns even if the call is cancelled.
         let hashing = tokio::spawn(async move {
             let result = blocking(hash).await;
@@ -83,23 +94,27 @@ impl Passwords {
             drop(own);
             result
         });
-        hashing.await.map_err(|_| Error::Stopped)
+        Ok(hashing.await.map_err(|_| Error::Stopped)?)
     }
 }
 
 impl Call {
+    fn caller<'a>(&self, user: &'a str) -> (Option<IpAddr>, usize, &'a str) {
+        (self.account.address(), self.account.id(), user)
+    }
+
     pub(super) async fn hash_password(&self, user: &str, password: String) -> Result<Bytes, Status> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Status::unknown("bcrypt: password length exceeds 72 bytes"));
         }
         let hash = move || bcrypt::hash_with_salt(password, COST, rand::random()).ok();
-        let parts = self.api.passwords.run((self.account.address(), user), self.timeout, hash).await?;
+        let parts = self.api.passwords.run(self.caller(user), self.timeout, hash).await?;
         let parts = parts.ok_or_else(|| Status::internal("lockstep: cannot hash the password"))?;
         Ok(parts.format_for_version(Version::TwoA).into())
     }
 
     /// Returns whether a password has this hash. Without a valid hash, it takes as long as for a wrong password.
-    pub(super) async fn check_password(&self, user: &str, password: String, hash: &[u8]) -> Result<bool, Status> {
+    pub(super) async fn check_password(&self, user: &str, password: Vec<u8>, hash: &[u8]) -> Result<bool, Status> {
         let hash = String::from_utf8_lossy(hash).into_owned();
         let cost = hash.parse::<HashParts>().ok().map(|parts| parts.get_cost());
         if let Some(cost) = cost.filter(|cost| *cost > COST_MAX) {
@@ -112,7 +127,7 @@ impl Call {
             Some(_) => bcrypt::verify(password, &hash).ok().filter(|matches| *matches),
             None => std::hint::black_box(bcrypt::hash_with_salt(password, COST, [0; 16])).ok().and(None),
         };
-        Ok(self.api.passwords.run((self.account.address(), user), self.timeout, check).await?.is_some())
+        Ok(self.api.passwords.run(self.caller(user), self.timeout, check).await?.is_some())
     }
 }
 
@@ -132,25 +147,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn callers_that_keep_trying_do_not_delay_the_others() {
         let (passwords, order) = (one_thread(), Arc::new(Mutex::new(Vec::new())));
-        let attempt = |host: u8, user: String| {
-            let (passwords, order, entry) = (&passwords, Arc::clone(&order), (host, user.clone()));
+        let attempt = |(host, connection, user): (u8, usize, String)| {
+            let (passwords, order, entry) = (&passwords, Arc::clone(&order), connection);
             let hash = move || order.lock().ok().map(|mut order| order.push(entry));
-            async move { passwords.run((Some([10, 0, 0, host].into()), &user), PATIENCE, hash).await }
+            async move { passwords.run((Some([10, 0, 0, host].into()), connection, &user), PATIENCE, hash).await }
         };
-        let floods = (0..20).flat_map(|number| [(1, "root".to_owned()), (2, format!("user{number}"))]);
-        let honest = [(1, "app".to_owned()), (3, "root".to_owned())];
-        join_all(floods.chain(honest.clone()).map(|(host, user)| attempt(host, user))).await;
+        // One user on many connections, many users on many connections, and one user on one connection.
+        let floods =
+            (0..20).flat_map(|n| [(1, n, "root".into()), (2, 20 + n, format!("user{n}")), (3, 40, "app".into())]);
+        let honest = [(1, 101, "app".into()), (4, 102, "root".into()), (3, 103, "app".into())];
+        join_all(floods.chain(honest).map(attempt)).await;
         let order = order.lock().unwrap();
-        assert!(honest.iter().all(|caller| order[..6].contains(caller)), "{order:?}");
+        assert!((101..=103).all(|connection| order[..12].contains(&connection)), "{order:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn wrong_passwords_are_limited_even_if_their_calls_are_cancelled() {
         let (passwords, started) = (one_thread(), Instant::now());
-        let wrong = |within| passwords.run((None, "root"), within, || None::<()>);
+        let wrong = |within| passwords.run((None, 1, "root"), within, || None::<()>);
         assert!(timeout(FAILURE_PAUSE / 10, wrong(PATIENCE)).await.is_err());
-        assert_eq!(wrong(FAILURE_PAUSE / 10).await, Err(Error::TooManyRequests));
-        assert_eq!(wrong(PATIENCE).await, Ok(None));
+        assert_eq!(wrong(FAILURE_PAUSE / 10).await.unwrap_err().message(), BUSY);
+        assert_eq!(wrong(PATIENCE).await.unwrap(), None);
         assert_eq!(started.elapsed(), 2 * FAILURE_PAUSE);
     }
 }

@@ -156,14 +156,17 @@ impl Call {
         result.map(drop).map_err(|refusal| self.api.leadership.explain(refusal_status(refusal)))
     }
 
-    /// Like [`Call::barrier`], but settles for this replica's state if it cannot reach a leader. That state is
-    /// readable, and [`EtcdApi::auth`] is at least as new.
-    pub(super) async fn catch_up(&self) -> Result<Head, Status> {
-        tokio::select! {
+    /// Like [`Call::barrier`], but settles for this replica's state if it cannot reach a leader. Returns whether it
+    /// has reached one. The state is readable, and [`EtcdApi::auth`] is at least as new.
+    pub(super) async fn catch_up(&self) -> Result<bool, Status> {
+        let is_current = tokio::select! {
             biased;
-            () = self.api.leadership.lost() => {}
-            result = self.barrier() => result.or_else(|status| if is_outage(&status) { Ok(()) } else { Err(status) })?,
-        }
-        self.api.head().await
+            () = self.api.leadership.lost() => false,
+            result = self.barrier() => match result {
+                Err(status) if is_outage(&status) => false,
+                result => result.map(|()| true)?,
+            },
+        };
+        self.api.inspect(move |_| is_current).await
     }
 }

@@ -10,7 +10,7 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, StreamId, oldest_revision};
-use lockstep_etcd::{Budget, Error, Head, KeyRange, View, pb};
+use lockstep_etcd::{Budget, Error, Guard, Head, KeyRange, View, pb};
 use lockstep_tls::Role;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
@@ -135,6 +135,9 @@ struct Session {
     commands: BoxStream<'static, Vec<Result<Command, Status>>>,
     woken: Arc<Notify>,
     charges: HashMap<i64, Charge>,
+    /// The watches that began while this replica was cut off, so that it may have missed a change of the permissions.
+    /// Each has the guard of its last check.
+    provisional: HashMap<i64, (Guard, Options)>,
     _seat: (Charge, Arc<()>),
     /// The answers to one group of commands, and the fragments of one batch.
     responses: VecDeque<Bytes>,
@@ -146,7 +149,8 @@ impl Session {
         let id = call.api.watches.hub().open(Arc::clone(&woken));
         let commands = requests.map(move |request| admitting.watch_command(request?));
         let commands = commands.ready_chunks(REQUESTS_MAX).chain(stream::pending()).boxed();
-        Session { call, id, commands, woken, charges: HashMap::new(), _seat, responses: VecDeque::new() }
+        let (charges, provisional, responses) = Default::default();
+        Session { call, id, commands, woken, charges, provisional, _seat, responses }
     }
 
     async fn next(&mut self) -> Result<Bytes, Status> {
@@ -190,7 +194,12 @@ impl Session {
                 api.watches.hub().complete(self.id, &batch);
                 let header = api.header(batch.through);
                 let responses = batch.into_responses(header);
+                let queued = self.responses.len();
                 self.responses.extend(responses.map(|response| self.call.account.hold(response)));
+                if let Some(cancel_reason) = self.late_denial(id).await? {
+                    self.responses.truncate(queued);
+                    self.cancel(id, 0, pb::WatchResponse { cancel_reason, ..Default::default() });
+                }
             }
             Err(ReadError::Compacted(oldest)) => self.cancel_compacted(id, oldest),
             Err(ReadError::TooLarge) => {
@@ -208,15 +217,19 @@ impl Session {
         if self.call.needs_leader && commands.iter().any(creates) {
             self.call.api.leadership.require().await?;
         }
-        let starts_now = |command: &Command| matches!(command, Command::Create(options, _) if options.start == 0);
-        // While there is a leader, such a watch starts after every acknowledged write.
-        let head =
-            if commands.iter().any(starts_now) { self.call.catch_up().await } else { self.call.api.head().await }?;
+        // While there is a leader, a watch is checked against the newest permissions. Unless it names a revision, it
+        // starts after every acknowledged write.
+        let is_current = !commands.iter().any(creates) || self.call.catch_up().await?;
+        let (guard, head) = (self.call.api.auth().guard(), self.call.api.head().await?);
         for command in commands {
             match command {
                 Command::Create(options, charge) => match self.call.watch_denial(&options).await? {
                     Some(reason) => self.refuse(reason, &head),
-                    None => self.create(options, charge, &head),
+                    None => {
+                        let provisional = (!is_current).then(|| (guard, options.clone()));
+                        let id = self.create(options, charge, &head);
+                        self.provisional.extend(id.zip(provisional));
+                    }
                 },
                 Command::Refuse(reason) => self.refuse(reason, &head),
                 Command::Cancel(id) => self.cancel(id, head.revision, pb::WatchResponse::default()),
@@ -227,20 +240,34 @@ impl Session {
         Ok(())
     }
 
-    fn create(&mut self, options: Options, charge: Charge, head: &Head) {
+    fn create(&mut self, options: Options, charge: Charge, head: &Head) -> Option<i64> {
         let start = options.start;
         let created =
             self.call.api.watches.hub().create(self.id, options.after_compaction(head.compacted), head.revision);
         let id = match created {
             Ok(id) => id,
-            Err(reason) => return self.refuse(reason.to_owned(), head),
+            Err(reason) => {
+                self.refuse(reason.to_owned(), head);
+                return None;
+            }
         };
         self.call.api.watches.created.notify_one();
         self.charges.insert(id, charge);
         self.respond(id, head.revision, pb::WatchResponse { created: true, ..Default::default() });
         if (1..oldest_revision(head)).contains(&start) {
             self.cancel_compacted(id, oldest_revision(head));
+            return None;
         }
+        Some(id)
+    }
+
+    /// Checks a provisional watch again if the users or roles have changed. Returns the reason of a denial.
+    async fn late_denial(&mut self, id: i64) -> Result<Option<String>, Status> {
+        let Some((guard, options)) = self.provisional.get_mut(&id) else { return Ok(None) };
+        if std::mem::replace(guard, self.call.api.auth().guard()) == *guard {
+            return Ok(None);
+        }
+        Box::pin(self.call.watch_denial(options)).await
     }
 
     fn refuse(&mut self, cancel_reason: String, head: &Head) {
@@ -254,6 +281,7 @@ impl Session {
     }
 
     fn cancel(&mut self, id: i64, revision: i64, response: pb::WatchResponse) {
+        self.provisional.remove(&id);
         if self.charges.remove(&id).is_some() {
             self.call.api.watches.hub().cancel(self.id, id);
             self.respond(id, revision, pb::WatchResponse { canceled: true, ..response });

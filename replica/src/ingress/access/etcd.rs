@@ -5,6 +5,7 @@ use lockstep_etcd::auth::ROOT;
 use lockstep_etcd::limits::REQUEST_BYTES_MAX;
 use lockstep_etcd::{Error, Guard, Operation, Request, pb};
 use lockstep_tls::Role;
+use lockstep_types::kv::Scan;
 use tonic::Status;
 
 use super::users::{Permissions, User};
@@ -141,10 +142,19 @@ impl<'a> Rights<'a> {
         })
     }
 
-    /// Checks the keys of a lease. The denial does not name the key.
-    pub fn check_attached(&self, role: Role, keys: &[Bytes]) -> Result<(), Status> {
+    /// Checks a read of the keys of a lease. The denial does not name the key.
+    pub fn check_attached(&self, keys: &[Bytes]) -> Result<(), Status> {
         self.require_login()?;
-        keys.iter().try_for_each(|key| self.check_range(role, key, &[])).map_err(|_| Denial::Lease.for_etcd())
+        keys.iter().try_for_each(|key| self.check_range(Role::Read, key, &[])).map_err(|_| Denial::Lease.for_etcd())
+    }
+
+    /// Checks a write to a key of a lease. Returns the next key that the caller may be unable to write, if there is one.
+    pub fn check_attached_from(&self, key: &[u8]) -> Result<Option<Bytes>, Status> {
+        self.check_range(Role::Write, key, &[]).map_err(|_| Denial::Lease.for_etcd())?;
+        let prefixes = self.access.0.iter().filter_map(Holder::grant).flat_map(|grant| grant.prefixes());
+        let of_prefix = prefixes.filter(|prefix| key.starts_with(prefix)).map(|it| Scan::prefix(it.clone()).end).next();
+        let of_user = if let User::Limited(user) = &self.user { user.write_end(key) } else { None };
+        Ok(of_prefix.into_iter().chain(of_user).filter(|end| !end.is_empty()).min())
     }
 }
 

@@ -70,6 +70,12 @@ impl Permissions {
         keys::covers(ranges[first..].iter().cloned(), key, &exclusive_end(key, range_end))
     }
 
+    /// Returns the end of the range that lets the user write a key.
+    pub(super) fn write_end(&self, key: &[u8]) -> Option<Bytes> {
+        let KeySet(ranges) = &self.write;
+        ranges[..ranges.partition_point(|(start, _)| **start <= *key)].last().map(|(_, end)| end.clone())
+    }
+
     /// Returns whether the user may write every key. No key is empty.
     pub(super) fn writes_all_keys(&self) -> bool {
         self.covers(Role::Write, &[0], &[0])

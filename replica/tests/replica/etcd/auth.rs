@@ -92,6 +92,28 @@ async fn lagging_replica_applies_the_newest_permissions() {
 }
 
 #[tokio::test]
+async fn watch_that_began_without_a_leader_is_checked_again() {
+    let mut service = start(3).await;
+    let leader = service.leader().await;
+    let others = [leader, (leader + 1) % 3];
+    let survivor = Caller::anonymous(service.replicas[(leader + 2) % 3].channel());
+    assert_eq!(survivor.put("a/1").await, None);
+    others.into_iter().for_each(|index| service.replicas[index].kill());
+    let create = pb::WatchCreateRequest { key: "a/1".into(), ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let mut watches = pb::watch_client::WatchClient::new(survivor.channel);
+    let mut responses = watches.watch(tokio_stream::once(request)).await.unwrap().into_inner();
+    assert!(!responses.message().await.unwrap().unwrap().canceled);
+
+    // The replica cannot tell whether this change preceded the watch.
+    others.into_iter().for_each(|index| service.replicas[index].start());
+    let leader = service.leader().await;
+    assert_eq!(protect(&service.replicas[leader]).await.0.put("a/1").await, None);
+    let response = responses.message().await.unwrap().unwrap();
+    assert!(response.events.is_empty() && response.cancel_reason.ends_with("user name is empty"), "{response:?}");
+}
+
+#[tokio::test]
 async fn writes_succeed_while_other_accounts_change() {
     let service = start(1).await;
     let (root, app) = protect(&service.replicas[0]).await;

@@ -35,7 +35,8 @@ async fn read(session: &Session, range: Range, value_bytes: u32) -> Result<(Vec<
             // The reader moves to the next endpoint only after a timeout.
             let ready = sight.rows.iter().filter(|row| row.status().is_some_and(|status| status.is_ready()));
             options = ClientOptions { endpoints: ready.map(|row| row.address.clone()).collect(), ..options };
-            lockstep_backup::etcd::read_page(&options, scan.start, scan.end, scan.limit)
+            let token = session.token().await.ok();
+            lockstep_backup::etcd::read_page(&options, token.as_deref(), scan.start, scan.end, scan.limit)
                 .await
                 .map_err(CliError::Failed)?
         }

@@ -98,7 +98,7 @@ impl Session {
         }
     }
 
-    async fn token(&self) -> Result<String, CliError> {
+    pub async fn token(&self) -> Result<String, CliError> {
         let sight = self.last().await?;
         sight.lacks_admin.clone().map_or_else(|| sight.admin.bearer(), |reason| Err(CliError::Denied(reason)))
     }
