@@ -173,8 +173,8 @@ fn variables(service: &Service) -> Vec<EnvVar> {
     [pod_name].into_iter().chain(settings).collect()
 }
 
-/// Returns the variables that need certificates. A replica without them would refuse to start, and the template has none
-/// until their Secrets are usable.
+/// Returns the variables that need certificates. A replica without them would refuse to start, and the template has
+/// none until their Secrets are usable.
 pub(super) fn tls_variables(service: &Service) -> impl Iterator<Item = (&'static str, &'static str)> {
     [
         ("LOCKSTEP_ETCD_CLIENT_CERTIFICATE_OPTIONAL", service.etcd.client_certificate_optional),

@@ -197,7 +197,13 @@ pub struct Args {
     pub etcd_max_txn_ops: u16,
 
     /// Time after which an unused token of an etcd user expires, such as 1h. At least 1s
-    #[arg(long, env = "LOCKSTEP_ETCD_TOKEN_TTL", value_name = "TIME", default_value = "5m", value_parser = etcd::token_ttl)]
+    #[arg(
+        long,
+        env = "LOCKSTEP_ETCD_TOKEN_TTL",
+        value_name = "TIME",
+        default_value = "5m",
+        value_parser = etcd::token_ttl
+    )]
     pub etcd_token_ttl: Duration,
 
     /// Let etcd's clients use TLS without a client certificate. They can do everything in etcd's API until its

@@ -54,7 +54,9 @@ fn execute(service: &mut Sandbox, request: &[u8]) {
     };
     let receipt = Receipt::decode(&reply).expect("a reply is a receipt");
     assert_eq!((receipt.base, receipt.revision), (before.revision, view(service).head().revision));
-    if let Request::Operation(operation) = Request::decode(Guard::split(request).1).expect("an executed request decodes") {
+    if let Request::Operation(operation) =
+        Request::decode(Guard::split(request).1).expect("an executed request decodes")
+    {
         let error = render(Some(view(service)), &operation, &receipt, &mut { BUDGET }).err();
         assert!(matches!(error, None | Some(Error::ResponseTooLarge)), "{operation:?} has no response: {error:?}");
     }

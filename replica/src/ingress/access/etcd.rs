@@ -148,7 +148,7 @@ impl<'a> Rights<'a> {
         keys.iter().try_for_each(|key| self.check_range(Role::Read, key, &[])).map_err(|_| Denial::Lease.for_etcd())
     }
 
-    /// Checks a write to a key of a lease. Returns the next key that the caller may be unable to write, if there is one.
+    /// Checks a write to a key of a lease. Returns the next key that the caller may be unable to write, if any.
     pub fn check_attached_from(&self, key: &[u8]) -> Result<Option<Bytes>, Status> {
         self.check_range(Role::Write, key, &[]).map_err(|_| Denial::Lease.for_etcd())?;
         let prefixes = self.access.0.iter().filter_map(Holder::grant).flat_map(|grant| grant.prefixes());
