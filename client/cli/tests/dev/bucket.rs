@@ -270,7 +270,7 @@ fn credentials_come_only_from_the_selected_source() {
     }
     assert_eq!(server.requests(), 0);
 
-    // Valid keys do not stand in for a refused token, and a role that nobody has selected does not replace them.
+    // A refused token does not fall back to valid keys, and a role replaces them only if it is selected.
     let environment = server.environment();
     let keys = environment.iter().filter(|(name, _)| name.contains("ACCESS_KEY"));
     let mut keys: Vec<_> = keys.map(|(name, value)| (*name, value.as_str())).collect();

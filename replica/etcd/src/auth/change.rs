@@ -138,7 +138,7 @@ pub(crate) fn apply(context: &Context, change: &Change, transaction: &mut Transa
     after.store(transaction).map(|()| None)
 }
 
-/// Checks that somebody can administer a store with authentication.
+/// Checks that the user root exists and has the role root.
 pub(super) fn check_root(view: View<'_>) -> Result<(), Error> {
     require(view.user(ROOT.as_bytes()).ok_or(Error::NoRootUser)?.has_role(ROOT), Error::NoRootRole)
 }

@@ -40,8 +40,8 @@ impl Permissions {
     /// Reads a user and the user's roles.
     pub fn read(view: View<'_>, name: &Bytes, budget: &mut Budget) -> Result<Self, Error> {
         let settings = view.auth();
-        let nobody = Permissions { name: name.clone(), revision: settings.revision, ..Permissions::default() };
-        let Some(stored) = view.user(name) else { return Ok(nobody) };
+        let empty = Permissions { name: name.clone(), revision: settings.revision, ..Permissions::default() };
+        let Some(stored) = view.user(name) else { return Ok(empty) };
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for role in &stored.user.roles {
             budget.examine()?;
@@ -55,7 +55,7 @@ impl Permissions {
             }
         }
         let (since, roles) = (Some(stored.since.max(settings.since)), stored.user.roles);
-        Ok(Permissions { since, roles, read: KeySet::new(read), write: KeySet::new(write), ..nobody })
+        Ok(Permissions { since, roles, read: KeySet::new(read), write: KeySet::new(write), ..empty })
     }
 
     /// Returns the user who has these permissions.

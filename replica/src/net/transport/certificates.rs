@@ -183,7 +183,7 @@ impl Tls {
             Some(certified) if certified.identity.is_some() => leased(certified, holder),
             _ if holder != Holder::Caller(Port::Clients) => return Err(io::Error::other("the peer has no identity")),
             Some(guest) => leased(guest, Holder::Guest),
-            None => Proof::Nothing(Arc::new(Certified::nobody())),
+            None => Proof::Nothing(Arc::new(Certified::anonymous())),
         };
         Ok(Secured::Tls(Box::new(stream), proof))
     }

@@ -18,7 +18,7 @@ pub(crate) struct Certified {
 
 impl Certified {
     /// Returns a guest that has presented no certificate.
-    pub fn nobody() -> Self {
+    pub fn anonymous() -> Self {
         Certified { identity: None, common_name: Bytes::new(), caller: Caller::ANONYMOUS }
     }
 
