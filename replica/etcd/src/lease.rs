@@ -39,7 +39,8 @@ impl View<'_> {
         let Some(elected) = elected.filter(|elected| since(lease.renewed, *elected) >= 0) else { return i64::MIN };
         let period = (lease.ttl + RECONNECT_SECONDS) * SECOND;
         let in_total = (RESTARTS_MAX * period).saturating_sub(since(lease.renewed, clock));
-        period.saturating_sub(since(elected, clock)).min(in_total)
+        let restarted = period.saturating_sub(since(elected, clock));
+        if planted!("etcd-restarts-unbounded") { restarted } else { restarted.min(in_total) }
     }
 }
 

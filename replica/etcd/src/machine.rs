@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lockstep_machine::{Code, Context, Inputs, Instance, StateMachine, Store, Transaction, Unavailable};
 use lockstep_types::limits::LARGE_REQUEST_BYTES_MAX;
-use lockstep_types::{Failure, FeatureLevel};
+use lockstep_types::{Failure, FeatureLevel, planted};
 
 use crate::auth::{self, Settings};
 use crate::error::FOREIGN_REQUEST;
@@ -90,7 +90,7 @@ impl Instance for EtcdInstance {
         if request.is_guarded() {
             self.admit(guard, transaction.store())?;
         }
-        if matches!(request, Request::Auth(_)) {
+        if matches!(request, Request::Auth(_)) && !planted!("etcd-auth-cached") {
             self.auth = None;
         }
         Ok(self.execute(context, &request, transaction)?.encode())

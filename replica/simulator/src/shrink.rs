@@ -16,12 +16,14 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 /// The features that can be removed from a plan, in the order in which shrinking tries them. The names are the values
 /// of `--without`.
-pub const SIMPLIFICATIONS: [Simplification; 52] = [
+pub const SIMPLIFICATIONS: [Simplification; 54] = [
     ("machines", |plan| plan.machine = None),
     ("slow-tasks", |plan| plan.machine.iter_mut().for_each(|machine| machine.slow_tasks = 0)),
     ("compiling", |plan| plan.machine.iter_mut().for_each(|machine| machine.compile = 0)),
     ("compactions", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.compactions = 0)),
     ("bulk-writes", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.bulk = 0)),
+    ("ttl-restarts", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.restarts = 0)),
+    ("users", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.accounts = 0)),
     ("late-watches", |plan| plan.etcd.iter_mut().for_each(|etcd| (etcd.late_hubs, etcd.late_readers) = (0, 0))),
     ("other-watchers", |plan| plan.etcd.iter_mut().for_each(|etcd| etcd.watchers = 1)),
     ("faulty-replicas", |plan| plan.byzantine.faulty.clear()),

@@ -144,6 +144,8 @@ pub const BUGS: &[Bug] = &[
     etcd_bug("etcd-progress-first", "a progress notification overtakes events", "etcd#15220"),
     etcd_bug("etcd-gap-ignored", "watches skip compacted events that the hub has not read", "rule: watches"),
     etcd_bug("etcd-renewal-ignored", "a renewal is acknowledged but does not move the deadline", "rule: leases"),
+    etcd_bug("etcd-restarts-unbounded", "elections keep an abandoned lease for ever", "rule: leases"),
+    etcd_bug("etcd-auth-cached", "a change of the users applies only from the next block on", "rule: users"),
     // Byzantine model: signatures and certificates.
     byzantine_bug("ballot-unverified", "a ballot's signature is not verified", "rule: signatures"),
     byzantine_bug("service-unsigned", "a signature does not cover the service id", "rule: signatures"),

@@ -1,6 +1,7 @@
 //! The random requests and watches of etcd's clients.
 
 use bytes::Bytes;
+use lockstep_etcd::auth::{Change, Login, ROOT, Renewal};
 use lockstep_etcd::limits::TXN_OPERATIONS_MAX;
 use lockstep_etcd::pb::compare::{CompareTarget, TargetUnion};
 use lockstep_etcd::pb::watch_create_request::FilterType;
@@ -36,6 +37,10 @@ impl EtcdGenerator<'_> {
             self.compaction()
         } else if self.random.percent(self.plan.bulk) {
             Request::Operation(self.bulk())
+        } else if self.random.percent(self.plan.restarts) {
+            Request::Elected
+        } else if self.random.percent(self.plan.accounts) {
+            Request::Auth(Box::new(self.account_change()))
         } else {
             match self.random.below(100) {
                 0..12 => Request::Grant { id: self.number(LEASES), ttl: self.number(3) },
@@ -46,7 +51,12 @@ impl EtcdGenerator<'_> {
                 _ => Request::Operation(self.put(value)),
             }
         };
-        request.encode()
+        self.model.users.guard().attach(request.encode())
+    }
+
+    /// Returns the write with which a client shows that it is served.
+    pub fn probe(self) -> Bytes {
+        self.model.users.guard().attach(Request::Operation(put(KEYS[0].into(), "probe".into(), 0)).encode())
     }
 
     /// Returns a watch that starts now, in the past or in the near future.
@@ -72,6 +82,25 @@ impl EtcdGenerator<'_> {
             Request::Reclaim
         } else {
             Request::Compact { revision: self.model.revision() - age }
+        }
+    }
+
+    fn account_change(&mut self) -> Change {
+        let users = &self.model.users;
+        let name = if users.has_root() { self.random.pick(&[ROOT, "app", "app"]) } else { ROOT };
+        let user = pb::authpb::User { name: name.into(), ..Default::default() };
+        let Some(since) = users.since(name) else { return Change::AddUser(user) };
+        match self.random.below(10) {
+            _ if !users.has_root() => {
+                Change::GrantRole(pb::AuthUserGrantRoleRequest { user: name.into(), role: ROOT.into() })
+            }
+            0..4 => Change::Enable(self.random.percent(80)),
+            4 => Change::DeleteUser(name.into()),
+            5 | 6 => Change::SetPassword(user),
+            _ => {
+                let digest = format!("{:032x}", self.random.number()).into();
+                Change::Login(Login { user: user.name, since, token: Renewal { digest, lifetime_ms: u64::MAX } })
+            }
         }
     }
 
@@ -118,11 +147,6 @@ impl EtcdGenerator<'_> {
     fn number(&mut self, max: u64) -> i64 {
         self.random.between(1, max).cast_signed()
     }
-}
-
-/// Returns the write with which a client shows that it is served.
-pub(crate) fn probe_body() -> Bytes {
-    Request::Operation(put(KEYS[0].into(), "probe".into(), 0)).encode()
 }
 
 fn put(key: Bytes, value: Bytes, lease: i64) -> Operation {

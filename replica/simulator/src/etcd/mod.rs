@@ -3,6 +3,9 @@
 //! The session clients send etcd's writes, and watchers follow them through the hub of one replica at a time. The
 //! faults are those of the other runs of the crash model, except bit flips. A watch, like a serializable read, may show
 //! a wrong state until the replica has compared its digests.
+//!
+//! The clients also send what a replica's front end adds: guards, logins and the restarts of TTLs. A guard is current
+//! when it is sent, and the network makes it late. Restarts come at any time, because a deposed leader's may too.
 
 mod generator;
 
@@ -10,7 +13,7 @@ use std::fmt;
 
 use lockstep_machine::ChunkSizes;
 
-pub(crate) use generator::{EtcdGenerator, probe_body};
+pub(crate) use generator::EtcdGenerator;
 
 use crate::plan::{Plan, Scenario};
 use crate::random::Random;
@@ -33,6 +36,10 @@ pub struct EtcdPlan {
     pub compactions: u64,
     /// The percentage of requests that write about a hundred keys in one revision.
     pub bulk: u64,
+    /// The percentage of requests that restart the TTLs, as a new leader does.
+    pub restarts: u64,
+    /// The percentage of requests that change users or log in, while the faults last.
+    pub accounts: u64,
 }
 
 impl EtcdPlan {
@@ -62,6 +69,11 @@ impl Plan {
             (self.clients.think, self.clients.burst, self.clients.in_flight) = (SECOND / 20, 3, 8);
             self.clients.count = 2;
         }
+        let restarts = random.pick(&[0, 0, 0, 5]);
+        if restarts > 0 && bulk == 0 {
+            // The shortest lease reaches its limit only through restarts that follow its renewal by 10 s.
+            (self.chaos, self.clients.think) = (2 * self.chaos, SECOND / 2);
+        }
         self.etcd = Some(EtcdPlan {
             watchers: random.between(1, 3) as usize,
             moves: if bulk > 0 { 1 } else { random.pick(&[1, 5, 30]) },
@@ -70,6 +82,8 @@ impl Plan {
             late_readers: random.pick(&[0, 10, 30]),
             compactions: random.pick(if bulk > 0 { &[0, 0, 3] } else { &[0, 3, 10] }),
             bulk,
+            restarts,
+            accounts: random.pick(&[0, 0, 10]),
         });
         self
     }
@@ -77,11 +91,13 @@ impl Plan {
 
 impl fmt::Display for EtcdPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let EtcdPlan { watchers, moves, window_bytes, late_hubs, late_readers, compactions, bulk } = self;
+        let EtcdPlan { watchers, moves, window_bytes, late_hubs, late_readers, compactions, bulk, restarts, accounts } =
+            self;
         write!(
             f,
             "etcd with {watchers} watchers, {moves} % moves, a window of {window_bytes} bytes, \
-             {late_hubs} % late hubs, {late_readers} % late readers, {compactions} % compactions, {bulk} % bulk writes"
+             {late_hubs} % late hubs, {late_readers} % late readers, {compactions} % compactions, \
+             {bulk} % bulk writes, {restarts} % restarts of TTLs, {accounts} % changes of users"
         )
     }
 }

@@ -30,7 +30,7 @@ pub enum Scenario {
     Life,
     /// The same faults in about a thousand events. A run takes milliseconds, so campaigns can run millions.
     Short,
-    /// A run of up to 10 seconds with the etcd machine, its watches and its leases.
+    /// A run of up to 20 seconds with the etcd machine, its watches, its leases and its users.
     Etcd,
     /// A run of up to 6 seconds whose machine workload has callers, messages and backfills.
     Application,

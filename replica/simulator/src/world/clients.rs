@@ -197,7 +197,7 @@ impl World {
         let floor = self.checkers.floor();
         // A resubmitted probe is a new request, so it needs a new unique body.
         let kind = match kind {
-            _ if probe && self.plan.etcd.is_some() => RequestKind::Write { body: crate::etcd::probe_body() },
+            _ if probe && self.plan.etcd.is_some() => RequestKind::Write { body: self.etcd_generator().probe() },
             RequestKind::Write { .. } if probe => RequestKind::Write { body: probe_body(client, ticket) },
             kind => kind,
         };

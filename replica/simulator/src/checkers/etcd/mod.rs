@@ -1,17 +1,19 @@
 //! Checks of a service that runs the etcd machine.
 //!
-//! A model executes the committed log. Receipts, the replicas' keys and leases, and the responses of watches must equal
-//! those of the model. The model expires leases by the ticks in the log, so each expiry is also checked against
-//! simulated time.
+//! A model executes the committed log. Receipts, the replicas' keys, leases and users, and the responses of watches
+//! must equal those of the model. The model expires leases by the ticks in the log, so each expiry is also checked
+//! against simulated time.
 
 mod model;
+mod users;
 mod watches;
 
 use std::collections::BTreeMap;
 
 use lockstep_engine::AppliedBlock;
-use lockstep_etcd::{Budget, Error, Receipt, Request, View, pb};
-use lockstep_types::{Command, Height, Outcome, SessionId, block};
+use lockstep_etcd::auth::Change;
+use lockstep_etcd::{Budget, Error, Guard, Receipt, Request, View, pb};
+use lockstep_types::{Command, FeatureLevel, Height, Outcome, SessionId, block};
 
 pub(crate) use model::EtcdModel;
 
@@ -39,6 +41,7 @@ pub struct EtcdChecker {
     now: Instant,
     /// The view of the last committed block.
     view: lockstep_types::View,
+    level: FeatureLevel,
     /// The maximum rate of a replica's clock, per mille.
     clock_rate: u64,
     /// The time at which each request was first sent.
@@ -49,9 +52,9 @@ pub struct EtcdChecker {
 impl EtcdChecker {
     /// Creates a checker for replicas whose clocks run fast by at most `drift` per mille.
     pub fn new(drift: u64) -> Self {
-        let (now, sent, results) = Default::default();
+        let (now, level, sent, results) = Default::default();
         let view = lockstep_types::View::ZERO;
-        EtcdChecker { model: EtcdModel::new(), now, view, clock_rate: 1_000 + drift, sent, results }
+        EtcdChecker { model: EtcdModel::new(), now, view, level, clock_rate: 1_000 + drift, sent, results }
     }
 
     /// Returns the current time.
@@ -80,16 +83,28 @@ impl EtcdChecker {
             match Command::decode(command).expect("the simulator sends only valid commands") {
                 // A tick comes before the requests of its block.
                 Command::Tick { elapsed } => self.tick(elapsed, counters)?,
+                Command::SetFeatureLevel { level } => self.level = self.level.max(level),
                 Command::Execute { session, sequence, body, .. } => _ = requests.insert((session, sequence), body),
                 _ => {}
             }
         }
         for id in executed {
-            let request = Request::decode(&requests[id]).expect("the simulator sends only valid requests");
-            let result = self.execute(&request, self.sent[id], counters);
+            let (guard, request) = Guard::split(&requests[id]);
+            let request = Request::decode(request).expect("the simulator sends only valid requests");
+            let result = self.admit(guard, &request).and_then(|()| self.execute(&request, self.sent[id], counters));
+            counters.add_many(Kind::GuardCurrent, (guard.0.is_some() && result.is_ok()).into());
+            counters.add_many(Kind::GuardOutdated, (result == Err(Error::AuthOldRevision)).into());
+            counters.add_many(Kind::GuardMissing, (result == Err(Error::UserEmpty)).into());
             self.results.insert(*id, result.map(|receipt| Receipt { height: block.height, ..receipt }));
         }
         Ok(())
+    }
+
+    fn admit(&self, guard: Guard, request: &Request) -> Result<(), Error> {
+        if matches!(request, Request::Elected | Request::Auth(_)) && self.level < FeatureLevel::CLOCKS {
+            return Err(Error::UnknownRequest);
+        }
+        self.model.users.admit(guard, request)
     }
 
     /// Executes a committed request that a client first sent at the time `sent`.
@@ -103,7 +118,8 @@ impl EtcdChecker {
             Request::Compact { .. } => counters.add(Kind::HistoryCompacted),
             Request::KeepAlive { .. } => counters.add_many(Kind::LeaseRenewed, (receipt.results != [0]).into()),
             Request::Revoke { .. } => counters.add(Kind::LeaseRevoked),
-            Request::Grant { .. } | Request::Reclaim | Request::Elected | Request::Auth(_) => {}
+            Request::Auth(change) => counters.add_many(Kind::Login, matches!(**change, Change::Login(_)).into()),
+            Request::Grant { .. } | Request::Reclaim | Request::Elected => {}
         }
         Ok(receipt)
     }
@@ -126,6 +142,8 @@ impl EtcdChecker {
                 "lease {id} expires after {led} of {lifetime} µs with a leader"
             );
             counters.add(Kind::LeaseExpired);
+            counters.add_many(Kind::LeaseRestarted, lease.was_restarted().into());
+            counters.add_many(Kind::LeaseAtLimit, lease.is_at_limit().into());
             counters.add_many(Kind::LeaseExpiredWithKeys, (keys > 1).into());
             counters.add_many(Kind::LeaseSpannedElection, (now.views > sent.views).into());
             counters.add_many(Kind::LeaseSpannedOutage, (passed - led > 2 * SECOND).into());
@@ -156,6 +174,9 @@ impl EtcdChecker {
         let attached = |id: &i64| (*id, model.attached(*id).map(|key| &**key).collect());
         let expected: Vec<(i64, Vec<&[u8]>)> = model.leases.keys().map(attached).collect();
         require!(found == expected, "leases match the model", "block {height} leaves {found:?}, not {expected:?}");
+
+        let (found, expected) = (&model.users.found_in(view), &model.users);
+        require!(found == expected, "users match the model", "block {height} leaves {found:?}, not {expected:?}");
 
         let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let keys = lockstep_etcd::range(view, &all, None, &mut Budget { entries: u64::MAX, bytes: usize::MAX });

@@ -9,12 +9,16 @@ use lockstep_etcd::{Error, Operation, Receipt, Request, pb};
 use lockstep_machine::TICK_MAX;
 
 use super::Instant;
+use super::users::Users;
 use crate::{Micros, SECOND};
 
 /// The time that a lease lasts beyond its TTL (`docs/reference/etcd.md`).
 const GRACE: Micros = SECOND / 2;
+/// The time that an election adds to a TTL, and the number of such periods that a lease can last.
+const RECONNECT: Micros = 3 * SECOND;
+const PERIODS_MAX: u64 = 3;
 
-/// The keys, the leases and the whole history.
+/// The keys, the leases, the users and the whole history.
 #[derive(Debug)]
 pub(crate) struct EtcdModel {
     pub(super) keys: BTreeMap<Bytes, pb::KeyValue>,
@@ -27,6 +31,9 @@ pub(crate) struct EtcdModel {
     pub(super) oldest: i64,
     /// The service clock. It is exact only while leases exist.
     clock: Micros,
+    /// The service clock at the last election, if leases have existed ever since.
+    elected: Option<Micros>,
+    pub users: Users,
     /// The events of the current request.
     events: Vec<pb::Event>,
     /// The values that the keys of those events had before the request.
@@ -37,6 +44,8 @@ pub(crate) struct EtcdModel {
 pub(super) struct Lease {
     ttl: i64,
     deadline: Micros,
+    /// The service clock at the last grant or renewal.
+    renewed: Micros,
     /// The time at which a client first sent the last grant or renewal.
     pub sent: Instant,
 }
@@ -45,12 +54,29 @@ impl Lease {
     pub fn lifetime(&self) -> Micros {
         self.ttl.cast_unsigned() * SECOND + GRACE
     }
+
+    /// Returns whether an election has moved the deadline.
+    pub fn was_restarted(&self) -> bool {
+        self.deadline > self.renewed + self.lifetime()
+    }
+
+    /// Returns whether no further election could move it.
+    pub fn is_at_limit(&self) -> bool {
+        self.deadline >= self.end_after(Micros::MAX)
+    }
+
+    /// Returns the end of the lease after an election at this time.
+    fn end_after(&self, elected: Micros) -> Micros {
+        let period = self.ttl.cast_unsigned() * SECOND + RECONNECT;
+        elected.min(self.renewed + (PERIODS_MAX - 1) * period) + period + GRACE
+    }
 }
 
 impl EtcdModel {
     pub(super) fn new() -> Self {
-        let (keys, leases, compactions, events, replaced) = Default::default();
-        EtcdModel { keys, leases, history: vec![Vec::new(); 2], compactions, oldest: 0, clock: 0, events, replaced }
+        let (keys, leases, compactions, users, events, replaced) = Default::default();
+        let history = vec![Vec::new(); 2];
+        EtcdModel { keys, leases, history, compactions, oldest: 0, clock: 0, elected: None, users, events, replaced }
     }
 
     pub fn revision(&self) -> i64 {
@@ -81,6 +107,13 @@ impl EtcdModel {
     /// Advances the clock. Returns the leases that expire, each with its id and the number of its keys.
     pub(super) fn tick(&mut self, elapsed: Micros) -> Vec<(i64, Lease, usize)> {
         self.clock += elapsed.min(TICK_MAX);
+        for lease in self.leases.values_mut().filter(|lease| lease.deadline <= self.clock) {
+            let end = self.elected.filter(|elected| *elected >= lease.renewed).map_or(0, |it| lease.end_after(it));
+            if end > self.clock {
+                // A timer is set in whole milliseconds.
+                lease.deadline = self.clock + (end - self.clock).next_multiple_of(1_000);
+            }
+        }
         let mut due = Vec::from_iter(self.leases.clone().into_iter().filter(|(_, lease)| lease.deadline <= self.clock));
         due.sort_by_key(|(id, lease)| (lease.deadline, *id));
         due.into_iter().map(|(id, lease)| (id, lease, self.end_lease(id))).collect()
@@ -106,13 +139,14 @@ impl EtcdModel {
             }
             Request::Revoke { id } if !self.has_lease(id) => return Err(Error::LeaseNotFound),
             Request::Revoke { id } => _ = self.end_lease(id),
-            Request::Elected | Request::Auth(_) => unreachable!("only a replica's front end submits {request:?}"),
+            Request::Elected => self.elected = (!self.leases.is_empty()).then_some(self.clock),
+            Request::Auth(ref change) => self.users.apply(change)?,
         }
         Ok(Receipt { revision: self.revision(), ..receipt })
     }
 
     fn renew(&mut self, id: i64, ttl: i64, sent: Instant) -> i64 {
-        let lease = Lease { ttl, deadline: 0, sent };
+        let lease = Lease { ttl, deadline: 0, renewed: self.clock, sent };
         self.leases.insert(id, Lease { deadline: self.clock + lease.lifetime(), ..lease });
         ttl
     }
@@ -120,6 +154,7 @@ impl EtcdModel {
     /// Removes a lease and its keys, and returns their number.
     fn end_lease(&mut self, id: i64) -> usize {
         self.leases.remove(&id);
+        self.elected.take_if(|_| self.leases.is_empty());
         let count = self.delete(|kv| kv.lease == id);
         self.end_revision();
         count

@@ -126,9 +126,11 @@ impl World {
         self.after(delay, Event::Etcd(event));
     }
 
-    fn etcd_generator(&mut self) -> EtcdGenerator<'_> {
+    pub(super) fn etcd_generator(&mut self) -> EtcdGenerator<'_> {
         let model = &self.checkers.etcd.as_ref().expect("the service runs the etcd machine").model;
-        EtcdGenerator { plan: self.etcd_plan(), random: &mut self.random, model }
+        // Changes of the users could outdate the guard of every probe.
+        let accounts = if self.phase == Phase::Chaos { self.etcd_plan().accounts } else { 0 };
+        EtcdGenerator { plan: EtcdPlan { accounts, ..self.etcd_plan() }, random: &mut self.random, model }
     }
 
     fn etcd_plan(&self) -> EtcdPlan {
