@@ -22,10 +22,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub struct Created {
     /// The backup.
     pub backup: Backup,
-    /// The size of the chunks that the store did not have.
+    /// The size of the chunks that were uploaded.
     pub uploaded_bytes: u64,
     /// Whether the store already had a backup of the service with this name. It is returned unchanged.
     pub existed: bool,
+    /// The time until which Object Lock protects all objects of a new backup, if the bucket reports one.
+    pub locked_until: Option<jiff::Timestamp>,
 }
 
 /// Backs up the current state of a service. The default name consists of `backup-` and the time.
@@ -61,7 +63,7 @@ pub(crate) async fn create_observed(
             let cause = "it already exists, but chunks are missing or corrupt; choose another name".to_owned();
             return Err(BackupError::Damaged { object: format!("backup {name}"), cause });
         }
-        return Ok(Created { backup, uploaded_bytes: 0, existed: true });
+        return Ok(Created { backup, uploaded_bytes: 0, existed: true, locked_until: None });
     }
     progress.report("waiting for a snapshot", 0, 0);
     let requested = survey.limit(format::now());
@@ -77,7 +79,7 @@ pub(crate) async fn create_observed(
                 fruitless = if creation.uploaded.get() > before { 0 } else { fruitless + 1 };
                 tokio::time::sleep(RETRY_PAUSE * fruitless).await;
             }
-            result => return Ok(Created { backup: result?, uploaded_bytes: creation.uploaded.get(), existed: false }),
+            result => return result,
         }
     }
 }
@@ -102,7 +104,7 @@ impl Creation<'_> {
         &mut self,
         service: &impl Service,
         on_open: &mut impl FnMut(&Backup),
-    ) -> Result<Backup, BackupError> {
+    ) -> Result<Created, BackupError> {
         let survey = service.survey().await?.expect(&self.genesis)?;
         let (manifest, reader) = snapshot::open(&survey, snapshot::Wanted::Newest, self.height, &self.failures).await?;
         *self.failures.entry(reader.address().to_owned()).or_default() += 1;
@@ -111,6 +113,8 @@ impl Creation<'_> {
         on_open(&backup);
         let failed = |error| BackupError::Unavailable(format!("failed to read the snapshot: {error}"));
         let upload = Upload { store: self.store, backup: &backup, uploaded: &self.uploaded, progress: self.progress };
-        upload.run(|digests| reader.chunks(digests).map_err(failed)).await
+        let (backup, lock) = upload.run(|digests| reader.chunks(digests).map_err(failed)).await?;
+        let locked_until = lock.map(|lock| lock.until);
+        Ok(Created { backup, uploaded_bytes: self.uploaded.get(), existed: false, locked_until })
     }
 }

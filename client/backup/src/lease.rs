@@ -32,6 +32,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::format::LEASES;
+use crate::s3::Lock;
 use crate::store::Folder;
 use crate::{BackupError, Store};
 
@@ -97,6 +98,15 @@ impl Lease {
     pub fn check(&self) -> Result<(), BackupError> {
         let renewed = self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
         if renewed.at.is_valid() { Ok(()) } else { Err(renewed.refusal.clone().unwrap_or_else(|| self.lost())) }
+    }
+
+    /// Returns the lock that the bucket has given to the lease. Later uploads get at least this one.
+    pub async fn lock(&self) -> Result<Option<Lock>, BackupError> {
+        match self.folder.lock_of(&self.name).await {
+            // Creating a backup needs no permission to read.
+            Err(BackupError::Denied { .. }) => Ok(None),
+            result => result,
+        }
     }
 
     fn lost(&self) -> BackupError {

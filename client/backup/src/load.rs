@@ -24,6 +24,7 @@ use crate::format::{ARCHIVE, CHUNKS, DAMAGED};
 use crate::history::Visitor;
 use crate::segment::{Segment, SegmentName};
 use crate::store::CONCURRENCY;
+use crate::upload::mark;
 use crate::{Backup, BackupError, Plan, Progress, Store};
 
 /// A state that was rebuilt from a store.
@@ -128,14 +129,6 @@ async fn read_snapshot(loader: Loader<'_>, machine: Arc<dyn StateMachine>) -> Re
         backup,
         format!("{missing} missing and {corrupt} corrupt of {total} chunks, such as {first}; {remedy}"),
     ))
-}
-
-/// Marks chunks as corrupt. They are not deleted, because the fault may lie in the read and not in the object.
-async fn mark(store: &Store, backup: &Backup, corrupt: &[Digest]) -> Result<(), BackupError> {
-    for digest in corrupt {
-        store.folder(backup.service(), DAMAGED).put(&digest.to_hex(), Bytes::new()).await?;
-    }
-    Ok(())
 }
 
 /// Takes a snapshot of the restored state, and compares its manifest with the one on which the replicas agreed.

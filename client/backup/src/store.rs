@@ -15,10 +15,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use lockstep_types::ServiceId;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 
 use crate::BackupError;
-use crate::s3::{self, Environment, Failure};
+use crate::s3::{self, Environment, Failure, Lock};
 
 /// The number of requests that one operation keeps in flight.
 pub(crate) const CONCURRENCY: usize = 8;
@@ -200,6 +200,30 @@ impl Folder {
             Some(existing) => Ok(existing),
             None => self.put(name, bytes.clone()).await.map(|()| bytes),
         }
+    }
+
+    /// Returns the lock of an object that is not empty. Only a bucket with Object Lock has any.
+    pub async fn lock_of(&self, name: &str) -> Result<Option<Lock>, BackupError> {
+        // Unlike a HEAD request, a get explains its errors, such as an expired token.
+        let read = async {
+            let found = self.store.objects.get_opts(&self.path(name), GetOptions::new().with_range(Some(0..1))).await?;
+            let lock = found.extensions.get().copied();
+            found.bytes().await.map(|_| lock)
+        };
+        read.await.map_err(|error| failed("read", self.locate(name), &error))
+    }
+
+    /// Protects an object at least as well as `lock` does, which must come from [`Folder::lock_of`] in this store.
+    pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<(), BackupError> {
+        assert!(self.store.directory.is_none(), "a directory would take the request for an empty object");
+        // A blind request could shorten the lock, where the credentials may do that.
+        if self.lock_of(name).await?.is_some_and(|own| own.covers(lock)) {
+            return Ok(());
+        }
+        let mut options = PutOptions::default();
+        options.extensions.insert(lock);
+        let put = self.store.objects.put_opts(&self.path(name), PutPayload::new(), options).await;
+        put.map(drop).map_err(|error| failed("extend the retention of", self.locate(name), &error))
     }
 
     /// Durably deletes objects. Missing ones are ignored.

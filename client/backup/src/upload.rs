@@ -1,17 +1,21 @@
 //! Writes a backup to a store: the chunks that the store lacks, and then the record. `lease` explains the order.
+//!
+//! Object Lock counts a retention from the upload of each object, so a new backup could depend on old chunks that are
+//! no longer protected. A backup therefore extends the locks of the chunks that it reuses, or else writes them again.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use lockstep_engine::snapshot_files::manifest::Chunk;
 use lockstep_types::{Digest, ServiceId};
 
 use crate::format::{BACKUPS, CHUNKS, DAMAGED};
 use crate::head::Head;
 use crate::lease::{self, Lease};
+use crate::s3::Lock;
 use crate::store::CONCURRENCY;
 use crate::{Backup, BackupError, Progress, Store};
 
@@ -45,6 +49,14 @@ impl Inventory {
     }
 }
 
+/// Marks chunks as corrupt. They are not deleted, because the fault may lie in the read and not in the object.
+pub(crate) async fn mark(store: &Store, backup: &Backup, corrupt: &[Digest]) -> Result<(), BackupError> {
+    for digest in corrupt {
+        store.folder(backup.service(), DAMAGED).put(&digest.to_hex(), Bytes::new()).await?;
+    }
+    Ok(())
+}
+
 /// One attempt to write a backup.
 pub(crate) struct Upload<'a> {
     pub store: &'a Store,
@@ -56,16 +68,23 @@ pub(crate) struct Upload<'a> {
 
 impl Upload<'_> {
     /// Writes the backup. `fetch` must deliver the requested chunks, verified. Returns the backup that now has the
-    /// name, which is another one if a concurrent process was faster.
-    pub async fn run<S>(&self, fetch: impl FnOnce(Vec<Digest>) -> S) -> Result<Backup, BackupError>
+    /// name, which is another one if a concurrent process was faster, and the lock that all of its objects have.
+    pub async fn run<S>(&self, fetch: impl FnOnce(Vec<Digest>) -> S) -> Result<(Backup, Option<Lock>), BackupError>
     where
         S: Stream<Item = Result<(Digest, Bytes), BackupError>>,
     {
         let lease = Lease::take(self.store, self.backup.service(), lease::BACKUP, self.backup.encode()).await?;
         let result = async {
             lease.guard(self.wait_for_prunes(&lease)).await?;
+            let lock = lease.lock().await?;
             lease.guard(self.write_chunks(fetch)).await?;
-            self.write_record(&lease).await
+            // This comes last, because a replica closes a snapshot that nobody reads.
+            if let Some(lock) = lock {
+                lease.guard(self.lock_chunks(lock)).await?;
+            }
+            let backup = self.write_record(&lease).await?;
+            let lock = lock.filter(|_| backup.digest() == self.backup.digest());
+            Ok((backup, lock))
         };
         let result = result.await;
         lease.release().await;
@@ -107,6 +126,37 @@ impl Upload<'_> {
             Ok(())
         };
         fetch(missing).try_for_each_concurrent(CONCURRENCY, write).await
+    }
+
+    /// Gives each chunk at least this lock.
+    async fn lock_chunks(&self, lock: Lock) -> Result<(), BackupError> {
+        let chunks: BTreeSet<Digest> = self.backup.manifest.chunks.iter().map(|chunk| chunk.digest).collect();
+        let folder = &self.store.folder(self.backup.service(), CHUNKS);
+        let (done, total, has_warned) = (&Cell::new(0), chunks.len() as u64, &Cell::new(false));
+        let extend = |digest: Digest| async move {
+            if let Err(error) = folder.extend_lock(&digest.to_hex(), lock).await {
+                if !has_warned.replace(true) {
+                    tracing::warn!(%error, "uploading old chunks again to lock them; check s3:PutObjectRetention");
+                }
+                self.rewrite(digest).await?;
+            }
+            done.set(done.get() + 1);
+            self.progress.report("locking chunks", done.get(), total);
+            Ok(())
+        };
+        stream::iter(chunks).map(Ok).try_for_each_concurrent(CONCURRENCY, extend).await
+    }
+
+    /// Adds a version of a stored chunk. If the chunk is corrupt, the next attempt takes it from a replica.
+    async fn rewrite(&self, digest: Digest) -> Result<(), BackupError> {
+        let (folder, name) = (self.store.folder(self.backup.service(), CHUNKS), digest.to_hex());
+        let Some(bytes) = folder.get(&name).await?.filter(|bytes| Digest::of(bytes) == digest) else {
+            mark(self.store, self.backup, &[digest]).await?;
+            return Err(BackupError::Unavailable(format!("{} is missing or corrupt", folder.locate(&name))));
+        };
+        folder.put(&name, bytes.clone()).await?;
+        self.uploaded.set(self.uploaded.get() + bytes.len() as u64);
+        Ok(())
     }
 
     async fn write_record(&self, lease: &Lease) -> Result<Backup, BackupError> {

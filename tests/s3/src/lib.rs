@@ -4,18 +4,19 @@
 //! It also issues temporary credentials, and serves as its own HTTP proxy for the names under [`DOMAIN`].
 //! `tests/s3/seaweedfs` provides a second server, for the long suite.
 
+mod locks;
 mod sts;
 
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::header::HeaderValue;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, Uri};
@@ -33,6 +34,7 @@ use tempfile::TempDir;
 use tokio::sync::{RwLock, oneshot};
 use tokio_rustls::TlsAcceptor;
 
+use locks::Locks;
 use sts::TokenService;
 
 /// The name of the bucket.
@@ -62,7 +64,7 @@ struct State {
     puts_left: AtomicU64,
     tls: Option<TlsAcceptor>,
     rule: Mutex<Rule>,
-    keeps_versions: AtomicBool,
+    locks: Mutex<Option<Locks>>,
     tokens: Mutex<TokenService>,
     /// A listing of `s3s-fs` fails if a file disappears meanwhile, so deletes run alone.
     turn: RwLock<()>,
@@ -82,6 +84,11 @@ pub struct Seen {
 }
 
 impl Seen {
+    /// Returns whether the request changes the retention of an object.
+    pub fn is_retention(&self) -> bool {
+        self.method == Method::PUT && self.uri.query() == Some("retention")
+    }
+
     /// Returns a header, if the signature covers it.
     pub fn signed(&self, name: &str) -> Option<&str> {
         let names = self.headers.get("authorization")?.to_str().ok()?.split_once("SignedHeaders=")?.1;
@@ -157,7 +164,7 @@ impl Server {
             puts_left: u64::MAX.into(),
             tls,
             rule: Mutex::new(Box::new(|_| None)),
-            keeps_versions: false.into(),
+            locks: Mutex::default(),
             tokens: Mutex::default(),
             turn: RwLock::new(()),
         });
@@ -205,8 +212,19 @@ impl Server {
     }
 
     /// Responds as a bucket with Object Lock does: an upload needs a checksum, and a deletion only adds a marker.
-    pub fn lock_objects(&self) {
-        self.state.keeps_versions.store(true, Ordering::Relaxed);
+    /// Further uploads are locked until this date.
+    ///
+    /// # Panics
+    /// If the date is not in the format of RFC 3339.
+    pub fn lock_objects(&self, until: &str) {
+        let (mut locks, default) = (self.state.locks.lock().expect("no panic"), until.parse().expect("a date"));
+        *locks = Some(Locks { default, dates: locks.take().map(|locks| locks.dates).unwrap_or_default() });
+    }
+
+    /// Returns the path of each locked object, and the end of its retention.
+    pub fn locked(&self) -> BTreeMap<String, String> {
+        let locks = self.state.locks.lock().expect("no panic");
+        locks.iter().flat_map(|locks| &locks.dates).map(|(path, date)| (path.clone(), format!("{date:.3}"))).collect()
     }
 
     /// Lets only this token assume [`ROLE`], and issues credentials with this lifetime.
@@ -281,13 +299,19 @@ async fn respond(state: Arc<State>, request: Request<Incoming>) -> Result<HttpRe
         let form = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
         return Ok(state.tokens.lock().expect("no panic").assume_role(&form).into_response());
     }
+    if seen.is_retention() {
+        let body = request.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+        let mut locks = state.locks.lock().expect("no panic");
+        let reply = locks.as_mut().map(|locks| locks.extend(&seen, &String::from_utf8_lossy(&body)));
+        return Ok(reply.unwrap_or_else(|| Reply::error(400, "InvalidRequest", "")).into_response());
+    }
     let _turn = match *request.method() {
         Method::DELETE => (Some(state.turn.write().await), None),
         _ => (None, Some(state.turn.read().await)),
     };
     let mut response = state.service.call(request.map(Body::from)).await?;
-    if seen.method == Method::DELETE && state.keeps_versions.load(Ordering::Relaxed) {
-        response.headers_mut().insert("x-amz-delete-marker", HeaderValue::from_static("true"));
+    if let (true, Some(locks)) = (response.status().is_success(), &mut *state.locks.lock().expect("no panic")) {
+        locks.observe(&seen, response.headers_mut());
     }
     Ok(response)
 }
@@ -301,7 +325,7 @@ impl State {
         if request.method != Method::PUT {
             return None;
         }
-        if self.keeps_versions.load(Ordering::Relaxed) && request.signed("content-md5").is_none() {
+        if self.locks.lock().expect("no panic").is_some() && request.signed("content-md5").is_none() {
             return Some(Reply::error(400, "InvalidRequest", "The upload has no checksum."));
         }
         let taken = self.puts_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));

@@ -9,10 +9,12 @@
 //! | `settings` | The variables, and their validation |
 //! | `transport` | Signs and sends requests |
 //! | `identity` | Exchanges a token for temporary credentials |
+//! | `lock` | Reads and extends the retention of Object Lock |
 //! | `failure` | Finds the cause and the remedy of a refusal |
 
 mod failure;
 mod identity;
+mod lock;
 mod settings;
 mod transport;
 
@@ -24,6 +26,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
 use object_store::{RetryConfig, StaticCredentialProvider};
 
 pub(crate) use failure::{Failure, summary};
+pub(crate) use lock::Lock;
 pub use settings::Environment;
 use settings::Settings;
 use transport::Transport;

@@ -17,9 +17,9 @@ use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, Ht
 use reqwest::header::HeaderValue;
 use reqwest::{Method, redirect};
 
-use super::REQUEST_TIMEOUT;
 use super::failure::{Failure, Refusal, document, element, handshake_failure};
 use super::settings::{Credentials, Settings};
+use super::{Lock, REQUEST_TIMEOUT};
 
 /// The time within which a connection must be established.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,6 @@ impl Transport {
         if head.method == Method::PUT {
             let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(&body)));
             head.headers.insert("content-md5", checksum.expect("base 64 is printable"));
-            head.headers.extend(self.settings.encryption.clone());
         }
         let credential = match &self.settings.credentials {
             Credentials::Keys(keys) => Arc::clone(keys),
@@ -94,17 +93,28 @@ async fn check_listing(response: HttpResponse) -> Result<HttpResponse, HttpError
 
 #[async_trait::async_trait]
 impl HttpService for Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (method, url) = (request.method().clone(), request.uri().to_string());
         let Some(rest) = url.strip_prefix(&self.settings.bucket_url).filter(|rest| rest.starts_with(['/', '?'])) else {
             return Err(Failure::Final(format!("{url} is outside the bucket")).into());
         };
-        let response = self.client.call(self.sign(request).await?).await.map_err(handshake_failure)?;
+        let new_lock = request.extensions().get::<Lock>().copied();
+        match new_lock {
+            Some(lock) => lock.rewrite(&mut request),
+            None if method == Method::PUT => request.headers_mut().extend(self.settings.encryption.clone()),
+            None => {}
+        }
+        let mut response = self.client.call(self.sign(request).await?).await.map_err(handshake_failure)?;
         if !response.status().is_success() {
             return self.judge(&method, response).await;
         }
         if response.headers().get("x-amz-delete-marker").is_some_and(|value| value == "true") {
             self.keeps_versions.store(true, Ordering::Relaxed);
+        }
+        if new_lock.is_some() {
+            Lock::complete(&mut response);
+        } else if let Some(lock) = Lock::of(&response) {
+            response.extensions_mut().insert(lock);
         }
         let is_virtual_listing = self.settings.is_virtual_hosted && rest.contains("list-type=");
         if is_virtual_listing { check_listing(response).await } else { Ok(response) }

@@ -50,7 +50,7 @@ async fn write(store: &Store, backup: &Backup) -> Result<Backup, BackupError> {
     let letter = |digest| (b'a'..=b'z').find(|letter| Digest::of(&[*letter]) == digest).unwrap();
     let fetch =
         |digests: Vec<Digest>| stream::iter(digests.into_iter().map(|it| Ok((it, Bytes::from(vec![letter(it)])))));
-    Upload { store, backup, uploaded: &Cell::new(0), progress: &Progress::default() }.run(fetch).await
+    Upload { store, backup, uploaded: &Cell::new(0), progress: &Progress::default() }.run(fetch).await.map(|it| it.0)
 }
 
 /// Returns the names of the backups, and asserts that the store has all their chunks.

@@ -43,6 +43,42 @@ fn on(method: &'static str, reply: Reply) -> impl Fn(&Seen) -> Option<Reply> {
     move |request| (request.method == method).then(|| reply.clone())
 }
 
+fn date(year: u32) -> String {
+    format!("{year}-01-01T00:00:00.000Z")
+}
+
+#[test]
+fn reused_chunks_are_locked_for_as_long_as_the_new_backup() {
+    let (server, source) = (Server::start(), Service::key_value(1));
+    let store = Store::s3(&server).with(&[("LOCKSTEP_S3_ENCRYPTION", "AES256")]);
+    source.fill(0..6, b'a');
+    assert_eq!(ok(source.at(store.command(&["create"])))["lockedUntil"], Value::Null);
+    assert!(!server.seen().iter().any(Seen::is_retention));
+
+    // Returns whether the backup has uploaded everything.
+    let back_up = |year: u32| {
+        server.lock_objects(&date(year));
+        let created = ok(source.at(store.command(&["create", "--name", &format!("until-{year}")])));
+        ok(store.command(&["prune", "--service", text(&created["service"]), "--keep=1"]));
+        let locked =
+            server.locked().into_iter().filter(|(path, until)| path.contains("/chunks/") && *until >= date(year));
+        let size = |path: &str| fs::metadata(server.bucket().with_file_name(&path[1..])).unwrap().len();
+        assert_eq!(created["bytes"], locked.map(|(path, _)| size(&path)).sum::<u64>(), "locked until {year}");
+        assert_eq!(created["lockedUntil"], date(year));
+        created["uploadedBytes"] == created["bytes"]
+    };
+    assert!(!back_up(2101), "the chunks had no lock");
+    assert!(!back_up(2103), "their lock ended earlier");
+    assert!(!back_up(2102), "their lock ends later, and cannot be shortened");
+
+    server.intercept(|request| request.is_retention().then(|| Reply::error(403, "AccessDenied", "")));
+    assert!(back_up(2104), "without the permission, only a new version gets the date");
+    server.lock_objects(&date(2105));
+    let warning = String::from_utf8(source.at(store.command(&["create", "--name", "last"])).output().unwrap().stderr);
+    assert!(warning.as_ref().unwrap().contains("s3:PutObjectRetention"), "{warning:?}");
+    ok(store.command(&["verify"]));
+}
+
 #[test]
 fn locked_bucket_takes_backups_and_prune_says_that_versions_stay() {
     let (server, source) = (Server::start(), Service::key_value(1));
@@ -51,7 +87,7 @@ fn locked_bucket_takes_backups_and_prune_says_that_versions_stay() {
     let prune = |option: &str| store.command(&["prune", "--service", text(&first["service"]), option]);
     assert_eq!(ok(prune("--keep=1"))["versionsKept"], false);
 
-    server.lock_objects();
+    server.lock_objects(&date(2101));
     source.fill(0..2, b'a');
     ok(source.at(store.command(&["create", "--name", "second"])));
     let pruned = ok(prune("--keep=1"));

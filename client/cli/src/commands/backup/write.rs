@@ -21,8 +21,9 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
     let (source, store) =
         (Source::new(&args.connection.options, &args.connection.token)?, args.store.open_or_create()?);
     let created = lockstep_backup::create(&store, &source, args.name, &show_progress()).await?;
-    let Created { backup, uploaded_bytes, existed, .. } = created;
-    let text = format!(
+    let Created { backup, uploaded_bytes, existed, locked_until, .. } = created;
+    let locked_until = locked_until.map(|time| format!("{time:.3}"));
+    let mut text = format!(
         "backup {} of service {} {}\nheight {}, time {}, size {}, uploaded {}\ndigest {}",
         backup.name,
         backup.service(),
@@ -33,7 +34,9 @@ pub(super) async fn create(args: CreateArgs) -> Result<Printed, CliError> {
         size(uploaded_bytes),
         backup.digest().to_hex()
     );
+    text.extend(locked_until.iter().map(|time| format!("\nlocked until {time}")));
     let mut value = describe(&backup);
+    value["lockedUntil"] = json!(locked_until);
     value["uploadedBytes"] = json!(uploaded_bytes);
     value["existed"] = json!(existed);
     value["storeNearlyFull"] = json!(space::check(&store, backup.bytes()));
