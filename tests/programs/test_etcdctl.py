@@ -1,11 +1,12 @@
 """The commands of old releases of etcdctl, which derive an irregular `:authority` from each form of an address."""
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
 from clusters import LOCKSTEP, Lockstep
-from processes import BUILT, run
+from processes import BUILT, PATIENCE, http, run, within
 
 
 @pytest.fixture(scope="module", params=["http", "https"])
@@ -44,3 +45,25 @@ def test_commands(service: tuple[str, Lockstep], release: str, has_scheme: bool)
         for command in ["status", "hashkv", "health"]:
             assert len(json.loads(etcdctl("endpoint", command, "--write-out=json", *scope))) == 3
         assert etcdctl("defrag", *scope).count("Finished defragmenting") == 3
+
+
+@pytest.mark.parametrize("release", ["3.4", "3.5"])
+def test_writes_avoid_a_replica_that_is_starting(tmp_path_factory: pytest.TempPathFactory, release: str) -> None:
+    serving, starting = (Lockstep(it, it) for it in map(tmp_path_factory.mktemp, ["serving", "starting"]))
+    try:
+        for cluster in (serving, starting):
+            cluster.start()
+            cluster.wait_until_healthy()
+        # Without its peers, this replica never finishes its start.
+        starting.run_only(())
+        starting.run_only({0})
+        assert within(PATIENCE, lambda: http(starting.endpoints[0], "/version")[0] == 200)
+        endpoints = f"--endpoints={starting.endpoints[0]},{serving.endpoints[0]}"
+        for _ in range(30):
+            run(BUILT / f"etcdctl-{release}", endpoints, "put", "key", "value")
+        assert serving.revisions("key") == {"": 31}
+        refused = r'grpc_server_handled_total\{(?=.*"Put")(?=.*"Unavailable").*\} [1-9]'
+        assert re.search(refused, http(starting.endpoints[0], "/metrics")[1]), "no write has tried the starting replica"
+    finally:
+        for cluster in (serving, starting):
+            cluster.run_only(())

@@ -1,5 +1,7 @@
 //! The errors of the etcd API. etcd's Go client recognizes an error by its exact text.
 
+use std::sync::Arc;
+
 use lockstep_types::{Failure, FailureCode};
 use tonic::{Code, Status};
 
@@ -88,6 +90,11 @@ errors! {
 }
 
 impl Error {
+    /// Returns the error that this process has converted to a status, if there is one.
+    pub fn behind(status: &Status) -> Option<Self> {
+        std::error::Error::source(status)?.downcast_ref().copied()
+    }
+
     /// Returns the error that a failure of the machine or the executor stands for, if there is one.
     pub fn of(failure: &Failure) -> Option<Self> {
         match (failure.code, &*failure.detail) {
@@ -108,6 +115,8 @@ impl From<Error> for Failure {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        Status::new(error.code(), error.to_string())
+        let mut status = Status::new(error.code(), error.to_string());
+        status.set_source(Arc::new(error));
+        status
     }
 }

@@ -112,27 +112,28 @@ impl Call {
         if self.api.auth().enabled {
             return Box::pin(self.permit_user(check)).await;
         }
-        check(&Rights {
-            ingress: &self.api.ingress,
-            access: &self.access,
-            user: User::Unrestricted,
-            guard: Guard(None),
-        })
+        check(&self.rights_as(User::Unrestricted, Guard(None)))
+    }
+
+    fn rights_as(&self, user: User, guard: Guard) -> Rights<'_> {
+        Rights { ingress: &self.api.ingress, access: &self.access, user, guard, is_final: true }
     }
 
     async fn permit_user<T>(&self, check: impl Fn(&Rights<'_>) -> Result<T, Status>) -> Result<T, Status> {
-        let denial = match self.rights().await.and_then(|rights| check(&rights)) {
+        let denial = match self.rights().await.and_then(|rights| check(&Rights { is_final: false, ..rights })) {
             Err(status) if is_denial(&status) => status,
             result => return result,
         };
-        // A token that this replica cannot look up may be valid, and a client would discard it after a denial.
-        self.catch_up().await.map_err(|error| if denial.code() == Code::Unauthenticated { error } else { denial })?;
-        check(&self.rights().await?)
+        match self.catch_up().await {
+            // A token that this replica cannot look up may be valid, and a client would discard it after a denial.
+            Err(error) if denial.code() == Code::Unauthenticated => Err(error),
+            _ => check(&self.rights().await?),
+        }
     }
 
     async fn rights(&self) -> Result<Rights<'_>, Status> {
         let settings = self.api.auth();
-        let rights = |user, guard| Rights { ingress: &self.api.ingress, access: &self.access, user, guard };
+        let rights = |user, guard| self.rights_as(user, guard);
         let (name, issued) = match &self.credential {
             _ if !settings.enabled => return Ok(rights(User::Unrestricted, settings.guard())),
             Some(credential) if tokens::is_token(credential.text()) => {
@@ -189,5 +190,5 @@ impl Call {
 /// Returns whether an error says that the caller lacks a permission or a valid token.
 pub(super) fn is_denial(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-        || status.message() == Error::UserEmpty.to_string()
+        || Error::behind(status) == Some(Error::UserEmpty)
 }

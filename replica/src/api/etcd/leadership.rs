@@ -2,9 +2,6 @@
 //!
 //! The loss fails the calls that have the metadata `hasleader: true`. Clients set it so that they leave a replica that
 //! is cut off. All other watches and locks wait, as in etcd, because many clients never resume one.
-//!
-//! A restarted etcd accepts no connection until it has had a leader, so its clients never get `no leader` from it then.
-//! This replica must answer its status calls, so until that time it gives an error that clients retry.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -22,21 +19,13 @@ use crate::runtime::process::Process;
 /// The time without a leader after which it counts as lost.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 
-const NEVER_FOUND: &str = "lockstep: this replica has found no leader since it started; retry, or try another replica";
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Leader {
+    /// This replica has yet to catch up with its first leader. See [`starting`](super::starting).
+    Awaited,
     Known,
     BeingElected,
     Lost,
-    /// There has been none since the start.
-    NeverFound,
-}
-
-impl Leader {
-    fn is_missing(&self) -> bool {
-        matches!(self, Leader::Lost | Leader::NeverFound)
-    }
 }
 
 /// Whether this replica has a leader.
@@ -44,32 +33,31 @@ pub(super) struct Leadership(watch::Receiver<Leader>);
 
 impl Leadership {
     pub fn start(process: &Arc<Process>) -> Self {
-        let (publish, leader) = watch::channel(Leader::BeingElected);
+        let (publish, leader) = watch::channel(Leader::Awaited);
         super::spawn_while_serving(process, follow(Arc::clone(process), publish));
         Leadership(leader)
     }
 
+    pub fn is_starting(&self) -> bool {
+        *self.0.borrow() == Leader::Awaited
+    }
+
+    /// Waits until the replica has started, or stops.
+    pub async fn started(&self) {
+        let _ = self.0.clone().wait_for(|leader| *leader != Leader::Awaited).await;
+    }
+
     /// Waits until the leader is lost, or the replica stops.
     pub async fn lost(&self) {
-        let _ = self.0.clone().wait_for(Leader::is_missing).await;
+        let _ = self.0.clone().wait_for(|leader| *leader == Leader::Lost).await;
     }
 
     /// Waits for the end of an election. It runs before a call, so the error means that nothing was executed.
     pub async fn require(&self) -> Result<(), Status> {
         match self.0.clone().wait_for(|leader| *leader != Leader::BeingElected).await.as_deref() {
             Ok(Leader::Known) => Ok(()),
-            Ok(Leader::NeverFound) => Err(Status::unavailable(NEVER_FOUND)),
             Ok(_) => Err(Error::NoLeader.into()),
             Err(_) => Err(Error::Stopped.into()),
-        }
-    }
-
-    /// Returns the error that the client gets for a failed read.
-    pub fn explain(&self, status: Status) -> Status {
-        if *self.0.borrow() == Leader::NeverFound && is_outage(&status) {
-            Status::unavailable(NEVER_FOUND)
-        } else {
-            status
         }
     }
 
@@ -97,23 +85,21 @@ impl Leadership {
 
 /// Returns whether a call has failed because it reached no leader in time.
 pub(super) fn is_outage(status: &Status) -> bool {
-    status.message() == NEVER_FOUND
-        || [Error::NoLeader, Error::Timeout].iter().any(|error| status.message() == error.to_string())
+    matches!(Error::behind(status), Some(Error::NoLeader | Error::Timeout))
 }
 
 /// Publishes the changes until the core thread stops.
 async fn follow(process: Arc<Process>, publish: watch::Sender<Leader>) -> Option<()> {
     let mut status = process.running()?.core.status.clone();
-    let mut missing = Leader::NeverFound;
+    status.wait_for(|status| status.leader.is_some() && !status.is_rebuilding).await.ok()?;
     loop {
-        if timeout(ELECTION_MAX, until(&mut status, true)).await.is_err() {
-            publish.send_replace(missing);
-        }
-        missing = Leader::Lost;
-        until(&mut status, true).await?;
         publish.send_replace(Leader::Known);
         until(&mut status, false).await?;
         publish.send_replace(Leader::BeingElected);
+        if timeout(ELECTION_MAX, until(&mut status, true)).await.is_err() {
+            publish.send_replace(Leader::Lost);
+        }
+        until(&mut status, true).await?;
     }
 }
 

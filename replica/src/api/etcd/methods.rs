@@ -51,6 +51,9 @@ impl From<Bytes> for Reply {
 impl Call {
     /// Serves a method that has one request and one response.
     pub(super) async fn unary(&self, path: &str, request: Bytes) -> Result<Reply, Status> {
+        if self.api.leadership.is_starting() {
+            Box::pin(self.await_start(path)).await?;
+        }
         self.api.running()?;
         if self.needs_leader {
             Box::pin(self.api.leadership.require()).await?;
@@ -113,6 +116,9 @@ impl Call {
 
     /// Serves a method for which [`is_stream`] holds.
     pub(super) async fn stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
+        if self.api.leadership.is_starting() {
+            Box::pin(self.await_start(path)).await?;
+        }
         self.api.running()?;
         if !self.needs_leader {
             return self.open_stream(path, requests).await;

@@ -18,6 +18,7 @@
 //! | [`snapshot`] | Snapshot files |
 //! | [`refusals`] | The methods that are not served |
 //! | [`leadership`] | Calls that need a leader |
+//! | [`starting`] | Calls that arrive while the replica starts |
 //! | [`compactor`] | Automatic compaction |
 //! | [`watch`] | A stream of watches |
 //! | [`watch_hub`] | The task that follows the store for all watches |
@@ -44,6 +45,7 @@ mod queue;
 mod range_stream;
 mod refusals;
 mod snapshot;
+mod starting;
 mod state;
 mod tally;
 mod tokens;
@@ -185,6 +187,7 @@ struct Call {
     timeout: Duration,
     /// Whether the client prefers an error to waiting while there is no leader.
     needs_leader: bool,
+    is_go_client: bool,
 }
 
 impl Call {
@@ -196,6 +199,7 @@ impl Call {
             account: account.clone(),
             timeout: metadata::timeout(headers),
             needs_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
+            is_go_client: headers.contains_key(starting::GO_CLIENT),
         }
     }
 

@@ -152,8 +152,7 @@ impl Call {
 
     /// Waits until this replica has applied everything that was committed before the call.
     pub(super) async fn barrier(&self) -> Result<(), Status> {
-        let result = self.api.ingress.barrier(self.timeout).await;
-        result.map(drop).map_err(|refusal| self.api.leadership.explain(refusal_status(refusal)))
+        self.api.ingress.barrier(self.timeout).await.map(drop).map_err(refusal_status)
     }
 
     /// Like [`Call::barrier`], but settles for this replica's state if it cannot reach a leader. Returns whether it

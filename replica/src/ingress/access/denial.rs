@@ -9,6 +9,7 @@ use tonic::metadata::MetadataValue;
 use crate::ingress::Ingress;
 use crate::ingress::errors::{failure_status, not_executed};
 use crate::metrics::DENIED;
+use crate::net::transport::Certified;
 
 /// The trailer, or the HTTP header, that explains a denial of etcd's API.
 pub(crate) const EXPLANATION: &str = "lockstep-denial";
@@ -67,15 +68,15 @@ impl Denial {
         status
     }
 
-    /// Counts and logs the denial of an etcd user.
-    pub(super) fn counted(self, ingress: &Ingress) -> Self {
+    /// Counts and logs the denial.
+    pub(super) fn count(&self, ingress: &Ingress, certificate: Option<&Certified>) {
         ingress.process.metrics.observe_refusal(DENIED);
-        tracing::debug!(cause = self.without_key(), "permission denied");
-        self
+        let certificate = certificate.map(tracing::field::display);
+        tracing::debug!(certificate, cause = self.without_key(), "permission denied");
     }
 
     /// Returns the explanation for the log, which must not contain keys.
-    pub(super) fn without_key(&self) -> String {
+    fn without_key(&self) -> String {
         match self {
             Denial::Key { .. } => "a key is outside the certificate's prefixes".to_owned(),
             Denial::UserKeys { user, role, .. } => format!("no role of the user {user} may {role} a key"),

@@ -39,12 +39,14 @@ pub(crate) struct Rights<'a> {
     pub access: &'a Access,
     pub user: User,
     pub guard: Guard,
+    /// False if a denial leads to another check, and so does not count.
+    pub is_final: bool,
 }
 
 impl<'a> Rights<'a> {
     /// Returns the rights with which this replica submits requests of its own.
     pub fn of_replica(ingress: &'a Ingress, guard: Guard) -> Self {
-        Rights { ingress, access: Access::UNRESTRICTED, user: User::Unrestricted, guard }
+        Rights { ingress, access: Access::UNRESTRICTED, user: User::Unrestricted, guard, is_final: true }
     }
 
     /// Authorizes a range, a put, a delete or a transaction.
@@ -72,7 +74,7 @@ impl<'a> Rights<'a> {
             Request::Elected | Request::Auth(_) => (Need::Role(Role::Admin), true),
         };
         if let Some(holder) = self.access.with_identity() {
-            holder.counted(holder.check(need)).map_err(Denial::for_etcd)?;
+            holder.check(need).map_err(|denial| self.deny(denial))?;
         }
         if needs_root { self.require_root() } else { self.require_login() }?;
         Ok(self.authorized(request.encode(), request.may_free_space()))
@@ -82,6 +84,13 @@ impl<'a> Rights<'a> {
         let has_prefixes = self.access.0.as_ref().and_then(|holder| holder.grant()).is_some_and(is_limited);
         let is_limited = has_prefixes || matches!(&self.user, User::Limited(user) if !user.writes_all_keys());
         Authorized { body: self.guard.attach(body), may_free_space, is_limited }
+    }
+
+    fn deny(&self, denial: Denial) -> Status {
+        if self.is_final {
+            denial.count(self.ingress, self.access.0.as_ref().map(|holder| &*holder.certified));
+        }
+        denial.for_etcd()
     }
 
     pub fn require_login(&self) -> Result<(), Status> {
@@ -102,7 +111,7 @@ impl<'a> Rights<'a> {
         match &self.user {
             User::Unrestricted => Ok(()),
             User::Anonymous => Err(Error::UserEmpty.into()),
-            User::Limited(user) => check(user).map_err(|denial| denial.counted(self.ingress).for_etcd()),
+            User::Limited(user) => check(user).map_err(|denial| self.deny(denial)),
         }
     }
 
@@ -127,13 +136,13 @@ impl<'a> Rights<'a> {
     /// Checks a read or a write of a range in etcd's notation.
     pub fn check_range(&self, role: Role, key: &[u8], range_end: &[u8]) -> Result<(), Status> {
         if let Some(holder) = self.access.with_identity() {
-            let result = holder.counted(holder.require(role).and_then(|grant| match range_end {
+            let result = holder.require(role).and_then(|grant| match range_end {
                 _ if !is_limited(grant) => Ok(()),
                 [] => keys::check_key(grant, key),
                 [0] => keys::check_range(grant, key, &[]),
                 end => keys::check_range(grant, key, end),
-            }));
-            result.map_err(Denial::for_etcd)?;
+            });
+            result.map_err(|denial| self.deny(denial))?;
         }
         self.require_user(|user| {
             let bounds = [key, range_end].into_iter().filter(|bound| !bound.is_empty());

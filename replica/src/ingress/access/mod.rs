@@ -200,8 +200,7 @@ impl Holder {
 
     /// Counts and logs a denial.
     fn count(&self, denial: Denial) -> Denial {
-        self.ingress.process.metrics.observe_refusal(DENIED);
-        tracing::debug!(certificate = %self.certified, cause = denial.without_key(), "permission denied");
+        denial.count(&self.ingress, Some(&self.certified));
         denial
     }
 

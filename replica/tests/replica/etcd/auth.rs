@@ -131,6 +131,39 @@ async fn writes_succeed_while_other_accounts_change() {
 }
 
 #[tokio::test]
+async fn denial_is_counted_once() {
+    let service = start(1).await;
+    let (_, app) = protect(&service.replicas[0]).await;
+    assert_eq!(app.put("b").await, denied());
+    let series = r#"lockstep_refusals_total{reason="permission_denied"}"#;
+    assert_eq!(crate::admin::metric(&service.replicas[0], series).await, 1.0);
+}
+
+#[tokio::test]
+async fn foreign_key_anywhere_on_a_lease_protects_it() {
+    let service = start(1).await;
+    let (root, app) = protect(&service.replicas[0]).await;
+    root.call("Auth/RoleGrantPermission", &permission("app", "c/", "c0")).await.unwrap();
+    for (id, (key, expected)) in (1..).zip([("a", denied()), ("a0", denied()), ("c0", denied()), ("c/", None)]) {
+        app.call("Lease/LeaseGrant", &pb::LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
+        for key in ["a/1", "a/2", "c/1", key] {
+            root.call("KV/Put", &pb::PutRequest { lease: id, ..put_request(key, "") }).await.unwrap();
+        }
+        assert_eq!(error_of(app.call("Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id }).await), expected, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn oversized_login_fails_as_a_wrong_password_does() {
+    let service = start(1).await;
+    let ((_, app), long) = (protect(&service.replicas[0]).await, "app".repeat(1 << 18));
+    for (name, password) in [(&*long, "app"), ("app", &long)] {
+        assert_eq!(error_of(app.log_in(name, password).await), failed(Error::AuthFailed));
+    }
+    assert_eq!(app.log_in("app", "app").await.unwrap().put("a/1").await, None);
+}
+
+#[tokio::test]
 async fn token_expires_only_if_it_is_unused() {
     let service = start_with(1, &["--etcd-token-ttl=4s"]).await;
     let (root, app) = protect(&service.replicas[0]).await;

@@ -1,12 +1,19 @@
-//! The calls that need no leader, on a replica that returns before the others.
+//! Calls to a replica that returns before the others.
 
 use futures::StreamExt;
 use lockstep_etcd::pb::cluster_client::ClusterClient;
 use lockstep_etcd::pb::maintenance_client::MaintenanceClient;
+use lockstep_etcd::pb::v3electionpb::CampaignRequest;
+use lockstep_etcd::pb::v3electionpb::election_client::ElectionClient;
+use lockstep_etcd::pb::v3lockpb::LockRequest;
+use lockstep_etcd::pb::v3lockpb::lock_client::LockClient;
 use lockstep_etcd::pb::watch_client::WatchClient;
 use lockstep_types::NotReadyCode;
-use tonic::Code;
+use tonic::{Code, Request};
 
+use super::caller::Caller;
+use super::concurrency::grant;
+use super::services::needing_leader;
 use super::*;
 use crate::service::eventually;
 
@@ -21,6 +28,16 @@ async fn restarted_replica_does_not_claim_to_await_a_restore() {
     check_restart(&["--await-restore"]).await;
 }
 
+/// Adds the metadata that etcd's Go client sends with every call.
+fn from_go<T>(message: T) -> Request<T> {
+    with("client-api-version", "3.7", Request::new(message))
+}
+
+fn with<T>(name: &'static str, value: &str, mut request: Request<T>) -> Request<T> {
+    request.metadata_mut().insert(name, value.parse().unwrap());
+    request
+}
+
 async fn check_restart(options: &[&str]) {
     let mut service = start(3).await;
     let revision = put(&service.replicas[0], "key", "value").await;
@@ -31,27 +48,27 @@ async fn check_restart(options: &[&str]) {
 
     let channel = service.replicas[0].channel();
     let request = pb::RangeRequest { key: bytes("key"), serializable: true, ..Default::default() };
-    let read = || async { KvClient::new(channel.clone()).range(request.clone()).await };
+    let read = || async { KvClient::new(channel.clone()).range(from_go(request.clone())).await };
     let watch = async {
         // A watch without a revision would first wait for a leader.
         let create = pb::WatchCreateRequest { key: bytes("key"), start_revision: revision, ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
-        WatchClient::new(channel.clone()).watch(requests).await?.into_inner().message().await
+        WatchClient::new(channel.clone()).watch(from_go(requests)).await?.into_inner().message().await
     };
     let refusals = [
         watch.await.unwrap_err(),
         read().await.unwrap_err(),
         MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await.unwrap_err(),
-        MaintenanceClient::new(channel.clone()).hash_kv(pb::HashKvRequest::default()).await.unwrap_err(),
-        ClusterClient::new(channel.clone()).member_list(pb::MemberListRequest::default()).await.unwrap_err(),
+        MaintenanceClient::new(channel.clone()).hash_kv(from_go(pb::HashKvRequest::default())).await.unwrap_err(),
+        ClusterClient::new(channel.clone()).member_list(from_go(pb::MemberListRequest::default())).await.unwrap_err(),
     ];
     for refusal in refusals {
         assert!(refusal.code() == Code::Unavailable && refusal.message().contains("rebuilding"), "{refusal}");
     }
     // etcd's Go client would end its watches after `no leader`.
     let mut auth = pb::auth_client::AuthClient::new(channel.clone());
-    let strict = auth.auth_status(super::services::needing_leader(pb::AuthStatusRequest {})).await.unwrap_err();
+    let strict = auth.auth_status(with("hasleader", "true", from_go(pb::AuthStatusRequest {}))).await.unwrap_err();
     assert!(strict.code() == Code::Unavailable && strict.message().starts_with("lockstep: "), "{strict}");
     let report = service.replicas[0].status_report().await.unwrap();
     assert_eq!((report.machine, report.usage, report.restore), (None, None, None));
@@ -59,4 +76,56 @@ async fn check_restart(options: &[&str]) {
     service.replicas[1].start();
     let first = eventually("the replica answers", || async { read().await.ok() }).await.into_inner();
     assert_eq!((first.count, first.header.unwrap().revision), (1, revision));
+}
+
+#[tokio::test]
+async fn calls_wait_for_the_first_leader() {
+    let mut service = start(3).await;
+    grant(&service.replicas[0], 1).await;
+    let anonymous = Caller::anonymous(service.replicas[0].channel());
+    anonymous.protect().await;
+    let token = anonymous.log_in("app", "app").await.unwrap().token.unwrap();
+    service.replicas.iter_mut().for_each(Replica::kill);
+    service.replicas[0].start();
+    service.replicas[0].reports(Some(NotReadyCode::NoLeader)).await;
+
+    let channel = service.replicas[0].channel();
+    let (mut locks, mut elections) = (LockClient::new(channel.clone()), ElectionClient::new(channel.clone()));
+    let (mut writes, mut reads) = (KvClient::new(channel.clone()), KvClient::new(channel.clone()));
+    let lock = needing_leader(LockRequest { name: bytes("a/lock"), lease: 1 });
+    let campaign = needing_leader(CampaignRequest { name: bytes("a/election"), lease: 1, value: bytes("") });
+    let put = with("grpc-timeout", "60S", Request::new(put_request("a/key", "")));
+    let range = pb::RangeRequest { key: bytes("a/key"), serializable: true, ..Default::default() };
+    let range = with("grpc-timeout", "60S", Request::new(range));
+    let (lock, campaign, put, range, refusal) = tokio::join!(
+        locks.lock(with("token", &token, lock)),
+        elections.campaign(with("token", &token, campaign)),
+        writes.put(with("token", &token, put)),
+        reads.range(with("token", &token, range)),
+        async {
+            // The outage lasts until an ordinary call without a deadline has given up.
+            let refusal = Caller::anonymous(channel).get("a/key", false).await;
+            service.replicas[1].start();
+            refusal
+        }
+    );
+    assert_eq!(lock.unwrap().into_inner().key, "a/lock/1");
+    assert_eq!(campaign.unwrap().into_inner().leader.unwrap().key, "a/election/1");
+    assert!(put.is_ok() && range.is_ok(), "{put:?}, {range:?}");
+    assert!(refusal.as_ref().is_some_and(|it| it.contains("no leader since it started")), "{refusal:?}");
+}
+
+#[tokio::test]
+async fn write_of_the_go_client_gets_the_error_after_which_it_tries_another_replica() {
+    let (mut service, mut empty) = (start(3).await, Service::stopped(1));
+    service.replicas.iter_mut().for_each(Replica::kill);
+    for replica in [&mut service.replicas[0], &mut empty.replicas[0]] {
+        replica.start();
+        replica.up().await;
+        let refusal = KvClient::new(replica.channel()).put(from_go(put_request("key", ""))).await.unwrap_err();
+        assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, "there is no connection available"));
+    }
+    service.replicas[1].start();
+    service.leader().await;
+    assert_eq!(put(&service.replicas[0], "other", "").await, 2, "the refused write was never executed");
 }

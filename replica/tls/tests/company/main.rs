@@ -40,6 +40,17 @@ fn identifiers_from_uuids_are_accepted() {
     assert_eq!(material.certificate().common_name, "kv");
 }
 
+/// etcd takes the last one as the user too.
+#[test]
+fn last_of_several_common_names_counts() {
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "root");
+    // rcgen keeps one value for each variant, so the second name needs the bare identifier.
+    params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "app");
+    let pem = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+    assert_eq!(CertificateInfo::from_pem("", pem.as_bytes()).unwrap()[0].common_name, "app");
+}
+
 #[test]
 fn unsupported_features_are_named_with_a_remedy() {
     assert_refused(&files("p521-key", 1), &["uses P-521", "use ECDSA with P-256"]);
