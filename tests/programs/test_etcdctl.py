@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 
 import pytest
-from clusters import LOCKSTEP, Lockstep
+from clusters import LOCKSTEP, ROOT, Lockstep
 from processes import BUILT, PATIENCE, http, run, within
 
 
@@ -59,8 +59,12 @@ def test_writes_avoid_a_replica_that_is_starting(tmp_path_factory: pytest.TempPa
         starting.run_only({0})
         assert within(PATIENCE, lambda: http(starting.endpoints[0], "/version")[0] == 200)
         endpoints = f"--endpoints={starting.endpoints[0]},{serving.endpoints[0]}"
+        # etcdctl 3.4 logs in at one endpoint after the other, and can spend its whole timeout on the first.
+        login = [f"--user={ROOT['name']}:{ROOT['password']}", "--dial-timeout=5s"] if release != "3.4" else []
+        if login:
+            serving.enable_auth()
         for _ in range(30):
-            run(BUILT / f"etcdctl-{release}", endpoints, "put", "key", "value")
+            run(BUILT / f"etcdctl-{release}", endpoints, *login, "put", "key", "value")
         assert serving.revisions("key") == {"": 31}
         refused = r'grpc_server_handled_total\{(?=.*"Put")(?=.*"Unavailable").*\} [1-9]'
         assert re.search(refused, http(starting.endpoints[0], "/metrics")[1]), "no write has tried the starting replica"

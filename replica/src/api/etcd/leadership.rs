@@ -55,7 +55,8 @@ impl Leadership {
     /// Waits for the end of an election. It runs before a call, so the error means that nothing was executed.
     pub async fn require(&self) -> Result<(), Status> {
         match self.0.clone().wait_for(|leader| *leader != Leader::BeingElected).await.as_deref() {
-            Ok(Leader::Known) => Ok(()),
+            // Only a status call gets here during the start, and it has a better error.
+            Ok(Leader::Known | Leader::Awaited) => Ok(()),
             Ok(_) => Err(Error::NoLeader.into()),
             Err(_) => Err(Error::Stopped.into()),
         }

@@ -5,23 +5,42 @@
 //!
 //! - etcd's Go client spreads its calls over all connected members. It soon gets an error that it retries on the next.
 //! - Other clients rarely retry, so their calls wait for as long as any call may take.
-//! - A lock waits for as long as its client does.
+//! - Their locks wait for as long as they do.
+
+use std::time::Duration;
 
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{Call, is_status};
+use super::{Call, is_status, is_stream};
 use crate::runtime::process::Stage;
 
 /// The metadata entry that etcd's Go client sends with every call.
 pub(super) const GO_CLIENT: &str = "client-api-version";
-/// That client makes a hundred attempts. If each waits for this part of the remaining time, they last until the
-/// deadline even where there is no other member.
+/// That client makes a hundred attempts. If each waits for this part of the remaining time, they last for nine tenths
+/// of its timeout or more.
 const GO_PARTS: u32 = 40;
-/// The error after which it repeats a write. It takes this text to mean that the write was never sent.
+/// The longest wait of an attempt unless this replica looks for a leader. The other members probably serve then.
+const GO_PATIENCE: Duration = Duration::from_millis(50);
+/// The error after which the client repeats any unary call. It takes this text to mean that the call was never sent.
 const GO_NOT_SENT: &str = "there is no connection available";
 
 impl Call {
+    /// Returns how long a call waits for the start, unless it waits for as long as its client does.
+    fn patience(&self, path: &str) -> Option<Duration> {
+        let seeks_leader = self.api.ingress.process.running().is_some() && !self.api.has_leader();
+        match path {
+            // Not even the Go client repeats these.
+            "/etcdserverpb.KV/RangeStream"
+            | "/etcdserverpb.Maintenance/Snapshot"
+            | "/v3electionpb.Election/Observe" => Some(self.timeout),
+            _ if self.is_go_client && seeks_leader => Some(self.timeout / GO_PARTS),
+            _ if self.is_go_client => Some(GO_PATIENCE.min(self.timeout / GO_PARTS)),
+            "/v3lockpb.Lock/Lock" | "/v3electionpb.Election/Campaign" => None,
+            _ => Some(self.timeout),
+        }
+    }
+
     /// Waits for the end of the start. After an error, nothing has been executed.
     pub(super) async fn await_start(&self, path: &str) -> Result<(), Status> {
         let (api, process) = (&self.api, &self.api.ingress.process);
@@ -29,16 +48,16 @@ impl Call {
             return Ok(());
         }
         if api.has_machine() && process.startup_identity.retired.is_none() {
-            let is_lock = matches!(path, "/v3lockpb.Lock/Lock" | "/v3electionpb.Election/Campaign");
-            let patience = if self.is_go_client { self.timeout / GO_PARTS } else { self.timeout };
+            let patience = self.patience(path);
             tokio::select! {
                 () = api.leadership.started() => return Ok(()),
-                () = sleep(patience), if !is_lock => {}
+                () = sleep(patience.unwrap_or_default()), if patience.is_some() => {}
                 () = process.reached(Stage::Draining) => {}
             }
         }
-        let method = path.strip_prefix("/etcdserverpb.KV/");
-        if self.is_go_client && matches!(method, Some("Put" | "DeleteRange" | "Txn" | "Compact")) {
+        // The Go client repeats these reads after any text, so they can name the cause.
+        let is_read = matches!(path.rsplit('/').next(), Some("Range" | "MemberList" | "HashKV"));
+        if self.is_go_client && !is_read && !is_stream(path) {
             return Err(Status::unavailable(GO_NOT_SENT));
         }
         api.running()?;

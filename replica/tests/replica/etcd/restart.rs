@@ -54,7 +54,13 @@ async fn check_restart(options: &[&str]) {
         let create = pb::WatchCreateRequest { key: bytes("key"), start_revision: revision, ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
         let requests = futures::stream::iter([create]).chain(futures::stream::pending());
-        WatchClient::new(channel.clone()).watch(from_go(requests)).await?.into_inner().message().await
+        // etcd's Go client would end its watches after `no leader`.
+        WatchClient::new(channel.clone())
+            .watch(with("hasleader", "true", from_go(requests)))
+            .await?
+            .into_inner()
+            .message()
+            .await
     };
     let refusals = [
         watch.await.unwrap_err(),
@@ -66,9 +72,8 @@ async fn check_restart(options: &[&str]) {
     for refusal in refusals {
         assert!(refusal.code() == Code::Unavailable && refusal.message().contains("rebuilding"), "{refusal}");
     }
-    // etcd's Go client would end its watches after `no leader`.
-    let mut auth = pb::auth_client::AuthClient::new(channel.clone());
-    let strict = auth.auth_status(with("hasleader", "true", from_go(pb::AuthStatusRequest {}))).await.unwrap_err();
+    let mut maintenance = MaintenanceClient::new(channel.clone());
+    let strict = maintenance.status(needing_leader(pb::StatusRequest {})).await.unwrap_err();
     assert!(strict.code() == Code::Unavailable && strict.message().starts_with("lockstep: "), "{strict}");
     let report = service.replicas[0].status_report().await.unwrap();
     assert_eq!((report.machine, report.usage, report.restore), (None, None, None));
@@ -122,8 +127,14 @@ async fn write_of_the_go_client_gets_the_error_after_which_it_tries_another_repl
     for replica in [&mut service.replicas[0], &mut empty.replicas[0]] {
         replica.start();
         replica.up().await;
-        let refusal = KvClient::new(replica.channel()).put(from_go(put_request("key", ""))).await.unwrap_err();
-        assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, "there is no connection available"));
+        let (login, lock) = (pb::AuthenticateRequest::default(), LockRequest { name: bytes("lock"), lease: 0 });
+        for refusal in [
+            KvClient::new(replica.channel()).put(from_go(put_request("key", ""))).await.unwrap_err(),
+            pb::auth_client::AuthClient::new(replica.channel()).authenticate(from_go(login)).await.unwrap_err(),
+            LockClient::new(replica.channel()).lock(from_go(lock)).await.unwrap_err(),
+        ] {
+            assert_eq!((refusal.code(), refusal.message()), (Code::Unavailable, "there is no connection available"));
+        }
     }
     service.replicas[1].start();
     service.leader().await;
