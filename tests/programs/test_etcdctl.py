@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 from collections.abc import Iterator
 
 import pytest
@@ -18,6 +19,7 @@ def service(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         issue = [LOCKSTEP, "certificate", "issue", "--ca=ca", "--name=etcd"]
         run(*issue, "replica", "--role=replica", *(f"--host={host}" for host in cluster.hosts), cwd=directory)
         run(*issue, "admin", "--role=admin", cwd=directory)
+        run(*issue, "reader", "--role=read", cwd=directory)
         cluster.replica_options.append(f"--tls-dir={directory}/replica")
         cluster.cli_options.append(f"--tls={directory}/admin")
     try:
@@ -45,6 +47,17 @@ def test_commands(service: tuple[str, Lockstep], release: str, has_scheme: bool)
         for command in ["status", "hashkv", "health"]:
             assert len(json.loads(etcdctl("endpoint", command, "--write-out=json", *scope))) == 3
         assert etcdctl("defrag", *scope).count("Finished defragmenting") == 3
+
+
+@pytest.mark.parametrize("service", ["https"], indirect=True)
+def test_refused_stream_names_its_cause(service: tuple[str, Lockstep]) -> None:
+    _, cluster = service
+    options = ["--cacert=reader/ca.crt", "--cert=reader/tls.crt", "--key=reader/tls.key"]
+    command = [f"{BUILT}/etcdctl-3.5", *options, f"--endpoints={cluster.endpoints[0]}", "snapshot", "save", "file"]
+    result = subprocess.run(
+        command, cwd=cluster.directory, capture_output=True, text=True, timeout=PATIENCE, check=False
+    )
+    assert "etcdserver: permission denied" in result.stderr
 
 
 @pytest.mark.parametrize("release", ["3.4", "3.5"])

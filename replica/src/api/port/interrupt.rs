@@ -93,4 +93,23 @@ impl http_body::Body for Interruptible {
         this.closing = None;
         Poll::Ready(Some(this.last_frame()))
     }
+
+    /// A refusal has its status in its headers. gRPC clients accept that only if the headers end the stream.
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body::Body as _;
+
+    use super::*;
+
+    #[test]
+    fn refusal_ends_with_its_headers() {
+        let body = Status::permission_denied("").into_http().into_body();
+        let closing = Some(Box::pin(std::future::pending()) as BoxFuture<'_, ()>);
+        assert!(Body::new(Interruptible { body, closing, kind: Kind::GrpcResponses }).is_end_stream());
+    }
 }
