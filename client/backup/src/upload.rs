@@ -136,7 +136,8 @@ impl Upload<'_> {
         let extend = |digest: Digest| async move {
             if let Err(error) = folder.extend_lock(&digest.to_hex(), lock).await {
                 if !has_warned.replace(true) {
-                    tracing::warn!(%error, "uploading old chunks again to lock them; check s3:PutObjectRetention");
+                    let advice = "unless the bucket's retention mode has changed, grant s3:PutObjectRetention";
+                    tracing::warn!(%error, "uploading old chunks again to lock them; {advice}");
                 }
                 self.rewrite(digest).await?;
             }

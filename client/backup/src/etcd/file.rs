@@ -13,9 +13,13 @@ use crate::Progress;
 
 /// Checks a file's header, and its digest if it has one. It blocks.
 pub(super) fn open(path: &Path, progress: &Progress) -> Result<Reader<File>, Error> {
+    let metadata = fs::metadata(path)?;
     // Opening a pipe would wait for a writer.
-    if !fs::metadata(path)?.is_file() {
-        return Err(io::Error::other("it is not a regular file").into());
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not a regular file; in a data directory, name member/snap/db").into());
+    }
+    if metadata.len() == 0 {
+        return Err(io::Error::other("it is empty").into());
     }
     Reader::open(File::open(path)?, |done, total| progress.report("checking the file", done, total))
 }

@@ -17,7 +17,8 @@ use crate::Progress;
 const LEASE_CALLS_MAX: usize = 32;
 
 pub(super) fn source_error(status: Status) -> ImportError {
-    ImportError::Source(describe(&status))
+    let is_anonymous = status.message() == lockstep_etcd::Error::UserEmpty.to_string();
+    ImportError::Source(describe(&status) + if is_anonymous { "; pass --from-user root" } else { "" })
 }
 
 /// Returns the users and roles, or none if authentication is disabled. Only a snapshot has the password hashes, so

@@ -60,6 +60,7 @@ async fn bad_files_leave_the_service_ready_for_a_good_one() {
     fails(import_file(target.dir.path(), &target, &[]), "not a regular file");
     for (file, cause) in [
         (&b"text"[..], "neither a snapshot"),
+        (b"", "it is empty"),
         (&good[..10_000], "truncated"),
         (&flipped, "SHA-256"),
         (&snapshot(&source).await, "of 31 keys exceed the service's quota of 1048576 bytes"),
