@@ -78,7 +78,7 @@ impl Upload<'_> {
             lease.guard(self.wait_for_prunes(&lease)).await?;
             let lock = lease.lock().await?;
             lease.guard(self.write_chunks(fetch)).await?;
-            // This comes last, because a replica closes a snapshot that nobody reads.
+            // This comes last, because a replica closes a snapshot that stays idle.
             if let Some(lock) = lock {
                 lease.guard(self.lock_chunks(lock)).await?;
             }

@@ -21,13 +21,13 @@ pub(super) const GO_CLIENT: &str = "client-api-version";
 /// of its timeout or more.
 const GO_PARTS: u32 = 40;
 /// The longest wait of an attempt unless this replica looks for a leader. The other members probably serve then.
-const GO_PATIENCE: Duration = Duration::from_millis(50);
+const GO_WAIT_MAX: Duration = Duration::from_millis(50);
 /// The error after which the client repeats any unary call. It takes this text to mean that the call was never sent.
 const GO_NOT_SENT: &str = "there is no connection available";
 
 impl Call {
     /// Returns how long a call waits for the start, unless it waits for as long as its client does.
-    fn patience(&self, path: &str) -> Option<Duration> {
+    fn wait_max(&self, path: &str) -> Option<Duration> {
         let seeks_leader = self.api.ingress.process.running().is_some() && !self.api.has_leader();
         match path {
             // Not even the Go client repeats these.
@@ -35,7 +35,7 @@ impl Call {
             | "/etcdserverpb.Maintenance/Snapshot"
             | "/v3electionpb.Election/Observe" => Some(self.timeout),
             _ if self.is_go_client && seeks_leader => Some(self.timeout / GO_PARTS),
-            _ if self.is_go_client => Some(GO_PATIENCE.min(self.timeout / GO_PARTS)),
+            _ if self.is_go_client => Some(GO_WAIT_MAX.min(self.timeout / GO_PARTS)),
             "/v3lockpb.Lock/Lock" | "/v3electionpb.Election/Campaign" => None,
             _ => Some(self.timeout),
         }
@@ -48,10 +48,10 @@ impl Call {
             return Ok(());
         }
         if api.has_machine() && process.startup_identity.retired.is_none() {
-            let patience = self.patience(path);
+            let wait_max = self.wait_max(path);
             tokio::select! {
                 () = api.leadership.started() => return Ok(()),
-                () = sleep(patience.unwrap_or_default()), if patience.is_some() => {}
+                () = sleep(wait_max.unwrap_or_default()), if wait_max.is_some() => {}
                 () = process.reached(Stage::Draining) => {}
             }
         }
