@@ -7,7 +7,7 @@
 #   select_suite SUITE             sets the arrays `steps` and `background`; fails if there is no such suite
 #   needs_of STEP                  prints names from needs.sh
 #   overrides                      prints the variables that change what a step of the long suite tests
-#   set_up                         sets `logs` to a directory
+#   set_up                         sets `logs` to a directory, and `target` to that of Cargo
 #   start_background SUITE         runs in the background job, before its steps
 #   show_measurements STEP LOG     prints the part of a passed step's log that is worth reading
 
@@ -17,8 +17,10 @@ source "${BASH_SOURCE[0]%/*}/count.sh"
 source "${BASH_SOURCE[0]%/*}/needs.sh"
 # shellcheck source=record.sh
 source "${BASH_SOURCE[0]%/*}/record.sh"
+# shellcheck source=reuse.sh
+source "${BASH_SOURCE[0]%/*}/reuse.sh"
 
-steps=() background=() logs=''
+steps=() background=() logs='' target=''
 
 usage() { sed -n '1d; /^#/!q; s/^# \{0,1\}//p' tests/run; }
 
@@ -186,11 +188,13 @@ main() {
   done
   check_needs "$suite" ${selected[@]+"${selected[@]}"} || { echo '0 passed, 1 failed' && return 1; }
 
-  loaded_runner=$(runner_stamp) group=''
   set_up && counts=$(mktemp) || return
+  [[ -z ${CI-} ]] || reuse_builds "$target"
+  loaded_runner=$(runner_stamp) group=''
   trap '[[ -z $group ]] || kill -- "-$group" 2>/dev/null; rm -f "$counts"' EXIT
   # Without this, bash would go on to the next step after a program that handles Ctrl-C itself.
   trap 'exit 130' INT
   run_steps "$suite"
+  record_builds "$target"
   summarize "$suite"
 }

@@ -3,8 +3,6 @@
 //! Each program has a file in `tests/monitoring/pages`. The program's tests compare its page with that file, and
 //! `charts/lint` checks the alerts and the dashboard against it.
 
-use std::path::Path;
-
 /// Asserts that the shape of an OpenMetrics page matches the golden file of `program`. If `UPDATE_GOLDENFILES` is set,
 /// rewrites the file first.
 ///
@@ -12,8 +10,10 @@ use std::path::Path;
 ///
 /// If the shapes differ, or if the file cannot be written.
 pub fn assert_matches_golden(page: &str, program: &str) {
-    let file =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/monitoring/pages").join(format!("{program}.txt"));
+    // A path from the build would tie this library, and every program with it, to one clone.
+    let package = std::env::current_dir().expect("a test runs in the directory of its package");
+    let pages = package.ancestors().map(|parent| parent.join("tests/monitoring/pages")).find(|pages| pages.is_dir());
+    let file = pages.expect("the package is in the repository").join(format!("{program}.txt"));
     let shape = shape(page);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&file, &shape).expect("write the golden file");
