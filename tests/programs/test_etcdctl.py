@@ -6,7 +6,7 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from clusters import LOCKSTEP, ROOT, Lockstep
+from clusters import LOCKSTEP, ROOT, Lockstep, encode
 from processes import BUILT, PATIENCE, http, run, within
 
 
@@ -78,7 +78,7 @@ def test_writes_avoid_a_replica_that_is_starting(tmp_path_factory: pytest.TempPa
             serving.enable_auth()
         for _ in range(30):
             run(BUILT / f"etcdctl-{release}", endpoints, *login, "put", "key", "value")
-        assert serving.revisions("key") == {"": 31}
+        assert serving.call("kv/range", key=encode("key"))["kvs"][0]["version"] == "30"
         refused = r'grpc_server_handled_total\{(?=.*"Put")(?=.*"Unavailable").*\} [1-9]'
         assert re.search(refused, http(starting.endpoints[0], "/metrics")[1]), "no write has tried the starting replica"
     finally:
