@@ -102,7 +102,8 @@ impl Lease {
 
     /// Returns the lock that the bucket has given to the lease. Later uploads get at least this one.
     pub async fn lock(&self) -> Result<Option<Lock>, BackupError> {
-        match self.folder.lock_of(&self.name).await {
+        // Every store gets this request, and some proxies ignore a range.
+        match self.folder.lock_of(&self.name, None).await {
             // Creating a backup needs no permission to read.
             Err(BackupError::Denied { .. }) => Ok(None),
             result => result,

@@ -4,6 +4,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
@@ -202,11 +203,12 @@ impl Folder {
         }
     }
 
-    /// Returns the lock of an object that is not empty. Only a bucket with Object Lock has any.
-    pub async fn lock_of(&self, name: &str) -> Result<Option<Lock>, BackupError> {
+    /// Returns the lock of an object that is not empty, and downloads `range` or all of it for that. Only a bucket with
+    /// Object Lock has any.
+    pub async fn lock_of(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Lock>, BackupError> {
         // Unlike a HEAD request, a get explains its errors, such as an expired token.
         let read = async {
-            let found = self.store.objects.get_opts(&self.path(name), GetOptions::new().with_range(Some(0..1))).await?;
+            let found = self.store.objects.get_opts(&self.path(name), GetOptions::new().with_range(range)).await?;
             let lock = found.extensions.get().copied();
             found.bytes().await.map(|_| lock)
         };
@@ -217,7 +219,7 @@ impl Folder {
     pub async fn extend_lock(&self, name: &str, lock: Lock) -> Result<(), BackupError> {
         assert!(self.store.directory.is_none(), "a directory would take the request for an empty object");
         // A blind request could shorten the lock, where the credentials may do that.
-        if self.lock_of(name).await?.is_some_and(|own| own.covers(lock)) {
+        if self.lock_of(name, Some(0..1)).await?.is_some_and(|own| own.covers(lock)) {
             return Ok(());
         }
         let mut options = PutOptions::default();

@@ -53,7 +53,7 @@ fn reused_chunks_are_locked_for_as_long_as_the_new_backup() {
     let store = Store::s3(&server).with(&[("LOCKSTEP_S3_ENCRYPTION", "AES256")]);
     source.fill(0..6, b'a');
     assert_eq!(ok(source.at(store.command(&["create"])))["lockedUntil"], Value::Null);
-    assert!(!server.seen().iter().any(Seen::is_retention));
+    assert!(!server.seen().iter().any(|request| request.is_retention() || request.headers.contains_key("range")));
 
     // Returns whether the backup has uploaded everything.
     let back_up = |year: u32| {
