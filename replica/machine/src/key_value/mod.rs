@@ -83,7 +83,7 @@ impl Instance for KeyValueInstance {
     }
 
     fn query(&mut self, _: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
-        Ok(query(request, store).encode())
+        Ok(query(request, store))
     }
 
     fn prefetch(&self, requests: &[&[u8]], store: &Store) {
@@ -91,16 +91,21 @@ impl Instance for KeyValueInstance {
     }
 }
 
-fn query(request: &[u8], store: &Store) -> KvReply {
+fn query(request: &[u8], store: &Store) -> Bytes {
     let mut budget = ReplyBudget(BLOCK_REPLY_BYTES_MAX);
-    match KvRequest::decode(request) {
-        Ok(KvRequest::Get { key }) => get(key, store),
+    let reply = match KvRequest::decode(request) {
+        Ok(KvRequest::Get { key }) => match store.get(key) {
+            // A reply that owns the value would cost a second copy.
+            Some(stored) => return KvReply::encode_found(version(stored), &stored[VERSION_BYTES..]),
+            None => KvReply::Missing,
+        },
         Ok(KvRequest::Scan(scan)) => scan::scan(&scan, store, &mut budget),
         Ok(KvRequest::Transaction(transaction)) => transaction::query(&transaction, store, &mut budget),
         Ok(KvRequest::Put { .. } | KvRequest::Delete { .. } | KvRequest::CompareAndSet { .. }) | Err(_) => {
             KvReply::Invalid
         }
-    }
+    };
+    reply.encode()
 }
 
 /// The bytes that the replies of the current block may still use. See [`BLOCK_REPLY_BYTES_MAX`].

@@ -131,13 +131,13 @@ fn malformed_request_writes_nothing() {
 fn query_reads_and_never_writes() {
     let mut store = Store::default();
     apply(&mut store, &[put("k", "a").encode()]);
-    let query = |request: KvRequest| KvReply::decode(super::query(&request.encode(), &store).encode());
+    let query = |request: KvRequest| KvReply::decode(super::query(&request.encode(), &store));
     assert_eq!(query(get_request("k")), Ok(KvReply::Found(found("a", 1))));
     assert_eq!(query(get_request("other")), Ok(KvReply::Missing));
     for request in [put("k", "b"), delete("k"), compare("k", Expected::Version(1), "b")] {
         assert_eq!(query(request), Ok(KvReply::Invalid));
     }
-    assert_eq!(KvReply::decode(super::query(&bytes("junk"), &store).encode()), Ok(KvReply::Invalid));
+    assert_eq!(KvReply::decode(super::query(&bytes("junk"), &store)), Ok(KvReply::Invalid));
 }
 
 fn versioned_at(store: &Store, key: &'static str) -> Option<Versioned> {
@@ -164,8 +164,7 @@ fn scan_returns_ordered_page_and_next_key() {
         &mut store,
         &[put("c", "3"), put("a", "1"), put("b", "2"), put("b", "4"), put("d", "5")].map(|put| put.encode()),
     );
-    let query =
-        |request: KvRequest| KvReply::decode(super::query(&request.encode(), &store).encode()).expect("a reply");
+    let query = |request: KvRequest| KvReply::decode(super::query(&request.encode(), &store)).expect("a reply");
     let [a, b, c, d] = [entry("a", "1", 1), entry("b", "4", 2), entry("c", "3", 1), entry("d", "5", 1)];
     assert_eq!(query(scan("", "", 9)), page(vec![a.clone(), b.clone(), c.clone(), d.clone()], None));
     assert_eq!(query(scan("", "", 4)), page(vec![a.clone(), b.clone(), c.clone(), d], None));
@@ -193,7 +192,7 @@ fn scan_of_large_values_is_bounded_and_progresses() {
     let mut start = Some(Bytes::new());
     while let Some(from) = start {
         let request = KvRequest::Scan(Scan { start: from, ..Scan::all() });
-        let reply = super::query(&request.encode(), &store).encode();
+        let reply = super::query(&request.encode(), &store);
         assert!(reply.len() <= crate::executor::REPLY_BYTES_MAX);
         let Ok(KvReply::Scanned(page)) = KvReply::decode(reply) else { panic!("no page") };
         pages.push(page.entries.iter().map(|entry| entry.key.clone()).collect::<Vec<_>>());
@@ -329,8 +328,7 @@ fn transaction_as_query_never_writes() {
     // A write in either branch makes the query invalid, even if that branch is not taken.
     let mut store = Store::default();
     apply(&mut store, &[put("a", "1"), put("b", "2")].map(|put| put.encode()));
-    let query =
-        |request: KvRequest| KvReply::decode(super::query(&request.encode(), &store).encode()).expect("a reply");
+    let query = |request: KvRequest| KvReply::decode(super::query(&request.encode(), &store)).expect("a reply");
     let replies = vec![
         OperationReply::Get { found: Some(found("2", 1)) },
         OperationReply::Get { found: None },

@@ -88,6 +88,13 @@ pub enum OperationReply {
 }
 
 impl KvReply {
+    /// Returns the encoding of a [`KvReply::Found`] for a borrowed value.
+    pub fn encode_found(version: u64, value: &[u8]) -> Bytes {
+        let mut out = Writer::with_capacity(13 + value.len());
+        out.u8(2).u64(version).bytes(value);
+        out.finish().into()
+    }
+
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::default();
@@ -97,10 +104,7 @@ impl KvReply {
                 out = Writer::with_capacity(9);
                 out.u8(1).u64(*version);
             }
-            KvReply::Found(found) => {
-                out = Writer::with_capacity(13 + found.value.len());
-                write_versioned(out.u8(2), found);
-            }
+            KvReply::Found(found) => return Self::encode_found(found.version, &found.value),
             KvReply::Missing => {
                 out.u8(3);
             }

@@ -1,5 +1,7 @@
 //! One node of the tree: searching within it, and dividing entries between nodes.
 
+use std::cmp::Ordering;
+
 use arrayvec::ArrayVec;
 use triomphe::Arc;
 
@@ -19,10 +21,14 @@ const HEADS_PER_LINE: usize = 16;
 /// A leaf, or an inner node if it has children.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The length of the common prefix of the node's fences. Every key that belongs here starts with that prefix.
-    prefix: usize,
-    /// The head of each entry's key. The unused ones are `u32::MAX`.
-    heads: [u32; CAPACITY],
+    /// The length of a prefix that all entries share. It is the common prefix of the node's fences, with which every key
+    /// that belongs here starts, unless the node is open.
+    prefix: u32,
+    /// True for an inner node that lacks a fence, such as the root. Keys often have a long common prefix, and its heads
+    /// would then all be equal. Its prefix is therefore that of its entries, and a search must compare it.
+    is_open: bool,
+    /// The head of each entry's key. The unused ones are `i32::MAX`.
+    heads: [i32; CAPACITY],
     /// In key order. Those of an inner node are separators, which have empty values.
     pub entries: ArrayVec<Value, CAPACITY>,
     /// An inner node has one more child than entries. Child `i` has the keys from entry `i - 1` up to entry `i`.
@@ -43,9 +49,9 @@ impl<'a> Fences<'a> {
         Fences { lower: separators[..first].last().or(self.lower), upper: separators.get(last).or(self.upper) }
     }
 
-    fn common_prefix(self) -> usize {
+    fn common_prefix(self) -> u32 {
         let (Some(lower), Some(upper)) = (self.lower, self.upper) else { return 0 };
-        lower.key().iter().zip(upper.key()).take_while(|(lower, upper)| lower == upper).count()
+        lower.key().iter().zip(upper.key()).take_while(|(lower, upper)| lower == upper).count() as u32
     }
 }
 
@@ -55,12 +61,20 @@ pub(super) type Split = (Value, Arc<Node>);
 impl Node {
     pub fn new(entries: impl IntoIterator<Item = Value>, children: Vec<Arc<Node>>, fences: Fences<'_>) -> Self {
         let (prefix, entries) = (fences.common_prefix(), entries.into_iter().collect());
-        let mut node = Node { prefix, heads: [u32::MAX; CAPACITY], entries, children };
-        node.prefetch_keys();
-        for index in 0..node.entries.len() {
-            node.heads[index] = node.head(node.entries[index].key());
-        }
+        let is_open = !children.is_empty() && (fences.lower.is_none() || fences.upper.is_none());
+        let mut node = Node { prefix, is_open, heads: [i32::MAX; CAPACITY], entries, children };
+        node.fill_heads();
         node
+    }
+
+    fn fill_heads(&mut self) {
+        self.prefetch_keys();
+        if self.is_open {
+            self.prefix = Fences { lower: self.entries.first(), upper: self.entries.last() }.common_prefix();
+        }
+        for index in 0..self.entries.len() {
+            self.heads[index] = self.head(self.entries[index].key());
+        }
     }
 
     #[inline]
@@ -72,9 +86,21 @@ impl Node {
     /// node's fences.
     #[inline]
     pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        if self.is_open {
+            let prefix = &self.entries[0].key()[..self.prefix as usize];
+            match key[..key.len().min(prefix.len())].cmp(prefix) {
+                Ordering::Less => return Err(0),
+                Ordering::Greater => return Err(self.entries.len()),
+                Ordering::Equal => {}
+            }
+        }
         let head = self.head(key);
         let first = self.count_heads(|other| other < head);
-        let end = self.count_heads(|other| other <= head).min(self.entries.len());
+        let end = match self.heads[first..self.entries.len()] {
+            [_, second, ..] if second == head => self.count_heads(|other| other <= head).min(self.entries.len()),
+            [only, ..] if only == head => first + 1,
+            _ => return Err(first),
+        };
         let found = self.entries[first..end].binary_search_by(|entry| entry.key().cmp(key));
         found.map(|index| first + index).map_err(|index| first + index)
     }
@@ -97,7 +123,7 @@ impl Node {
     #[inline]
     pub fn touch(node: &Arc<Node>) -> usize {
         let heads = node.heads.iter().step_by(HEADS_PER_LINE).fold(node.heads[CAPACITY - 1], |sum, head| sum ^ head);
-        heads as usize ^ node.prefix ^ node.entries.len() ^ node.children.len() ^ Arc::strong_count(node)
+        heads as usize ^ node.prefix as usize ^ node.entries.len() ^ node.children.len() ^ Arc::strong_count(node)
     }
 
     /// Inserts an entry. In an inner node, `right` becomes the child after it. A full node is divided.
@@ -110,6 +136,11 @@ impl Node {
     ) -> Option<Split> {
         if let Some(right) = right {
             self.children.insert(index + 1, right);
+        }
+        if self.is_open && !self.entries.is_full() {
+            self.entries.insert(index, entry);
+            self.fill_heads();
+            return None;
         }
         if !self.entries.is_full() {
             self.heads.copy_within(index..self.entries.len(), index + 1);
@@ -129,7 +160,7 @@ impl Node {
     /// Removes an entry, and leaves the children unchanged.
     pub fn remove(&mut self, index: usize) -> Value {
         self.heads.copy_within(index + 1.., index);
-        self.heads[CAPACITY - 1] = u32::MAX;
+        self.heads[CAPACITY - 1] = i32::MAX;
         self.entries.remove(index)
     }
 
@@ -154,16 +185,17 @@ impl Node {
     }
 
     /// Returns the four bytes of a key that follow the prefix, padded with zeros. A lower head means a lower key.
+    /// Heads are signed, because SSE2 has no unsigned comparison.
     #[inline]
-    fn head(&self, key: &[u8]) -> u32 {
-        let rest = &key[self.prefix..];
+    fn head(&self, key: &[u8]) -> i32 {
+        let rest = &key[self.prefix as usize..];
         let padded = || std::array::from_fn(|index| rest.get(index).copied().unwrap_or(0));
-        u32::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded))
+        i32::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded)) ^ i32::MIN
     }
 
     /// Tests all heads, which compiles to vector instructions without branches.
     #[inline]
-    fn count_heads(&self, test: impl Fn(u32) -> bool) -> usize {
+    fn count_heads(&self, test: impl Fn(i32) -> bool) -> usize {
         self.heads.iter().fold(0u32, |count, other| count.wrapping_add(u32::from(test(*other)))) as usize
     }
 
@@ -176,7 +208,7 @@ impl Node {
 impl Clone for Node {
     fn clone(&self) -> Self {
         self.prefetch_keys();
-        Node { prefix: self.prefix, heads: self.heads, entries: self.entries.clone(), children: self.children.clone() }
+        Node { entries: self.entries.clone(), children: self.children.clone(), ..*self }
     }
 }
 
