@@ -72,6 +72,12 @@ pub trait Disk: Send + Sync + 'static {
         Ok(bytes)
     }
 
+    /// Returns true if one operation, such as loading a snapshot, may use the disk from several threads. A simulated
+    /// disk needs a fixed order of calls, so the default is false.
+    fn allows_threads(&self) -> bool {
+        false
+    }
+
     /// Returns the free space in bytes. The default implementation reports no limit.
     fn free(&self) -> io::Result<u64> {
         Ok(u64::MAX)

@@ -22,8 +22,11 @@ const TEMPORARY: &str = ".tmp";
 const PRIVATE_MODE: u32 = 0o600;
 /// The maximum number of slices in one `pwritev` on Linux.
 const IOV_MAX: usize = 1024;
-/// The size of each write when a file is zero-filled.
-const ZEROS: usize = 1 << 20;
+/// The size of each write when a file is zero-filled. Linux caches the file in folios of that size, and each later
+/// write and sync visits all blocks of its folios, so large ones would slow down every commit.
+const ZEROS: usize = 32 << 10;
+/// The zeros that share a sync. A concurrent commit waits for at most this much.
+const ZEROS_PER_SYNC: u64 = 1 << 20;
 
 /// The number of attempts to read a range at startup before it counts as a bad block.
 const BAD_BLOCK_ATTEMPTS: u32 = 11;
@@ -229,6 +232,10 @@ impl Disk for FileDisk {
         fs::read(self.path(name))
     }
 
+    fn allows_threads(&self) -> bool {
+        true
+    }
+
     fn free(&self) -> io::Result<u64> {
         let system = rustix::fs::statvfs(&self.dir)?;
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
@@ -242,9 +249,10 @@ impl Disk for FileDisk {
             while left > 0 {
                 let now = left.min(ZEROS as u64);
                 file.write_all(&zeros[..now as usize])?;
-                // Sync each piece, so that a concurrent commit waits for at most one of them.
-                file.sync_data()?;
                 left -= now;
+                if (len - left).is_multiple_of(ZEROS_PER_SYNC) {
+                    file.sync_data()?;
+                }
             }
             Ok(())
         })

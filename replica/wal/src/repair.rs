@@ -159,13 +159,15 @@ fn zero_rest<D: Disk>(disk: &D, name: &str, cursor: &Cursor) -> Result<Option<To
     while at < cursor.end {
         let chunk = &mut buffer[..CHUNK.min(cursor.end - at) as usize];
         disk.read_lossy(name, at, chunk).map_err(IoFailure::of("read", name))?;
-        for block in chunk.chunks(BLOCK as usize) {
-            let len = block.len();
-            if block != &ZEROS[..len] {
-                disk.write_at(name, &[(at, &[&ZEROS[..len]])]).map_err(IoFailure::of("write", name))?;
-                stale_end = Some(at + len as u64);
+        // Adjacent blocks share a write, because all that is left of a recycled segment is stale.
+        let is_stale: Vec<bool> = chunk.chunks(BLOCK as usize).map(|block| block != ZEROS).collect();
+        for run in is_stale.chunk_by(bool::eq) {
+            let end = at + run.len() as u64 * BLOCK;
+            if run[0] {
+                disk.write_at(name, &[(at, &vec![&ZEROS[..]; run.len()])]).map_err(IoFailure::of("write", name))?;
+                stale_end = Some(end);
             }
-            at += len as u64;
+            at = end;
         }
     }
     Ok(stale_end.map(|end| TornTail {
