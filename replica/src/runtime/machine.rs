@@ -1,5 +1,6 @@
 //! Creates the state machine that a service's genesis names.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use lockstep_engine::StartError;
@@ -13,6 +14,7 @@ use crate::metrics::Metrics;
 /// Returns the machine for the engine. If it runs uploaded code, also returns a handle for compiling that code.
 pub(crate) fn create(
     genesis: &Genesis,
+    data_dir: &Path,
     metrics: &Arc<Metrics>,
 ) -> Result<(Arc<dyn StateMachine>, Option<WasmMachine>), StartError> {
     let name = &genesis.machine;
@@ -21,7 +23,8 @@ pub(crate) fn create(
         MachineKind::Etcd => (Arc::new(lockstep_etcd::Etcd), None),
         MachineKind::Wasm => {
             // Code that exhausts the compiler's memory must end the compiler, and not this replica.
-            let machine = WasmMachine::new(Options::default().with_compiler(Compiler::ChildProcess));
+            let machine =
+                WasmMachine::new(Options::default().with_compiler(Compiler::ChildProcess).with_directory(data_dir));
             let (metrics, orders_queries) = (Arc::clone(metrics), genesis.fault_model == FaultModel::Byzantine);
             (Arc::new(Measured { machine: machine.clone(), metrics, orders_queries }), Some(machine))
         }

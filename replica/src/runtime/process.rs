@@ -254,7 +254,7 @@ impl Process {
         if let (Some(tls), MachineKind::Etcd) = (&self.tls, kind) {
             tls.admit_etcd_clients(&self.args);
         }
-        let (machine, wasm) = machine::create(&genesis, &self.metrics)?;
+        let (machine, wasm) = machine::create(&genesis, self.disk.dir(), &self.metrics)?;
         let (runs_inline, machine) = (machine.runs_inline(), Some(machine));
         let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));
         // etcd's clients wait for the state of the replica that they are connected to.

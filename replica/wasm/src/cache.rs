@@ -39,6 +39,10 @@ impl<T> Cache<T> {
         }
     }
 
+    pub fn in_use(&self) -> [Option<CodeId>; 2] {
+        self.in_use
+    }
+
     /// Records a result, and returns the entry that had to make room.
     pub fn insert(&mut self, id: CodeId, result: Result<T, String>, now: Instant) -> Option<Entry<T>> {
         let delay = match self.position(id).map(|position| self.entries.remove(position).1) {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe};
+use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Instant;
@@ -10,7 +11,7 @@ use lockstep_machine::{Code, Instance, StateMachine, Unavailable};
 use lockstep_types::CodeId;
 
 use crate::cache::{Cache, Entry};
-use crate::compiler::Compiler;
+use crate::compiler::{Compiler, Files};
 use crate::instance::{Program, WasmInstance};
 use crate::log::{Log, LogLine};
 
@@ -24,6 +25,7 @@ const COMPILER_STACK_BYTES: usize = 8 << 20;
 #[derive(Clone)]
 pub struct Options {
     compiler: Compiler,
+    directory: Option<PathBuf>,
     log: Arc<Log>,
 }
 
@@ -32,6 +34,13 @@ impl Options {
     #[must_use]
     pub fn with_compiler(self, compiler: Compiler) -> Self {
         Options { compiler, ..self }
+    }
+
+    /// Keeps the output of a child process in up to three files in this directory, for later runs of this executable.
+    /// Whoever can write to the directory can make this process run any native code.
+    #[must_use]
+    pub fn with_directory(self, directory: impl Into<PathBuf>) -> Self {
+        Options { directory: Some(directory.into()), ..self }
     }
 
     /// Sends every line of the guest's log to `sink`, on the thread that makes the call. Every trap has its stack.
@@ -49,7 +58,7 @@ impl Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { compiler: Compiler::InProcess, log: Arc::new(Log::to_tracing()) }
+        Options { compiler: Compiler::InProcess, directory: None, log: Arc::new(Log::to_tracing()) }
     }
 }
 
@@ -152,12 +161,13 @@ impl WasmMachine {
 
     /// Compiles the code and records the result. The caller has set [`State::compiling`].
     fn compile(&self, code: &Code) -> Result<(), String> {
-        let started = Instant::now();
-        let result = panic::catch_unwind(AssertUnwindSafe(|| self.0.options.compiler.compile(code)));
+        let (started, in_use) = (Instant::now(), self.lock().cache.in_use());
+        let files = self.0.options.directory.as_deref().map(|directory| Files { directory, in_use });
+        let result = panic::catch_unwind(AssertUnwindSafe(|| self.0.options.compiler.compile(code, files)));
         let result = result.unwrap_or_else(|_| Err("the compiler panicked".into())).map(Arc::new);
         let outcome = result.as_ref().map(drop).map_err(String::clone);
         match &outcome {
-            Ok(()) => tracing::info!(code = %code.id, elapsed = ?started.elapsed(), "compiled the state machine"),
+            Ok(()) => tracing::info!(code = %code.id, elapsed = ?started.elapsed(), "loaded the state machine"),
             Err(error) => tracing::warn!(code = %code.id, %error, "cannot compile the state machine"),
         }
         let mut state = self.lock();

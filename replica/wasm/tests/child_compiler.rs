@@ -1,6 +1,8 @@
 //! Tests that need a process of their own. This program is also the compiler process, so it has no test harness.
 
+use std::fs;
 use std::panic::{self, AssertUnwindSafe};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
 use lockstep_machine::{Code, Sandbox};
@@ -8,15 +10,24 @@ use lockstep_types::{CodeId, CodeLimits, Command, FailureCode};
 use lockstep_wasm::{Compiler, Module, Options, WasmMachine, run_compiler_if_requested};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// Makes this program only print whether it can use the native code in a directory.
+const STORED_IN: &str = "LOCKSTEP_TEST_STORED_IN";
+
 fn main() {
     run_compiler_if_requested();
     let module = Module::from_file(&lockstep_guests::probe(1)).unwrap();
+    if let Some(directory) = std::env::var_os(STORED_IN) {
+        return print!("{}", is_stored(directory.as_ref(), &module));
+    }
     child_and_thread_compile_equivalent_code(&module);
     the_child_reports_why_it_refuses_code(&module);
     the_child_checks_files(&module);
     the_child_passes_on_the_source_map();
     if cfg!(target_os = "linux") {
         a_child_that_needs_too_much_memory_is_stopped(&module);
+        stored_code_is_used_only_unchanged_and_in_place(&module);
+        stored_code_is_used_only_by_the_same_executable(&module);
+        uploads_do_not_displace_the_stored_code_in_use(&module);
         a_local_fault_is_never_a_result(&module);
     }
 }
@@ -95,4 +106,62 @@ fn a_local_fault_is_never_a_result(module: &Module) {
     assert_eq!(query, Err(FailureCode::Busy.into()));
     let message = request.unwrap_err().downcast::<String>().unwrap();
     assert!(message.starts_with("this replica cannot run the state machine"), "{message}");
+}
+
+fn storing(directory: &Path, compiler: Compiler, module: &Module) -> Option<WasmMachine> {
+    let machine = WasmMachine::new(Options::default().with_compiler(compiler).with_directory(directory));
+    machine.load(&module.code(CodeLimits::default())).ok()?;
+    let mut sandbox = Sandbox::new(Arc::new(machine.clone()));
+    sandbox.deploy(module.id(), &module.packed(), CodeLimits::default()).unwrap();
+    assert_eq!(sandbox.call("loop"), Err(FailureCode::OutOfSteps.into()));
+    Some(machine)
+}
+
+/// Returns whether a machine whose compiler cannot run gets the code.
+fn is_stored(directory: &Path, module: &Module) -> bool {
+    storing(directory, Compiler::ChildProcessWithin(64 << 10), module).is_some()
+}
+
+fn files_in(directory: &Path) -> Vec<PathBuf> {
+    directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+fn stored_code_is_used_only_unchanged_and_in_place(module: &Module) {
+    let (folder, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    storing(folder.path(), Compiler::ChildProcess, module).unwrap();
+    let file = files_in(folder.path()).remove(0);
+    fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
+    assert!(is_stored(folder.path(), module) && !is_stored(copy.path(), module));
+
+    let intact = fs::read(&file).unwrap();
+    let mut flipped = intact.clone();
+    flipped[intact.len() / 2] ^= 1;
+    for damaged in [&flipped[..], &intact[..intact.len() - 1], &[]] {
+        fs::write(&file, damaged).unwrap();
+        assert!(!is_stored(folder.path(), module), "{} bytes", damaged.len());
+    }
+    storing(folder.path(), Compiler::ChildProcess, module).unwrap();
+    assert!(is_stored(folder.path(), module), "a compilation replaces the file");
+    assert!(storing(&folder.path().join("missing"), Compiler::ChildProcess, module).is_some());
+}
+
+fn stored_code_is_used_only_by_the_same_executable(module: &Module) {
+    let folder = tempfile::tempdir().unwrap();
+    storing(folder.path(), Compiler::ChildProcess, module).unwrap();
+    let program = folder.path().join("program");
+    fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
+    let run = || std::process::Command::new(&program).env(STORED_IN, folder.path()).output().unwrap().stdout;
+    assert_eq!(run(), b"true");
+    let length = program.metadata().unwrap().len();
+    fs::File::options().write(true).open(&program).unwrap().set_len(length + 1).unwrap();
+    assert_eq!(run(), b"false");
+}
+
+fn uploads_do_not_displace_the_stored_code_in_use(module: &Module) {
+    let folder = tempfile::tempdir().unwrap();
+    let machine = storing(folder.path(), Compiler::ChildProcess, module).unwrap();
+    let uploads = [2, 3].map(|version| Module::from_file(&lockstep_guests::probe(version)).unwrap());
+    uploads.iter().for_each(|upload| machine.load(&upload.code(CodeLimits::default())).unwrap());
+    assert_eq!(files_in(folder.path()).len(), 2);
+    assert!(is_stored(folder.path(), module) && is_stored(folder.path(), &uploads[1]));
 }

@@ -1,6 +1,7 @@
 //! Compiles code from the log to native code.
 
 mod child;
+mod files;
 mod memory;
 mod parent;
 
@@ -14,6 +15,7 @@ use wasmtime::component::Component;
 use wasmtime::{Config, Engine, WasmBacktraceDetails};
 
 pub use self::child::run_compiler_if_requested;
+pub(crate) use self::files::Files;
 pub use self::memory::memory_limit;
 use crate::error::printable;
 use crate::instance::Program;
@@ -49,7 +51,7 @@ impl Compiler {
         }
     }
 
-    pub(crate) fn compile(self, code: &Code) -> Result<Program, String> {
+    pub(crate) fn compile(self, code: &Code, files: Option<Files<'_>>) -> Result<Program, String> {
         let (component, instantiation_steps, source_map) = match self {
             Compiler::InProcess => {
                 let Metered { component, instantiation_steps, source_map } =
@@ -57,8 +59,8 @@ impl Compiler {
                 let component = Component::from_binary(engine(&source_map)?, &component).map_err(describe)?;
                 (component, instantiation_steps, source_map)
             }
-            Compiler::ChildProcess => parent::compile(code, u64::MAX)?,
-            Compiler::ChildProcessWithin(memory_bytes) => parent::compile(code, memory_bytes)?,
+            Compiler::ChildProcess => parent::compile(code, u64::MAX, files)?,
+            Compiler::ChildProcessWithin(memory_bytes) => parent::compile(code, memory_bytes, files)?,
         };
         Program::link(&component, instantiation_steps, source_map).map_err(describe)
     }

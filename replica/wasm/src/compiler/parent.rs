@@ -10,7 +10,7 @@ use lockstep_machine::Code;
 use lockstep_types::CodeId;
 use wasmtime::component::Component;
 
-use super::{child, describe, engine, memory};
+use super::{Files, child, describe, engine, memory};
 use crate::error::printable;
 use crate::module::Module;
 
@@ -30,10 +30,30 @@ pub(super) fn check(file: &[u8], memory_bytes_max: u64) -> Result<Module, String
     Ok(Module::checked(id, packed.into()))
 }
 
-/// Compiles in a child process, and returns the component, its instantiation steps and its source map.
-pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, u64, Vec<u8>), String> {
+/// A component, its instantiation steps and its source map.
+type Compiled = (Component, u64, Vec<u8>);
+
+/// Compiles in a child process, unless `files` has the output of an earlier one.
+pub(super) fn compile(code: &Code, memory_bytes_max: u64, files: Option<Files<'_>>) -> Result<Compiled, String> {
+    let stored = files.map(|files| load(&files.read(code.id, spare_bytes() / 3)?).map_err(io::Error::other));
+    match stored {
+        Some(Ok(compiled)) => return Ok(compiled),
+        Some(Err(reason)) if reason.kind() != io::ErrorKind::NotFound => {
+            tracing::info!(code = %code.id, %reason, "cannot use the stored native code; compiling again");
+        }
+        Some(Err(_)) | None => {}
+    }
     let chunks: Vec<&[u8]> = code.chunks.iter().map(AsRef::as_ref).collect();
     let output = run(&code.id.to_string(), &chunks, memory_bytes_max)?;
+    let compiled = load(&output)?;
+    if let Some(Err(reason)) = files.map(|files| files.write(code.id, &output)) {
+        tracing::info!(code = %code.id, %reason, "cannot store the native code; the next start compiles again");
+    }
+    Ok(compiled)
+}
+
+/// Loads the output of the compiler process, and must get no other bytes.
+fn load(output: &[u8]) -> Result<Compiled, String> {
     let (output, steps) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
     let (output, map_bytes) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
     let native_bytes = output.len().checked_sub(u64::from_le_bytes(*map_bytes) as usize).ok_or(NO_OUTPUT)?;
@@ -43,7 +63,8 @@ pub(super) fn compile(code: &Code, memory_bytes_max: u64) -> Result<(Component, 
         return Err(OUT_OF_MEMORY.into());
     }
     // SAFETY: The bytes must be the unmodified output of `Engine::precompile_component`. They came through a private
-    // pipe from a child that runs this same executable, and that exited successfully after it wrote them.
+    // pipe from a child that runs this same executable, and that exited successfully after it wrote them. If they
+    // were stored in between, `Files::read` has verified that they are unchanged and from this executable.
     #[allow(unsafe_code)]
     let component = unsafe { Component::deserialize(engine(source_map)?, native) };
     Ok((component.map_err(describe)?, u64::from_le_bytes(*steps), source_map.to_vec()))
@@ -90,7 +111,7 @@ fn supervise(job: &str, chunks: &[&[u8]], budget: u64) -> io::Result<Result<Vec<
 }
 
 /// Returns a path to this executable. The one in `/proc` stays valid when the file is replaced.
-fn executable() -> io::Result<PathBuf> {
+pub(super) fn executable() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 

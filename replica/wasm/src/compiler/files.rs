@@ -1,0 +1,89 @@
+//! Keeps the compiler's output in files, so that a restart does not compile the same code again.
+//!
+//! The output is native code, which runs outside the sandbox if it is wrong. A file therefore ends with a digest of the
+//! output and of everything that makes it valid:
+//!
+//! - The id of the code.
+//! - This executable. A release number would not cover the metering and the compiler's settings of other builds.
+//! - The file's own inode and time of creation, so that a data directory from elsewhere cannot bring native code along.
+//!
+//! Wasmtime itself refuses code that needs features which this processor lacks. The digest has no secret, so it does not
+//! stop a program that can write to the directory on this machine.
+//!
+//! Any failure here costs only a compilation. For that reason, no file is synced or renamed.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+use std::time::UNIX_EPOCH;
+
+use blake3::{Hash, Hasher};
+use lockstep_types::CodeId;
+
+use super::parent::executable;
+
+const PREFIX: &str = "compiled-";
+/// A file may take this fraction of the free space. The log and the snapshots need it more.
+const FREE_SPACE_DIVISOR: u64 = 32;
+
+/// The directory with the files.
+#[derive(Clone, Copy)]
+pub(crate) struct Files<'a> {
+    pub directory: &'a Path,
+    /// The codes whose files stay when another one is written.
+    pub in_use: [Option<CodeId>; 2],
+}
+
+impl Files<'_> {
+    /// Returns what [`Self::write`] has stored for this code, unless that exceeds `bytes_max`.
+    pub(super) fn read(self, id: CodeId, bytes_max: u64) -> io::Result<Vec<u8>> {
+        let (mut file, mut output) = (File::open(self.path(id))?, Vec::new());
+        if file.metadata()?.len() > bytes_max {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        file.read_to_end(&mut output)?;
+        let stored = output.split_off(output.len().saturating_sub(blake3::OUT_LEN));
+        if digest(id, &file, &output)? != stored[..] {
+            return Err(io::Error::other("the file is from another build, copied or damaged"));
+        }
+        Ok(output)
+    }
+
+    /// Stores the compiler's output, and removes the files of the codes that are not in use.
+    pub(super) fn write(self, id: CodeId, output: &[u8]) -> io::Result<()> {
+        let kept: Vec<_> = self.in_use.into_iter().flatten().filter(|it| *it != id).map(|it| self.path(it)).collect();
+        for entry in fs::read_dir(self.directory)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(PREFIX) && !kept.contains(&entry.path()) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        let system = rustix::fs::statvfs(self.directory)?;
+        if output.len() as u64 > system.f_bavail.saturating_mul(system.f_frsize) / FREE_SPACE_DIVISOR {
+            return Err(io::Error::other("the volume has too little free space"));
+        }
+        let mut file = File::create_new(self.path(id))?;
+        let digest = digest(id, &file, output);
+        let written = digest.and_then(|digest| file.write_all(output).and_then(|()| file.write_all(digest.as_bytes())));
+        written.inspect_err(|_| drop(fs::remove_file(self.path(id))))
+    }
+
+    fn path(self, id: CodeId) -> PathBuf {
+        self.directory.join(format!("{PREFIX}{}", Hash::from(id.0)))
+    }
+}
+
+fn digest(id: CodeId, file: &File, output: &[u8]) -> io::Result<Hash> {
+    static EXECUTABLE: LazyLock<io::Result<Hash>> =
+        LazyLock::new(|| Ok(Hasher::new().update_reader(File::open(executable()?)?)?.finalize()));
+    let executable =
+        EXECUTABLE.as_ref().map_err(|error| io::Error::other(format!("cannot read this program: {error}")))?;
+    let metadata = file.metadata()?;
+    // A file system without this time gets no files, because an inode's number alone can be guessed.
+    let created = metadata.created()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let mut hasher = Hasher::new_keyed(executable.as_bytes());
+    hasher.update(output).update(&id.0).update(&metadata.ino().to_le_bytes()).update(&created.as_nanos().to_le_bytes());
+    Ok(hasher.finalize())
+}
