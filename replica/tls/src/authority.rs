@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
 use sha2::{Digest, Sha256};
 
@@ -49,7 +49,7 @@ pub struct Issued {
     pub key: String,
 }
 
-/// A CA certificate and its key. Keys use ECDSA with P-256, which every TLS library supports.
+/// A CA certificate and its key. New keys use ECDSA with P-256, which every TLS library supports.
 pub struct Authority {
     key: KeyPair,
     certificate: String,
@@ -62,7 +62,7 @@ impl Authority {
     /// # Errors
     /// The system has no randomness.
     pub fn generate(validity: Validity) -> Result<Self, TlsError> {
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = new_key()?;
         let certificate = authority_params(&key, validity).self_signed(&key).map_err(failed)?;
         Ok(Authority { info: CertificateInfo::from_der(certificate.der())?, certificate: certificate.pem(), key })
     }
@@ -129,7 +129,7 @@ impl Authority {
         if identity.principal == Principal::Replica {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = new_key()?;
         Ok(Issued { certificate: self.sign(params, &key)?, key: key.serialize_pem() })
     }
 
@@ -176,6 +176,11 @@ fn authority_params(key: &KeyPair, validity: Validity) -> CertificateParams {
     params
 }
 
+/// rcgen's default is P-384, for which ring is more than ten times slower.
+fn new_key() -> Result<KeyPair, TlsError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
+}
+
 /// Returns a name that differs for every CA. Some TLS libraries look up an issuer by its name alone.
 fn common_name(key: &KeyPair) -> String {
     format!("Lockstep CA {}", hex::encode(&Sha256::digest(key.public_key_raw())[..8]))
@@ -189,4 +194,31 @@ fn name(common_name: &str) -> DistinguishedName {
 
 fn failed(error: rcgen::Error) -> TlsError {
     TlsError::Issue(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Material;
+
+    #[test]
+    fn authority_with_a_p384_key_issues_and_vouches_for_p256_keys() {
+        let (now, key) = (SystemTime::now(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap());
+        let validity = Validity::starting(now, Duration::from_secs(60));
+        let certificate = authority_params(&key, validity).self_signed(&key).unwrap().pem();
+        let old = Authority::from_pem(&certificate, &key.serialize_pem()).unwrap();
+        let new = Authority::generate(validity).unwrap();
+        assert_eq!(new.key.algorithm(), &PKCS_ECDSA_P256_SHA256);
+        let identity = Identity::replica(crate::ServiceName::new("apps", "kv").unwrap());
+        for (issuer, intermediate) in [(&old, String::new()), (&new, old.cross_sign(&new).unwrap())] {
+            let Issued { certificate, key } = issuer.issue_named("kv", &identity, &[], validity).unwrap();
+            assert_eq!(KeyPair::from_pem(&key).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+            let pem = Pem {
+                certificate: (certificate + &intermediate).into(),
+                key: key.into(),
+                ca: old.certificate().into(),
+            };
+            Material::new(&pem).unwrap().check(now).unwrap();
+        }
+    }
 }
