@@ -14,7 +14,7 @@ use lockstep_api::quantity::Amount;
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::{
     ClientLimits, ConsensusSettings, EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext,
-    ServiceSettings, Status,
+    ServiceSettings, Spec, Status,
 };
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
@@ -200,12 +200,34 @@ impl Invalid {
     }
 }
 
-/// Validates `resource` and fills in `defaults`.
-///
-/// # Errors
-/// See [`Invalid`].
+/// Validates the versions of one resource.
+#[derive(Debug, Default)]
+pub struct Validator {
+    /// The last spec that has passed the CRD's rules. Compiling them costs more than the rest of a reconcile.
+    accepted: Option<Box<Spec>>,
+}
+
+impl Validator {
+    /// Validates `resource` and fills in `defaults`.
+    ///
+    /// # Errors
+    /// See [`Invalid`].
+    pub fn validate(&mut self, resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, Invalid> {
+        if self.accepted.as_deref() != Some(&resource.spec) {
+            lockstep_api::resource::validate(resource).map_err(Invalid::Spec)?;
+            self.accepted = Some(Box::new(resource.spec.clone()));
+        }
+        read(resource, defaults)
+    }
+}
+
+/// Validates a resource that is seen for the first time.
+#[cfg(test)]
 pub fn validate(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, Invalid> {
-    lockstep_api::resource::validate(resource).map_err(Invalid::Spec)?;
+    Validator::default().validate(resource, defaults)
+}
+
+fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, Invalid> {
     let missing = |what: &str| Invalid::Spec(vec![format!("metadata.{what} is missing")]);
     let meta = &resource.metadata;
     let spec = &resource.spec;
@@ -423,5 +445,15 @@ pub mod tests {
                 validate(&resource, &Defaults { image: "x".into(), assigned_ids: false }).expect_err("a refusal");
             assert_eq!(invalid.reason(), Reason::GenesisUnreadable, "{text}");
         }
+    }
+
+    #[test]
+    fn every_change_of_the_spec_is_validated() {
+        let (mut validator, mut resource) = (Validator::default(), resource(include_str!("../../../examples/kv.yaml")));
+        let accepted = [3, 3, 2, 2, 3].map(|replicas| {
+            resource.spec.replicas = replicas;
+            validator.validate(&resource, &Defaults { image: "x".into(), assigned_ids: false }).is_ok()
+        });
+        assert_eq!(accepted, [true, true, false, false, true]);
     }
 }

@@ -13,6 +13,7 @@ use crate::features::Features;
 use crate::model::history::History;
 use crate::model::object::{HASH, ObjectKey, annotation};
 use crate::model::observed::Observed;
+use crate::model::validate::Validator;
 use crate::state::failure_detector::FailureDetector;
 
 /// The shortest interval between two prompts to create a missing pod.
@@ -21,6 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The in-memory state of one resource. Safety never depends on it, so it is not persisted.
 #[derive(Debug, Default)]
 pub struct ServiceState {
+    /// What validation remembers.
+    pub validator: Validator,
     /// What the features remember.
     pub features: Features,
     /// The verified membership changes of a Byzantine service.

@@ -7,6 +7,8 @@
 //! 2. It checks the Secrets of the replicas and the admin, whoever issued them ([`check`]).
 //! 3. It chooses the [`mode`] of the pod template. If the check has failed, the template keeps its certificates.
 //!
+//! The first two steps are skipped while the certificates are [`verified`].
+//!
 //! A new mode is an ordinary change of the template. Unusable certificates reach the decision as a [`Hold`].
 
 mod authority;
@@ -17,6 +19,7 @@ mod leaves;
 mod mode;
 mod plan;
 mod store;
+mod verified;
 
 use std::time::SystemTime;
 
@@ -39,6 +42,7 @@ pub use check::worker_certificate;
 pub use mode::is_enabled;
 use plan::{Loaded, Plan};
 pub use store::{Secrets, Store};
+use verified::Verified;
 
 /// The result of one reconcile's work on TLS.
 #[derive(Debug, Default)]
@@ -84,12 +88,17 @@ pub async fn step(
     if !is_enabled(service, &observed.tls) {
         return Ok(Step { status: mode::levels(service, &observed.tls, None), ..Step::default() });
     }
-    let plan = if service.tls.is_issuer {
-        store.issue(context, resource, service, &loaded(service, observed)).await?
-    } else {
-        Plan::default()
+    let (seen, replicas, now) = (&observed.tls, loaded(service, observed), SystemTime::now());
+    let known = store.verified.take();
+    let plan = match known.as_ref().and_then(|known| known.plan(service, seen, &replicas, now)) {
+        Some(plan) => plan,
+        None if service.tls.is_issuer => store.issue(context, resource, service, &replicas).await?,
+        None => Plan::default(),
     };
+    let verified =
+        if plan.is_verified { known } else { Verified::new(service, store.secrets(), seen, replicas, &plan, now) };
     let step = assess(service, observed, store.secrets(), plan, SystemTime::now());
+    store.verified = verified.filter(|_| step.hold.is_none());
     let all_respond = observed.pods.values().all(|pod| pod.replica.is_some());
     store.set_steady(all_respond && step.hold.is_none() && step.problems.is_empty());
     Ok(step)
@@ -112,7 +121,7 @@ fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan,
         // If the operator failed to issue a certificate, that failure is the cause.
         Some(Block::Problem(plan.problems.first().filter(|_| !found.is_switch).cloned().unwrap_or(found.problem)))
     };
-    let block = plan.block.clone().or_else(unusable);
+    let block = if plan.is_verified { None } else { plan.block.clone().or_else(unusable) };
     let mode = if block.is_some() { seen.current() } else { Some(mode::next(service, observed)) };
     let is_mounted = mode
         .as_ref()

@@ -22,6 +22,7 @@ use serde_json::json;
 
 use super::check::Holder;
 use super::plan::{Loaded, Plan, Write, plan};
+use super::verified::Verified;
 use crate::build;
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
@@ -91,6 +92,9 @@ pub struct Store {
     is_steady: bool,
     /// The last usable admin certificate. It outlasts a Secret that is deleted or damaged.
     admin: Option<Certificates>,
+    /// True if `admin` was chosen among the present Secrets.
+    is_admin_current: bool,
+    pub(super) verified: Option<Verified>,
 }
 
 impl Store {
@@ -102,6 +106,10 @@ impl Store {
             self.read(context, service).await?;
         }
         let (identity, now) = (service.tls.admin_identity(), SystemTime::now());
+        if self.is_admin_current && self.verified.as_ref().is_some_and(|verified| verified.covers(service, now)) {
+            return Ok(self.admin.clone());
+        }
+        (self.is_admin_current, self.verified) = (true, None);
         let usable =
             |name, bundle: Option<&TrustBundle>| Holder::usable(&self.secrets, name, bundle, &identity, now).ok();
         let holder = admin_in_use(service).and_then(|name| usable(name, bundle_in_use(service)));
@@ -136,6 +144,7 @@ impl Store {
         for bundle in bundles {
             secrets.extend(read_bundle(context, service, bundle).await?.map(|pem| bundle_entry(bundle, pem)));
         }
+        self.is_admin_current &= self.secrets == secrets;
         (self.secrets, self.read, self.is_fresh) = (secrets, Some((Instant::now(), service.generation)), true);
         Ok(())
     }
@@ -221,6 +230,7 @@ impl Store {
         let stored = stored.map_err(Error::kube(&format!("failed to write Secret {name}")))?;
         secret.metadata.resource_version = stored.metadata.resource_version;
         self.secrets.insert(name.clone(), secret);
+        self.is_admin_current = false;
         Ok(())
     }
 }

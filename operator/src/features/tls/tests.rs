@@ -366,3 +366,19 @@ async fn plaintext_is_tried_only_while_the_status_does_not_require_tls() {
         assert!(!seen.pods[&0].is_plaintext(), "only a status proves that an image has no TLS");
     }
 }
+
+#[test]
+fn verification_holds_until_a_renewal_or_a_change() {
+    let (service, now, day) = (example(), SystemTime::now(), Duration::from_secs(86_400));
+    let (secrets, seen) = (issued(&service, now), running(3, mode(false, true), Contact::Tls).tls);
+    let verify = |at| Verified::new(&service, &secrets, &seen, vec![], &plan::plan(&service, &secrets, &[], at), at);
+    let verified = verify(now).expect("nothing is left to do");
+    for days in [0, 59, 60, 61, 91] {
+        let at = now + days * day;
+        assert_eq!([verified.plan(&service, &seen, &[], at).is_some(), verify(at).is_some()], [days < 60; 2], "{days}");
+    }
+    assert!(verified.plan(&service, &seen, &[], now - day).is_none(), "the clock was set back");
+    assert!(verified.plan(&with_tls("{caGeneration: 7}"), &seen, &[], now).is_none());
+    assert!(verified.plan(&service, &Seen::default(), &[], now).is_none());
+    assert!(verified.plan(&service, &seen, &[Loaded::default()], now).is_none());
+}

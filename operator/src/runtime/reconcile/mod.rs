@@ -3,7 +3,7 @@
 //! [`reconcile`] runs these phases, each once and in this order:
 //!
 //! 1. **Read** the resource from the API server.
-//! 2. **Validate** it and fill in defaults ([`validate`]).
+//! 2. **Validate** it and fill in defaults ([`validate`](crate::model::validate)).
 //! 3. **Observe** its objects, pods, claims and replicas ([`observe`]). Replicas that are not ready get
 //!    [`introductions`] to the others. The reports of a Byzantine service are verified.
 //! 4. **Track** the observation in the resource's [`ServiceState`], which yields its history.
@@ -39,7 +39,7 @@ use crate::conditions::{self, Report};
 use crate::decide::{self, Action, Decision, Wait};
 use crate::features::{Advanced, Prepared};
 use crate::model::observed::Observed;
-use crate::model::validate::{Invalid, Service, validate};
+use crate::model::validate::{Invalid, Service};
 use crate::observe;
 use crate::observe::obstacles::{self, Obstacles};
 use crate::runtime::operator::Target;
@@ -83,7 +83,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     };
 
     // 2. Validate.
-    let service = match validate(&resource, &context.defaults) {
+    let service = match state.validator.validate(&resource, &context.defaults) {
         Ok(service) => service,
         Err(invalid) => {
             report_invalid(context, target, &resource, &invalid).await?;

@@ -30,7 +30,7 @@ use crate::model::validate::Service;
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 
 /// The files that a replica has loaded. The fields are empty if it has not responded.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
     /// The name of its pod.
     pub pod: String,
@@ -63,6 +63,8 @@ pub struct Plan {
     pub rotation: Option<String>,
     /// The generation of the CA, unless a rotation is in progress.
     pub generation: Option<i64>,
+    /// True if an earlier reconcile has checked the same Secrets for the same pods.
+    pub is_verified: bool,
 }
 
 /// Returns the next writes for `service`, whose Secrets are `secrets`.
@@ -270,7 +272,7 @@ fn lifetime(certificate: &CertificateInfo) -> Duration {
 }
 
 /// Returns the time at which two thirds of a certificate's lifetime have passed.
-fn renewal(certificate: &CertificateInfo) -> SystemTime {
+pub fn renewal(certificate: &CertificateInfo) -> SystemTime {
     certificate.not_after - lifetime(certificate) / 3
 }
 

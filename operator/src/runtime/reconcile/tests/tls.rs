@@ -50,12 +50,19 @@ async fn steady_service_neither_writes_nor_reads_its_certificates() {
     run(&api, &mut state).await.expect("the reconcile succeeds");
     let [(_, status)] = &writes(&api)[..] else { panic!("only the status is written: {:?}", writes(&api)) };
     store.insert(RESOURCE.to_owned(), status.clone());
-    let api = server(store, |_| None);
+    let api = server(store.clone(), |_| None);
     run(&api, &mut state).await.expect("the reconcile succeeds");
     assert_eq!(writes(&api), []);
     let lines = api.requests().into_iter().map(|(line, _)| line);
     let reads: Vec<_> = lines.filter(|line| line.contains(SECRETS) || line.contains(POLICY)).collect();
     assert_eq!(reads, [format!("GET {SECRET}")]);
+
+    // A new generation causes a read, which finds that a verified Secret is gone.
+    store.remove(&format!("{SECRETS}/kv.lockstep-replica"));
+    store.get_mut(RESOURCE).expect("the resource")["metadata"]["generation"] = json!(99);
+    let api = server(store, |_| None);
+    run(&api, &mut state).await.expect("the reconcile succeeds");
+    assert_eq!(written(&api, SECRETS).expect("a new Secret")["metadata"]["name"], "kv.lockstep-replica");
 }
 
 #[tokio::test]
