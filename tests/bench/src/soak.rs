@@ -1,7 +1,9 @@
 //! Runs a large service under load for a long time, through snapshots, a leader kill and the replacement of a replica.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use clap::{Args, value_parser};
@@ -12,6 +14,7 @@ use crate::chart::{Chart, Panel};
 use crate::etcd::Contender;
 use crate::report::{grouped, line, section};
 use crate::rig::Rig;
+use crate::rounds::io;
 use crate::scaling::{KEY_BYTES, KEY_OVERHEAD, SNAPSHOTS_TAKEN, Service, Shape, VALUE_BYTES_MAX};
 use crate::systems::System;
 use crate::workload::VALUE_BYTES;
@@ -27,6 +30,8 @@ const GROWTH_MAX: f64 = 0.1;
 const SLACK_MEBIBYTES: f64 = 32.0;
 /// The time between two checks of the replicas' views and memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between two probes of the disk.
+const PROBE_PAUSE: Duration = Duration::from_millis(50);
 /// The number of points on a chart's line.
 const POINTS: u32 = 120;
 
@@ -88,6 +93,8 @@ pub(crate) struct Results {
     snapshots: [u64; 2],
     restart: Duration,
     replacement: Duration,
+    /// The longest sync of another program on the same disk.
+    disk_stall: Duration,
 }
 
 /// Runs the soak. It ends at once at an unintended election or a lost write.
@@ -103,10 +110,26 @@ pub(crate) fn run(options: &Options, replica: &Path, rig: &Rig<'_>) -> Result<Re
     let (writers, began) = (Writers::start(&system, plan)?, Instant::now());
     let (duration, points, current) = (Duration::from_secs(options.seconds), Vec::new(), Point::default());
     let monitor = Monitor { rig, writers, began, duration, checked: began, view: None, points, current };
+    let (file, (running, stopped)) = (tempfile::tempfile_in(rig.folder).map_err(io)?, mpsc::channel());
+    let probe = std::thread::spawn(move || longest_sync(&file, &stopped));
     let results = monitor.soak(&mut system).inspect_err(|_| eprint!("{}", system.logs()))?;
+    drop(running);
+    let disk_stall = probe.join().expect("the probe does not panic").map_err(io)?;
     let shape =
         format!("{} MiB in {} keys with values of {value_bytes} bytes", options.mebibytes, grouped(keys as f64));
-    Ok(Results { shape, ..results })
+    Ok(Results { shape, disk_stall, ..results })
+}
+
+/// Overwrites and syncs one block at intervals until the channel closes, and returns the longest time that this took.
+fn longest_sync(file: &std::fs::File, stopped: &Receiver<()>) -> std::io::Result<Duration> {
+    let mut longest = Duration::ZERO;
+    while stopped.recv_timeout(PROBE_PAUSE) == Err(RecvTimeoutError::Timeout) {
+        let began = Instant::now();
+        file.write_all_at(&[1; 4096], 0)?;
+        file.sync_data()?;
+        longest = longest.max(began.elapsed());
+    }
+    Ok(longest)
 }
 
 impl Monitor<'_> {
@@ -152,7 +175,7 @@ impl Monitor<'_> {
         self.writers.verify(system, self.rig.interrupted)?;
         let victim = system.clients().position(|client| client == victim).expect("the address is reused");
         let (duration, points) = (self.duration, self.points);
-        Ok(Results { shape: String::new(), duration, points, victim, snapshots, restart, replacement })
+        Ok(Results { duration, points, victim, snapshots, restart, replacement, ..Results::default() })
     }
 
     /// Waits for a leader, and forbids any later election.
@@ -250,7 +273,7 @@ impl Results {
         let pair = |[early, late]: [f64; 2]| format!("{}; {}", grouped(early), grouped(late));
         let rows = [
             ("acknowledged writes; per second", pair([writes, writes / seconds])),
-            ("slowest write, ms", grouped(longest)),
+            ("slowest write; the disk's longest stall, ms", pair([longest, self.disk_stall.as_secs_f64() * 1e3])),
             ("snapshots of a replica before the kill; in the final period", pair(self.snapshots.map(|it| it as f64))),
             ("peak MiB of a replica before the kill; in the final period", pair(self.peaks())),
             ("restart of the killed leader until it is ready, s", format!("{:.1}", self.restart.as_secs_f64())),

@@ -202,9 +202,12 @@ impl Bench<'_> {
             self.results.restarts.push(recovery::restart(rig, &mut service.system, "after the fill")?);
             let Overwrites { elapsed, cycles, .. } = service.overwrite_cycles(rig, Duration::ZERO)?;
             self.results.restarts.push(recovery::restart(rig, &mut service.system, "after overwrites and a snapshot")?);
-            let half = Span::Timed { warm_up: Duration::ZERO, measured: elapsed / (2 * cycles.unwrap_or(1)) };
-            service.overwrite(rig, CONCURRENCY_LEVELS[0], half)?;
-            self.results.restarts.push(recovery::restart(rig, &mut service.system, "half a snapshot cycle later")?);
+            let quarter = Span::Timed { warm_up: Duration::ZERO, measured: elapsed / (4 * cycles.unwrap_or(1)) };
+            for when in ["a quarter of a snapshot cycle later", "half a cycle later", "three quarters of a cycle later"]
+            {
+                service.overwrite(rig, CONCURRENCY_LEVELS[0], quarter)?;
+                self.results.restarts.push(recovery::restart(rig, &mut service.system, when)?);
+            }
         }
         if self.options.has(Part::CatchUp) {
             self.results.catch_up = Some(recovery::catch_up(rig, service, self.time)?);

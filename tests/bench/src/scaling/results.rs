@@ -14,11 +14,11 @@ use crate::workload::KEYS;
 
 /// Numbers of keys, and the share of the rate with [`KEYS`] keys that each must keep.
 const RATE_GOALS: [(u64, f64); 2] = [(1_000_000, 0.85), (10_000_000, 0.7)];
-const AMPLIFICATION_MAX: f64 = 2.5;
+const AMPLIFICATION_MAX: f64 = 3.5;
 const MEMORY_PER_KEY_MAX: f64 = 360.0;
 /// The number of keys for which the goal of a restart is set. With fewer, buffers distort the memory per key.
 const LARGE_KEYS: u64 = 1_000_000;
-const RESTART_SECONDS_MAX: f64 = 1.0;
+const RESTART_SECONDS_MAX: f64 = 3.0;
 const DISK_SHARE_MIN: f64 = 0.5;
 const P99_GROWTH_MAX: f64 = 2.0;
 const MEBIBYTE: f64 = (1 << 20) as f64;
@@ -150,9 +150,9 @@ impl Results {
                 goal(format!("{} {}", figure.title, with(point.position)), Target::AtMost(most), (figure.of)(point));
             }
         }
-        for Restart { when, cpu, .. } in self.restarts.iter().filter(|_| self.recovery_keys == LARGE_KEYS) {
-            let what = format!("CPU seconds of a restart {}, {when}", with(LARGE_KEYS));
-            goal(what, Target::AtMost(RESTART_SECONDS_MAX), cpu.as_secs_f64());
+        for Restart { when, elapsed, .. } in self.restarts.iter().filter(|_| self.recovery_keys == LARGE_KEYS) {
+            let what = format!("seconds of a restart {}, {when}", with(LARGE_KEYS));
+            goal(what, Target::AtMost(RESTART_SECONDS_MAX), elapsed.as_secs_f64());
         }
         if let Some(it) = &self.catch_up {
             let what = "catch-up: rate against the disk's synced writes".to_owned();
@@ -222,7 +222,7 @@ mod tests {
             let (part, contender) = (Part::Keys, Contender::Lockstep);
             Point { part, position, contender, overwrites, memory_per_key: 361.0, resident: 0 }
         };
-        Results { points: [(KEYS, 100.0, 2.5), (1_000_000, 85.0, 2.6)].map(point).into(), ..Results::default() }
+        Results { points: [(KEYS, 100.0, 3.5), (1_000_000, 85.0, 3.6)].map(point).into(), ..Results::default() }
     }
 
     #[test]

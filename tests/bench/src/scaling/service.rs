@@ -49,7 +49,7 @@ impl Shape {
 
     fn misfit_in(self, memory: u64, space: u64) -> Option<String> {
         // The disk holds three snapshots, the log of up to three cycles and spare segments.
-        let each_on_disk = 7 * self.bytes() + (512 << 20);
+        let each_on_disk = 6 * self.bytes() + (512 << 20);
         let each_in_memory = (self.bytes() + self.keys * KEY_OVERHEAD) * 5 / 4;
         [("memory", each_in_memory, memory), ("disk space", each_on_disk, space)].into_iter().find_map(
             |(what, each, free)| {
