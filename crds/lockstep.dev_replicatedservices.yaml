@@ -2324,7 +2324,7 @@ spec:
                     description: |-
                       The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
                       values keep more log on each volume. In the crash model, the default of 64Mi is a minimum: the interval grows to
-                      1.5 times the size of the state if the volume has the space. Any other value is fixed. Immutable.
+                      0.7 times the size of the state if the volume has the space. Any other value is fixed. Immutable.
                     maxLength: 32
                     nullable: true
                     x-kubernetes-int-or-string: true

@@ -59,7 +59,7 @@ pub struct Storage {
 pub struct Snapshots {
     /// The amount of log between two snapshots, from 4Ki to 1Ti. Smaller values cause more disk writes, and larger
     /// values keep more log on each volume. In the crash model, the default of 64Mi is a minimum: the interval grows to
-    /// 1.5 times the size of the state if the volume has the space. Any other value is fixed. Immutable.
+    /// 0.7 times the size of the state if the volume has the space. Any other value is fixed. Immutable.
     #[serde(default = "Snapshots::every_bytes_default", deserialize_with = "schema::size")]
     #[schemars(with = "schema::Size")]
     #[x_kube(validation = rules::EVERY_BYTES_QUANTITY, validation = rules::EVERY_BYTES_FIXED)]

@@ -62,6 +62,7 @@ pub mod log;
 pub mod message;
 mod model;
 pub mod output;
+mod parallel;
 mod planted;
 mod receipts;
 mod recovery;

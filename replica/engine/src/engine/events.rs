@@ -118,6 +118,7 @@ impl<D: Disk> Engine<D> {
             }
             Event::Written(batch) => {
                 let durable = self.log.written(batch);
+                self.snapshots.pace.on_synced(now);
                 self.notify(now, Notice::Durable(durable));
             }
             Event::Job(done) => {
@@ -198,7 +199,7 @@ impl<D: Disk> Engine<D> {
         let out = &mut self.outbox;
         match done {
             // Taking a snapshot.
-            JobDone::ChunkWritten(write) => self.snapshots.on_chunk_written(write, out),
+            JobDone::ChunkWritten(write) => self.snapshots.on_chunk_written(write),
             JobDone::Taken(snapshot) => {
                 if self.snapshots.on_taken(snapshot) {
                     self.announce_snapshots(now, Audience::All);
@@ -213,7 +214,9 @@ impl<D: Disk> Engine<D> {
                 }
                 self.snapshots.on_chunk_read(to, digest, bytes, out);
             }
-            JobDone::ChunksStored(chunks, stored) => self.snapshots.on_chunks_stored(now, &chunks, stored),
+            JobDone::ChunksStored(chunks, loading, stored) => {
+                self.snapshots.on_chunks_stored(now, &chunks, loading, stored)
+            }
             JobDone::Installed(snapshot, executor) => self.on_snapshot_installed(now, snapshot, *executor),
             JobDone::NotInstalled(error) => {
                 // The job may have removed the fence file before it failed.

@@ -250,6 +250,9 @@ impl<D: Disk> Engine<D> {
         let is_dispensable = || self.recovery.is_fetching() || self.model.is_dispensable();
         let records = self.model.rollback().map_or(PeerRecords::NONE, RollbackDetector::records);
         output.write = self.log.next_batch(records, is_dispensable);
+        if output.write.is_some() {
+            self.snapshots.pace.on_sync_started(now);
+        }
         output.compaction = self.log.next_compaction();
         output.jobs.extend(self.log.next_reservation(now).map(Job::ReserveRounds));
         output.write_commands = self.log.syncing_commands();

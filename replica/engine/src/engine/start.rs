@@ -1,14 +1,18 @@
 //! Starts an engine from the data directory.
 //!
-//! Startup loads the newest readable snapshot, opens the log on top of it and gives the recovered chain to consensus.
+//! Startup loads the newest readable snapshot while it opens the log, and gives the recovered chain to consensus.
 //! Most damage does not stop it. A damaged log starts log recovery, and a replica without a usable snapshot starts
 //! fenced and fetches the state from its peers.
+//!
+//! The whole log is verified before the replica votes, including the part that the snapshot covers. The chain, the
+//! fallback to the older snapshot and the Byzantine notes all come from that part. The log is about as large as the
+//! snapshot and cheaper to read, so verifying it on a second thread adds little to the start.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use lockstep_consensus::{Moment, Recovered};
-use lockstep_machine::{Executor, MachineError, by_name};
+use lockstep_machine::{MachineError, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::{BlockRef, FaultModel, Genesis, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
@@ -114,10 +118,10 @@ impl<D: Disk> Engine<D> {
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks };
         let fence = Fence::load(&*disk)?;
         let reserve = options.wal.segment_bytes / SMALL_FILES_DIVISOR;
-        let (mut snapshots, mut state) =
-            Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
-        let OpenedLog { mut log, recovered, peer_records, is_recovering, damage } =
-            open_log(&disk, identity, genesis, options.wal, fence.is_some(), &mut snapshots, &mut state)?;
+        let mut snapshots = Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
+        let open = |snapshots: &mut _| open_log(&disk, identity, genesis, options.wal, fence.is_some(), snapshots);
+        let (state, OpenedLog { mut log, recovered, peer_records, is_recovering, damage }) =
+            snapshots.load_beside(&*disk, open)?;
 
         // A state is usable only if the log still holds every block above it.
         let base = recovered.chain().base();
@@ -225,7 +229,7 @@ struct OpenedLog<D: Disk> {
 }
 
 /// Opens the log and retries until it fits the snapshots. Each failed attempt either truncates the log at the damage or
-/// drops the newest snapshot, in which case `state` falls back to the previous one.
+/// drops the newest snapshot.
 fn open_log<D: Disk>(
     disk: &Arc<D>,
     identity: &Identity,
@@ -233,7 +237,6 @@ fn open_log<D: Disk>(
     options: lockstep_wal::Options,
     is_fenced: bool,
     snapshots: &mut Snapshots,
-    state: &mut Option<Executor>,
 ) -> Result<OpenedLog<D>, StartError> {
     let (dir, replica) = (&**disk, identity.replica);
     let id = wal_id(genesis, replica);
@@ -260,7 +263,7 @@ fn open_log<D: Disk>(
         let (bases, newest) = (snapshots.log_bases(), snapshots.newest_block());
         match Log::open(Arc::clone(disk), genesis, replica, options, bases, newest, target.as_ref()) {
             Ok(opened) => break opened,
-            Err(LogError::SnapshotNotInLog { .. }) => *state = snapshots.drop_newest(dir, target.is_some())?,
+            Err(LogError::SnapshotNotInLog { .. }) => snapshots.drop_newest(target.is_some()),
             Err(error) => target = Some(repair(error, target)?),
         }
     };

@@ -49,6 +49,9 @@ impl<D: Disk> Engine<D> {
             self.notify(now, Notice::InstallFailed);
         }
         self.snapshots.start_work(now, health, &self.model, &self.log, self.execution.executor(), &mut self.outbox);
+        if self.snapshots.is_writing() {
+            self.snapshots.continue_write(now, self.clock.read(now).time, &self.model, &mut self.outbox);
+        }
 
         if let Some(height) = self.snapshots.compaction_height(now, health, &self.model, &self.log) {
             self.compact_applied(now, height);

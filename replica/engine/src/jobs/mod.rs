@@ -26,9 +26,10 @@ use thiserror::Error;
 use crate::fence::{self, Fence};
 use crate::log::recovery::RecoveryTarget;
 use crate::log::reservation::{self, Rounds};
+use crate::parallel::join;
 use crate::snapshot_files::manifest::{Chunk, Manifest, Snapshot};
 use crate::snapshot_files::{
-    MachineSpec, SnapshotError, disk_remedy, load, read_chunk, with_context, write_chunks, write_manifest,
+    Loading, MachineSpec, SnapshotError, disk_remedy, load, read_chunk, with_context, write_chunks, write_manifest,
 };
 
 pub use repair::{ChunkRepair, RepairOutcome};
@@ -54,10 +55,14 @@ pub enum Job {
         chunks: Vec<(Digest, Bytes)>,
         /// The bytes that must stay free on the disk.
         reserve: u64,
+        /// The snapshot that they belong to.
+        loading: Box<Loading>,
+        /// The number of its chunks to load meanwhile. They are already on the disk.
+        loadable: usize,
     },
-    /// Loads a fetched snapshot whose chunks are all on the disk. If it is valid, removes a fence that it supersedes
-    /// and writes the manifest.
-    Install(Arc<Manifest>, Box<MachineSpec>),
+    /// Loads the rest of a fetched snapshot whose chunks are all on the disk. If it is valid, removes a fence that it
+    /// supersedes and writes the manifest.
+    Install(Box<Loading>),
     /// Loads a local snapshot to rebuild or restore the state.
     Load(Box<Manifest>, Box<MachineSpec>),
     /// Writes a manifest that serves only as the log base.
@@ -102,7 +107,7 @@ pub enum JobDone {
         bytes: Result<Bytes, SnapshotError>,
     },
     /// The result of writing the chunks that peers sent.
-    ChunksStored(Vec<Digest>, Result<(), SnapshotError>),
+    ChunksStored(Vec<Digest>, Box<Loading>, Result<(), SnapshotError>),
     /// A fetched snapshot is durable. The executor holds its state.
     Installed(Arc<Snapshot>, Box<Executor>),
     /// A fetched snapshot could not be installed.
@@ -150,14 +155,13 @@ impl Job {
         match self {
             Job::Write(write) => write.step(disk),
             Job::ReadChunk { to, digest } => JobDone::ChunkRead { to, digest, bytes: read_chunk(disk, digest) },
-            Job::StoreChunks { chunks, reserve } => {
-                let stored = write_chunks(disk, &chunks, reserve);
-                JobDone::ChunksStored(chunks.into_iter().map(|(digest, _)| digest).collect(), stored)
+            Job::StoreChunks { chunks, reserve, mut loading, loadable } => {
+                // The installation meets a chunk that does not load again, and reports it.
+                let (stored, _) =
+                    join(disk, || write_chunks(disk, &chunks, reserve), || loading.advance(disk, loadable));
+                JobDone::ChunksStored(chunks.into_iter().map(|(digest, _)| digest).collect(), loading, stored)
             }
-            Job::Install(manifest, spec) => match install(disk, &manifest, &spec) {
-                Ok(executor) => JobDone::Installed(Snapshot::new(Arc::unwrap_or_clone(manifest)), Box::new(executor)),
-                Err(error) => JobDone::NotInstalled(error),
-            },
+            Job::Install(loading) => install(disk, *loading).unwrap_or_else(JobDone::NotInstalled),
             Job::Load(manifest, spec) => {
                 let loaded = load(disk, &manifest, &spec).map(Box::new);
                 JobDone::Loaded(manifest, loaded)
@@ -186,14 +190,15 @@ impl Job {
     }
 }
 
-fn install(disk: &impl Disk, manifest: &Manifest, spec: &MachineSpec) -> Result<Executor, SnapshotError> {
-    let executor = load(disk, manifest, spec)?;
+fn install(disk: &impl Disk, loading: Loading) -> Result<JobDone, SnapshotError> {
+    let manifest = Manifest::clone(loading.manifest());
+    let executor = loading.finish(disk)?;
     // The fence must go before the log can depend on this snapshot, because startup ignores snapshots at or above it.
     if Fence::load(disk).ok().flatten().is_none_or(|fence| manifest.block.height >= fence.block) {
         with_context("remove", fence::FILE, Fence::remove(disk))?;
     }
-    write_manifest(disk, manifest.file(), manifest)?;
-    Ok(executor)
+    write_manifest(disk, manifest.file(), &manifest)?;
+    Ok(JobDone::Installed(Snapshot::new(manifest), Box::new(executor)))
 }
 
 /// Returns an error for each chunk that is corrupt or missing.

@@ -109,10 +109,13 @@ fn fetched_chunk_respects_the_log_reserve() {
     let disk = small_disk(&folder, 1_007);
     let bytes = Bytes::from_static(b"a chunk");
     let digest = Digest::of(&bytes);
-    let store = |reserve| Job::StoreChunks { chunks: vec![(digest, bytes.clone())], reserve }.run(&disk);
+    let store = |reserve| {
+        let loading = Box::new(Loading::new(manifest_of(5, &[&bytes]).into(), &spec()));
+        Job::StoreChunks { chunks: vec![(digest, bytes.clone())], reserve, loading, loadable: 0 }.run(&disk)
+    };
     let refused = store(1_001);
-    assert!(matches!(&refused, JobDone::ChunksStored(_, Err(SnapshotError::NoSpace { .. }))), "{refused:?}");
-    assert!(matches!(store(1_000), JobDone::ChunksStored(_, Ok(()))));
+    assert!(matches!(&refused, JobDone::ChunksStored(.., Err(SnapshotError::NoSpace { .. }))), "{refused:?}");
+    assert!(matches!(store(1_000), JobDone::ChunksStored(.., Ok(()))));
     assert_eq!(disk.list().unwrap(), [chunk_file(digest)]);
 }
 

@@ -51,6 +51,11 @@ impl SnapshotWrite {
         self.manifest.block
     }
 
+    /// Returns the size of the chunk that the last step has processed.
+    pub(crate) fn last_chunk_bytes(&self) -> u64 {
+        self.manifest.chunks.last().map_or(0, |chunk| chunk.bytes.into())
+    }
+
     /// Processes the next chunk. If none is left, writes the last group and then the manifest.
     pub(super) fn step(mut self: Box<Self>, disk: &impl Disk) -> JobDone {
         let result = match self.chunks.next() {

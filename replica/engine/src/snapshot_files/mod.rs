@@ -7,17 +7,20 @@
 
 mod error;
 pub mod inventory;
+mod loading;
 pub mod manifest;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{ChunkSizes, Executor, RestoreError, Restoring, StateMachine};
+use lockstep_machine::{ChunkSizes, Executor, StateMachine};
 use lockstep_types::{Digest, Genesis, planted};
 use lockstep_wal::{Disk, remove_quarantined};
 
 pub use error::SnapshotError;
 pub(crate) use error::{disk_remedy, with_context};
+pub use loading::Loading;
+pub(crate) use loading::load;
 use manifest::{Manifest, chunk_file};
 
 /// Everything that is needed to create, encode and restore the state of a service.
@@ -36,24 +39,6 @@ impl MachineSpec {
     pub fn initial_state(&self) -> Executor {
         Executor::with_machine(&self.genesis, Arc::clone(&self.machine))
     }
-}
-
-/// Restores the state from the chunks on the disk and verifies it against the manifest.
-pub(crate) fn load(disk: &impl Disk, manifest: &Manifest, spec: &MachineSpec) -> Result<Executor, SnapshotError> {
-    let snapshot = manifest.reference();
-    let restore_error = |source: RestoreError| match source.newer_version() {
-        Some((found, known)) => SnapshotError::Newer { file: snapshot.to_string(), found, known },
-        None => SnapshotError::Restore { snapshot, source: Box::new(source) },
-    };
-    let mut restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
-    for chunk in &manifest.chunks {
-        restoring.chunk(read_chunk(disk, chunk.digest)?).map_err(restore_error)?;
-    }
-    let executor = restoring.finish().map_err(restore_error)?;
-    if executor.applied() != manifest.block.height || executor.digest() != manifest.digest {
-        return Err(SnapshotError::StateMismatch { snapshot });
-    }
-    Ok(executor)
 }
 
 /// Replaces a file atomically and durably.

@@ -7,19 +7,21 @@ use lockstep_consensus::{Chain, Moment};
 use lockstep_machine::Frozen;
 use lockstep_types::{BlockHeader, BlockRef, Digest, Height, Slot, SnapshotRef, planted};
 
+use super::pace::Progress;
 use super::transfer::Transfer;
 use super::{KEPT_MAX, Snapshots, StateHealth};
 use crate::jobs::{Job, RepairOutcome, SnapshotWrite, Sweep, Swept};
 use crate::message::PeerMessage;
 use crate::output::Outbox;
-use crate::snapshot_files::SnapshotError;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
+use crate::snapshot_files::{Loading, SnapshotError};
 
 // Taking snapshots.
 impl Snapshots {
     /// Counts an applied block toward the next snapshot.
     pub fn on_block_applied(&mut self, body_bytes: usize, steps: u64, has_older_member: bool) {
         self.schedule.on_block(body_bytes, steps, has_older_member);
+        self.writer.on_block(body_bytes);
     }
 
     /// Returns true if the leader must log a snapshot command now, for a state of this size.
@@ -81,7 +83,9 @@ impl Snapshots {
         let (existing, damaged) = (self.catalog.with_chunks().cloned().collect(), self.catalog.damaged_chunks());
         let write =
             SnapshotWrite::new(manifest, state.chunks(self.spec.chunk_sizes), existing, damaged.clone(), self.reserve);
-        self.writer.prepare(write, damaged.clone());
+        let interval = self.schedule.stretch(self.spec.genesis.snapshot_bytes);
+        let progress = Progress { written: 0, total: state.encoded_bytes(), logged: 0, interval, is_urgent: false };
+        self.writer.prepare(write, progress, damaged.clone());
     }
 
     /// Returns whether the leader may propose a snapshot command now.
@@ -89,11 +93,11 @@ impl Snapshots {
         !self.writer.is_busy() && self.proposals.admit(now, self.catalog.awaits_agreement())
     }
 
-    pub fn on_chunk_written(&mut self, write: Box<SnapshotWrite>, out: &mut Outbox) {
+    pub fn on_chunk_written(&mut self, write: Box<SnapshotWrite>) {
         if self.writer.is_cancelled() {
             self.abort_write();
         } else {
-            out.start_job(Job::Write(write));
+            self.writer.on_step(write);
         }
     }
 
@@ -218,13 +222,20 @@ impl Snapshots {
         }
     }
 
-    pub fn on_chunks_stored(&mut self, now: Moment, chunks: &[Digest], result: Result<(), SnapshotError>) {
+    pub fn on_chunks_stored(
+        &mut self,
+        now: Moment,
+        chunks: &[Digest],
+        loading: Box<Loading>,
+        result: Result<(), SnapshotError>,
+    ) {
         match (result, self.fetcher.transfer_mut()) {
             (Ok(()), transfer) => {
                 self.catalog.add_loose(chunks.iter().copied());
                 chunks.iter().for_each(|chunk| self.catalog.mark_chunk_repaired(*chunk));
                 if let Some(transfer) = transfer {
                     transfer.on_stored(chunks);
+                    transfer.return_loading(loading);
                 }
             }
             (Err(error), Some(_)) => {

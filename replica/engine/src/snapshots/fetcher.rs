@@ -83,7 +83,7 @@ impl Fetcher {
             return None;
         }
         let step = self.transfer.as_mut()?.next(now, leader())?;
-        self.installing = matches!(step, TransferStep::Install(_));
+        self.installing = step == TransferStep::Install;
         Some(step)
     }
 

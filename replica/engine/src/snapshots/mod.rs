@@ -22,6 +22,7 @@
 //! | `agreement` | The snapshots that peers have announced, and the pacing of snapshot commands |
 //! | `schedule` | The interval between the snapshots of a large state |
 //! | `writer`, `backoff` | The snapshot that is being written, and which points to take |
+//! | `pace` | The pauses between the steps of that write |
 //! | `server` | The queue of chunk requests from peers |
 //! | `fetcher`, `transfer` | Fetching a snapshot, and retrying after a failure |
 //! | `base_fetch` | Fetching only a manifest, so that a fenced replica can compact its log |
@@ -37,6 +38,7 @@ mod catalog;
 mod events;
 mod fetcher;
 mod holds;
+mod pace;
 mod pins;
 mod poll;
 mod repairer;
@@ -65,6 +67,7 @@ use base_fetch::BaseFetch;
 pub(crate) use catalog::{Catalog, SuspectRange};
 use fetcher::Fetcher;
 use holds::Holds;
+use pace::Pace;
 use pins::Pinned;
 pub use pins::{BackupRefusal, SnapshotPin};
 pub(crate) use poll::Audience;
@@ -168,6 +171,7 @@ pub(crate) struct Snapshots {
     proposals: ProposalLimiter,
     schedule: Schedule,
     writer: Writer,
+    pub pace: Pace,
     server: Server,
     fetcher: Fetcher,
     base_fetch: BaseFetch,
@@ -234,7 +238,7 @@ impl Snapshots {
     }
 
     pub fn deadline(&self) -> Moment {
-        let fetch = self.fetcher.deadline(self.sweeper.is_running());
+        let fetch = self.fetcher.deadline(self.sweeper.is_running()).min(self.writer.deadline());
         fetch.min(self.server.deadline()).min(self.base_fetch.deadline()).min(self.announcements.deadline())
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use lockstep_consensus::Moment;
 use lockstep_machine::Executor;
-use lockstep_types::{FaultModel, Height, SnapshotRef, planted};
+use lockstep_types::{FaultModel, Height, LogTime, SnapshotRef, planted};
 use lockstep_wal::Disk;
 
+use super::pace::{Progress, Turn};
 use super::repairer::RepairMethod;
 use super::server::BYZANTINE_BYTES_PER_SECOND;
 use super::transfer::{Transfer, TransferStep};
@@ -113,11 +114,6 @@ impl Snapshots {
         if self.sweeper.is_due(now) && log.is_base_durable() {
             self.start_sweep(out);
         }
-        if !self.sweeper.is_running()
-            && let Some(write) = self.writer.start(consensus.durable_height())
-        {
-            out.start_job(Job::Write(write));
-        }
         if executor.is_some() {
             self.start_repair(now, executor, health, consensus.log_base(), out);
         }
@@ -126,12 +122,30 @@ impl Snapshots {
         }
     }
 
+    /// Starts the next step of the snapshot that is being written, unless it must wait.
+    pub fn continue_write(&mut self, now: Moment, time: LogTime, consensus: &impl ConsensusView, out: &mut Outbox) {
+        let not_before = |mut progress: Progress| {
+            progress.is_urgent |= self.catalog.is_disk_tight();
+            self.pace.next_step(now, time, Turn::of(consensus.me(), consensus.config()), &progress)
+        };
+        if !self.sweeper.is_running()
+            && let Some(write) = self.writer.start(now, consensus.durable_height(), not_before)
+        {
+            out.start_job(Job::Write(write));
+        }
+    }
+
     fn advance_transfer(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
         while let Some(step) = self.fetcher.next_step(now, || consensus.leader(now)) {
+            let transfer = self.fetcher.transfer_mut().expect("a step belongs to a transfer");
             match step {
                 TransferStep::Request(peer, digest) => out.send(peer, PeerMessage::FetchChunk { digest }),
-                TransferStep::Store(chunks) => out.start_job(Job::StoreChunks { chunks, reserve: self.reserve }),
-                TransferStep::Install(manifest) => out.start_job(Job::Install(manifest, Box::new(self.spec.clone()))),
+                TransferStep::Store(chunks) => {
+                    let loading = transfer.take_loading(&self.spec);
+                    let loadable = transfer.loadable(loading.remaining());
+                    out.start_job(Job::StoreChunks { chunks, reserve: self.reserve, loading, loadable });
+                }
+                TransferStep::Install => out.start_job(Job::Install(transfer.take_loading(&self.spec))),
                 TransferStep::Fail => self.abort_fetch(now, None),
             }
         }

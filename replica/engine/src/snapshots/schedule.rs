@@ -15,9 +15,12 @@ use lockstep_machine::STEPS_PER_LOG_BYTE;
 
 /// The log between two snapshots, in percent of the state's size. More would lengthen restarts, and less would raise
 /// the disk writes.
-const INTERVAL_PERCENT: u64 = 150;
+const INTERVAL_PERCENT: u64 = 70;
+/// A state is large if this percentage of it exceeds the base interval. Replicas of different releases must ignore the
+/// same points, so the value cannot change.
+const LARGE_PERCENT: u64 = 150;
 /// The approximate space that a block takes in the log beyond its commands. Each batch is padded to this size.
-const BLOCK_OVERHEAD: u64 = 4096;
+pub(super) const BLOCK_OVERHEAD: u64 = 4096;
 /// The snapshots that a volume holds at most in normal operation: two, and one that is being written.
 const SNAPSHOTS_ON_DISK: u64 = 3;
 /// The intervals that must fit beside them. The log and its spare segments span two, and the third is headroom.
@@ -79,7 +82,7 @@ impl Schedule {
     /// the answer must not depend on a replica's own resources.
     pub fn on_point(&mut self, is_requested: bool, snapshot_bytes: u64) -> bool {
         self.snapshot_bytes = snapshot_bytes;
-        let is_large = self.base.is_some_and(|base| scaled_interval(snapshot_bytes, u64::MAX) > base);
+        let is_large = self.base.is_some_and(|base| snapshot_bytes * LARGE_PERCENT / 100 > base);
         let counts = is_requested || !is_large || self.has_older_member;
         if counts {
             self.restart();
@@ -163,7 +166,7 @@ mod tests {
 
     #[test]
     fn interval_follows_a_large_state() {
-        assert_eq!(thresholds(LARGE), (vec![1500], Some(2250)));
+        assert_eq!(thresholds(LARGE), (vec![700], Some(1050)));
     }
 
     #[test]
@@ -173,6 +176,11 @@ mod tests {
         {
             assert_eq!(thresholds(case), (vec![], None));
         }
+    }
+
+    #[test]
+    fn points_are_ignored_from_the_same_size_as_in_release_0_1_1() {
+        assert_eq!(thresholds(Case { state_mib: 43, ..LARGE }), (vec![64], Some(128)));
     }
 
     #[test]
@@ -188,7 +196,7 @@ mod tests {
             schedule.on_point(false, state_mib * MIB);
             schedule.stretch(log_bytes)
         };
-        assert_eq!(stretched(LARGE.base, 1000, 256 * MIB), 6000 * MIB);
+        assert_eq!(stretched(LARGE.base, 1000, 256 * MIB), 2800 * MIB);
         assert_eq!([stretched(LARGE.base, 10, 256 * MIB), stretched(None, 1000, 256 * MIB)], [256 * MIB; 2]);
         assert_eq!([0, u64::MAX].map(|log_bytes| stretched(LARGE.base, 1000, log_bytes)), [0, u64::MAX]);
     }

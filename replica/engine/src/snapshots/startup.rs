@@ -5,6 +5,7 @@
 //! completes a scrubbing pass.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use lockstep_consensus::Recovered;
 use lockstep_machine::Executor;
@@ -18,14 +19,15 @@ use crate::fence::Fence;
 use crate::jobs::Job;
 use crate::log::BaseKind;
 use crate::output::Outbox;
+use crate::parallel::join;
 use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
-use crate::snapshot_files::{MachineSpec, SnapshotError, inventory, load, with_context};
+use crate::snapshot_files::{Loading, MachineSpec, SnapshotError, inventory, with_context};
 
 /// The bytes after which a verification job ends. The limit bounds the delay for other jobs.
 const VERIFY_BYTES_PER_JOB: u64 = 1 << 20;
 
 impl Snapshots {
-    /// Reads the manifests on the disk and returns the state of the newest snapshot that loads.
+    /// Reads the manifests on the disk.
     ///
     /// A damaged manifest is reported and ignored. A snapshot that is unreadable, or at or above the `fence`, yields no
     /// state but remains available as a log base. `reserve` is the disk space to leave free for the log.
@@ -40,12 +42,13 @@ impl Snapshots {
         reserve: u64,
         fence: Option<Fence>,
         started_before: bool,
-    ) -> Result<(Self, Option<Executor>), SnapshotError> {
+    ) -> Result<Self, SnapshotError> {
         // A Byzantine service has no disk reserve, and its leader cannot be relied on to request snapshots.
         let base = Some(spec.genesis.snapshot_bytes)
             .filter(|bytes| *bytes == options.scaling_interval && spec.genesis.fault_model == FaultModel::Crash);
         let mut snapshots = Snapshots {
             schedule: Schedule::new(base),
+            pace: super::Pace::new(spec.chunk_sizes.cut),
             options,
             spec,
             reserve,
@@ -68,8 +71,7 @@ impl Snapshots {
         snapshots.catalog.add_loose(files.iter().filter_map(|file| manifest::chunk_digest(file)));
         snapshots.read_manifests(disk, &files, fence)?;
         snapshots.check_inventory(disk, &files, started_before);
-        let state = snapshots.load_newest(disk)?;
-        Ok((snapshots, state))
+        Ok(snapshots)
     }
 
     fn read_manifests(
@@ -116,20 +118,43 @@ impl Snapshots {
         self.record_damage(error);
     }
 
-    /// Returns the state of the newest snapshot that loads, and marks the newer ones as unreadable.
-    fn load_newest(&mut self, disk: &impl Disk) -> Result<Option<Executor>, SnapshotError> {
-        let loadable = self.catalog.manifests().rev().filter_map(|(manifest, condition)| match condition {
-            Condition::Complete | Condition::Unreadable => Some(manifest.clone()),
-            Condition::Suspect | Condition::ManifestOnly => None,
-        });
-        for manifest in loadable.collect::<Vec<_>>() {
-            match load(disk, &manifest, &self.spec) {
-                Ok(executor) => return Ok(Some(executor)),
-                Err(error @ SnapshotError::Newer { .. }) => return Err(error),
+    /// Returns the state of the newest snapshot that loads, and marks the newer ones as unreadable. `open_log` runs
+    /// meanwhile, and may [drop](Self::drop_newest) snapshots.
+    ///
+    /// # Errors
+    /// `open_log` fails, or a newer release wrote a snapshot. In that case `open_log` does not run.
+    pub fn load_beside<L, E: From<SnapshotError>>(
+        &mut self,
+        disk: &impl Disk,
+        open_log: impl FnOnce(&mut Self) -> Result<L, E>,
+    ) -> Result<(Option<Executor>, L), E> {
+        let finish = |loading: Loading| (Arc::clone(loading.manifest()), loading.finish(disk));
+        let mut candidates = self.start_loading(disk)?.into_iter().map(finish);
+        let (newest, log) = join(disk, || candidates.next(), || open_log(self));
+        let log = log?;
+        for (manifest, loaded) in newest.into_iter().chain(candidates) {
+            match loaded {
+                Ok(executor) if self.catalog.has_height(manifest.block.height) => return Ok((Some(executor), log)),
+                Ok(_) => {}
+                Err(error @ SnapshotError::Newer { .. }) => return Err(error.into()),
                 Err(error) => self.mark_unreadable(&manifest, &error),
             }
         }
-        Ok(None)
+        Ok((None, log))
+    }
+
+    /// Returns the snapshots that may yield a state, newest first. Their first chunks, which name the format, are loaded
+    /// if they can be.
+    fn start_loading(&self, disk: &impl Disk) -> Result<Vec<Loading>, SnapshotError> {
+        let complete = self.catalog.manifests().rev().filter(|(_, condition)| *condition == Condition::Complete);
+        let start = |(manifest, _): (&Manifest, _)| {
+            let mut loading = Loading::new(Arc::new(manifest.clone()), &self.spec);
+            match loading.advance(disk, 1) {
+                Err(error @ SnapshotError::Newer { .. }) => Err(error),
+                Ok(()) | Err(_) => Ok(loading),
+            }
+        };
+        complete.map(start).collect()
     }
 
     /// The possible bases of the log, lowest first: the genesis and each snapshot.
@@ -146,18 +171,14 @@ impl Snapshots {
         self.catalog.manifests().next_back().map_or(BlockRef::GENESIS, |(manifest, _)| manifest.block)
     }
 
-    /// Drops the newest snapshot because the log does not reach it, and returns the state of the previous one.
+    /// Drops the newest snapshot because the log does not reach it.
     ///
     /// Either the process stopped between installing the snapshot and recording it in the log, or the log is damaged.
     /// In the second case, `set_aside` keeps the snapshot's files until log recovery ends. In both cases a later fetch
     /// can reuse its chunks.
-    ///
-    /// # Errors
-    /// A newer release wrote the previous snapshot.
-    pub fn drop_newest(&mut self, disk: &impl Disk, set_aside: bool) -> Result<Option<Executor>, SnapshotError> {
+    pub fn drop_newest(&mut self, set_aside: bool) {
         self.catalog.drop_newest(set_aside);
         self.sweeper.request();
-        self.load_newest(disk)
     }
 
     /// Records the base that the log was opened with. Returns its snapshot if that can be offered to peers.

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use lockstep_consensus::Moment;
 use lockstep_types::{Digest, Height};
 
 use super::backoff::Backoff;
+use super::pace::Progress;
+use super::schedule::BLOCK_OVERHEAD;
 use crate::jobs::SnapshotWrite;
+use crate::output::NEVER;
 
 /// The state of snapshot writing.
 #[derive(Debug, Default)]
@@ -18,8 +22,11 @@ pub(super) struct Writer {
 
 #[derive(Debug)]
 struct Attempt {
-    /// The job, until it is started.
+    /// The job, unless one of its steps is running.
     waiting: Option<Box<SnapshotWrite>>,
+    /// The end of the pause before the next step.
+    resume_at: Option<Moment>,
+    progress: Progress,
     /// The state has become suspect, so the result of the running job must be discarded.
     cancelled: bool,
     report: WriteReport,
@@ -43,6 +50,16 @@ impl Writer {
         self.current.as_ref().is_some_and(|attempt| attempt.cancelled)
     }
 
+    pub fn on_block(&mut self, body_bytes: usize) {
+        if let Some(attempt) = &mut self.current {
+            attempt.progress.logged += body_bytes as u64 + BLOCK_OVERHEAD;
+        }
+    }
+
+    pub fn deadline(&self) -> Moment {
+        self.current.as_ref().and_then(|attempt| attempt.resume_at).unwrap_or(NEVER)
+    }
+
     pub fn taken(&self) -> u64 {
         self.taken
     }
@@ -58,22 +75,42 @@ impl Writer {
             return false;
         }
         let Some(attempt) = &mut self.current else { return true };
-        attempt.report.kept_up = false;
+        (attempt.report.kept_up, attempt.progress.is_urgent) = (false, true);
         self.backoff.increase();
         self.skipped += 1;
         false
     }
 
     /// Holds the write of an admitted point until [`Self::start`] releases it.
-    pub fn prepare(&mut self, write: SnapshotWrite, damaged_at_start: BTreeSet<Digest>) {
+    pub fn prepare(&mut self, write: SnapshotWrite, progress: Progress, damaged_at_start: BTreeSet<Digest>) {
         let report = WriteReport { kept_up: true, damaged_at_start };
-        self.current = Some(Attempt { waiting: Some(Box::new(write)), cancelled: false, report });
+        self.current =
+            Some(Attempt { waiting: Some(Box::new(write)), resume_at: None, progress, cancelled: false, report });
     }
 
-    /// Releases the prepared write once its block is durable in the local log. The other replicas may have committed
-    /// the block without this one, and startup rejects a snapshot that the log does not reach.
-    pub fn start(&mut self, durable: Height) -> Option<Box<SnapshotWrite>> {
-        self.current.as_mut()?.waiting.take_if(|write| write.block().height <= durable)
+    /// Releases the write for its next step, from the time `not_before` on.
+    ///
+    /// Its block must be durable in the local log. The other replicas may have committed the block without this one,
+    /// and startup rejects a snapshot that the log does not reach.
+    pub fn start(
+        &mut self,
+        now: Moment,
+        durable: Height,
+        not_before: impl FnOnce(Progress) -> Moment,
+    ) -> Option<Box<SnapshotWrite>> {
+        let attempt = self.current.as_mut()?;
+        let is_ready = attempt.progress.written > 0 || attempt.waiting.as_ref()?.block().height <= durable;
+        attempt.waiting.take_if(|_| {
+            attempt.resume_at = is_ready.then(|| not_before(attempt.progress)).filter(|at| *at > now);
+            is_ready && attempt.resume_at.is_none()
+        })
+    }
+
+    /// Takes the write back after a step.
+    pub fn on_step(&mut self, write: Box<SnapshotWrite>) {
+        let attempt = self.current.as_mut().expect("a snapshot is being written");
+        attempt.progress.written += write.last_chunk_bytes();
+        attempt.waiting = Some(write);
     }
 
     /// Ends the current write as a success.
@@ -88,7 +125,7 @@ impl Writer {
         self.skipped += 1;
     }
 
-    /// Cancels the current write. One that has already started ends when its job returns.
+    /// Cancels the current write. A running step ends it when it returns.
     pub fn cancel(&mut self) {
         match &mut self.current {
             Some(Attempt { waiting: Some(_), .. }) => self.abort(),

@@ -34,10 +34,10 @@ fn large_state_has_fewer_snapshots_that_are_still_agreed() {
     let run = |scaling_interval| {
         let snapshots = SnapshotOptions { scaling_interval, ..SnapshotOptions::default() };
         let mut group = Group::start_with(3, EngineOptions { snapshots, ..EngineOptions::default() });
-        group.write_values(50, 8192);
+        (0..50).for_each(|key| group.put(1, format!("key {key}"), 8192));
         let follower = group.follower();
         let before = group.status(follower).snapshots.counters.taken;
-        // The state has 400 KiB, so these blocks of 12 KiB make three intervals. The restart must not disturb them.
+        // The state has 400 KiB, so these blocks of 12 KiB make six intervals. The restart must not disturb them.
         group.write_values(75, 8192);
         let (_, other) = group.leader_and_other(follower);
         group.down(other);
@@ -52,7 +52,7 @@ fn large_state_has_fewer_snapshots_that_are_still_agreed() {
         group.status(follower).snapshots.counters.taken - before
     };
     let (scaled, fixed) = (run(genesis(3).snapshot_bytes), run(1 << 40));
-    assert!((2..=4).contains(&scaled) && fixed >= 12, "{scaled} and {fixed} snapshots");
+    assert!((5..=7).contains(&scaled) && fixed >= 12, "{scaled} and {fixed} snapshots");
 }
 
 #[test]

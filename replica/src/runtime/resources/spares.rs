@@ -25,8 +25,8 @@ mod tests {
     #[test]
     fn spares_cover_an_interval_and_yield_to_snapshots() {
         assert_eq!(limit(0, 10, 0, u64::MAX), SPARES);
-        assert_eq!(limit(0, 10, 1000, u64::MAX), 150 + SPARES);
-        assert_eq!(limit(100, 10, 1000, 2040), 100);
+        assert_eq!(limit(0, 10, 1000, u64::MAX), 70 + SPARES);
+        assert_eq!(limit(60, 10, 1000, 2040), 60);
         assert_eq!(limit(100, 10, 1000, 1540), 50, "the missing space comes from the spares");
         assert_eq!(limit(100, 10, 1000, 0), 0);
     }

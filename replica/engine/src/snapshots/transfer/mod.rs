@@ -4,6 +4,8 @@
 //! the most other work. The chunks that arrive during one write form the next group for the disk. At most
 //! [`CHUNKS_IN_MEMORY`] are requested and not yet written, so the transfer runs at the pace of its slowest part.
 //!
+//! Chunks are requested in the order of the manifest, so that the state can be loaded while the rest arrives.
+//!
 //! Chunks that are already on the disk are not fetched, so an attempt resumes where an earlier one stopped. A peer that
 //! stays silent with a request outstanding is dropped until it responds again. Peers that announce the snapshot during
 //! the transfer are added.
@@ -18,7 +20,8 @@ use lockstep_consensus::Moment;
 use lockstep_types::{Digest, ServiceId, Slot, SnapshotRef};
 
 use crate::output::NEVER;
-use crate::snapshot_files::manifest::Manifest;
+use crate::snapshot_files::manifest::{Chunk, Manifest};
+use crate::snapshot_files::{Loading, MachineSpec};
 
 /// The maximum number of outstanding requests to one follower.
 const IN_FLIGHT: usize = 8;
@@ -29,6 +32,8 @@ const LEADER_IN_FLIGHT: usize = 4;
 const GROUP_CHUNKS: usize = 8;
 /// The maximum number of chunks that are requested, wait for the disk or are being written.
 const CHUNKS_IN_MEMORY: usize = 24;
+/// The maximum number of chunks that are loaded during one write. The next write waits for them.
+const LOADED_CHUNKS: usize = 2 * GROUP_CHUNKS;
 /// The initial and the maximum microseconds that a peer may stay silent with a request outstanding.
 pub(super) const PEER_TIMEOUT: u64 = 1_000_000;
 pub(super) const PEER_TIMEOUT_MAX: u64 = 16_000_000;
@@ -51,6 +56,36 @@ pub(super) struct Transfer {
     /// Whether a peer has been dropped because of that timeout.
     had_timeout: bool,
     stage: Stage,
+    /// The part of the state that is loaded, unless a job has it.
+    loading: Option<Box<Loading>>,
+}
+
+/// The chunks that have not been requested yet.
+#[derive(Debug)]
+struct Missing {
+    /// The first position in the manifest of each chunk, missing or not.
+    positions: BTreeMap<Digest, usize>,
+    queue: BTreeMap<usize, Digest>,
+}
+
+impl Missing {
+    fn new(chunks: &[Chunk], is_on_disk: impl Fn(Digest) -> bool) -> Self {
+        let positions: BTreeMap<_, _> = chunks.iter().enumerate().rev().map(|(at, chunk)| (chunk.digest, at)).collect();
+        let queue = positions.iter().filter(|(chunk, _)| !is_on_disk(**chunk)).map(|(chunk, at)| (*at, *chunk));
+        Missing { queue: queue.collect(), positions }
+    }
+
+    fn contains(&self, chunk: &Digest) -> bool {
+        self.positions.get(chunk).is_some_and(|at| self.queue.contains_key(at))
+    }
+
+    fn remove(&mut self, chunk: &Digest) -> bool {
+        self.positions.get(chunk).and_then(|at| self.queue.remove(at)).is_some()
+    }
+
+    fn extend(&mut self, chunks: impl Iterator<Item = Digest>) {
+        self.queue.extend(chunks.map(|chunk| (self.positions[&chunk], chunk)));
+    }
 }
 
 #[derive(Debug)]
@@ -60,10 +95,7 @@ enum Stage {
     /// The chunks are being fetched.
     Chunks {
         manifest: Arc<Manifest>,
-        /// The number of distinct chunks.
-        total: usize,
-        /// The chunks that have not been requested yet.
-        missing: BTreeSet<Digest>,
+        missing: Missing,
         /// The outstanding requests, with peer and time.
         requested: BTreeMap<Digest, (Slot, Moment)>,
         /// The verified chunks that wait for the disk.
@@ -81,7 +113,7 @@ pub(super) enum TransferStep {
     /// Write these chunks, and then call [`Transfer::on_stored`].
     Store(Vec<(Digest, Bytes)>),
     /// All chunks are on the disk, so the snapshot can be installed.
-    Install(Arc<Manifest>),
+    Install,
     /// No source is left.
     Fail,
 }
@@ -99,6 +131,7 @@ impl Transfer {
             network_delay: 0,
             had_timeout: false,
             stage: Stage::Manifest { requested: None },
+            loading: None,
         }
     }
 
@@ -118,8 +151,9 @@ impl Transfer {
     pub fn progress(&self) -> (usize, usize) {
         match &self.stage {
             Stage::Manifest { .. } => (0, 0),
-            Stage::Chunks { total, missing, requested, arrived, storing, .. } => {
-                (total - missing.len() - requested.len() - arrived.len() - storing.len(), *total)
+            Stage::Chunks { missing, requested, arrived, storing, .. } => {
+                let total = missing.positions.len();
+                (total - missing.queue.len() - requested.len() - arrived.len() - storing.len(), total)
             }
         }
     }
@@ -202,11 +236,9 @@ impl Transfer {
         match &mut self.stage {
             Stage::Manifest { requested } => match Manifest::decode(bytes) {
                 Ok(manifest) if manifest.service == self.service && manifest.block == self.snapshot.block => {
-                    let distinct: BTreeSet<Digest> = manifest.chunks.iter().map(|chunk| chunk.digest).collect();
                     self.stage = Stage::Chunks {
+                        missing: Missing::new(&manifest.chunks, is_on_disk),
                         manifest: Arc::new(manifest),
-                        total: distinct.len(),
-                        missing: distinct.into_iter().filter(|chunk| !is_on_disk(*chunk)).collect(),
                         requested: BTreeMap::new(),
                         arrived: Vec::new(),
                         storing: BTreeSet::new(),
@@ -236,6 +268,31 @@ impl Transfer {
         }
     }
 
+    /// Lends the loaded part of the state to the job of a `Store` or `Install` step.
+    pub fn take_loading(&mut self, spec: &MachineSpec) -> Box<Loading> {
+        let manifest = Arc::clone(self.manifest().expect("the manifest arrives before any chunk"));
+        self.loading.take().unwrap_or_else(|| Box::new(Loading::new(manifest, spec)))
+    }
+
+    /// Takes it back. A job of an earlier attempt may have loaded chunks that a sweep has removed since.
+    pub fn return_loading(&mut self, loading: Box<Loading>) {
+        if self.manifest().is_some_and(|manifest| Arc::ptr_eq(manifest, loading.manifest())) {
+            self.loading = Some(loading);
+        }
+    }
+
+    /// Returns how many of the first of these chunks the next write can load.
+    pub fn loadable(&self, chunks: &[Chunk]) -> usize {
+        let Stage::Chunks { missing, requested, arrived, storing, .. } = &self.stage else { return 0 };
+        let is_pending = |chunk: &Digest| {
+            missing.contains(chunk)
+                || requested.contains_key(chunk)
+                || storing.contains(chunk)
+                || arrived.iter().any(|(other, _)| other == chunk)
+        };
+        chunks.iter().take(LOADED_CHUNKS).take_while(|chunk| !is_pending(&chunk.digest)).count()
+    }
+
     /// Returns the next step, or `None` if there is nothing to do yet.
     pub fn next(&mut self, now: Moment, leader: Option<Slot>) -> Option<TransferStep> {
         let silent: BTreeSet<Slot> =
@@ -249,15 +306,15 @@ impl Transfer {
                 *requested = Some((*peer, now));
                 Some(TransferStep::Request(*peer, self.snapshot.manifest))
             }
-            Stage::Chunks { manifest, missing, requested, arrived, storing, .. } => {
+            Stage::Chunks { missing, requested, arrived, storing, .. } => {
                 if storing.is_empty() && !arrived.is_empty() {
                     let group: Vec<_> = arrived.drain(..arrived.len().min(GROUP_CHUNKS)).collect();
                     storing.extend(group.iter().map(|(digest, _)| *digest));
                     return Some(TransferStep::Store(group));
                 }
                 let in_memory = requested.len() + arrived.len() + storing.len();
-                if missing.is_empty() {
-                    return (in_memory == 0).then(|| TransferStep::Install(Arc::clone(manifest)));
+                if missing.queue.is_empty() {
+                    return (in_memory == 0).then_some(TransferStep::Install);
                 }
                 if self.peers.is_empty() {
                     // The next attempt reuses what has been written.
@@ -269,7 +326,7 @@ impl Transfer {
                     requested.values().filter(|(other, _)| other == peer).count() < window
                 };
                 let turn = self.peers.iter().position(has_capacity).filter(|_| in_memory < CHUNKS_IN_MEMORY)?;
-                let (peer, digest) = (self.peers[turn], missing.pop_first()?);
+                let (peer, digest) = (self.peers[turn], missing.queue.pop_first()?.1);
                 self.peers.rotate_left(turn + 1);
                 requested.insert(digest, (peer, now));
                 Some(TransferStep::Request(peer, digest))

@@ -3,7 +3,6 @@
 use lockstep_types::{BlockRef, Height, LogTime, View};
 
 use super::*;
-use crate::snapshot_files::manifest::Chunk;
 use crate::snapshot_files::manifest::tests::configuration;
 
 const SECOND: u64 = 1_000_000;
@@ -43,7 +42,7 @@ fn requests(transfer: &mut Transfer, now: Moment) -> Vec<(Slot, Digest)> {
         match transfer.next(now, Some(slot(LEADER))) {
             Some(TransferStep::Request(peer, digest)) => requested.push((peer, digest)),
             Some(TransferStep::Store(chunks)) => transfer.on_stored(&digests(&chunks)),
-            Some(TransferStep::Install(_)) | None => return requested,
+            Some(TransferStep::Install) | None => return requested,
             Some(TransferStep::Fail) => panic!("the transfer failed"),
         }
     }
@@ -74,7 +73,7 @@ fn transfer_uses_all_peers_within_their_windows() {
     }
     assert_eq!(requests(&mut transfer, at(1)), []);
     assert_eq!(transfer.progress(), (4 * IN_FLIGHT, 4 * IN_FLIGHT));
-    assert_eq!(transfer.next(at(2), None), Some(TransferStep::Install(Arc::new(manifest))));
+    assert_eq!(transfer.next(at(2), None), Some(TransferStep::Install));
 }
 
 #[test]
@@ -160,7 +159,7 @@ fn transfer_fails_after_trying_each_silent_peer() {
         match transfer.next(now, None) {
             Some(TransferStep::Request(peer, _)) => sources.push((peer, now)),
             Some(TransferStep::Fail) => break,
-            Some(step @ (TransferStep::Store(_) | TransferStep::Install(_))) => panic!("{step:?}"),
+            Some(step @ (TransferStep::Store(_) | TransferStep::Install)) => panic!("{step:?}"),
             None => now = transfer.deadline(),
         }
     }
@@ -213,7 +212,7 @@ fn slow_but_responsive_peer_does_not_time_out() {
         reply(&mut transfer, now, request);
     }
     requests(&mut transfer, at(10_000));
-    assert_eq!(transfer.next(at(10_000), None), Some(TransferStep::Install(Arc::new(manifest))));
+    assert_eq!(transfer.next(at(10_000), None), Some(TransferStep::Install));
 }
 
 #[test]
@@ -249,4 +248,19 @@ fn manifest_of_another_service_fails_the_transfer() {
     requests(&mut transfer, at(0));
     transfer.on_reply(at(1), slot(1), other.reference().manifest, Some(other.encode()), |_| false);
     assert_eq!(transfer.next(at(1), None), Some(TransferStep::Fail));
+}
+
+#[test]
+fn chunks_become_loadable_in_the_order_of_the_manifest() {
+    let manifest = manifest(100);
+    let mut transfer = with_manifest(&manifest, &[1]);
+    let mut requested = requests(&mut transfer, at(1));
+    let late = requested.remove(3);
+    requested.into_iter().for_each(|request| reply(&mut transfer, at(1), request));
+    assert_eq!(transfer.loadable(&manifest.chunks), 0, "none is on the disk yet");
+    requests(&mut transfer, at(1));
+    assert_eq!(transfer.loadable(&manifest.chunks), 3);
+    reply(&mut transfer, at(1), late);
+    requests(&mut transfer, at(1));
+    assert_eq!(transfer.loadable(&manifest.chunks), IN_FLIGHT);
 }

@@ -1,0 +1,76 @@
+//! Overlaps the parts of one blocking operation, if the disk [allows threads](Disk::allows_threads).
+//!
+//! The results are those of running the parts in order, which is what happens on any other disk. No thread outlives the
+//! call, so the rest of the engine stays single-threaded.
+
+use std::panic::resume_unwind;
+use std::sync::mpsc::sync_channel;
+use std::thread;
+
+use lockstep_wal::Disk;
+
+/// The reads that are in flight together. A network volume needs several to reach its rate.
+const READERS: usize = 4;
+/// The results that each reader may have waiting.
+const RESULTS_AHEAD: usize = 2;
+
+/// Runs two functions that use different files.
+pub(crate) fn join<A: Send, B>(
+    disk: &impl Disk,
+    first: impl FnOnce() -> A + Send,
+    second: impl FnOnce() -> B,
+) -> (A, B) {
+    if !disk.allows_threads() {
+        return (first(), second());
+    }
+    thread::scope(|scope| {
+        let (first, second) = (scope.spawn(first), second());
+        (first.join().unwrap_or_else(|panic| resume_unwind(panic)), second)
+    })
+}
+
+/// Passes the result of `read` for each item to `consume`, in order and up to the first error.
+pub(crate) fn read_ahead<T: Sync, R: Send, E>(
+    disk: &impl Disk,
+    items: &[T],
+    read: impl Fn(&T) -> R + Sync,
+    consume: impl FnMut(R) -> Result<(), E>,
+) -> Result<(), E> {
+    if !disk.allows_threads() || items.len() <= READERS * READERS {
+        return items.iter().map(read).try_for_each(consume);
+    }
+    thread::scope(|scope| {
+        let readers: [_; READERS] = std::array::from_fn(|first| {
+            let ((sender, results), read) = (sync_channel(RESULTS_AHEAD), &read);
+            scope.spawn(move || items[first..].iter().step_by(READERS).all(|item| sender.send(read(item)).is_ok()));
+            results
+        });
+        // A reader that ends early has panicked, and the scope passes that on.
+        readers.iter().cycle().map_while(|results| results.recv().ok()).try_for_each(consume)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use lockstep_wal::FileDisk;
+
+    use super::*;
+
+    #[test]
+    fn results_arrive_in_order_and_an_error_stops_the_readers() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(folder.path()).unwrap();
+        for (count, failing) in [(0, 9), (3, 9), (1000, 1000), (1001, 2000), (1000, 50)] {
+            let (items, reads, mut seen) = (Vec::from_iter(0..count), AtomicUsize::new(0), Vec::new());
+            let read = |item: &usize| {
+                reads.fetch_add(1, Ordering::Relaxed);
+                *item
+            };
+            let result = read_ahead(&disk, &items, read, |item| (item != failing).then(|| seen.push(item)).ok_or(()));
+            assert_eq!((result.is_ok(), &seen[..]), (failing >= count, &items[..count.min(failing)]));
+            assert!(reads.into_inner() <= seen.len() + 1 + READERS * (RESULTS_AHEAD + 1));
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Restores the state from the chunks on the disk, at once or while they are still being fetched.
+
+use std::sync::Arc;
+
+use lockstep_machine::{Executor, RestoreError, Restoring};
+use lockstep_wal::Disk;
+
+use super::manifest::{Chunk, Manifest};
+use super::{MachineSpec, SnapshotError, read_chunk};
+use crate::parallel::read_ahead;
+
+/// A snapshot whose first chunks have been loaded.
+#[derive(Debug)]
+pub struct Loading {
+    manifest: Arc<Manifest>,
+    restoring: Restoring,
+    loaded: usize,
+}
+
+impl Loading {
+    pub(crate) fn new(manifest: Arc<Manifest>, spec: &MachineSpec) -> Self {
+        let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
+        Loading { manifest, restoring, loaded: 0 }
+    }
+
+    pub(crate) fn manifest(&self) -> &Arc<Manifest> {
+        &self.manifest
+    }
+
+    /// Returns the chunks that have not been loaded.
+    pub(crate) fn remaining(&self) -> &[Chunk] {
+        &self.manifest.chunks[self.loaded..]
+    }
+
+    /// Loads up to `count` more chunks. After an error, the next call starts with the chunk that failed.
+    pub(crate) fn advance(&mut self, disk: &impl Disk, count: usize) -> Result<(), SnapshotError> {
+        let chunks = &self.manifest.chunks[self.loaded..];
+        let read = |chunk: &Chunk| read_chunk(disk, chunk.digest);
+        read_ahead(disk, &chunks[..count.min(chunks.len())], read, |bytes| {
+            self.restoring.chunk(bytes?).map_err(|error| restore_error(&self.manifest, error))?;
+            self.loaded += 1;
+            Ok(())
+        })
+    }
+
+    /// Loads the remaining chunks, and verifies the state against the manifest.
+    pub(crate) fn finish(mut self, disk: &impl Disk) -> Result<Executor, SnapshotError> {
+        self.advance(disk, usize::MAX)?;
+        let Loading { manifest, restoring, .. } = self;
+        let executor = restoring.finish().map_err(|error| restore_error(&manifest, error))?;
+        if executor.applied() != manifest.block.height || executor.digest() != manifest.digest {
+            return Err(SnapshotError::StateMismatch { snapshot: manifest.reference() });
+        }
+        Ok(executor)
+    }
+}
+
+/// Loads a whole snapshot.
+pub(crate) fn load(disk: &impl Disk, manifest: &Manifest, spec: &MachineSpec) -> Result<Executor, SnapshotError> {
+    Loading::new(Arc::new(manifest.clone()), spec).finish(disk)
+}
+
+fn restore_error(manifest: &Manifest, source: RestoreError) -> SnapshotError {
+    let snapshot = manifest.reference();
+    match source.newer_version() {
+        Some((found, known)) => SnapshotError::Newer { file: snapshot.to_string(), found, known },
+        None => SnapshotError::Restore { snapshot, source: Box::new(source) },
+    }
+}

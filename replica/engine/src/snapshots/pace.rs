@@ -1,0 +1,146 @@
+//! Paces the writing of a snapshot, so that it delays few commits.
+//!
+//! All replicas reach a snapshot point together, but a commit needs only a quorum. While the log is in use, the replicas
+//! therefore write in turns, which they derive from the time of day. Short turns let all of them finish at about the
+//! same time. If they wrote whole snapshots one after another, agreement would be no earlier, and each would saturate
+//! its disk for long. Clocks that differ make turns overlap, which costs only latency.
+//!
+//! A replica ignores the turns while it would not finish within half of the snapshot interval. In any case it starts no
+//! step while a sync of its log is slow.
+
+use lockstep_consensus::Moment;
+use lockstep_types::{Configuration, LogTime, Slot};
+
+/// The length of a turn in milliseconds.
+const TURN_MS: u64 = 100;
+/// The least number of turns in a round. Even a single replica leaves most of the time to its log.
+const TURNS_MIN: usize = 3;
+/// The chunks at the start of a snapshot that never wait. A small snapshot is not worth a delay.
+const UNPACED_CHUNKS: u64 = 16;
+/// The microseconds without a sync after which the log counts as idle.
+const IDLE_AFTER: u64 = 200_000;
+/// The microseconds after which a sync counts as slow.
+const SLOW_AFTER: u64 = 20_000;
+/// The microseconds after which a sync is not waited for. It may need the space that only a snapshot can free.
+const STUCK_AFTER: u64 = 2_000_000;
+
+/// The place of a replica in a round.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Turn {
+    index: u64,
+    count: u64,
+}
+
+impl Turn {
+    /// Puts no more voters into one turn than a quorum can do without. A standby gets the first turn.
+    pub fn of(me: Slot, configuration: &Configuration) -> Self {
+        let voters = configuration.voters();
+        Turn::new(voters.keys().position(|slot| *slot == me).unwrap_or(0), voters.len(), configuration.quorum())
+    }
+
+    fn new(position: usize, voters: usize, quorum: usize) -> Self {
+        let count = voters.div_ceil(voters.saturating_sub(quorum).max(1)).max(TURNS_MIN);
+        Turn { index: (position % count) as u64, count: count as u64 }
+    }
+
+    /// Returns the microseconds until this turn, which are zero within it.
+    fn wait(self, time: LogTime) -> u64 {
+        let round = self.count * TURN_MS;
+        let since_start = (time.as_millis() % round + round - self.index * TURN_MS) % round;
+        if since_start < TURN_MS { 0 } else { (round - since_start) * 1000 }
+    }
+}
+
+/// How far a snapshot and the log after it have come, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Progress {
+    pub written: u64,
+    pub total: u64,
+    pub logged: u64,
+    pub interval: u64,
+    /// The snapshot is late, or needed to free disk space.
+    pub is_urgent: bool,
+}
+
+impl Progress {
+    fn is_behind(&self) -> bool {
+        let product = |a, b| u128::from(a) * u128::from(b);
+        self.is_urgent || product(self.written, self.interval / 2) < product(self.logged, self.total)
+    }
+}
+
+/// What the pace depends on.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    unpaced_bytes: u64,
+    syncing_since: Option<Moment>,
+    /// The time from which the log is idle, unless it is being synced.
+    idle_at: Moment,
+}
+
+impl Pace {
+    pub(super) fn new(chunk_bytes: usize) -> Self {
+        Pace { unpaced_bytes: UNPACED_CHUNKS * chunk_bytes as u64, syncing_since: None, idle_at: Moment::default() }
+    }
+
+    pub fn on_sync_started(&mut self, now: Moment) {
+        self.syncing_since = Some(now);
+    }
+
+    pub fn on_synced(&mut self, now: Moment) {
+        (self.syncing_since, self.idle_at) = (None, now.plus(IDLE_AFTER));
+    }
+
+    /// Returns `now` if the next step may start, and otherwise the time at which to ask again at the latest.
+    pub(super) fn next_step(&self, now: Moment, time: LogTime, turn: Turn, progress: &Progress) -> Moment {
+        match self.syncing_since {
+            _ if progress.written < self.unpaced_bytes => now,
+            Some(since) if now.since(since) >= SLOW_AFTER => since.plus(STUCK_AFTER).max(now),
+            None if now >= self.idle_at => now,
+            _ if progress.is_behind() => now,
+            _ => now.plus(turn.wait(time)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HALF_DONE: Progress = Progress { written: 500, total: 1000, logged: 200, interval: 800, is_urgent: false };
+
+    /// Returns the milliseconds that the third of three replicas waits at a time. Its turn is from 200 to 300.
+    fn wait_ms(pace: &Pace, at_ms: u64, progress: Progress) -> u64 {
+        let now = Moment::from_micros(at_ms * 1000);
+        pace.next_step(now, LogTime::from_millis(at_ms), Turn::new(2, 3, 2), &progress).since(now) / 1000
+    }
+
+    #[test]
+    fn a_quorum_is_free_at_any_time_and_every_wait_ends_in_a_turn() {
+        for (voters, quorum) in [(3, 2), (4, 3), (5, 3), (7, 4), (7, 5), (10, 7)] {
+            let wait = |position, ms| Turn::new(position, voters, quorum).wait(LogTime::from_millis(ms)) / 1000;
+            for ms in 0..1000 {
+                assert!((0..voters).filter(|voter| wait(*voter, ms) > 0).count() >= quorum, "{voters} at {ms}");
+                assert!((0..voters).all(|voter| wait(voter, ms + wait(voter, ms)) == 0), "{voters} at {ms}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_large_snapshot_on_schedule_waits_for_its_turn_beside_a_busy_log() {
+        let mut pace = Pace::new(10);
+        pace.on_synced(Moment::from_micros(150_000));
+        assert_eq!([150, 200, 300, 350].map(|ms| wait_ms(&pace, ms, HALF_DONE)), [50, 0, 200, 0]);
+        let small = Progress { written: 159, logged: 0, ..HALF_DONE };
+        for progress in [small, Progress { logged: 201, ..HALF_DONE }, Progress { is_urgent: true, ..HALF_DONE }] {
+            assert_eq!(wait_ms(&pace, 150, progress), 0, "{progress:?}");
+        }
+    }
+
+    #[test]
+    fn slow_sync_goes_first_but_cannot_stop_the_snapshot() {
+        let (mut pace, urgent) = (Pace::new(10), Progress { is_urgent: true, ..HALF_DONE });
+        pace.on_sync_started(Moment::default());
+        assert_eq!([19, 20, 2000, 9000].map(|ms| wait_ms(&pace, ms, urgent)), [0, 1980, 0, 0]);
+    }
+}
