@@ -253,7 +253,7 @@ impl SignedAdmin {
         }
         let request = Request::Command(Command::ActivateCode { id, limits, expected_version: deployment.version });
         let Err(failure) = self.send(request, self.client.timeout().max(ACTIVATE_CODE_TIMEOUT)).await?.0 else {
-            // Without a snapshot, every restart would compile the replaced code again. A failure only costs that time.
+            // Without a snapshot, every restart would need the replaced code again. A failure only costs that time.
             let _ = self.take_snapshot().await;
             return Ok(Activation::Active);
         };

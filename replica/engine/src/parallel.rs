@@ -1,11 +1,11 @@
 //! Overlaps the parts of one blocking operation, if the disk [allows threads](Disk::allows_threads).
 //!
-//! The results are those of running the parts in order, which is what happens on any other disk. No thread outlives the
-//! call, so the rest of the engine stays single-threaded.
+//! The results are those of running the parts in order, which is what happens on any other disk, or if no thread can be
+//! started. No thread outlives the call, so the rest of the engine stays single-threaded.
 
 use std::panic::resume_unwind;
 use std::sync::mpsc::sync_channel;
-use std::thread;
+use std::thread::{self, Builder};
 
 use lockstep_wal::Disk;
 
@@ -17,16 +17,17 @@ const RESULTS_AHEAD: usize = 2;
 /// Runs two functions that use different files.
 pub(crate) fn join<A: Send, B>(
     disk: &impl Disk,
-    first: impl FnOnce() -> A + Send,
+    mut first: impl FnMut() -> A + Send,
     second: impl FnOnce() -> B,
 ) -> (A, B) {
     if !disk.allows_threads() {
         return (first(), second());
     }
-    thread::scope(|scope| {
-        let (first, second) = (scope.spawn(first), second());
-        (first.join().unwrap_or_else(|panic| resume_unwind(panic)), second)
-    })
+    let (joined, second) = thread::scope(|scope| {
+        let (first, second) = (Builder::new().spawn_scoped(scope, &mut first), second());
+        (first.map(|first| first.join().unwrap_or_else(|panic| resume_unwind(panic))), second)
+    });
+    (joined.unwrap_or_else(|_| first()), second)
 }
 
 /// Passes the result of `read` for each item to `consume`, in order and up to the first error.
@@ -42,11 +43,13 @@ pub(crate) fn read_ahead<T: Sync, R: Send, E>(
     thread::scope(|scope| {
         let readers: [_; READERS] = std::array::from_fn(|first| {
             let ((sender, results), read) = (sync_channel(RESULTS_AHEAD), &read);
-            scope.spawn(move || items[first..].iter().step_by(READERS).all(|item| sender.send(read(item)).is_ok()));
+            let run = move || items[first..].iter().step_by(READERS).all(|item| sender.send(read(item)).is_ok());
+            // If the thread does not start, its channel is closed.
+            let _ = Builder::new().spawn_scoped(scope, run);
             results
         });
-        // A reader that ends early has panicked, and the scope passes that on.
-        readers.iter().cycle().map_while(|results| results.recv().ok()).try_for_each(consume)
+        let results = items.iter().zip(readers.iter().cycle());
+        results.map(|(item, results)| results.recv().unwrap_or_else(|_| read(item))).try_for_each(consume)
     })
 }
 

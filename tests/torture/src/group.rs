@@ -275,8 +275,9 @@ impl Group {
         for file in fs::read_dir(&replica.data).map_err(failed)? {
             let file = file.map_err(failed)?.path();
             let bytes = fs::read(&file).map_err(failed)?;
-            // Skip the lock file and unused segments.
-            if bytes.iter().any(|byte| *byte != 0) {
+            // Skip the lock file, unused segments and native code, which hold no data.
+            let is_code = file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("compiled-"));
+            if !is_code && bytes.iter().any(|byte| *byte != 0) {
                 written.push((file, bytes));
             }
         }

@@ -181,7 +181,7 @@ impl Iterator for Plan {
             // Three voters are too few for the Byzantine model.
             20..23 if self.service != Service::Byzantine => Fault::Rejoin(target),
             20..27 => Fault::Replace(target, short),
-            // The second guest takes seconds to compile at each start, so it runs less often.
+            // The second guest takes seconds to compile, so it runs less often.
             27..32 if self.service.has_guest() => {
                 Fault::Upgrade { guest: usize::from(kind == 27), target, after: long }
             }

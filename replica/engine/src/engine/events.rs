@@ -215,7 +215,7 @@ impl<D: Disk> Engine<D> {
                 self.snapshots.on_chunk_read(to, digest, bytes, out);
             }
             JobDone::ChunksStored(chunks, loading, stored) => {
-                self.snapshots.on_chunks_stored(now, &chunks, loading, stored)
+                self.snapshots.on_chunks_stored(now, &chunks, *loading, stored)
             }
             JobDone::Installed(snapshot, executor) => self.on_snapshot_installed(now, snapshot, *executor),
             JobDone::NotInstalled(error) => {
@@ -223,6 +223,7 @@ impl<D: Disk> Engine<D> {
                 self.divergence.rewrite_fence(out);
                 self.snapshots.on_install_failed(now, &error);
             }
+            JobDone::Discarded => {}
             JobDone::Loaded(manifest, loaded) => self.on_snapshot_loaded(now, &manifest, loaded),
             JobDone::BaseStored(snapshot, stored) => self.on_base_stored(now, snapshot, stored),
 

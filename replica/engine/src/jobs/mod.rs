@@ -63,6 +63,8 @@ pub enum Job {
     /// Loads the rest of a fetched snapshot whose chunks are all on the disk. If it is valid, removes a fence that it
     /// supersedes and writes the manifest.
     Install(Box<Loading>),
+    /// Frees what a failed fetch has loaded, which takes seconds for a large state.
+    Discard(Box<Loading>),
     /// Loads a local snapshot to rebuild or restore the state.
     Load(Box<Manifest>, Box<MachineSpec>),
     /// Writes a manifest that serves only as the log base.
@@ -112,6 +114,8 @@ pub enum JobDone {
     Installed(Arc<Snapshot>, Box<Executor>),
     /// A fetched snapshot could not be installed.
     NotInstalled(SnapshotError),
+    /// The memory of a failed fetch is free.
+    Discarded,
     /// The result of loading a local snapshot.
     Loaded(Box<Manifest>, Result<Box<Executor>, SnapshotError>),
     /// The result of writing a manifest as the log base.
@@ -162,6 +166,7 @@ impl Job {
                 JobDone::ChunksStored(chunks.into_iter().map(|(digest, _)| digest).collect(), loading, stored)
             }
             Job::Install(loading) => install(disk, *loading).unwrap_or_else(JobDone::NotInstalled),
+            Job::Discard(_) => JobDone::Discarded,
             Job::Load(manifest, spec) => {
                 let loaded = load(disk, &manifest, &spec).map(Box::new);
                 JobDone::Loaded(manifest, loaded)

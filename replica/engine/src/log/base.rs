@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use lockstep_consensus::{HardState, Recovered};
 use lockstep_types::codec::Reader;
-use lockstep_types::{BlockHeader, BlockRef, DecodeError, Digest, Genesis, View};
+use lockstep_types::{Block, BlockRef, DecodeError, Genesis, View};
 use lockstep_wal::{Location, RecoveredRecord};
 
 use super::records::{BASE, BLOCK, LEAD, TIMEOUT, read_reference};
@@ -41,9 +41,9 @@ impl Candidate {
         Candidate { recovered: base, installed: false, locations: VecDeque::new(), commits: VecDeque::new() }
     }
 
-    pub fn replay_block(&mut self, header: &BlockHeader, hash: Digest, location: Location, commit: Option<Location>) {
-        if self.recovered.block(header, hash) {
-            let below = header.height.above(self.recovered.chain().base().height) - 1;
+    pub fn replay_block(&mut self, block: &Block, location: Location, commit: Option<Location>) {
+        if self.recovered.block(block.header(), block.hash()) {
+            let below = block.height().above(self.recovered.chain().base().height) - 1;
             self.locations.truncate(usize::try_from(below).expect("a log fits in memory"));
             self.commits.truncate(self.locations.len());
             self.locations.push_back(Some(location));
@@ -72,13 +72,11 @@ pub(super) fn replay_record(
     };
     match record.kind {
         BLOCK => {
-            // The record's checksum covers the body. Its digest is verified when the block is read for use.
-            let header = BlockHeader::decode(&mut Reader::new(record.payload.clone())).map_err(|it| it.to_string())?;
-            if header.service != genesis.service {
-                return Err(format!("block {}@{} belongs to service {}", header.height, header.view, header.service));
+            let block = Block::decode(record.payload.clone()).map_err(|error| error.to_string())?;
+            if block.header().service != genesis.service {
+                return Err(format!("block {block} belongs to service {}", block.header().service));
             }
-            let hash = Digest::of(&header.encode());
-            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&header, hash, record.location, None));
+            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&block, record.location, None));
         }
         kind @ (TIMEOUT | LEAD) => {
             let view = view()?;

@@ -79,7 +79,7 @@ impl Certified {
         let block = self.recovered.candidates.drain(..).find(|block| block.hash() == decided.hash);
         for base in bases {
             match block.as_ref().zip(location) {
-                Some((block, location)) => base.replay_block(block.header(), block.hash(), location, Some(commit)),
+                Some((block, location)) => base.replay_block(block, location, Some(commit)),
                 // The candidate was in a compacted segment, so only a base at or above the block can be used.
                 None => base.recovered.base(decided),
             }

@@ -226,16 +226,16 @@ impl Snapshots {
         &mut self,
         now: Moment,
         chunks: &[Digest],
-        loading: Box<Loading>,
+        loading: Loading,
         result: Result<(), SnapshotError>,
     ) {
+        self.fetcher.return_loading(loading);
         match (result, self.fetcher.transfer_mut()) {
             (Ok(()), transfer) => {
                 self.catalog.add_loose(chunks.iter().copied());
                 chunks.iter().for_each(|chunk| self.catalog.mark_chunk_repaired(*chunk));
                 if let Some(transfer) = transfer {
                     transfer.on_stored(chunks);
-                    transfer.return_loading(loading);
                 }
             }
             (Err(error), Some(_)) => {

@@ -1,10 +1,13 @@
 //! Runs one snapshot [`Transfer`] at a time and backs off after failures.
 
+use std::sync::Arc;
+
 use lockstep_consensus::Moment;
 use lockstep_types::{ServiceId, Slot, SnapshotRef};
 
 use super::transfer::{PEER_TIMEOUT, PEER_TIMEOUT_MAX, Transfer, TransferStep};
 use crate::output::NEVER;
+use crate::snapshot_files::{Loading, MachineSpec};
 
 /// The initial and the maximum pause after a local failure, in microseconds.
 const PAUSE: u64 = 1_000_000;
@@ -14,6 +17,8 @@ const PAUSE_MAX: u64 = 64_000_000;
 #[derive(Debug)]
 pub(super) struct Fetcher {
     transfer: Option<Transfer>,
+    /// The loaded parts of snapshots that no job has. They outlive a failed transfer until the next poll.
+    loaded: Vec<Loading>,
     /// All chunks have arrived, and the install job is running.
     installing: bool,
     /// The peer timeout for the next transfer.
@@ -30,6 +35,7 @@ impl Default for Fetcher {
     fn default() -> Self {
         Fetcher {
             transfer: None,
+            loaded: Vec::new(),
             installing: false,
             peer_timeout: PEER_TIMEOUT,
             retry_at: None,
@@ -85,6 +91,28 @@ impl Fetcher {
         let step = self.transfer.as_mut()?.next(now, leader())?;
         self.installing = step == TransferStep::Install;
         Some(step)
+    }
+
+    /// Lends the loaded part of the state to the job of a `Store` or `Install` step. Also returns the number of chunks
+    /// that it can load now.
+    pub fn take_loading(&mut self, spec: &MachineSpec) -> (Box<Loading>, usize) {
+        let transfer = self.transfer.as_ref().expect("a step belongs to a transfer");
+        let manifest = transfer.manifest().expect("the manifest arrives before any chunk");
+        let loading = self.loaded.pop_if(|loading| Arc::ptr_eq(loading.manifest(), manifest));
+        let loading = loading.unwrap_or_else(|| Loading::new(Arc::clone(manifest), spec));
+        let loadable = transfer.loadable(loading.remaining());
+        (Box::new(loading), loadable)
+    }
+
+    pub fn return_loading(&mut self, loading: Loading) {
+        self.loaded.push(loading);
+    }
+
+    /// Takes what earlier transfers have loaded. Even a transfer of the same snapshot starts anew, because the loading
+    /// may be what failed.
+    pub fn take_abandoned(&mut self) -> impl Iterator<Item = Loading> {
+        let current = self.transfer.as_ref().and_then(Transfer::manifest);
+        self.loaded.extract_if(.., move |loading| !current.is_some_and(|it| Arc::ptr_eq(loading.manifest(), it)))
     }
 
     /// Ends the transfer as a success.

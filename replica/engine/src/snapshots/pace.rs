@@ -1,12 +1,12 @@
 //! Paces the writing of a snapshot, so that it delays few commits.
 //!
-//! All replicas reach a snapshot point together, but a commit needs only a quorum. While the log is in use, the replicas
-//! therefore write in turns, which they derive from the time of day. Short turns let all of them finish at about the
-//! same time. If they wrote whole snapshots one after another, agreement would be no earlier, and each would saturate
-//! its disk for long. Clocks that differ make turns overlap, which costs only latency.
+//! All replicas reach a snapshot point together, but a commit needs only a quorum. While the log is in use, the
+//! replicas therefore write in turns, which they derive from the time of day. Short turns let all of them finish at
+//! about the same time. If they wrote whole snapshots one after another, agreement would be no earlier, and each would
+//! saturate its disk for long. Clocks that differ make turns overlap, which costs only latency.
 //!
-//! A replica ignores the turns while it would not finish within half of the snapshot interval. In any case it starts no
-//! step while a sync of its log is slow.
+//! A replica ignores the turns while it would not finish within half of the snapshot interval. It also starts no step
+//! while a sync of its log is slow. A snapshot that is late or must free disk space waits for nothing.
 
 use lockstep_consensus::Moment;
 use lockstep_types::{Configuration, LogTime, Slot};
@@ -65,7 +65,7 @@ pub(super) struct Progress {
 impl Progress {
     fn is_behind(&self) -> bool {
         let product = |a, b| u128::from(a) * u128::from(b);
-        self.is_urgent || product(self.written, self.interval / 2) < product(self.logged, self.total)
+        product(self.written, self.interval / 2) < product(self.logged, self.total)
     }
 }
 
@@ -95,6 +95,7 @@ impl Pace {
     pub(super) fn next_step(&self, now: Moment, time: LogTime, turn: Turn, progress: &Progress) -> Moment {
         match self.syncing_since {
             _ if progress.written < self.unpaced_bytes => now,
+            _ if progress.is_urgent || progress.logged >= progress.interval => now,
             Some(since) if now.since(since) >= SLOW_AFTER => since.plus(STUCK_AFTER).max(now),
             None if now >= self.idle_at => now,
             _ if progress.is_behind() => now,
@@ -139,8 +140,11 @@ mod tests {
 
     #[test]
     fn slow_sync_goes_first_but_cannot_stop_the_snapshot() {
-        let (mut pace, urgent) = (Pace::new(10), Progress { is_urgent: true, ..HALF_DONE });
+        let (mut pace, behind) = (Pace::new(10), Progress { logged: 799, ..HALF_DONE });
         pace.on_sync_started(Moment::default());
-        assert_eq!([19, 20, 2000, 9000].map(|ms| wait_ms(&pace, ms, urgent)), [0, 1980, 0, 0]);
+        assert_eq!([19, 20, 2000, 9000].map(|ms| wait_ms(&pace, ms, behind)), [0, 1980, 0, 0]);
+        for late in [Progress { logged: 800, ..HALF_DONE }, Progress { is_urgent: true, ..HALF_DONE }] {
+            assert_eq!(wait_ms(&pace, 20, late), 0, "{late:?}");
+        }
     }
 }

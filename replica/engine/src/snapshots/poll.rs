@@ -107,6 +107,7 @@ impl Snapshots {
         executor: Option<&Executor>,
         out: &mut Outbox,
     ) {
+        self.fetcher.take_abandoned().for_each(|loading| out.start_job(Job::Discard(Box::new(loading))));
         if !self.sweeper.is_running() {
             self.advance_transfer(now, consensus, out);
         }
@@ -137,15 +138,13 @@ impl Snapshots {
 
     fn advance_transfer(&mut self, now: Moment, consensus: &impl ConsensusView, out: &mut Outbox) {
         while let Some(step) = self.fetcher.next_step(now, || consensus.leader(now)) {
-            let transfer = self.fetcher.transfer_mut().expect("a step belongs to a transfer");
             match step {
                 TransferStep::Request(peer, digest) => out.send(peer, PeerMessage::FetchChunk { digest }),
                 TransferStep::Store(chunks) => {
-                    let loading = transfer.take_loading(&self.spec);
-                    let loadable = transfer.loadable(loading.remaining());
+                    let (loading, loadable) = self.fetcher.take_loading(&self.spec);
                     out.start_job(Job::StoreChunks { chunks, reserve: self.reserve, loading, loadable });
                 }
-                TransferStep::Install => out.start_job(Job::Install(transfer.take_loading(&self.spec))),
+                TransferStep::Install => out.start_job(Job::Install(self.fetcher.take_loading(&self.spec).0)),
                 TransferStep::Fail => self.abort_fetch(now, None),
             }
         }
@@ -226,7 +225,7 @@ impl Snapshots {
 
     /// Returns whether the log must be compacted even if a replica could still use it.
     fn is_log_too_long(&self, log: &Log<impl Disk>) -> bool {
-        self.catalog.is_disk_tight() || log.bytes() > self.schedule.stretch(self.options.retain_bytes)
+        self.catalog.is_disk_tight() || log.bytes() > self.schedule.retention(self.options.retain_bytes)
     }
 
     /// Passes newly found damage on to the host.

@@ -28,8 +28,12 @@ const INTERVALS_ON_DISK: u64 = 3;
 
 /// Returns the log between two snapshots of a large state, on a volume that has `disk_bytes` for snapshots and log.
 pub fn scaled_interval(snapshot_bytes: u64, disk_bytes: u64) -> u64 {
+    fitting_share(INTERVAL_PERCENT, snapshot_bytes, disk_bytes)
+}
+
+fn fitting_share(percent: u64, snapshot_bytes: u64, disk_bytes: u64) -> u64 {
     let fitting = disk_bytes.saturating_sub(SNAPSHOTS_ON_DISK * snapshot_bytes) / INTERVALS_ON_DISK;
-    (snapshot_bytes * INTERVAL_PERCENT / 100).min(fitting)
+    (snapshot_bytes * percent / 100).min(fitting)
 }
 
 /// The progress toward the next snapshot.
@@ -94,8 +98,17 @@ impl Schedule {
 
     /// Multiplies a length of log by the factor by which the interval has grown.
     pub fn stretch(&self, log_bytes: u64) -> u64 {
+        self.scale(INTERVAL_PERCENT, log_bytes)
+    }
+
+    /// Returns the log to retain for a follower. It must last for a transfer, so it grows from where a state is large.
+    pub fn retention(&self, log_bytes: u64) -> u64 {
+        self.scale(LARGE_PERCENT, log_bytes)
+    }
+
+    fn scale(&self, percent: u64, log_bytes: u64) -> u64 {
         let Some(base) = self.base.filter(|_| !self.has_older_member) else { return log_bytes };
-        let interval = scaled_interval(self.snapshot_bytes, self.disk_bytes).max(base);
+        let interval = fitting_share(percent, self.snapshot_bytes, self.disk_bytes).max(base);
         u64::try_from(u128::from(log_bytes) * u128::from(interval) / u128::from(base.max(1))).unwrap_or(u64::MAX)
     }
 
@@ -190,13 +203,13 @@ mod tests {
     }
 
     #[test]
-    fn retained_log_grows_with_the_interval() {
+    fn retained_log_grows_with_the_state() {
         let stretched = |base, state_mib, log_bytes| {
             let mut schedule = Schedule::new(base);
             schedule.on_point(false, state_mib * MIB);
-            schedule.stretch(log_bytes)
+            schedule.retention(log_bytes)
         };
-        assert_eq!(stretched(LARGE.base, 1000, 256 * MIB), 2800 * MIB);
+        assert_eq!(stretched(LARGE.base, 1000, 256 * MIB), 6000 * MIB);
         assert_eq!([stretched(LARGE.base, 10, 256 * MIB), stretched(None, 1000, 256 * MIB)], [256 * MIB; 2]);
         assert_eq!([0, u64::MAX].map(|log_bytes| stretched(LARGE.base, 1000, log_bytes)), [0, u64::MAX]);
     }

@@ -122,7 +122,7 @@ impl Snapshots {
     /// meanwhile, and may [drop](Self::drop_newest) snapshots.
     ///
     /// # Errors
-    /// `open_log` fails, or a newer release wrote a snapshot. In that case `open_log` does not run.
+    /// `open_log` fails, or a newer release wrote a snapshot. If its first chunk shows that, `open_log` does not run.
     pub fn load_beside<L, E: From<SnapshotError>>(
         &mut self,
         disk: &impl Disk,
@@ -143,8 +143,8 @@ impl Snapshots {
         Ok((None, log))
     }
 
-    /// Returns the snapshots that may yield a state, newest first. Their first chunks, which name the format, are loaded
-    /// if they can be.
+    /// Returns the snapshots that may yield a state, newest first. Their first chunks, which name the format, are
+    /// loaded if they can be.
     fn start_loading(&self, disk: &impl Disk) -> Result<Vec<Loading>, SnapshotError> {
         let complete = self.catalog.manifests().rev().filter(|(_, condition)| *condition == Condition::Complete);
         let start = |(manifest, _): (&Manifest, _)| {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use crate::group::volume::Condition;
 use crate::group::{Group, slot, with_laggard};
 use lockstep_engine::snapshot_files::manifest::is_manifest;
 use lockstep_engine::{EngineOptions, Event, Job, JobDone};
@@ -136,4 +137,22 @@ fn base_snapshot_stays_agreed_when_newer_manifest_is_lost() {
     fs::remove_file(group.folder(1).join(group.files(1, is_manifest).pop().unwrap())).unwrap();
     group.up(1);
     assert_eq!(group.status(1).snapshots.agreed, Some(base));
+}
+
+#[test]
+fn fetch_loads_chunks_early_and_frees_them_in_a_job_if_it_fails() {
+    let (mut group, laggard) = with_laggard();
+    group.write_values(25, 1 << 19);
+    for _ in 0..2 {
+        group.until_quiescent_except(laggard);
+        group.write_values(25, 1 << 19);
+    }
+    group.until_quiescent_except(laggard);
+    group.up(laggard);
+    until_job(&mut group, laggard, "an early load", |job| matches!(job, Job::StoreChunks { loadable: 1.., .. }));
+    group.set_disk(laggard, Condition::LowSpace);
+    until_job(&mut group, laggard, "the release of the loaded part", |job| matches!(job, Job::Discard(_)));
+    group.set_disk(laggard, Condition::default());
+    group.hosts.get_mut(&slot(laggard)).unwrap().jobs_paused = false;
+    group.until_equal();
 }

@@ -54,7 +54,7 @@ pub(super) async fn activate(
     }
     let command = Command::ActivateCode { id, limits, expected_version: deployment.version };
     let outcome = admin.commit(&command, COMMIT_TIMEOUT).await?;
-    // Without a snapshot, every restart would compile the replaced code again to replay the log. A failure only costs
+    // Without a snapshot, every restart would need the replaced code again to replay the log. A failure only costs
     // that time.
     let _ = admin.commit(&Command::Snapshot, READ_TIMEOUT).await;
     // A follower learns the outcome before it applies the block, and the caller may ask for its status next.

@@ -5,10 +5,10 @@
 //!
 //! - The id of the code.
 //! - This executable. A release number would not cover the metering and the compiler's settings of other builds.
-//! - The file's own inode and time of creation, so that a data directory from elsewhere cannot bring native code along.
+//! - The file's own inode and time of creation, so that a copied or unpacked directory cannot bring native code along.
 //!
-//! Wasmtime itself refuses code that needs features which this processor lacks. The digest has no secret, so it does not
-//! stop a program that can write to the directory on this machine.
+//! Wasmtime itself refuses code that needs features which this processor lacks. The digest has no secret, so it does
+//! not stop someone who can write to the directory or supplies the image of its volume.
 //!
 //! Any failure here costs only a compilation. For that reason, no file is synced or renamed.
 

@@ -273,7 +273,7 @@ async fn serve_code(
     fleet: &mut Fleet,
     started: Instant,
 ) -> Result<(), StopReason> {
-    // After a restart, a replica is ready only once it has compiled the active code.
+    // After a restart, a replica is ready only once it has loaded the active code.
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
     quota::apply(fleet, leader, quota).await?;
     // A migration can send, and so can the timers of a restored state. The destinations therefore come first.

@@ -71,8 +71,8 @@ pub fn stalled(row: &Row, rows: &[Row], context: &Context) -> Option<Finding> {
         row.status()?.not_ready.as_ref().filter(|_| row.not_ready_code == Some(NotReadyCode::ExecutionStalled))?;
     let others_serve = rows.iter().filter_map(Row::status).any(|status| status.is_ready());
     let severity = if others_serve { Severity::Wrong } else { Severity::Down };
-    let next = "a replica compiles the code after each start, so wait; if the compilation fails, give the replica more \
-                memory; if it needs a newer release, upgrade it";
+    let next = "a replica may compile the code when it starts, so wait; if the compilation fails, give the replica \
+                more memory; if it needs a newer release, upgrade it";
     Some(Finding::new(severity, Reason::ExecutionStalled, &context.name(row), format!("not ready: {why}"), next))
 }
 

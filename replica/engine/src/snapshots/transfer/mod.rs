@@ -21,7 +21,6 @@ use lockstep_types::{Digest, ServiceId, Slot, SnapshotRef};
 
 use crate::output::NEVER;
 use crate::snapshot_files::manifest::{Chunk, Manifest};
-use crate::snapshot_files::{Loading, MachineSpec};
 
 /// The maximum number of outstanding requests to one follower.
 const IN_FLIGHT: usize = 8;
@@ -56,8 +55,6 @@ pub(super) struct Transfer {
     /// Whether a peer has been dropped because of that timeout.
     had_timeout: bool,
     stage: Stage,
-    /// The part of the state that is loaded, unless a job has it.
-    loading: Option<Box<Loading>>,
 }
 
 /// The chunks that have not been requested yet.
@@ -131,7 +128,6 @@ impl Transfer {
             network_delay: 0,
             had_timeout: false,
             stage: Stage::Manifest { requested: None },
-            loading: None,
         }
     }
 
@@ -265,19 +261,6 @@ impl Transfer {
         match &mut self.stage {
             Stage::Manifest { .. } => {}
             Stage::Chunks { storing, .. } => storing.retain(|chunk| !chunks.contains(chunk)),
-        }
-    }
-
-    /// Lends the loaded part of the state to the job of a `Store` or `Install` step.
-    pub fn take_loading(&mut self, spec: &MachineSpec) -> Box<Loading> {
-        let manifest = Arc::clone(self.manifest().expect("the manifest arrives before any chunk"));
-        self.loading.take().unwrap_or_else(|| Box::new(Loading::new(manifest, spec)))
-    }
-
-    /// Takes it back. A job of an earlier attempt may have loaded chunks that a sweep has removed since.
-    pub fn return_loading(&mut self, loading: Box<Loading>) {
-        if self.manifest().is_some_and(|manifest| Arc::ptr_eq(manifest, loading.manifest())) {
-            self.loading = Some(loading);
         }
     }
 

@@ -21,8 +21,8 @@ const HEADS_PER_LINE: usize = 16;
 /// A leaf, or an inner node if it has children.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The length of a prefix that all entries share. It is the common prefix of the node's fences, with which every key
-    /// that belongs here starts, unless the node is open.
+    /// The length of a prefix that all entries share. It is the common prefix of the node's fences, with which every
+    /// key that belongs here starts, unless the node is open.
     prefix: u32,
     /// True for an inner node that lacks a fence, such as the root. Keys often have a long common prefix, and its heads
     /// would then all be equal. Its prefix is therefore that of its entries, and a search must compare it.
