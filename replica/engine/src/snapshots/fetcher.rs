@@ -108,7 +108,7 @@ impl Fetcher {
         self.loaded.push(loading);
     }
 
-    /// Takes what earlier transfers have loaded. Even a transfer of the same snapshot starts anew, because the loading
+    /// Takes what earlier transfers have loaded. Even a transfer of the same snapshot restarts, because the loading
     /// may be what failed.
     pub fn take_abandoned(&mut self) -> impl Iterator<Item = Loading> {
         let current = self.transfer.as_ref().and_then(Transfer::manifest);
