@@ -192,7 +192,7 @@ impl StateMachine for WasmMachine {
         state.cache.mark_in_use(code.id);
         match self.poll(&mut state, code) {
             Ok(Some(program)) => Ok(Box::new(WasmInstance::new(program, code.limits, Arc::clone(&self.0.options.log)))),
-            Ok(None) => Err(Unavailable(format!("compiling the code {}", code.id))),
+            Ok(None) => Err(Unavailable(format!("loading or compiling the code {}", code.id))),
             Err(error) => Err(failed(code.id, &error)),
         }
     }

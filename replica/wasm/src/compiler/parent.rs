@@ -37,7 +37,10 @@ type Compiled = (Component, u64, Vec<u8>);
 pub(super) fn compile(code: &Code, memory_bytes_max: u64, files: Option<Files<'_>>) -> Result<Compiled, String> {
     let stored = files.map(|files| load(&files.read(code.id, spare_bytes() / 3)?).map_err(io::Error::other));
     match stored {
-        Some(Ok(compiled)) => return Ok(compiled),
+        Some(Ok(compiled)) => {
+            tracing::info!(code = %code.id, "using the stored native code");
+            return Ok(compiled);
+        }
         Some(Err(reason)) if reason.kind() != io::ErrorKind::NotFound => {
             tracing::info!(code = %code.id, %reason, "cannot use the stored native code; compiling again");
         }

@@ -24,7 +24,10 @@ fn settle(machine: &WasmMachine, code: &Code) -> Preparation {
 fn asking_for_an_instance_starts_the_compilation() {
     let (machine, mut code) = (WasmMachine::new(Options::default()), probe(1));
     code.chunks = code.chunks[0].chunks(100).map(Bytes::copy_from_slice).collect();
-    assert_eq!(machine.instantiate(Some(&code)).err(), Some(Unavailable(format!("compiling the code {}", code.id))));
+    assert_eq!(
+        machine.instantiate(Some(&code)).err(),
+        Some(Unavailable(format!("loading or compiling the code {}", code.id)))
+    );
     assert_eq!(settle(&machine, &probe(2)), Preparation::Ready);
     assert!(machine.instantiate(Some(&code)).is_ok());
 }
