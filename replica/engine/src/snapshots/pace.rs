@@ -80,7 +80,8 @@ pub(crate) struct Pace {
 
 impl Pace {
     pub(super) fn new(chunk_bytes: usize) -> Self {
-        Pace { unpaced_bytes: UNPACED_CHUNKS * chunk_bytes as u64, syncing_since: None, idle_at: Moment::default() }
+        let unpaced_bytes = UNPACED_CHUNKS.saturating_mul(chunk_bytes as u64);
+        Pace { unpaced_bytes, syncing_since: None, idle_at: Moment::default() }
     }
 
     pub fn on_sync_started(&mut self, now: Moment) {
