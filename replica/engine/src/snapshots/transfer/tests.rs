@@ -74,6 +74,7 @@ fn transfer_uses_all_peers_within_their_windows() {
     assert_eq!(requests(&mut transfer, at(1)), []);
     assert_eq!(transfer.progress(), (4 * IN_FLIGHT, 4 * IN_FLIGHT));
     assert_eq!(transfer.next(at(2), None), Some(TransferStep::Install));
+    assert_eq!(transfer.manifest(), Some(&Arc::new(manifest)));
 }
 
 #[test]
@@ -213,6 +214,7 @@ fn slow_but_responsive_peer_does_not_time_out() {
     }
     requests(&mut transfer, at(10_000));
     assert_eq!(transfer.next(at(10_000), None), Some(TransferStep::Install));
+    assert_eq!(transfer.manifest(), Some(&Arc::new(manifest)));
 }
 
 #[test]
