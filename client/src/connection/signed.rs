@@ -7,7 +7,7 @@ use lockstep_proof::{FRAME_BYTES_MAX, RECEIPT_BYTES_TARGET};
 use lockstep_session::Target;
 use lockstep_session::signed::{FrameNumber, Hint, Response};
 use lockstep_types::Epoch;
-use lockstep_wire::limits::ACCEPT_QUORUM;
+use lockstep_wire::limits::{ACCEPT_QUORUM, ANNOUNCE_EPOCHS};
 use lockstep_wire::v1;
 use lockstep_wire::v1::byzantine_client::ByzantineClient;
 use lockstep_wire::v1::submit_response::{Hint as WireHint, Result as WireResult};
@@ -68,7 +68,9 @@ pub(super) async fn exchange(
     let link = Link::new(Outbound::Signed(frames), channel, &located);
     let _ = events.send(Event::Up { target, link, located });
     let mut request = Request::new(ReceiverStream::new(outbound));
-    request.metadata_mut().insert(ACCEPT_QUORUM, MetadataValue::from_static("true"));
+    for option in [ACCEPT_QUORUM, ANNOUNCE_EPOCHS] {
+        request.metadata_mut().insert(option, MetadataValue::from_static("true"));
+    }
     let response = client.submit(request).await;
     let mut inbound = response.map_err(|status| describe_status(&status))?.into_inner();
     let permits = Arc::new(Semaphore::new(QUEUED_RESPONSES_MAX));
@@ -82,6 +84,7 @@ pub(super) async fn exchange(
         let (response, status) = match message.result {
             Some(WireResult::Receipt(receipt)) => (Response::Receipt(number, receipt), None),
             Some(WireResult::Hint(hint)) => hint_response(number, WireHint::try_from(hint).unwrap_or_default()),
+            Some(WireResult::Epoch(epoch)) => (Response::Announced(Epoch::new(epoch)), None),
             None => hint_response(number, WireHint::Unspecified),
         };
         let permit = Arc::clone(&permits).acquire_owned().await.ok();

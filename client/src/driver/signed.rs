@@ -21,7 +21,7 @@ impl Driver {
         self.active = true;
         match status {
             Some(status) => self.pool.record_status(target, status),
-            None if matches!(response, Response::Epochs(..) | Response::Recalled(..)) => {}
+            None if matches!(response, Response::Epochs(..) | Response::Announced(_) | Response::Recalled(..)) => {}
             None => self.pool.answered_signed(target),
         }
         self.with_signed(|session, now| session.receive(now, target, response));

@@ -1,6 +1,7 @@
 //! The membership changes that credentials keep, and the offline verification of receipts against them.
 
 use std::fs;
+use std::time::Duration;
 
 use lockstep_client::proof::{ProofError, Signer};
 use lockstep_client::{AdminClient, Client, Credentials, CredentialsError, Epochs, ReceiptError, SavedReceipt};
@@ -132,4 +133,27 @@ async fn proven_height_is_that_of_a_new_block() {
     let before = fake.state().service.executor.applied();
     let height = fake.client(ADMIN).signed_admin().unwrap().height().await.unwrap();
     assert!(before < height && height <= fake.state().service.executor.applied());
+}
+
+#[tokio::test]
+async fn announcement_reaches_the_credentials_without_a_further_request() {
+    // A client ignores announcements two seconds after its last call, which a loaded machine can exceed.
+    for _ in 0..5 {
+        let fake = Fake::start().await;
+        let credentials = fake.credentials(ADMIN);
+        let client = Client::connect_signed(fake.options(), credentials.clone()).unwrap();
+        client.read(ADD).await.unwrap();
+        fake.state().announce_epoch();
+        fake.state().service.replace_voter();
+        fake.state().announce_epoch();
+        let learned = async {
+            while credentials.epochs().newest() != Epoch::new(4) {
+                tokio::task::yield_now().await;
+            }
+        };
+        if tokio::time::timeout(Duration::from_secs(3), learned).await.is_ok() {
+            return;
+        }
+    }
+    panic!("no client has learned of the changes");
 }

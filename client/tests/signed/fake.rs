@@ -7,12 +7,14 @@ use futures::stream::{self, BoxStream, StreamExt};
 use lockstep_client::proof::{Encoding, Frame};
 use lockstep_client::{Client, ClientOptions, Credentials};
 use lockstep_types::{Epoch, Outcome};
+use lockstep_wire::limits::ANNOUNCE_EPOCHS;
 use lockstep_wire::v1::byzantine_server::{Byzantine, ByzantineServer};
 use lockstep_wire::v1::client_server::{self, ClientServer};
 use lockstep_wire::v1::submit_response::{Hint, Result as Submitted};
 use lockstep_wire::{convert, v1};
 use tokio::net::TcpListener;
-use tokio_stream::wrappers::TcpListenerStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::service::{Service, key, signatures};
@@ -40,6 +42,14 @@ pub struct State {
     pub frames: Vec<usize>,
     /// The most membership changes in a response, given the replica and the first epoch.
     pub epoch_page: Option<fn(usize, u64) -> usize>,
+    /// The streams that have asked for announcements.
+    listeners: Vec<mpsc::UnboundedSender<Epoch>>,
+}
+
+impl State {
+    pub fn announce_epoch(&self) {
+        self.listeners.iter().for_each(|listener| _ = listener.send(self.service.history.newest().epoch()));
+    }
 }
 
 #[derive(Clone)]
@@ -62,6 +72,7 @@ impl Fake {
             all_lie: false,
             frames: Vec::new(),
             epoch_page: None,
+            listeners: Vec::new(),
         };
         let fake = Fake { state: Arc::new(Mutex::new(state)), addresses };
         for (index, listener) in listeners.into_iter().enumerate() {
@@ -135,6 +146,10 @@ impl Byzantine for Replica {
         &self,
         request: Request<Streaming<v1::SubmitRequest>>,
     ) -> Result<Response<Self::SubmitStream>, Status> {
+        let (listener, epochs) = mpsc::unbounded_channel();
+        self.fake.state().listeners.extend(request.metadata().contains_key(ANNOUNCE_EPOCHS).then_some(listener));
+        let announcements = UnboundedReceiverStream::new(epochs)
+            .map(|epoch| Ok(v1::SubmitResponse { result: Some(Submitted::Epoch(epoch.get())), ..Default::default() }));
         let replica = self.clone();
         let requests = request.into_inner().filter_map(|request| std::future::ready(request.ok()));
         let responses = requests.flat_map(move |request| {
@@ -142,7 +157,7 @@ impl Byzantine for Replica {
             stream::iter(replica.answer(request))
                 .map(move |result| Ok(v1::SubmitResponse { id, result: Some(result), recalled: Vec::new() }))
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(Response::new(stream::select(responses, announcements).boxed()))
     }
 
     async fn get_epochs(

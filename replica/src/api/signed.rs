@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lockstep_proof::Encoding;
 use lockstep_types::{Epoch, Height};
 use lockstep_wire::convert::id_bytes;
-use lockstep_wire::limits::ACCEPT_QUORUM;
+use lockstep_wire::limits::{ACCEPT_QUORUM, ANNOUNCE_EPOCHS};
 use lockstep_wire::v1;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -36,9 +36,10 @@ impl ByzantineService {
         requests: Messages,
         account: &Account,
     ) -> http::Response<Body> {
-        let accepts_quorum = call.headers().get(ACCEPT_QUORUM).is_some_and(|value| value == "true");
+        let asks = |name| call.headers().get(name).is_some_and(|value| value == "true");
+        let history = self.running().ok().filter(|_| asks(ANNOUNCE_EPOCHS)).map(|(_, peers)| peers.watch_history());
         let access = Access::of(call.extensions());
-        frames::serve(Arc::clone(&self.ingress), access, requests, account, accepts_quorum)
+        frames::serve(Arc::clone(&self.ingress), access, requests, account, asks(ACCEPT_QUORUM), history)
             .map_or_else(Status::into_http, framing::response)
     }
 

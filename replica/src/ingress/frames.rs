@@ -10,11 +10,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use lockstep_consensus::Moment;
-use lockstep_proof::{Frame, Verified};
+use lockstep_proof::{Frame, History, Verified};
 use lockstep_tls::Role;
 use lockstep_wire::v1::submit_response::{Hint, Result as Answer};
 use lockstep_wire::v1::{SubmitRequest, SubmitResponse};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tonic::Status;
 
 use crate::ingress::access::Access;
@@ -34,13 +34,14 @@ const PENDING_BYTES_MAX: usize = 2 << 20;
 
 const _: () = assert!(lockstep_proof::FRAME_BYTES_MAX <= PENDING_BYTES_MAX);
 
-/// Starts a task that reads frames, and returns the stream of responses.
+/// Starts a task that reads frames, and returns the stream of responses. They announce each change of `history`.
 pub(crate) fn serve(
     ingress: Arc<Ingress>,
     access: &Access,
     requests: Messages,
     account: &Account,
     accepts_quorum: bool,
+    history: Option<watch::Receiver<Arc<History>>>,
 ) -> Result<Responses<SubmitResponse>, Status> {
     access.check_all_keys(Role::Write)?;
     let (sender, answers) = mpsc::unbounded_channel();
@@ -61,7 +62,8 @@ pub(crate) fn serve(
             let _ = end.send(status);
         }
     });
-    let writer = Writer { answers, ended: Some(ended), slots, sending: 0, ready: VecDeque::new(), _open: open };
+    let writer =
+        Writer { answers, history, ended: Some(ended), slots, sending: 0, ready: VecDeque::new(), _open: open };
     Ok(Box::pin(futures::stream::unfold(writer, |mut writer| async move { Some((writer.next().await?, writer)) })))
 }
 
@@ -171,6 +173,7 @@ impl Reader {
 /// The response half of a stream.
 struct Writer {
     answers: mpsc::UnboundedReceiver<FrameAnswer>,
+    history: Option<watch::Receiver<Arc<History>>>,
     /// The status to end the stream with after the last response. None is sent if the client closed its side normally.
     ended: Option<oneshot::Receiver<Status>>,
     slots: Arc<Slots>,
@@ -185,8 +188,13 @@ impl Writer {
     async fn next(&mut self) -> Option<Result<SubmitResponse, Status>> {
         while self.ready.is_empty() {
             self.slots.release(std::mem::take(&mut self.sending));
+            let answer = tokio::select! {
+                biased;
+                Some(announcement) = announcement(self.history.as_mut()) => return Some(Ok(announcement)),
+                answer = self.answers.recv() => answer,
+            };
             // The channel closes once the reader has ended and all frames are answered.
-            let Some(FrameAnswer { id, slots, result, mut recalled }) = self.answers.recv().await else {
+            let Some(FrameAnswer { id, slots, result, mut recalled }) = answer else {
                 return self.ended.take()?.await.ok().map(Err);
             };
             let mut response =
@@ -199,4 +207,12 @@ impl Writer {
         }
         self.ready.pop_front().map(Ok)
     }
+}
+
+/// Waits for a new epoch. A client that reads slowly gets only the newest one, so announcements need no budget.
+async fn announcement(history: Option<&mut watch::Receiver<Arc<History>>>) -> Option<SubmitResponse> {
+    let history = history?;
+    history.changed().await.ok()?;
+    let epoch = history.borrow_and_update().newest().epoch();
+    Some(SubmitResponse { result: Some(Answer::Epoch(epoch.get())), ..SubmitResponse::default() })
 }

@@ -8,10 +8,11 @@ use lockstep_proof::{AdminPin, CertifiedBlock, Encoding, Request, SecretKey, Sig
 use lockstep_types::limits::CODE_CHUNK_BYTES;
 use lockstep_types::{Change, CodeLimits, Command, Genesis, NotReadyCode, Outcome, Slot};
 use lockstep_wasm::Module;
+use lockstep_wire::limits::ANNOUNCE_EPOCHS;
 use lockstep_wire::machine::code_id_bytes;
 use lockstep_wire::v1::byzantine_client::ByzantineClient;
 use lockstep_wire::v1::prepare_code_response::State;
-use lockstep_wire::v1::submit_response::Hint;
+use lockstep_wire::v1::submit_response::{Hint, Result as Answer};
 use lockstep_wire::v1::{GetBlocksRequest, HandOverRequest, JoinRequest, PrepareCodeRequest, TakeSnapshotRequest};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -216,4 +217,19 @@ async fn code_is_compiled_before_its_signed_activation() {
     let Outcome::Replied { reply } = client.call(first, Request::MachineStatus).await else { panic!("no status") };
     let status = lockstep_proof::decode_machine_status(reply).expect("a status");
     assert_eq!(status.deployment.active.map(|code| code.id), Some(id));
+}
+
+#[tokio::test]
+async fn stream_without_frames_announces_each_epoch() {
+    let service = signing::bootstrapped(|_| {}).await;
+    let (client, replica) = (SigningClient::of(&service), &service.replicas[0]);
+    client.put(replica, "ready", "yes").await;
+    let mut request = tonic::Request::new(tokio_stream::pending());
+    request.metadata_mut().insert(ANNOUNCE_EPOCHS, "true".parse().unwrap());
+    let mut stream = ByzantineClient::new(replica.channel()).submit(request).await.unwrap().into_inner();
+    let mut next = async || tokio::time::timeout(TIMEOUT, stream.message()).await.unwrap().unwrap().unwrap().result;
+    let first = client.history(replica).await.newest().epoch().get();
+    assert_eq!(next().await, Some(Answer::Epoch(first)));
+    change(&client, replica, Change::AddStandby { replica: SecretKey::generate().public_key().replica_id() }).await;
+    assert_eq!(next().await, Some(Answer::Epoch(first + 1)));
 }

@@ -72,6 +72,7 @@ impl SigningClient {
         let result = |answer: Option<Answer>| match answer.expect("a response has a result") {
             Answer::Receipt(bytes) => Ok(Receipt::decode(bytes).expect("a receipt")),
             Answer::Hint(hint) => Err(Hint::try_from(hint).expect("a known hint")),
+            Answer::Epoch(_) => panic!("the client has not asked for announcements"),
         };
         Some(responses.into_iter().map(|response| result(response.result)).collect())
     }

@@ -14,6 +14,9 @@ pub const SERVER_TIME: &str = "lockstep-server-time";
 
 /// The metadata entry by which a caller of `Byzantine.Submit` says that it accepts receipts that a quorum has signed.
 pub const ACCEPT_QUORUM: &str = "lockstep-accept-quorum";
+
+/// The metadata entry by which a caller of `Byzantine.Submit` asks the replica to announce its epochs.
+pub const ANNOUNCE_EPOCHS: &str = "lockstep-announce-epochs";
 /// The response header or metadata entry that is `true` if a call got the stored result of its idempotency key.
 pub const IDEMPOTENT_REPLAYED: &str = "idempotent-replayed";
 

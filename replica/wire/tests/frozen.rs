@@ -274,3 +274,9 @@ fn v4_envelopes_decode() {
     check(&frozen, "peer-message", v1::PeerMessage { epoch: 3, message });
     frozen.finish();
 }
+
+#[test]
+fn v7_announcement_decodes() {
+    let result = Some(v1::submit_response::Result::Epoch(3));
+    check(&Fixtures::of("v7", "envelope"), "announcement", v1::SubmitResponse { result, ..Default::default() });
+}

@@ -147,6 +147,8 @@ pub enum Response {
     Hint(FrameNumber, Hint),
     /// The encoded [`EpochChange`]s that answer [`SignedAction::FetchEpochs`], or `None` if the call failed.
     Epochs(FrameNumber, Option<Vec<Bytes>>),
+    /// The replica's newest epoch. It will announce each later one too, for as long as the connection lasts.
+    Announced(Epoch),
 }
 
 /// A class of hints that are handled in the same way.
@@ -443,6 +445,7 @@ impl SignedSession {
             Response::Recalled(number, indices) => self.on_recalled(target, number, &indices),
             Response::Hint(number, hint) => self.on_hint(now, target, number, hint),
             Response::Epochs(number, changes) => self.on_epochs(now, target, number, changes),
+            Response::Announced(epoch) => self.on_announced(now, target, epoch),
         }
         self.accept_receipts(now);
         std::mem::take(&mut self.out)

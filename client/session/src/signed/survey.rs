@@ -1,7 +1,10 @@
 //! Asks all replicas for their membership changes, so that the fastest one cannot hide them.
 //!
 //! A new or idle session accepts no receipt until a survey has ended. Its requests do not wait, so the survey normally
-//! costs no time. A busy session repeats the survey in the background.
+//! costs no time. A busy session repeats the survey in the background. It then skips the replicas that *announce* their
+//! epochs and have announced nothing new, because it knows their answers. Otherwise the questions of a few hundred
+//! sessions would cost as much as their requests. After an idle period, an announcement may still be unread, so the
+//! session asks everyone.
 //!
 //! A survey cannot require a fixed number of answers. The session does not know the current f, and any number of its
 //! endpoints may have been removed. It therefore waits for all of them, up to a time limit.
@@ -20,6 +23,9 @@ use crate::{Micros, Target};
 
 /// The pause between two surveys of a busy session.
 const SURVEY_PAUSE: Micros = 1_000_000;
+/// How long a busy session relies on announcements before it asks every replica again. They can wait behind large
+/// receipts, and a proxy can keep the stream of a frozen replica open.
+const FULL_SURVEY_PAUSE: Micros = 10_000_000;
 /// The time after a survey for which its result counts as current.
 const SURVEY_LIFETIME: Micros = 2_000_000;
 /// How long a survey waits for the last third of the configured endpoints, all of which may be faulty.
@@ -33,11 +39,15 @@ const QUESTION_TIMEOUT: Micros = 5_000_000;
 #[derive(Debug)]
 pub(super) struct Survey {
     questions: BTreeMap<Target, Question>,
+    /// The highest epoch that each replica has announced on its current connection.
+    announced: BTreeMap<Target, Epoch>,
     /// The number of configured endpoints that are being tried for the first time.
     untried: usize,
     /// Set while a survey runs: its start, or the last time at which it found a new change.
     since: Option<Micros>,
     due_at: Micros,
+    /// The time from which a survey skips no replica.
+    full_at: Micros,
     current_until: Micros,
     /// The newest epoch that the session was given, or that it knew while its knowledge was current.
     settled: Epoch,
@@ -67,7 +77,18 @@ pub(super) enum Page {
 
 impl Survey {
     pub fn new(settled: Epoch) -> Self {
-        Survey { questions: BTreeMap::new(), untried: 0, since: None, due_at: 0, current_until: 0, settled, fork: None }
+        let (questions, announced) = Default::default();
+        Survey {
+            questions,
+            announced,
+            untried: 0,
+            since: None,
+            due_at: 0,
+            full_at: 0,
+            current_until: 0,
+            settled,
+            fork: None,
+        }
     }
 
     /// Returns true if the replicas have recently had the chance to prove a later epoch.
@@ -79,8 +100,10 @@ impl Survey {
         self.fork
     }
 
+    /// Forgets what belongs to a connection.
     pub fn forget(&mut self, target: Target) {
         self.questions.remove(&target);
+        self.announced.remove(&target);
     }
 }
 
@@ -100,17 +123,36 @@ impl SignedSession {
             return;
         }
         self.survey.since = Some(now);
-        if self.survey.is_current(now) {
+        let is_current = self.survey.is_current(now);
+        if is_current {
             self.survey.current_until = now + WAIT_FOR_MANY;
         }
-        self.on_targets(now, &[]);
+        if !is_current || now >= self.survey.full_at {
+            self.survey.full_at = now + FULL_SURVEY_PAUSE;
+            return self.on_targets(now, &[]);
+        }
+        let without_news = self.survey.announced.iter().filter(|(_, epoch)| **epoch <= self.survey.settled);
+        let without_news: Vec<Target> = without_news.map(|(target, _)| *target).collect();
+        self.on_targets(now, &without_news);
+        self.end_survey_if_due(now);
     }
 
-    /// Includes the targets that were not there `before` in a running survey. They do not prolong it.
-    pub(super) fn on_targets(&mut self, now: Micros, before: &[Target]) {
+    /// Asks a replica at once if the last survey may have skipped it. Further announcements cause no further questions.
+    pub(super) fn on_announced(&mut self, now: Micros, target: Target, epoch: Epoch) {
+        let highest = self.survey.announced.entry(target).or_insert(epoch);
+        let is_news = (*highest..epoch).contains(&self.survey.settled);
+        *highest = epoch.max(*highest);
+        if is_news && self.survey.is_current(now) {
+            self.ask(now, target, now);
+        }
+    }
+
+    /// Includes the targets in a running survey, except the `covered` ones. They do not prolong it.
+    pub(super) fn on_targets(&mut self, now: Micros, covered: &[Target]) {
         self.survey.questions.retain(|target, _| self.targets.contains(target));
+        self.survey.announced.retain(|target, _| self.targets.contains(target));
         let Some(since) = self.survey.since else { return };
-        for target in self.targets.clone().into_iter().filter(|target| !before.contains(target)) {
+        for target in self.targets.clone().into_iter().filter(|target| !covered.contains(target)) {
             self.ask(now, target, since);
         }
     }
@@ -154,7 +196,7 @@ impl SignedSession {
     pub(super) fn on_epochs(&mut self, now: Micros, target: Target, number: FrameNumber, changes: Option<Vec<Bytes>>) {
         self.end_survey_if_due(now);
         let Some(&question) = self.survey.questions.get(&target).filter(|it| it.number == number) else { return };
-        self.survey.forget(target);
+        self.survey.questions.remove(&target);
         let known = self.history.newest().epoch();
         let page = match changes.map(|changes| self.learn(question.epoch, changes)) {
             Some(Ok(next)) if next == question.epoch => Page::Last,

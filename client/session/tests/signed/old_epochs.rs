@@ -1,5 +1,7 @@
 //! A session that knows only an earlier epoch, against faulty replicas that have keys of that epoch and answer first.
 
+use std::collections::BTreeSet;
+
 use lockstep_proof::{Encoding, ProofError, Request, Signer};
 use lockstep_session::signed::{Hint, Obstacle, Response, Submission};
 use lockstep_session::{Input, Micros, Outcome, Rejection, Target};
@@ -34,6 +36,8 @@ struct Network {
     /// The history that the faulty endpoints report.
     pretence: Service,
     responses: Vec<(Micros, Target, Response)>,
+    /// The targets that have been asked for their membership changes.
+    asked: BTreeSet<u32>,
     ticket: u64,
 }
 
@@ -41,7 +45,7 @@ impl Network {
     fn new(seed: u8) -> Self {
         let mut harness = Harness::new(seed);
         harness.questions = Some(Vec::new());
-        Network { harness, pretence: Service::new(), responses: Vec::new(), ticket: 0 }
+        Network { harness, pretence: Service::new(), responses: Vec::new(), asked: BTreeSet::new(), ticket: 0 }
     }
 
     /// Reads through these endpoints, and returns the outcome and its latency. The first endpoint connects first.
@@ -62,6 +66,25 @@ impl Network {
         }
     }
 
+    /// Returns a session that has had a reply, and whose four endpoints have announced the first epoch.
+    fn announced() -> Self {
+        let mut network = Network::new(ADMIN);
+        assert_eq!(network.read(&[Correct(0); 4]).0, committed(0));
+        (0..4).for_each(|target| network.harness.receive(Target(target), Response::Announced(Epoch::FIRST)));
+        network
+    }
+
+    /// Reads for two seconds, and returns the targets that were asked meanwhile.
+    fn keep_busy(&mut self, endpoints: &[Endpoint]) -> Vec<u32> {
+        self.asked.clear();
+        let end = self.harness.now + 2 * SECOND;
+        while self.harness.now < end {
+            self.harness.now += SECOND / 4;
+            self.read(endpoints);
+        }
+        self.asked.iter().copied().collect()
+    }
+
     fn connect(&mut self, connected: usize, untried: usize) {
         self.harness.session.set_untried(untried);
         self.harness.session.set_connecting(untried > 0);
@@ -74,6 +97,7 @@ impl Network {
             responses.push((sent.target, self.answer(endpoints[sent.target.0 as usize], &sent)));
         }
         for (target, number, epoch) in self.harness.questions.replace(Vec::new()).unwrap() {
+            self.asked.insert(target.0);
             let lies = matches!(endpoints[target.0 as usize], Forger(_) | Doubter);
             let service = if lies { &self.pretence } else { &self.harness.service };
             responses.push((target, Response::Epochs(number, Some(service.epochs(epoch)))));
@@ -136,6 +160,67 @@ fn one_correct_endpoint_defeats_any_number_of_old_keys() {
             assert_eq!(network.read(endpoints).0, committed(0), "{endpoints:?}, idle: {was_idle}");
         }
     }
+}
+
+#[test]
+fn busy_session_asks_only_replicas_that_do_not_announce_on_their_current_connection() {
+    let mut network = Network::announced();
+    assert!(network.keep_busy(&[Correct(0); 4]).is_empty());
+    network.harness.step(Input::Disconnected { target: Target(2), unsent: Vec::new() });
+    network.connect(3, 0);
+    network.connect(4, 0);
+    assert_eq!(network.keep_busy(&[Correct(0); 4]), [2, 3]);
+}
+
+#[test]
+fn one_announcement_defeats_any_number_of_old_keys() {
+    let (mut network, forger) = (Network::announced(), Forger(&[1, 2, 3]));
+    let endpoints = [forger, forger, forger, Correct(0)];
+    network.harness.service.grow_to(10);
+    network.harness.receive(Target(3), Response::Announced(network.harness.service.history.newest().epoch()));
+    assert_eq!(network.keep_busy(&endpoints), [3]);
+    assert_eq!(network.read(&endpoints).0, committed(0));
+    assert!(network.keep_busy(&endpoints).is_empty());
+}
+
+#[test]
+fn news_causes_one_question_at_once_however_often_it_is_repeated() {
+    let mut network = Network::announced();
+    let asked = [5, 0, 6, 7].map(|epoch| {
+        network.harness.receive(Target(3), Response::Announced(Epoch::new(epoch)));
+        network.asked.clear();
+        network.exchange(&[Correct(0); 4]);
+        network.asked.len()
+    });
+    assert_eq!(asked, [1, 0, 0, 0]);
+}
+
+#[test]
+fn lost_announcement_hides_a_change_for_at_most_twelve_seconds() {
+    let (mut network, forger) = (Network::announced(), Forger(&[1, 2, 3]));
+    let endpoints = [forger, forger, forger, Correct(0)];
+    network.harness.service.grow_to(10);
+    while network.harness.now < 11 * SECOND {
+        network.keep_busy(&endpoints);
+    }
+    assert_eq!(network.read(&endpoints).0, committed(0));
+}
+
+#[test]
+fn idle_session_does_not_rely_on_announcements() {
+    let (mut network, forger) = (Network::announced(), Forger(&[1, 2, 3]));
+    network.keep_busy(&[Correct(0); 4]);
+    network.harness.service.grow_to(10);
+    network.harness.now += 2 * SECOND;
+    assert_eq!(network.read(&[forger, forger, forger, FAR]).0, committed(0));
+}
+
+#[test]
+fn false_announcement_delays_no_reply() {
+    let (mut network, endpoints) = (Network::announced(), [Correct(0), Correct(0), Correct(0), Silent]);
+    network.harness.receive(Target(3), Response::Announced(Epoch::new(u64::MAX)));
+    assert_eq!(network.keep_busy(&endpoints), [3]);
+    assert_eq!(network.read(&endpoints), (committed(0), 0));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use lockstep_engine::{Event, PeerMessage};
 use lockstep_proof::{Ed25519, History, PublicKey};
 use lockstep_types::{Epoch, ServiceId, Slot};
 use lockstep_wire::{convert, v1};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::{HelloError, lock};
 use crate::net::listen::Seat;
@@ -38,7 +38,7 @@ pub(crate) struct ByzantinePeers {
     /// Shared with the clients' verification, so that a frame is checked once.
     pub verifier: Arc<Ed25519>,
     /// A copy of the engine's history.
-    history: Mutex<Arc<History>>,
+    history: watch::Sender<Arc<History>>,
     shares: Mutex<BTreeMap<Slot, Share>>,
     /// The one turn that all callers share who are not known members.
     strangers: Arc<Semaphore>,
@@ -60,19 +60,26 @@ impl Default for Share {
 
 impl ByzantinePeers {
     pub fn new(service: ServiceId, history: History) -> Self {
-        let (history, strangers) = (Mutex::new(Arc::new(history)), Arc::new(Semaphore::new(1)));
+        let (history, strangers) = (watch::Sender::new(Arc::new(history)), Arc::new(Semaphore::new(1)));
         ByzantinePeers { service, verifier: Arc::default(), history, shares: Mutex::default(), strangers }
     }
 
     pub fn history(&self) -> Arc<History> {
-        Arc::clone(&lock(&self.history))
+        Arc::clone(&self.history.borrow())
+    }
+
+    /// Returns a receiver for which the current history counts as a change.
+    pub fn watch_history(&self) -> watch::Receiver<Arc<History>> {
+        let mut history = self.history.subscribe();
+        history.mark_changed();
+        history
     }
 
     /// Copies the engine's history if it has grown.
     pub fn update_history(&self, history: &History) {
-        let mut copy = lock(&self.history);
-        if copy.newest().epoch() != history.newest().epoch() {
-            *copy = Arc::new(history.clone());
+        let known = self.history.borrow().newest().epoch();
+        if known != history.newest().epoch() {
+            self.history.send_replace(Arc::new(history.clone()));
             lock(&self.shares).retain(|slot, _| !history.newest().is_removed(*slot));
         }
     }
