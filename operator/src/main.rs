@@ -52,6 +52,11 @@ use crate::runtime::lease::Lease;
 /// The maximum number of open connections to the port for metrics and probes.
 const METRICS_CONNECTIONS_MAX: usize = 256;
 
+/// Parsed objects consist of many small allocations. With the C library's allocator, they take a quarter of a
+/// reconcile.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 // The operator mostly waits for I/O, and each additional thread would hold memory of its own.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {

@@ -14,6 +14,7 @@ const ENDLESS: usize = 256 << 20;
 fn start() -> Child {
     Command::new(env!("CARGO_BIN_EXE_lockstep-operator"))
         .arg("--internal-pull")
+        .env("MIMALLOC_ARENA_RESERVE", "0")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -18,6 +18,8 @@ use super::problem::{Cause, Problem, quote};
 const GZIP: u8 = 0x1f;
 /// The position of the word `ustar` in a tar archive.
 const TAR_MARK: Range<usize> = 257..262;
+/// The space for the part that makes a file too large.
+const PART_BYTES: usize = 1 << 20;
 
 /// Receives a raw or compressed file in parts.
 pub struct Packer {
@@ -46,9 +48,11 @@ impl Packer {
     /// Appends a part of the file. Fails as soon as the file is too large.
     pub fn push(&mut self, part: &[u8]) -> Result<(), Problem> {
         let Some(first) = part.first() else { return Ok(()) };
+        // A buffer that grows needs three times its content while it is copied. Unused capacity takes no memory.
+        let buffer = || Vec::with_capacity(PACKED_CODE_BYTES_MAX + PART_BYTES);
         let packed = self.packed.get_or_insert_with(|| match *first {
-            GZIP => Packed::AsReceived(Vec::new()),
-            _ => Packed::Compressing(Box::new(GzEncoder::new(Vec::new(), Compression::default()))),
+            GZIP => Packed::AsReceived(buffer()),
+            _ => Packed::Compressing(Box::new(GzEncoder::new(buffer(), Compression::default()))),
         });
         let size = match packed {
             Packed::AsReceived(bytes) => {

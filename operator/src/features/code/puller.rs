@@ -20,7 +20,7 @@ use super::problem::{Cause, Problem, quote};
 /// The argument that makes the operator's program act as the child.
 pub const ARGUMENT: &str = "--internal-pull";
 
-/// The memory that the child may allocate. The packed code takes up to a quarter of it, in a buffer that doubles.
+/// The memory that the child may allocate. The packed code takes about a quarter of it.
 const MEMORY_BYTES: u64 = 64 << 20;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The exit code of a child that has written a problem.
@@ -46,6 +46,8 @@ pub async fn run(pull: &Pull) -> Result<Vec<u8>, Problem> {
 async fn spawn(pull: &Pull) -> io::Result<Output> {
     let mut child = Command::new(std::env::current_exe()?)
         .arg(ARGUMENT)
+        // The allocator would otherwise reserve 1 GiB before the child sets its limit.
+        .env("MIMALLOC_ARENA_RESERVE", "0")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
