@@ -13,8 +13,10 @@ use crate::samples::{Goal, Spread, Target};
 /// The figures of a line, after the number of services.
 const COLUMNS: [&str; 4] =
     ["peak memory, MB", "idle CPU, millicores", "until all have a status, s", "CPU until then, s"];
-/// A number of services, and the MB that the operator may use for them.
-const MEMORY_GOAL: (f64, f64) = (100.0, 30.0);
+/// The number of services to which the goals apply.
+const GOAL_SERVICES: f64 = 100.0;
+/// The upper bounds of the first columns.
+const GOALS: [f64; 2] = [30.0, 50.0];
 
 /// The inputs of the report.
 #[derive(Args)]
@@ -35,11 +37,13 @@ pub(crate) fn report(options: &Options, conditions: &[String], charts: Option<&P
     let rows = parse(&text).ok_or_else(|| failed("expected lines of five numbers".to_owned()))?;
     let mut out = String::new();
     conditions.iter().for_each(|condition| line(&mut out, &format!("- {condition}")));
-    let goal = rows.iter().filter(|(services, _)| *services == MEMORY_GOAL.0).map(|(services, figures)| {
-        let what = format!("{} with {services} services", COLUMNS[0]);
-        goal_row(Goal { what, target: Target::AtMost(MEMORY_GOAL.1), ratio: Spread::of([figures[0]]) })
+    let goals = rows.iter().filter(|(services, _)| *services == GOAL_SERVICES).flat_map(|(services, figures)| {
+        GOALS.into_iter().zip(COLUMNS).zip(*figures).map(move |((most, column), figure)| {
+            let what = format!("{column} with {services} services");
+            goal_row(Goal { what, target: Target::AtMost(most), ratio: Spread::of([figure]) })
+        })
     });
-    section(&mut out, &["goal", "target", "measured", ""], goal.collect());
+    section(&mut out, &["goal", "target", "measured", ""], goals.collect());
     if let Some(directory) = charts {
         let panel = |(column, title): (usize, &'static str)| {
             let points = rows.iter().map(|(services, figures)| (*services, figures[column])).collect();

@@ -353,9 +353,9 @@ mod tests {
         let text = tables(&[], &samples(4.0));
         let row =
             |what: &str| text.lines().find(|line| line.starts_with(&format!("| {what}"))).expect("the row exists");
-        assert!(row("put, streaming, 1024").contains("| at least 15  | 4.00 (3.80..4.20) | **missed** |"), "{text}");
+        assert!(row("put, streaming, 1024").contains("| at least 11  | 4.00 (3.80..4.20) | **missed** |"), "{text}");
         assert!(
-            row("linearizable read, unary, 1024").contains("| at least 3   | 4.00 (3.80..4.20) | met        |"),
+            row("linearizable read, unary, 1024").contains("| at least 3.5 | 4.00 (3.80..4.20) | met        |"),
             "{text}"
         );
         assert!(row("100,000 keys").contains("| 400; 200 | 100; 50  | 4.00; 4.00 |"), "{text}");

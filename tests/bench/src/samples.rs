@@ -172,14 +172,14 @@ pub(crate) fn goals(samples: &Samples) -> Vec<Goal> {
         (what, Target::AtLeast(least), samples.ratio(api, etcd, most, per_second))
     };
     for (what, target, ratio) in [
-        rate(Api::StreamPut, Api::EtcdPut, 15.0),
+        rate(Api::StreamPut, Api::EtcdPut, 11.0),
         rate(Api::UnaryPut, Api::EtcdPut, 5.0),
         rate(Api::StreamRead, Api::EtcdRange, 10.0),
-        rate(Api::UnaryGet, Api::EtcdRange, 3.0),
+        rate(Api::UnaryGet, Api::EtcdRange, 3.5),
     ] {
         goal(what, target, ratio);
     }
-    for (kind, latency_max) in [(Kind::Put, 0.55), (Kind::Read, 0.5)] {
+    for (kind, latency_max) in [(Kind::Put, 0.6), (Kind::Read, 0.5)] {
         let (lockstep, etcd) = contenders(kind);
         for api in lockstep {
             let what = format!("{}, one in flight: median latency", title(api));

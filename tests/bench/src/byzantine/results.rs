@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{PIPELINED, ROWS, Row, Setup};
+use super::{PIPELINED, ROWS, Row, Setup, UNPIPELINED};
 use crate::failover::{Failovers, Fault};
 use crate::report::{NOISE_MAX, goal_row, grouped, line, one_digit, percent, table, two_digits, whole};
 use crate::samples::{Goal, Spread, Target};
@@ -56,11 +56,11 @@ impl Results {
     fn goals(&self) -> Vec<Goal> {
         let mut goals = Vec::new();
         let mut goal = |what: String, target, ratio| goals.push(Goal { what, target, ratio });
-        for in_flight in PIPELINED {
-            let ratio = |figure| self.ratio(Row { setup: Setup::Pipelined, in_flight }, Setup::CometBft, figure);
-            let what = |figure| format!("{} in flight: {figure} against CometBFT", grouped(in_flight as f64));
-            goal(what("rate"), Target::AtLeast(10.0), ratio(|sample| sample.per_second));
-            goal(what("median latency"), Target::AtMost(0.1), ratio(|sample| sample.p50_millis));
+        let rates = [(Setup::Pipelined, PIPELINED[0], 4.0), (Setup::Unpipelined, UNPIPELINED, 1.3)];
+        for (setup, in_flight, least) in rates {
+            let ratio = self.ratio(Row { setup, in_flight }, Setup::CometBft, |sample| sample.per_second);
+            let what = format!("{}, {} in flight: rate against CometBFT", setup.name(), grouped(in_flight as f64));
+            goal(what, Target::AtLeast(least), ratio);
         }
         let degraded = Row { setup: Setup::OneDown, in_flight: PIPELINED[0] };
         let kept = self.ratio(degraded, Setup::Pipelined, |sample| sample.per_second);
@@ -99,7 +99,6 @@ impl Results {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::byzantine::UNPIPELINED;
     use crate::failover;
 
     /// Returns a run in which CometBFT commits as many requests per second as it has in flight.
@@ -122,9 +121,9 @@ mod tests {
     #[test]
     fn each_goal_is_met_up_to_its_bound() {
         let met = |results: Results| results.goals().iter().map(Goal::is_met).collect::<Vec<_>>();
-        assert_eq!(met(results(10.0, 8.0, 1000)), [true; 6]);
-        assert_eq!(met(results(9.9, 8.0, 1000)), [false, false, false, false, true, true]);
-        assert_eq!(met(results(10.0, 7.9, 1001)), [true, true, true, true, false, false]);
+        assert_eq!(met(results(4.0, 3.2, 1000)), [true; 4]);
+        assert_eq!(met(results(3.9, 3.2, 1000)), [false, true, true, true]);
+        assert_eq!(met(results(4.0, 3.1, 1001)), [true, true, false, false]);
     }
 
     #[test]

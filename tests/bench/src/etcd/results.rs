@@ -87,7 +87,7 @@ impl Results {
         let [lockstep, etcd] = Contender::ALL.map(|contender| self.memory.get(&contender));
         let memory = lockstep.zip(etcd).map(|(lockstep, etcd)| {
             let ratio = Spread::of([lockstep.resident as f64 / etcd.resident as f64]);
-            Goal { what: self.title(Row::Memory), target: Target::AtMost(1.0), ratio }
+            Goal { what: self.title(Row::Memory), target: Target::AtMost(0.9), ratio }
         });
         rates.chain(memory).collect()
     }
