@@ -42,7 +42,7 @@ jobs:
   kind:
     name: make kind
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       # The runner has Docker, kind, kubectl and Helm.
@@ -52,7 +52,7 @@ jobs:
   image:
     name: Cross-compiled image for arm64
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       - uses: docker/setup-qemu-action@v3
@@ -62,7 +62,7 @@ jobs:
   macos:
     name: CLI and plugin on macOS
     runs-on: macos-15
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       - uses: azure/setup-helm@v4

@@ -8,27 +8,41 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-$repository/target}")
 source "$repository/tests/cluster/lib/common.sh"
 # shellcheck source=tests/cluster/lib/binaries.sh
 source "$repository/tests/cluster/lib/binaries.sh"
+# shellcheck source=tests/cluster/lib/workspace.sh
+source "$repository/tests/cluster/lib/workspace.sh"
 # build_program finds the Go modules under this directory.
 here=$repository/tests/bench
 
-# Runs a subcommand of lockstep-bench in place of the script. REPLICA and BENCH name programs that are already built.
-# With `--report` first, the tables go into tests/bench/RESULTS.md.
-run_bench() { # [--report] SUBCOMMAND OPTION…
-  local variable bench options=(--dir "$target/bench")
-  command -v setpriv >/dev/null || die "setpriv is missing, which ends the servers with this script: install util-linux"
-  for variable in REPLICA BENCH; do
+# Exports the paths of programs in LOCKSTEP, REPLICA, OPERATOR or BENCH. A variable that is set already keeps its
+# program. The others are built as for the image: static, and with the profile `shipping` or LOCKSTEP_IMAGE_PROFILE.
+need_programs() { # VARIABLE…
+  local -A names=([LOCKSTEP]=lockstep [REPLICA]=lockstep [OPERATOR]=lockstep-operator [BENCH]=lockstep-bench)
+  local variable built path missing=() profile=${LOCKSTEP_IMAGE_PROFILE:-shipping}
+  for variable; do
     [[ -z ${!variable-} || -e ${!variable} ]] || die "$variable is ${!variable}, which does not exist"
+    [[ -n ${!variable-} ]] || missing+=(--bin "${names[$variable]}")
   done
-  if [[ -z ${REPLICA-} || -z ${BENCH-} ]]; then
-    cargo build --quiet --release --locked --manifest-path "$repository/Cargo.toml" \
-      --package lockstep-replica --package lockstep-bench
-  fi
-  bench=$(realpath "${BENCH:-$target/release/lockstep-bench}")
-  options+=(--replica "$(realpath "${REPLICA:-$target/release/lockstep-replica}")")
+  ((${#missing[@]} == 0)) || built=$(build_static "$target" "$profile" --package lockstep-bench "${missing[@]}")
+  for variable; do
+    path=${!variable:-$built/${names[$variable]}}
+    if [[ $variable == REPLICA && -z ${REPLICA-} ]]; then
+      # As in the image, the replica is the CLI under another name.
+      path=$built/image/lockstep-replica
+      mkdir -p "$built/image" && ln -sfn ../lockstep "$path"
+    fi
+    export "$variable=$(realpath --no-symlinks "$path")"
+  done
+}
+
+# Runs lockstep-bench in place of the script. With `--report` first, the tables go into tests/bench/RESULTS.md.
+run_bench() { # [--report] ARGUMENT…
+  command -v setpriv >/dev/null || die "setpriv is missing, which ends the servers with this script: install util-linux"
+  need_programs REPLICA BENCH
+  local options=(--dir "$target/bench" --replica "$REPLICA")
   if [[ $1 == --report ]]; then
     options+=(--report "$repository/tests/bench/RESULTS.md")
     shift
   fi
   cd "$repository" || exit
-  exec "$bench" "${options[@]}" "$@"
+  exec "$BENCH" "${options[@]}" "$@"
 }
