@@ -278,5 +278,7 @@ fn v4_envelopes_decode() {
 #[test]
 fn v7_announcement_decodes() {
     let result = Some(v1::submit_response::Result::Epoch(3));
-    check(&Fixtures::of("v7", "envelope"), "announcement", v1::SubmitResponse { result, ..Default::default() });
+    let frozen = Fixtures::of("v7", "envelope");
+    check(&frozen, "announcement", v1::SubmitResponse { result, ..Default::default() });
+    frozen.finish();
 }
