@@ -10,7 +10,8 @@
 //! endpoints may have been removed. It therefore waits for all of them, up to a time limit.
 //!
 //! Each replica is asked from the *settled* epoch, and not from the newest one. A quorum of old keys could otherwise
-//! invent a longer history, which the correct replicas would never get to contradict.
+//! invent a longer history, which the correct replicas would never get to contradict. For the same reason, a busy
+//! session that learns of a change starts a full survey, and waits for it like a new session.
 
 use std::collections::BTreeMap;
 
@@ -215,6 +216,11 @@ impl SignedSession {
             Some(Err(error)) => Page::Invalid(error),
             None => Page::Missing,
         };
+        if self.history.newest().epoch() > known && self.survey.is_current(now) {
+            // The other replicas have had no chance to contradict the change.
+            (self.survey.since, self.survey.current_until) = (Some(now), 0);
+            self.on_targets(now, &[target]);
+        }
         self.resume(now, target, number, page);
     }
 

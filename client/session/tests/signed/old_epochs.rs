@@ -85,6 +85,15 @@ impl Network {
         self.asked.iter().copied().collect()
     }
 
+    /// Replaces a voter, while the faulty endpoints invent a longer history.
+    fn fork(&mut self) {
+        self.harness.service.replace_voter();
+        for seed in [50, 51] {
+            self.pretence.change(Change::AddStandby { replica: key(seed).public_key().replica_id() });
+            self.pretence.change(Change::Remove { slot: Slot::new(u32::from(seed) - 45) });
+        }
+    }
+
     fn connect(&mut self, connected: usize, untried: usize) {
         self.harness.session.set_untried(untried);
         self.harness.session.set_connecting(untried > 0);
@@ -178,7 +187,7 @@ fn one_announcement_defeats_any_number_of_old_keys() {
     let endpoints = [forger, forger, forger, Correct(0)];
     network.harness.service.grow_to(10);
     network.harness.receive(Target(3), Response::Announced(network.harness.service.history.newest().epoch()));
-    assert_eq!(network.keep_busy(&endpoints), [3]);
+    assert_eq!(network.keep_busy(&endpoints), [0, 1, 2, 3], "a change causes a full survey");
     assert_eq!(network.read(&endpoints).0, committed(0));
     assert!(network.keep_busy(&endpoints).is_empty());
 }
@@ -237,11 +246,7 @@ fn removed_voters_cannot_pretend_that_the_service_has_not_shrunk() {
 fn invented_history_stops_a_new_session_but_not_one_that_knows_better() {
     for knows_better in [false, true] {
         let (mut network, forger) = (Network::new(ADMIN), Forger(&[1, 2, 3]));
-        network.harness.service.replace_voter();
-        for seed in [50, 51] {
-            network.pretence.change(Change::AddStandby { replica: key(seed).public_key().replica_id() });
-            network.pretence.change(Change::Remove { slot: Slot::new(u32::from(seed) - 45) });
-        }
+        network.fork();
         if knows_better {
             network.harness.session = network.harness.session.with_history(network.harness.service.history.clone());
         }
@@ -252,6 +257,25 @@ fn invented_history_stops_a_new_session_but_not_one_that_knows_better() {
         assert_eq!(matches!(session.obstacle(), Some(Obstacle::Fork(ProofError::Fork { .. }))), !knows_better);
         assert_eq!(session.settled_history().is_some(), knows_better);
     }
+}
+
+#[test]
+fn invented_history_stops_a_busy_session_that_has_not_heard_of_the_true_one() {
+    let mut network = Network::announced();
+    network.fork();
+    assert_eq!(network.read(&[Forger(&[1, 2, 3]), FAR, FAR, FAR]).0, UNANSWERED);
+    assert!(matches!(network.harness.session.obstacle(), Some(Obstacle::Fork(_))));
+    assert!(network.harness.session.settled_history().is_none());
+}
+
+#[test]
+fn silent_endpoint_delays_one_reply_after_a_change() {
+    let (mut network, endpoints) = (Network::announced(), [Correct(0), Correct(0), Correct(0), Silent]);
+    network.harness.service.replace_voter();
+    let (outcome, latency) = network.read(&endpoints);
+    assert!(outcome == committed(0) && latency < SECOND * 6 / 10, "{outcome:?} after {latency}");
+    assert_eq!(network.read(&endpoints), (committed(0), 0));
+    assert_eq!(network.harness.session.settled_history().unwrap().newest(), network.harness.service.history.newest());
 }
 
 #[test]
