@@ -28,6 +28,11 @@ impl<D: Disk> Engine<D> {
                 (byzantine.waiting(), Some(ByzantineStatus { round, evidence, buffered_bytes: bft.buffered_bytes() }))
             }
         };
+        let mut symptoms = self.observer.symptoms(now, self.execution.summary().tables);
+        if diagnostics.standing == Standing::Removed {
+            // The service commits what was pending here, but no longer tells this replica.
+            symptoms.stalled_for = None;
+        }
         Status {
             slot: self.model.me(),
             role,
@@ -51,7 +56,7 @@ impl<D: Disk> Engine<D> {
             queued_bytes: self.log.queued_bytes(),
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
-            symptoms: self.observer.symptoms(now, self.execution.summary().tables),
+            symptoms,
             usage: self.usage(),
             feature_level: self.execution.summary().level,
             stall: self.execution.stall().map(ToString::to_string),

@@ -3,11 +3,11 @@
 use lockstep_engine::{Answer, EngineOptions, Event, Operation, Resources};
 use lockstep_proof::Request;
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Command, FailureCode, Outcome};
+use lockstep_types::{Change, Command, FailureCode, Outcome};
 
 use crate::byzantine::has_precommit;
 use crate::clocks::byzantine_service;
-use crate::group::byzantine::{ADMIN, put};
+use crate::group::byzantine::{ADMIN, put, signer};
 use crate::group::machine::{EMIT, plain, start};
 use crate::group::{Group, slot};
 
@@ -27,6 +27,27 @@ fn connected_voters_that_decide_nothing_report_a_stall() {
     assert_eq!(group.status(2).not_ready, None);
     group.byzantine.drops = None;
     group.until("the stall has ended", |group| (1..=4).all(|number| !is_stalled(group, number)));
+}
+
+#[test]
+fn removed_voter_with_a_pending_frame_reports_no_stall() {
+    let mut group = Group::byzantine(EngineOptions::default());
+    group.signed_change(2, Change::AddStandby { replica: signer(5).public_key().replica_id() });
+    group.up(5);
+    group.signed_change(2, Change::Promote { slot: slot(5) });
+    let removal =
+        Request::ChangeMembers { change: Change::Remove { slot: slot(4) }, epoch: group.history(2).newest().epoch() };
+    // The second frame arrives after the proposal of the removal, and waits long enough to be relayed.
+    group.byzantine.drops = Some(has_precommit);
+    for request in [removal, Request::MachineStatus] {
+        let frame = group.frame(ADMIN, &[request]);
+        group.submit(2, &frame);
+        group.run_for_ms(1_000);
+    }
+    group.byzantine.drops = None;
+    group.until("the voter is removed", |group| group.history(4).newest().is_removed(slot(4)));
+    group.run_for_ms(4_000);
+    assert!(!is_stalled(&group, 4));
 }
 
 #[test]
