@@ -159,8 +159,12 @@ fn explain(error: MachineError) -> CliError {
         MachineError::Failed(failure) if failure.code == FailureCode::Rejected => CliError::Unmet(failure.to_string()),
         MachineError::Failed(failure) if failure.code != FailureCode::PermissionDenied => {
             let advice = match failure.code {
-                FailureCode::OutOfSteps => "; the limit is spec.stateMachine.wasm.limits.steps",
-                FailureCode::OutOfMemory => "; the limit is spec.stateMachine.wasm.limits.memory",
+                FailureCode::OutOfSteps => {
+                    "; set the limit with spec.stateMachine.wasm.limits.steps, or `machine upload --steps`"
+                }
+                FailureCode::OutOfMemory => {
+                    "; set the limit with spec.stateMachine.wasm.limits.memory, or `machine upload --memory`"
+                }
                 FailureCode::NoCode => "; `lockstep machine status` shows what the service has",
                 FailureCode::ReadOnly => "; send the request with `call`",
                 _ => "",
