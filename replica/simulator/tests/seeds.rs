@@ -104,6 +104,8 @@ fn regression_seeds_pass() {
     run_all([73_558, 335_167, 404_012, 833_207], Scenario::Short, &disabled[..2]);
     // A replica floods a peer with proposals that each hold a large old frame.
     run_all([62_594], Scenario::Byzantine, &disabled[..1]);
+    // A calm run must not break both streams of its leader, because that justifies an election.
+    run_all([10_183], Scenario::Chaos, &[]);
 }
 
 #[test]

@@ -129,9 +129,14 @@ impl Plan {
         self
     }
 
+    /// Returns true if slow tasks are the only fault.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.machine.is_some_and(|machine| machine.is_calm)
+    }
+
     /// If the machine workload is calm, removes every other reason for an election.
     pub fn calmed(mut self) -> Self {
-        if self.machine.is_some_and(|machine| machine.is_calm) {
+        if self.is_calm() {
             self.faults = Faults::default();
             self.peer_links = Link { latency: (100, 500), loss: 0, duplicate: 0, reorder: 0, late: 0 };
             (self.micros_per_kib, self.very_old, self.disk, self.drift) = (0, 0, (100, 300), 0);

@@ -13,9 +13,8 @@ impl Plan {
     pub fn with_network(mut self, seed: u64) -> Self {
         let mut random = Random::new(seed ^ SALT);
         self.has_express_lanes = random.percent(50);
-        let is_calm = self.machine.is_some_and(|machine| machine.is_calm);
         let may_be_distant = matches!(self.scenario, Scenario::Chaos | Scenario::Short | Scenario::Byzantine);
-        if self.has_express_lanes && may_be_distant && !is_calm && random.percent(15) {
+        if self.has_express_lanes && may_be_distant && !self.is_calm() && random.percent(15) {
             self.round_trip = random.pick(&[60, 60, 300, 1_000]) * MILLISECOND;
         }
         self

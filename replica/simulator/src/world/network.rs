@@ -49,7 +49,7 @@ impl World {
             }
             _ => {}
         }
-        if self.phase == Phase::Chaos && self.random.below(BREAKS_ONE_IN) == 0 {
+        if self.phase == Phase::Chaos && self.random.below(BREAKS_ONE_IN) == 0 && !self.plan.is_calm() {
             self.break_stream(from, to);
         }
         let is_at_most_once = self.is_at_most_once(to, &message);
