@@ -9,8 +9,11 @@ use crate::model::Model;
 
 impl<D: Disk> Engine<D> {
     pub(super) fn poll_links(&mut self, now: Moment) {
-        let untrusted_leader = self.is_byzantine().then(|| self.model.view().leader);
-        self.links.poll(now, self.model.config(), untrusted_leader, &mut self.outbox);
+        let (committed, untrusted_leader) = match &self.model {
+            Model::Crash(crash) => (crash.consensus.membership().configuration, None),
+            Model::Byzantine(_) => (self.model.config(), Some(self.model.view().leader)),
+        };
+        self.links.poll(now, committed, untrusted_leader, &mut self.outbox);
         let delay = match &mut self.model {
             Model::Crash(crash) => {
                 let (timing, requests) = self.links.crash_timing(now, &crash.consensus);

@@ -112,6 +112,9 @@ impl Links {
 
     /// Sends the probes and markers that are due.
     ///
+    /// `config` must be committed, because the links to its removed members are dropped for good. Until then, a quorum
+    /// may need such a member, and another leader may discard the removal.
+    ///
     /// `untrusted_leader` is set in the Byzantine model, where a leader could feign a slow link to excuse delays. If its
     /// link lags, this replica loads its idle links too, so that other voters can confirm that the network is slow.
     pub fn poll(&mut self, now: Moment, config: &Configuration, untrusted_leader: Option<Slot>, out: &mut Outbox) {
