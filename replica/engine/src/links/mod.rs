@@ -5,7 +5,8 @@
 //! lane. At intervals a replica sends a [`Probe`] on the express lane and a *marker* on the ordered one. They show:
 //!
 //! - The *round trip*, from the echo of a probe.
-//! - The *lag*, which is the time by which a marker trails its probe. It grows while a large message is in transit, so a
+//! - The *lag*, which is the time by which a marker trails its probe. It grows while a large message is in transit, so
+//! a
 //!   timeout that includes it does not expire during a transfer. It stops growing when the peer dies.
 //! - Which messages are no longer in transit: all that were sent before the last marker that has arrived.
 //!
@@ -112,11 +113,11 @@ impl Links {
 
     /// Sends the probes and markers that are due.
     ///
-    /// `config` must be committed, because the links to its removed members are dropped for good. Until then, a quorum
+    /// `config` must be committed, because the links to its removed members are never reopened. Until then, a quorum
     /// may need such a member, and another leader may discard the removal.
     ///
-    /// `untrusted_leader` is set in the Byzantine model, where a leader could feign a slow link to excuse delays. If its
-    /// link lags, this replica loads its idle links too, so that other voters can confirm that the network is slow.
+    /// `untrusted_leader` is set in the Byzantine model, where a leader could feign a slow link to excuse delays. If
+    /// its link lags, this replica loads its idle links too, so that other voters can confirm that the network is slow.
     pub fn poll(&mut self, now: Moment, config: &Configuration, untrusted_leader: Option<Slot>, out: &mut Outbox) {
         self.has_news = false;
         if now < self.probe_at {
