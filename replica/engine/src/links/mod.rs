@@ -6,8 +6,7 @@
 //!
 //! - The *round trip*, from the echo of a probe.
 //! - The *lag*, which is the time by which a marker trails its probe. It grows while a large message is in transit, so
-//! a
-//!   timeout that includes it does not expire during a transfer. It stops growing when the peer dies.
+//!   a timeout that includes it does not expire during a transfer. It stops growing when the peer dies.
 //! - Which messages are no longer in transit: all that were sent before the last marker that has arrived.
 //!
 //! Probes need no leader, so the timeouts already fit the network when an election starts. A backoff after failed
