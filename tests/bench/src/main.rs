@@ -344,7 +344,12 @@ fn machine_of(folder: &Path) -> String {
 
 /// Describes the commit, the date and the programs' versions.
 fn versions(programs: &[&Path]) -> String {
-    let commit = first_output_line("git", &["describe", "--always", "--dirty"]);
+    let mut commit = first_output_line("git", &["describe", "--always"]);
+    // Documents do not count, because each part of a run rewrites some before the next starts.
+    let changes = ["diff", "--quiet", "HEAD", "--", ":!*.md", ":!*.svg"];
+    if std::process::Command::new("git").args(changes).output().is_ok_and(|diff| diff.status.code() == Some(1)) {
+        commit += "-dirty";
+    }
     let versions: Vec<String> = programs.iter().map(|program| first_output_line(program, &["--version"])).collect();
     format!("Commit {commit}, {}; {}.", first_output_line("date", &["--utc", "+%Y-%m-%d"]), versions.join("; "))
 }
