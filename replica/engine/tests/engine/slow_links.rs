@@ -3,7 +3,7 @@
 use lockstep_bft::Message;
 use lockstep_engine::{Answer, EngineOptions, Event, Operation, Token};
 use lockstep_types::kv::KvRequest;
-use lockstep_types::{Command, Outcome};
+use lockstep_types::{Change, Command, Outcome};
 
 use crate::group::byzantine::ADMIN;
 use crate::group::{Group, slot};
@@ -125,6 +125,19 @@ fn distant_voters_elect_a_leader_and_replace_it() {
         let took = timed(&mut group, |group| group.until("there is a leader", |group| group.leader().is_some()));
         assert!(took < 10 * round_trip_ms, "{took} ms");
         group.write(1);
+    }
+}
+
+#[test]
+fn distant_voters_are_removed_without_an_election() {
+    let (mut group, leader) = crash(1_000, FAST);
+    let view = group.status(leader).view;
+    // The second removal needs the vote of the replica that it removes.
+    for follower in (1..=3).filter(|number| *number != leader) {
+        group.change(leader, Change::Remove { slot: slot(follower) }).unwrap();
+        let token = group.send(leader, write(10));
+        succeed(&mut group, &[token]);
+        assert_eq!(group.status(leader).view, view);
     }
 }
 
