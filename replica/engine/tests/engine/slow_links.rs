@@ -129,12 +129,15 @@ fn distant_voters_elect_a_leader_and_replace_it() {
 }
 
 #[test]
-fn distant_voters_are_removed_without_an_election() {
+fn timeout_allows_for_a_distant_voter_until_its_removal_is_committed() {
     let (mut group, leader) = crash(1_000, FAST);
     let view = group.status(leader).view;
     // The second removal needs the vote of the replica that it removes.
     for follower in (1..=3).filter(|number| *number != leader) {
         group.change(leader, Change::Remove { slot: slot(follower) }).unwrap();
+        idle(&mut group, 900);
+        let timeout = group.status(leader).election_timeout_us;
+        assert!(timeout > 2_000_000, "{timeout} µs");
         let token = group.send(leader, write(10));
         succeed(&mut group, &[token]);
         assert_eq!(group.status(leader).view, view);
