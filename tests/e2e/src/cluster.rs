@@ -30,6 +30,8 @@ pub struct Cluster {
     pub image: &'static str,
     /// The directory of the charts that belong to the image.
     pub charts: PathBuf,
+    /// The bank's code, built with the SDK of the image's release.
+    pub bank: PathBuf,
     /// A hash that identifies this build of the image.
     pub image_hash: String,
     /// The root of the repository.
@@ -58,14 +60,16 @@ impl Cluster {
             image_hash: variable("LOCKSTEP_IMAGE_HASH")?,
             image: IMAGE,
             charts: repository.join("charts"),
+            bank: variable("LOCKSTEP_BANK")?.into(),
             repository,
         })
     }
 
-    /// Returns the same cluster with the image and the charts of the previous release.
+    /// Returns the same cluster with the image, the charts and the bank of the previous release.
     pub fn with_previous_release(&self) -> Result<Self> {
-        let charts = PathBuf::from(variable("LOCKSTEP_RELEASE")?).join("charts");
-        Ok(Cluster { image: RELEASED_IMAGE, charts, image_hash: "released".to_owned(), ..self.clone() })
+        let release = PathBuf::from(variable("LOCKSTEP_RELEASE")?);
+        let (charts, bank) = (release.join("charts"), release.join("bank-go.wasm"));
+        Ok(Cluster { image: RELEASED_IMAGE, charts, bank, image_hash: "released".to_owned(), ..self.clone() })
     }
 
     /// Returns the path of kubectl.

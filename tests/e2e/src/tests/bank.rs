@@ -1,8 +1,8 @@
 //! The example bank in Go keeps its total and applies each transfer once, while the leader is killed, a disk is lost
 //! and the code is upgraded. The client is in [`teller`].
 
+use std::fs;
 use std::time::Duration;
-use std::{env, fs};
 
 use super::faults::{lose_leaders_volume, until_restarted};
 use crate::counting_pod::CountingPod;
@@ -11,15 +11,13 @@ use crate::service::{Pod, Service};
 use crate::wasm::Code;
 use crate::{Result, ensure, teller, wait};
 
-/// The variable in which `tests/e2e/run` passes the path of the bank's code.
-const BANK: &str = "LOCKSTEP_BANK";
 const WITHIN: Duration = Duration::from_secs(200);
 /// Limits the rate, because the whole cluster shares a few cores.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Deploys the bank, and starts a client that pauses between transfers.
 pub async fn start(scope: &Scope, pause: Duration) -> Result<(Service, Code, CountingPod)> {
-    let first = Code(fs::read(env::var(BANK)?)?);
+    let first = Code(fs::read(&scope.cluster.bank)?);
     let service = Service::apply_wasm(scope, "bank", 3, &first, "").await?;
     let message = service.until_code_reason("WaitingForUpload").await?;
     ensure!(message.contains("kubectl lockstep machine upload"), "the condition says {message:?}");
