@@ -1,5 +1,12 @@
 # shellcheck shell=bash
-# Lockstep's own programs as the image has them: static, and in release unless told otherwise.
+# Builds Lockstep's own programs: for `make test` in the debug build, and otherwise as the image has them.
+
+# Brings programs of the debug build up to date, and prints their folder. It is the build of `cargo test --workspace`.
+# The caller sets $repository and $target.
+build_debug() { # PROGRAM…
+  cargo build --locked --manifest-path "$repository/Cargo.toml" --target-dir "$target" --workspace "${@/#/--bin=}" >&2 &&
+    echo "$target/debug"
+}
 
 # Builds the image's programs and any further packages, and prints their folder. The image's packages are always selected,
 # because another selection would change the features of shared dependencies and build them again. The caller sets
