@@ -2,6 +2,6 @@ apiVersion: v2
 name: lockstep
 description: The Lockstep operator, which runs replicated state machines
 type: application
-version: 0.1.2
-appVersion: 0.1.2
+version: 0.1.3
+appVersion: 0.1.3
 kubeVersion: ">=1.30.0-0"
