@@ -69,7 +69,7 @@ kinds! {
         Scrubbed "files scrubbed",
         LogChecked "logs replayed by the checker",
     }
-    /// Injected faults. Their texts are also the keys in `docs/tallies/campaign.tsv`; rename them in both places.
+    /// Injected faults. Their texts are also the keys in `tests/tally/campaign.tsv`; rename them in both places.
     FAULTS {
         Kill "processes killed",
         PowerCut "power cuts",

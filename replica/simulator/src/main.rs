@@ -40,8 +40,8 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B]
   --old-keys             use such runs with a quorum of old keys, which must deceive an isolated client
   --keep-going           do not stop at a violation, and print one line for each
   --check-determinism K  run every Kth seed twice and compare the digests of the two traces
-  --campaign N           run up to N consecutive short seeds that have not passed yet, starting at A or later,
-                         and add them to the totals in docs/internals/testing.md
+  --campaign N           run the N short seeds that follow the recorded campaign, starting at A or later,
+                         and write the result to docs/internals/testing.md
   --jobs J               number of seeds to run in parallel (default: one per core)
   --planted NAME         activate this planted bug
   --hunt PART            for each planted bug whose name contains PART, run seeds until a checker finds it";
@@ -148,7 +148,7 @@ fn main() -> ExitCode {
             silent: Default::default(),
             failure: failure.clone(),
         };
-        if let Err(message) = Ledger::CAMPAIGN.append(&run) {
+        if let Err(message) = Ledger::CAMPAIGN.record(&run) {
             eprintln!("{message}");
             return ExitCode::FAILURE;
         }
@@ -270,7 +270,7 @@ fn hunt_planted(part: &str, _: &Arguments) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Configures `arguments` to run up to `count` short seeds that no recorded campaign has passed.
+/// Configures `arguments` to run the `count` short seeds that follow the recorded campaign.
 fn prepare_campaign(arguments: &mut Arguments, count: u64) -> Result<Origin, String> {
     if cfg!(planted) || !arguments.without.is_empty() {
         return Err(

@@ -94,8 +94,8 @@ fn short_seeds_pass() {
     assert!(missing.is_empty(), "{SHORT_SEEDS} short seeds never caused: {}", missing.join(", "));
 }
 
-/// Seeds that have failed in a campaign (see `docs/tallies/campaign.tsv`). They reproduce those situations only as long
-/// as the source gives them the same events.
+/// Seeds that have failed in a campaign. They reproduce those situations only as long as the source gives them the
+/// same events.
 #[test]
 fn regression_seeds_pass() {
     // The seeds reach their situations only without these features. The first group also needs fewer faults.

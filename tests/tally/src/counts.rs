@@ -16,9 +16,12 @@ impl<K: PartialEq> Counts<K> {
         }
     }
 
-    /// Returns the count of a key, or 0 if the key is missing.
-    pub(crate) fn get(&self, key: &K) -> u64 {
-        self.0.iter().find(|(known, _)| known == key).map_or(0, |(_, count)| *count)
+    /// Returns the sums of these counts and others, by key.
+    pub(crate) fn plus(&self, other: &Self) -> Self
+    where
+        K: Clone,
+    {
+        self.0.iter().chain(&other.0).cloned().collect()
     }
 
     /// Returns the sum of all counts.

@@ -1,8 +1,8 @@
-//! Ledgers of long test runs.
+//! The current results of the simulator campaign and the torture test.
 //!
-//! Each simulator campaign and each torture run appends one row to a table in `docs/tallies`. The row states the commit
-//! that was tested. The totals in `docs/internals/testing.md` are generated from all rows, across commits. Paths are
-//! relative to the root of the repository.
+//! Each has a table in `tests/tally` with a single row, which names the commit that was tested. A new run replaces the
+//! row, because a result says nothing about other code. The results in `docs/internals/testing.md` are generated from
+//! the rows. Paths are relative to the root of the repository.
 //!
 //! This crate has no dependencies, because it is rebuilt with the simulator for planted bugs.
 
@@ -12,14 +12,13 @@ mod run;
 mod summary;
 
 use std::fs;
-use std::io::Write as _;
 use std::ops::Range;
 use std::process::Command;
 
 pub use counts::Counts;
 pub use run::{Origin, Run};
 
-/// The page that shows the totals.
+/// The page that shows the results.
 const DOCUMENT: &str = "docs/internals/testing.md";
 
 /// The source directories that both the simulator and real replicas run.
@@ -36,7 +35,7 @@ const SHARED: [&str; 6] = [
 const DIGEST: &str = r#"set -o pipefail
 find "$@" -type f -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -c 1-8"#;
 
-/// The table that records one kind of run.
+/// The table that holds the current result of one kind of run.
 #[derive(Clone, Copy, Debug)]
 pub struct Ledger {
     /// The Makefile target that starts such a run. It is also the name of the table.
@@ -74,44 +73,45 @@ impl Ledger {
         })
     }
 
-    /// Returns up to `count` consecutive seeds, starting at or after `from`, that have not passed at any commit.
+    /// Returns `count` consecutive seeds that start where the recorded run left off, or at `from` if that is later.
     ///
     /// # Errors
     /// The table cannot be read.
     pub fn next_seeds(&self, from: u64, count: u64) -> Result<Range<u64>, String> {
-        Ok(run::next_seeds(&self.runs()?, from, count))
+        let start = from.max(self.current()?.next_seed());
+        Ok(start..start.saturating_add(count))
     }
 
-    /// Appends a run to the table and updates the totals in the documentation.
+    /// Makes a run the current result, in the table and in the documentation. A campaign that continues the recorded
+    /// one with the same code extends it.
     ///
     /// # Errors
     /// A file cannot be read or written, or a concurrent campaign has already recorded some of the run's seeds.
-    pub fn append(&self, run: &Run) -> Result<(), String> {
-        let file = self.file();
+    pub fn record(&self, run: &Run) -> Result<(), String> {
+        let (file, current) = (self.file(), self.current()?);
         let Range { start, end } = run.seeds;
-        if self.deterministic && run.failure.is_none() && self.next_seeds(start, end - start)? != run.seeds {
+        if self.deterministic && run.failure.is_none() && start < current.next_seed() {
             return Err(format!("{file} already records some of the seeds {start}..{end}; run one campaign at a time"));
         }
-        let table = fs::OpenOptions::new().append(true).open(&file);
-        let appended = table.and_then(|mut table| table.write_all(format!("{run}\n").as_bytes()));
-        appended.map_err(|error| format!("failed to append to {file}: {error}"))?;
+        let extended = current.extended_by(run).filter(|_| self.deterministic);
+        let table = format!("{}\n{}\n", run::HEADER, extended.as_ref().unwrap_or(run));
+        fs::write(&file, table).map_err(|error| format!("failed to write {file}: {error}"))?;
         fs::write(DOCUMENT, self.document()?).map_err(|error| format!("failed to write {DOCUMENT}: {error}"))
     }
 
     fn file(&self) -> String {
-        format!("docs/tallies/{}.tsv", self.target)
+        format!("tests/tally/{}.tsv", self.target)
     }
 
-    fn runs(&self) -> Result<Vec<Run>, String> {
+    fn current(&self) -> Result<Run, String> {
         let file = self.file();
-        let parse = |(row, line)| Run::parse(row).ok_or_else(|| format!("line {line} of {file} is not a valid row"));
-        read(&file)?.lines().zip(1..).skip(1).map(parse).collect()
+        read(&file)?.lines().nth(1).and_then(Run::parse).ok_or_else(|| format!("line 2 of {file} is not a valid row"))
     }
 
-    /// Returns the documentation page with this ledger's current totals.
+    /// Returns the documentation page with this ledger's current result.
     fn document(&self) -> Result<String, String> {
         let [begin, end] = ["begin", "end"].map(|edge| format!("<!-- make {}: {edge} -->", self.target));
-        replace_section(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.runs()?, self.deterministic))
+        replace_section(&read(DOCUMENT)?, (&begin, &end), &summary::of(&self.current()?))
             .map_err(|reason| format!("failed to write {DOCUMENT}: {reason}"))
     }
 }
@@ -136,14 +136,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documented_totals_match_the_tables() {
+    fn documented_results_match_the_tables() {
         std::env::set_current_dir("../..").expect("cargo runs tests in their crate");
         for ledger in [Ledger::CAMPAIGN, Ledger::TORTURE] {
             assert_eq!(ledger.origin(String::new()).map(|origin| origin.source.len()), Ok(8));
-            let sum = summary::of(&ledger.runs().unwrap(), ledger.deterministic);
+            let result = summary::of(&ledger.current().unwrap());
             assert!(
                 ledger.document() == read(DOCUMENT),
-                "{DOCUMENT} must show these totals for make {}:\n{sum}",
+                "{DOCUMENT} must show this result for make {}:\n{result}",
                 ledger.target
             );
         }

@@ -5,6 +5,10 @@ use std::ops::Range;
 
 use crate::Counts;
 
+/// The first line of a table.
+pub(crate) const HEADER: &str = "date\tcommit\tsource\tmachine\tseeds\tseconds\tfigures\tfaults\t\
+    leader killed (ms=count)\tleader unresponsive (ms=count)\tresult";
+
 /// The last cell of a run that passed.
 const PASSED: &str = "passed";
 
@@ -43,6 +47,27 @@ pub struct Run {
 }
 
 impl Run {
+    /// Returns the seed with which a campaign continues. The seeds of a failed run are run again.
+    pub(crate) fn next_seed(&self) -> u64 {
+        if self.failure.is_none() { self.seeds.end } else { self.seeds.start }
+    }
+
+    /// Returns both runs as one, if they passed consecutive seeds with the same code on the same machine.
+    pub(crate) fn extended_by(&self, next: &Run) -> Option<Run> {
+        let passed = self.failure.is_none() && next.failure.is_none();
+        let alike = self.origin.source == next.origin.source && self.origin.machine == next.origin.machine;
+        (passed && alike && self.seeds.end == next.seeds.start).then(|| Run {
+            origin: next.origin.clone(),
+            seeds: self.seeds.start..next.seeds.end,
+            seconds: self.seconds + next.seconds,
+            figures: self.figures.plus(&next.figures),
+            faults: self.faults.plus(&next.faults),
+            killed: self.killed.plus(&next.killed),
+            silent: self.silent.plus(&next.silent),
+            failure: None,
+        })
+    }
+
     pub(crate) fn parse(row: &str) -> Option<Run> {
         let cells: Vec<String> = row.splitn(11, '\t').map(str::to_owned).collect();
         let [date, commit, source, machine, seeds, seconds, figures, faults, killed, silent, result] =
@@ -71,32 +96,6 @@ impl fmt::Display for Run {
     }
 }
 
-/// Returns the seed ranges of the runs that passed. A failed run covers none of its seeds, so they are run again.
-fn passed_seeds(runs: &[Run]) -> impl Iterator<Item = &Range<u64>> {
-    runs.iter().filter(|run| run.failure.is_none()).map(|run| &run.seeds)
-}
-
-/// See [`Ledger::next_seeds`](crate::Ledger::next_seeds).
-pub(crate) fn next_seeds(runs: &[Run], mut from: u64, count: u64) -> Range<u64> {
-    while let Some(seeds) = passed_seeds(runs).find(|seeds| seeds.contains(&from)) {
-        from = seeds.end;
-    }
-    let later = passed_seeds(runs).map(|seeds| seeds.start).filter(|start| *start > from);
-    from..later.fold(from.saturating_add(count), u64::min)
-}
-
-/// Returns the number of different seeds that have passed. A seed that is in several runs counts once.
-pub(crate) fn distinct_seeds(runs: &[Run]) -> u64 {
-    let mut ranges: Vec<&Range<u64>> = passed_seeds(runs).collect();
-    ranges.sort_unstable_by_key(|seeds| seeds.start);
-    let (mut count, mut counted_to) = (0, 0);
-    for seeds in ranges {
-        count += seeds.end.saturating_sub(seeds.start.max(counted_to));
-        counted_to = counted_to.max(seeds.end);
-    }
-    count
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -113,33 +112,25 @@ mod tests {
         assert_eq!(Run::parse(&ROW.replace("\tpassed", "")), None);
     }
 
-    /// Returns a run with a commit and a source digest of its own.
     fn run(seeds: Range<u64>, failure: Option<&str>) -> Run {
-        let mut run = Run::parse(ROW).unwrap();
-        (run.origin.commit, run.origin.source) = (format!("commit {seeds:?}"), format!("source {seeds:?}"));
-        Run { seeds, failure: failure.map(str::to_owned), ..run }
+        Run { seeds, failure: failure.map(str::to_owned), ..Run::parse(ROW).unwrap() }
     }
 
     #[test]
-    fn next_seeds_skip_passed_runs_of_all_commits() {
-        let runs = [run(15..30, None), run(10..20, None), run(50..60, None)];
-        assert_eq!(next_seeds(&runs, 0, 100), 0..10);
-        assert_eq!(next_seeds(&runs, 10, 5), 30..35);
-        assert_eq!(next_seeds(&runs, 10, 100), 30..50);
-        assert_eq!(next_seeds(&runs, 50, 100), 60..160);
+    fn campaign_continues_after_a_pass_and_repeats_a_failure() {
+        assert_eq!(run(10..20, None).next_seed(), 20);
+        assert_eq!(run(10..20, Some("seed 19")).next_seed(), 10);
     }
 
     #[test]
-    fn next_seeds_repeat_a_failed_run() {
-        let runs = [run(20..25, Some("seed 24")), run(10..20, None)];
-        assert_eq!(next_seeds(&runs, 10, 100), 20..120);
-    }
-
-    #[test]
-    fn distinct_seeds_count_overlaps_once_and_omit_failed_runs() {
-        let passed = [15..30, 10..20, 12..14, 10..20, 50..60].map(|seeds| run(seeds, None));
-        assert_eq!(distinct_seeds(&passed), 30);
-        assert_eq!(distinct_seeds(&[run(0..10, None), run(5..100, Some("seed 99"))]), 10);
-        assert_eq!(distinct_seeds(&[]), 0);
+    fn only_consecutive_passes_of_the_same_code_add_up() {
+        let (first, mut next) = (run(10..20, None), run(20..30, None));
+        let both = "d\tc\ts\tm\t10..30\t14\tlost=0\tkilled, twice=6; cut=2\t\t500=4\tpassed";
+        assert_eq!(first.extended_by(&next).unwrap().to_string(), both);
+        assert_eq!(first.extended_by(&run(21..30, None)), None);
+        assert_eq!(first.extended_by(&run(20..30, Some("seed 29"))), None);
+        assert_eq!(run(10..20, Some("seed 19")).extended_by(&next), None);
+        next.origin.source = "other".to_owned();
+        assert_eq!(first.extended_by(&next), None);
     }
 }

@@ -100,7 +100,7 @@ struct Cli {
     #[arg(long, value_name = "FILE")]
     porcupine: Option<PathBuf>,
 
-    /// Record this run in docs/tallies and update the totals in docs/internals/testing.md
+    /// Make this run the current result in tests/tally and docs/internals/testing.md
     #[arg(long)]
     report: bool,
 }
@@ -154,7 +154,7 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
     let result = result.and(cross_check(cli, folder.path())).and(tally.check());
     // Failed runs are recorded too.
     let failure = result.as_ref().err().map(|error| error.to_string().replace(&*folder.path().to_string_lossy(), "."));
-    let recorded = origin.map_or(Ok(()), |origin| Ledger::TORTURE.append(&tally.row(origin, seed, took, failure)));
+    let recorded = origin.map_or(Ok(()), |origin| Ledger::TORTURE.record(&tally.row(origin, seed, took, failure)));
     let result = result.and(recorded.map_err(BenchError::Failed));
     if let Err(error) = result {
         let kept = folder.keep();

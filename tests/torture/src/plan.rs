@@ -70,7 +70,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Returns the name under which the fault is counted. It is also the key in `docs/tallies/torture.tsv`.
+    /// Returns the name under which the fault is counted. It is also the key in `tests/tally/torture.tsv`.
     pub(crate) fn kind(self) -> &'static str {
         match self {
             Fault::Kill(Target::Leader) => "leader killed",

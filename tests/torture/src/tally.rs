@@ -1,4 +1,4 @@
-//! The results of a run, as text for the terminal and as a row for `docs/tallies/torture.tsv`.
+//! The results of a run, as text for the terminal and as a row for `tests/tally/torture.tsv`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
