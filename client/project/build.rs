@@ -1,21 +1,16 @@
-//! Compresses the files of the SDKs and the examples, which `src/template` embeds, and assembles the stub of WASI.
+//! Collects the files of the SDKs and the examples, which `src/template` embeds, and assembles the stub of WASI.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-use flate2::Compression;
-use flate2::write::DeflateEncoder;
-
-const STUB: &str = "src/pack/wasi.wat";
 const DIRECTORIES: [&str; 2] = ["examples/machines", "sdk"];
 /// What tools leave in those directories, apart from hidden files and components.
 const GENERATED: [&str; 5] = ["__pycache__", "node_modules", "package-lock.json", "sdk/rust/Cargo.lock", "target"];
 
 fn main() -> io::Result<()> {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
-    println!("cargo::rerun-if-changed={STUB}");
-    let stub = wat::parse_str(format!("(module {})", fs::read_to_string(STUB)?)).map_err(io::Error::other)?;
-    fs::write(out.join("wasi.wasm"), stub)?;
+    #[cfg(feature = "build")]
+    assemble_stub(&out)?;
 
     env::set_current_dir("../..")?;
     let mut files = Vec::new();
@@ -24,14 +19,22 @@ fn main() -> io::Result<()> {
         list(Path::new(directory), &mut files)?;
     }
     files.sort();
-    let (mut content, mut index, mut end) = (DeflateEncoder::new(Vec::new(), Compression::best()), Vec::new(), 0);
+    let (mut content, mut index, mut end) = (Vec::new(), Vec::new(), 0);
     for file in files {
         let start = end;
         end += io::copy(&mut fs::File::open(&file)?, &mut content)?;
         index.push((file, start..end));
     }
-    fs::write(out.join("content"), content.finish()?)?;
+    fs::write(out.join("content"), content)?;
     fs::write(out.join("files.rs"), format!("&{index:?}"))
+}
+
+#[cfg(feature = "build")]
+fn assemble_stub(out: &Path) -> io::Result<()> {
+    const STUB: &str = "src/pack/wasi.wat";
+    println!("cargo::rerun-if-changed={STUB}");
+    let stub = wat::parse_str(format!("(module {})", fs::read_to_string(STUB)?)).map_err(io::Error::other)?;
+    fs::write(out.join("wasi.wasm"), stub)
 }
 
 /// Skips symbolic links, which lead from the examples to the SDKs.

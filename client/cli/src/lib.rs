@@ -1,11 +1,12 @@
-//! The Lockstep command line: the commands of `lockstep`, which the `kubectl lockstep` plugin shares.
+//! The Lockstep command line: `lockstep`, which is also the `kubectl lockstep` plugin.
 //!
-//! [`Cli`] defines the commands and [`run`] executes one. Retries and failover are the job of `lockstep-client`.
+//! [`Cli`] defines the commands and [`main`] executes one. Retries and failover are the job of `lockstep-client`.
 //! [`CliError`] defines the exit codes. Imports point only down this table:
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | [`plugin`] | exports what `kubectl lockstep` builds on |
+//! | `entry` | selects the CLI, the plugin or the replica by the executable's name |
+//! | `kubectl` | runs the commands against a service on Kubernetes |
 //! | `program` | parses the command line and dispatches it |
 //! | `commands` | one module for each command |
 //! | `connect` | reaches a service and fetches its statuses |
@@ -13,16 +14,21 @@
 //! | `files`, `output` | read and write files; print results |
 //! | the others | errors, signals, and helpers for text and numbers |
 
+// The commands have parts that only the plugin uses.
+#![cfg_attr(not(feature = "kubectl"), allow(dead_code, unused_imports))]
+
 mod commands;
 mod connect;
+mod entry;
 mod error;
 mod files;
-#[cfg(any(test, feature = "fixtures"))]
-pub mod fixtures;
+#[cfg(test)]
+mod fixtures;
+#[cfg(feature = "kubectl")]
+mod kubectl;
 mod latency;
 mod local;
 mod output;
-pub mod plugin;
 mod program;
 mod signals;
 mod text;
@@ -30,8 +36,8 @@ mod values;
 mod view;
 
 pub use crate::connect::options::{ServiceOptions, TokenOptions};
+pub use crate::entry::{Program, main};
 pub use crate::error::{CliError, Execution};
 pub use crate::output::{Output, OutputOptions};
-pub use crate::program::dispatch::execute;
+pub use crate::program::arguments::normalize;
 pub use crate::program::tree::{Cli, Command};
-pub use crate::program::{block_on, is_invoked_as, run};

@@ -1,8 +1,7 @@
 //! Checks that the commands and options that messages, alerts and documents advise exist.
 
 use clap::{Command, CommandFactory};
-use lockstep_cli::Cli;
-use lockstep_cli::plugin::normalize;
+use lockstep_cli::{Cli, normalize};
 use lockstep_tidy::{files, read, root};
 use regex::Regex;
 

@@ -273,3 +273,15 @@ fn link_with_the_name_of_the_replica_has_its_command_line() {
     assert_eq!(output.status.code(), Some(2));
     assert!(stderr(&output).contains("Usage: lockstep-replica --data-dir"), "{}", stderr(&output));
 }
+
+#[test]
+fn link_with_the_name_of_the_plugin_has_its_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, is_plugin) in [("kubectl-lockstep", true), ("kubectl-ls", true), ("lockstep-old", false)] {
+        let link = dir.path().join(name);
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_lockstep"), &link).unwrap();
+        let help = Command::new(&link).args(["status", "--help"]).output().unwrap().stdout;
+        let usage = if is_plugin { "Usage: kubectl lockstep status" } else { "--endpoints" };
+        assert!(String::from_utf8(help).unwrap().contains(usage), "{name}");
+    }
+}

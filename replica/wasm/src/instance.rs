@@ -14,7 +14,7 @@ use wasmtime::{OutOfMemory, Store, Trap, WasmBacktrace};
 
 use crate::host::{self, Access, Host};
 use crate::log::{Admission, Escaped, Log, LogKind, LogLine};
-use crate::meter::counters;
+use crate::meter::{counters, trapped};
 use crate::rules::{CALL_STEPS, START_STEPS};
 use crate::{stack, world};
 
@@ -213,7 +213,7 @@ fn explain(store: &mut Store<Host>, program: &Program, call: Call<'_>, error: &w
         return Stop::Fault(LocalFault(error.root_cause().to_string()));
     }
     let frames = error.downcast_ref::<WasmBacktrace>().map_or(&[][..], WasmBacktrace::frames);
-    let exceeded = frames.first().and_then(counters::exceeded_limit).map(Failure::from);
+    let exceeded = frames.first().and_then(trapped::exceeded_limit).map(Failure::from);
     let failure = error.downcast_ref::<Failure>().cloned().or(exceeded);
     let admission = store.data().log.admit(LogKind::Trap);
     if admission != Admission::Nothing {

@@ -16,6 +16,10 @@
 //! | `host` | The functions that a guest imports, and its memory limit |
 //! | `log` | The destination of a guest's log |
 //! | `stack` | The source stack of a failed call, for that log |
+//! | `source_map` | [`SourceMap`]: the source positions that a build embeds for such stacks |
+//!
+//! Only the feature `runtime` brings in Wasmtime, which takes longer to build than any other dependency. Without it,
+//! [`Module`] works as usual, and every compilation fails with [`NO_RUNTIME`].
 //!
 //! # Determinism
 //!
@@ -26,26 +30,33 @@
 //! - A failure holds a fixed code and bytes from the guest. It never holds text from Wasmtime.
 //! - A fault of this replica, such as a failed allocation, is never a result. It causes a panic, except in a query.
 
+// The modules that the runtime shares with the check have items which only the runtime uses.
+#![cfg_attr(not(feature = "runtime"), allow(dead_code))]
+
 mod cache;
 mod compiler;
 mod error;
+#[cfg(feature = "runtime")]
 mod host;
+#[cfg(feature = "runtime")]
 mod instance;
 mod log;
 mod machine;
 mod meter;
 mod module;
 mod rules;
+mod source_map;
+#[cfg(feature = "runtime")]
 mod stack;
 mod world;
 
-pub use compiler::{Compiler, memory_limit, run_compiler_if_requested};
+pub use compiler::{Compiler, HAS_RUNTIME, NO_RUNTIME, memory_limit, run_compiler_if_requested};
 pub use error::CodeError;
 pub use lockstep_machine::STACK_BYTES;
 pub use log::{LogKind, LogLine};
 pub use machine::{Options, Preparation, WasmMachine};
 pub use module::Module;
-pub use stack::{GoLayout, SourceFrame, SourceMap, SourceRow};
+pub use source_map::{GoLayout, SourceFrame, SourceMap, SourceRow};
 
 /// The text of the world that every state machine implements.
 pub const WIT: &str = include_str!("../../../sdk/wit/machine.wit");

@@ -11,8 +11,7 @@ use lockstep_machine::{Code, Instance, StateMachine, Unavailable};
 use lockstep_types::CodeId;
 
 use crate::cache::{Cache, Entry};
-use crate::compiler::{Compiler, Files};
-use crate::instance::{Program, WasmInstance};
+use crate::compiler::{self, Compiler, Files, Program};
 use crate::log::{Log, LogLine};
 
 /// The stack size of the thread that compiles. It is that of a main thread, on which a child process compiles.
@@ -191,7 +190,7 @@ impl StateMachine for WasmMachine {
         let mut state = self.lock();
         state.cache.mark_in_use(code.id);
         match self.poll(&mut state, code) {
-            Ok(Some(program)) => Ok(Box::new(WasmInstance::new(program, code.limits, Arc::clone(&self.0.options.log)))),
+            Ok(Some(program)) => Ok(compiler::instantiate(program, code.limits, Arc::clone(&self.0.options.log))),
             Ok(None) => Err(Unavailable(format!("loading or compiling the code {}", code.id))),
             Err(error) => Err(failed(code.id, &error)),
         }

@@ -73,39 +73,6 @@ fn dependencies_have_approved_licenses_and_sources() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Returns the names of the crates that installing `package` compiles for a target.
-fn compiled_for(package: &str, target: &str) -> Vec<String> {
-    let output = Command::new(env!("CARGO"))
-        .args(["tree", "--locked", "--edges=normal", "--prefix=none", "--package", package, "--target", target])
-        // `cargo install` selects the features of this package alone.
-        .env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION")
-        .current_dir(root())
-        .output()
-        .expect("cargo runs this");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout)
-        .lines()
-        .filter_map(|line| line.split(' ').next().map(str::to_owned))
-        .collect()
-}
-
-/// `tests/packaging/macos` compiles for macOS, which takes minutes. This test finds the most common mistake at once.
-#[test]
-fn cli_and_plugin_need_no_linux_crate_on_macos() {
-    let is_for_linux =
-        |name: &&String| ["linux", "procfs", "cgroup", "inotify", "uring"].iter().any(|word| name.contains(word));
-    // The plugin includes the CLI.
-    let on = |target| compiled_for("lockstep-kubectl", target).iter().filter(is_for_linux).cloned().collect::<Vec<_>>();
-    assert!(!on("x86_64-unknown-linux-gnu").is_empty());
-    assert_eq!(on("aarch64-apple-darwin"), [""; 0]);
-}
-
-#[test]
-fn cli_needs_no_kubernetes_client() {
-    let crates = compiled_for("lockstep", "x86_64-unknown-linux-gnu");
-    assert!(crates.iter().any(|name| name == "clap") && !crates.iter().any(|name| name == "kube-client"), "{crates:?}");
-}
-
 #[test]
 fn policy_violations_are_reported() {
     let package = |name: &str, license: &str, source: &str| {

@@ -37,7 +37,8 @@ const PROGRAMS: [(&str, &[&[&str]]); 3] = [
     (
         "client/cli/src",
         &[
-            &["plugin"],
+            &["entry"],
+            &["kubectl"],
             &["program"],
             &["commands"],
             &["connect"],

@@ -105,7 +105,9 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lockstep-wasm",
         ],
     ),
-    ("lockstep-kubectl", &["lockstep", "lockstep-api", "lockstep-client", "lockstep-types", "lockstep-wasm"]),
+    ("lockstep-kubectl", &["lockstep"]),
+    ("lockstep-features", &["lockstep-features-base", "lockstep-tls"]),
+    ("lockstep-features-base", &[]),
     (
         "lockstep-e2e",
         &[

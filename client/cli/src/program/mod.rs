@@ -6,16 +6,11 @@ pub mod help;
 pub mod tree;
 
 use std::io::IsTerminal as _;
-use std::path::Path;
 use std::process::ExitCode;
 
 use crate::connect::credentials;
-use crate::{CliError, Command, execute};
-
-/// Returns whether this program was started under a file name, such as that of a link.
-pub fn is_invoked_as(name: &str) -> bool {
-    std::env::args_os().next().is_some_and(|program| Path::new(&program).ends_with(name))
-}
+use crate::program::dispatch::execute;
+use crate::{CliError, Command};
 
 /// Runs a command and prints any error to standard error, prefixed with `program`.
 ///

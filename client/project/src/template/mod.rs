@@ -1,22 +1,12 @@
 //! The files of a new project: an example from `examples/machines`, and a copy of the SDK from `sdk`.
 
-use std::io::Read;
 use std::ops::Range;
-use std::sync::LazyLock;
-
-use flate2::read::DeflateDecoder;
 
 use crate::{Example, Language};
 
 /// Paths in the repository and their positions in [`CONTENT`]. `build.rs` lists them.
 static FILES: &[(&str, Range<usize>)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
-
-/// The files are stored compressed, because the kubectl plugin has a size limit.
-static CONTENT: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let (compressed, mut content) = (include_bytes!(concat!(env!("OUT_DIR"), "/content")), Vec::new());
-    DeflateDecoder::new(&compressed[..]).read_to_end(&mut content).expect("build.rs wrote this stream");
-    content
-});
+static CONTENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/content"));
 
 /// Returns the relative paths and the content of a project's files.
 pub fn files(language: Language, example: Example, name: &str) -> Vec<(String, Vec<u8>)> {

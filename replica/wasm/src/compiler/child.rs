@@ -15,7 +15,7 @@ use std::{env, fs, process};
 
 use rustix::process::{Resource, Rlimit};
 
-use super::{describe, engine, instrument, memory};
+use super::{instrument, memory, native};
 use crate::module::Module;
 
 pub(super) const ARGUMENT: &str = "--internal-compile-state-machine";
@@ -50,7 +50,7 @@ fn run(budget: &str, job: &str) -> Result<(), String> {
     _ = rustix::process::nice(10);
     let metered = instrument(job.parse().map_err(|_| "invalid job")?, &file)?;
     drop(file);
-    let native = engine(&metered.source_map)?.precompile_component(&metered.component).map_err(describe)?;
+    let native = native::precompile(&metered)?;
     let numbers = [metered.source_map.len() as u64, metered.instantiation_steps].map(u64::to_le_bytes);
     respond(&native, &[&metered.source_map, numbers.as_flattened()].concat())
 }

@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use lockstep_machine::Code;
 use lockstep_types::CodeId;
-use wasmtime::component::Component;
 
-use super::{Files, child, describe, engine, memory};
+use super::{Files, Program, child, memory, native};
 use crate::error::printable;
 use crate::module::Module;
 
@@ -30,11 +29,8 @@ pub(super) fn check(file: &[u8], memory_bytes_max: u64) -> Result<Module, String
     Ok(Module::checked(id, packed.into()))
 }
 
-/// A component, its instantiation steps and its source map.
-type Compiled = (Component, u64, Vec<u8>);
-
 /// Compiles in a child process, unless `files` has the output of an earlier one.
-pub(super) fn compile(code: &Code, memory_bytes_max: u64, files: Option<Files<'_>>) -> Result<Compiled, String> {
+pub(super) fn compile(code: &Code, memory_bytes_max: u64, files: Option<Files<'_>>) -> Result<Program, String> {
     let stored = files.map(|files| load(&files.read(code.id, spare_bytes() / 3)?).map_err(io::Error::other));
     match stored {
         Some(Ok(compiled)) => {
@@ -56,7 +52,7 @@ pub(super) fn compile(code: &Code, memory_bytes_max: u64, files: Option<Files<'_
 }
 
 /// Loads the output of the compiler process, and must get no other bytes.
-fn load(output: &[u8]) -> Result<Compiled, String> {
+fn load(output: &[u8]) -> Result<Program, String> {
     let (output, steps) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
     let (output, map_bytes) = output.split_last_chunk().ok_or(NO_OUTPUT)?;
     let native_bytes = output.len().checked_sub(u64::from_le_bytes(*map_bytes) as usize).ok_or(NO_OUTPUT)?;
@@ -65,12 +61,7 @@ fn load(output: &[u8]) -> Result<Compiled, String> {
     if spare_bytes() < 2 * native.len() as u64 {
         return Err(OUT_OF_MEMORY.into());
     }
-    // SAFETY: The bytes must be the unmodified output of `Engine::precompile_component`. They came through a private
-    // pipe from a child that runs this same executable, and that exited successfully after it wrote them. If they
-    // were stored in between, `Files::read` has verified that they are unchanged and from this executable.
-    #[allow(unsafe_code)]
-    let component = unsafe { Component::deserialize(engine(source_map)?, native) };
-    Ok((component.map_err(describe)?, u64::from_le_bytes(*steps), source_map.to_vec()))
+    native::load(native, u64::from_le_bytes(*steps), source_map)
 }
 
 const NO_OUTPUT: &str = "the compiler process wrote nothing";

@@ -15,7 +15,7 @@ use super::counters::{self, SWAP_EXPORT};
 use super::module;
 use super::survey::{Layout, Role, Survey, parser};
 use crate::error::CodeError;
-use crate::stack::SourceMap;
+use crate::source_map::SourceMap;
 
 /// The index of the counters' module and of its instance. The guest's own modules and core instances move up by one.
 const COUNTERS: u32 = 0;

@@ -1,13 +1,10 @@
 //! The core module that owns the counters, and the imports through which guest modules use it.
 
-use lockstep_types::FailureCode;
 use wasm_encoder::{
     BlockType, CodeSection, ConstExpr, EntityType, ExportKind, ExportSection, Function, FunctionSection, GlobalSection,
     GlobalType, ImportSection, InstructionSink, Module, NameSection, TypeSection, ValType,
 };
-use wasmtime::{FrameInfo, Global, Store, Val, WasmCoreDump};
 
-use crate::host::Host;
 use crate::rules::{BULK_BYTES_PER_STEP, DEPTH_MAX, START_STEPS};
 
 /// The name of the module, both in imports and in backtraces.
@@ -22,8 +19,8 @@ pub(crate) const SWAP_EXPORT: &str = "lockstep-swap-steps";
 pub(super) const STEPS: u32 = 0;
 /// The global with the remaining depth.
 pub(super) const DEPTH: u32 = 1;
-/// The global with the next page that `memory.grow` hands out in place of a new one. It is 0 until a [`restart`].
-const SPARE_PAGE: u32 = 2;
+/// The global with the next page that `memory.grow` hands out in place of a new one. It is 0 until a restart.
+pub(super) const SPARE_PAGE: u32 = 2;
 pub(super) const GLOBALS: [&str; 3] = ["steps", "depth", "spare-page"];
 
 /// The function that traps because a counter is negative.
@@ -32,56 +29,19 @@ pub(super) const STOP: u32 = 0;
 pub(super) const CHARGE_BYTES: u32 = 1;
 /// The same for a number of table elements.
 pub(super) const CHARGE_ELEMENTS: u32 = 2;
-/// The function that stands in for `memory.grow` after a [`restart`].
+/// The function that stands in for `memory.grow` after a `trapped::restart`.
 const TAKE_SPARE_PAGES: u32 = 3;
 /// The names of these functions, with their positions in [`add_types`].
 pub(super) const FUNCTIONS: [(&str, u32); 4] =
     [("stop", 0), ("charge-bytes", 1), ("charge-elements", 1), ("take-spare-pages", 1)];
 
-const TOO_DEEP: u32 = 4;
+pub(super) const TOO_DEEP: u32 = 4;
 const SWAP: u32 = 5;
 
 /// Marks a value of [`STEPS`] as a position. No budget is this large, and a failed call needs no count.
-const POSITION_MARK: i64 = 1 << 40;
+pub(super) const POSITION_MARK: i64 = 1 << 40;
 
 const COUNTER: GlobalType = GlobalType { val_type: ValType::I64, mutable: true, shared: false };
-
-/// Returns the limit that was exceeded, if a trap happened in this frame.
-///
-/// `realloc` and post-return functions may not call the host, so the place of the trap carries the reason. Guest
-/// modules lose their names, so they cannot imitate it.
-pub(crate) fn exceeded_limit(frame: &FrameInfo) -> Option<FailureCode> {
-    let code = if frame.func_index() == TOO_DEEP { FailureCode::StackOverflow } else { FailureCode::OutOfSteps };
-    (frame.module().name() == Some(MODULE)).then_some(code)
-}
-
-/// Returns the index that a frame's function has in the user's file, if its module has the source map.
-pub(crate) fn index_in_mapped_module(frame: &FrameInfo) -> Option<u32> {
-    frame.func_index().checked_sub(FUNCTIONS.len() as u32).filter(|_| frame.module().name() == Some(MAPPED_MODULE))
-}
-
-fn global(store: &mut Store<Host>, dump: &WasmCoreDump, index: u32) -> Option<Global> {
-    let instance = dump.instances().iter().find(|instance| instance.module(&*store).name() == Some(MODULE))?;
-    instance.get_global(store, GLOBALS[index as usize])
-}
-
-/// Returns the globals that the guest modules of a trapped instance define, in the order of their instantiation.
-pub(crate) fn guest_globals(dump: &WasmCoreDump) -> &[Global] {
-    dump.globals().get(GLOBALS.len()..).unwrap_or_default()
-}
-
-/// Returns the position that a failed check has noted.
-pub(crate) fn noted_position(store: &mut Store<Host>, dump: &WasmCoreDump) -> Option<u32> {
-    (global(store, dump, STEPS)?.get(store).i64()? ^ POSITION_MARK).try_into().ok()
-}
-
-/// Lets code run in a trapped instance. Its `memory.grow` hands out the existing pages from `spare_page` on.
-pub(crate) fn restart(store: &mut Store<Host>, dump: &WasmCoreDump, steps: u64, spare_page: u64) -> Option<()> {
-    for (index, value) in [(STEPS, steps), (DEPTH, DEPTH_MAX), (SPARE_PAGE, spare_page)] {
-        global(store, dump, index)?.set(&mut *store, Val::I64(value as i64)).ok()?;
-    }
-    Some(())
-}
 
 /// Appends the types of the imported functions.
 pub(super) fn add_types(types: &mut TypeSection) {

@@ -10,7 +10,7 @@ use wasmparser::{BinaryReaderError, FunctionBody, Operator};
 use super::counters::{self, CHARGE_BYTES, CHARGE_ELEMENTS, DEPTH, STEPS};
 use super::survey::Frame;
 use crate::rules::{CALL_INSTRUCTIONS, INSTRUCTIONS_PER_STEP, UNCHECKED_STEPS_MAX};
-use crate::stack::SourceRow;
+use crate::source_map::SourceRow;
 
 /// How the source map refers to the code of a function.
 pub(super) enum Positions<'a> {

@@ -13,6 +13,8 @@ pub(crate) mod counters;
 mod function;
 mod module;
 mod survey;
+#[cfg(feature = "runtime")]
+pub(crate) mod trapped;
 
 use wasmparser::Validator;
 

@@ -13,7 +13,7 @@ use wasmparser::{
 use super::counters;
 use super::function::{self, Positions};
 use super::survey::{Frame, parser};
-use crate::stack::{ENTRY_BYTES_MAX, SourceMap};
+use crate::source_map::{ENTRY_BYTES_MAX, SourceMap};
 
 /// Returns the rewritten module. Unless it is `metered`, it is a stub, and each function either is empty or traps.
 /// The rows of the module's source map move with their instructions.

@@ -10,7 +10,7 @@ use wasmparser::{
 use super::counters;
 use crate::error::CodeError;
 use crate::rules::{self, FEATURES};
-use crate::stack::SourceMap;
+use crate::source_map::SourceMap;
 use crate::world;
 
 /// What the second pass needs to know. Modules and components are listed in the order in which they start in the file.

@@ -8,7 +8,7 @@ use wasmtime::{Memory, Store, WasmCoreDump};
 
 use super::EXPORT;
 use crate::host::Host;
-use crate::meter::counters;
+use crate::meter::trapped;
 
 /// The steps that the export may take.
 const STACK_STEPS: u64 = 5_000_000;
@@ -25,7 +25,7 @@ pub(super) fn call(store: &mut Store<Host>, dump: &WasmCoreDump, memory: Memory)
     let pages = STACK_MEMORY_BYTES / memory.page_size(&*store);
     let first_spare_page = memory.grow(&mut *store, pages).unwrap_or(0);
     store.data_mut().allow_only_growth(0);
-    counters::restart(store, dump, STACK_STEPS, first_spare_page)?;
+    trapped::restart(store, dump, STACK_STEPS, first_spare_page)?;
 
     let result = function.call(&mut *store, ()).ok()?;
     let data = memory.data(&*store);

@@ -9,7 +9,7 @@ use wasmtime::{Memory, Store, WasmCoreDump};
 
 use super::{EXAMINED_FRAMES_MAX, GoLayout, OMITTED, SourceMap, mapped_function};
 use crate::host::Host;
-use crate::meter::counters;
+use crate::meter::trapped;
 
 // The globals in which Go keeps two of its registers.
 const STACK_POINTER: usize = 0;
@@ -40,9 +40,9 @@ pub(super) fn frames<'a>(
     map: &'a SourceMap,
     layout: &GoLayout,
 ) -> Option<Vec<&'a str>> {
-    let mut global = |index: usize| Some(counters::guest_globals(dump).get(index)?.get(&mut *store));
+    let mut global = |index: usize| Some(trapped::guest_globals(dump).get(index)?.get(&mut *store));
     let (pointer, running) = (u64::from(global(STACK_POINTER)?.i32()? as u32), global(GOROUTINE)?.i64()? as u64);
-    let stopped_at = counters::noted_position(store, dump);
+    let stopped_at = trapped::noted_position(store, dump);
     let stacks = Stacks { memory: memory.data(&*store), map, layout };
 
     // The innermost function can be a helper without a frame. Without a position, it is also unknown whether a function

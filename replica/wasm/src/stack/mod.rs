@@ -11,14 +11,13 @@
 
 mod export;
 mod goroutine;
-mod source_map;
 
 use wasmtime::{FrameInfo, Memory, Store, WasmCoreDump};
 
-pub use self::source_map::{GoLayout, SourceFrame, SourceMap, SourceRow};
 use crate::host::Host;
 use crate::log::Escaped;
-use crate::meter::counters;
+use crate::meter::trapped;
+use crate::source_map::{ENTRY_BYTES_MAX, GoLayout, SourceMap};
 
 /// The number of frames that are examined, from the innermost.
 pub(crate) const EXAMINED_FRAMES_MAX: usize = 256;
@@ -26,8 +25,6 @@ pub(crate) const EXAMINED_FRAMES_MAX: usize = 256;
 const STACK_ENTRIES_MAX: usize = 64;
 /// The number of those that come from the outer end of a longer stack.
 const OUTER_ENTRIES: usize = 16;
-/// The size to which an entry is cut before it is escaped.
-pub(crate) const ENTRY_BYTES_MAX: usize = 256;
 /// The most frames that one round of a collapsed recursion has.
 const CYCLE_FRAMES_MAX: usize = 8;
 /// The fewest rounds that are collapsed.
@@ -78,7 +75,7 @@ fn mapped_frames<'a>(map: &'a SourceMap, frame: &FrameInfo) -> Option<impl Itera
 
 /// Returns the map's number for a frame's function, if that is in the module of the map.
 fn mapped_function(map: &SourceMap, frame: &FrameInfo) -> Option<u32> {
-    counters::index_in_mapped_module(frame)?.checked_sub(map.imported_functions)
+    trapped::index_in_mapped_module(frame)?.checked_sub(map.imported_functions)
 }
 
 /// Collapses recursions, and then bounds and escapes the entries.

@@ -189,6 +189,7 @@ fn code_source(args: &DevArgs, service: &ReplicatedService) -> Result<Option<Cod
     let usage = |message: &str| Err(CliError::Usage(message.to_owned()));
     match Target::of(service).map_err(CliError::Usage)?.zip(args.file.as_deref()) {
         Some(_) if args.demo => usage("--demo needs a key-value service, but the resource names a WebAssembly module"),
+        Some(_) if !lockstep_wasm::HAS_RUNTIME => usage(lockstep_wasm::NO_RUNTIME),
         Some((target, file)) => {
             Ok(Some(CodeSource::new(file, args.name.clone(), args.module.clone(), target, service)))
         }

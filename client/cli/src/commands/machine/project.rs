@@ -65,6 +65,7 @@ pub fn new(NewArgs { name, language, example }: &NewArgs, output: Output) -> Res
 ///
 /// # Errors
 /// Fails if the directory is not a project, or the build fails.
+#[cfg(feature = "wasm")]
 pub fn build(args: &BuildArgs, output: Output) -> Result<(), CliError> {
     let built = lockstep_project::build(&args.directory).map_err(explain)?;
     let shown = |path: &Path| path.strip_prefix(".").unwrap_or(path).display().to_string();
@@ -75,6 +76,11 @@ pub fn build(args: &BuildArgs, output: Output) -> Result<(), CliError> {
     }
     let value = json!({"file": path, "bytes": built.size, "sha256": built.sha256, "resource": resource});
     output.print(text.as_bytes(), &value)
+}
+
+#[cfg(not(feature = "wasm"))]
+pub fn build(_: &BuildArgs, _: Output) -> Result<(), CliError> {
+    Err(CliError::Usage(lockstep_wasm::NO_RUNTIME.to_owned()))
 }
 
 fn explain(error: Error) -> CliError {

@@ -1,0 +1,49 @@
+//! Selects the program that this executable runs, by the name under which it was started.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use crate::{Cli, program};
+
+/// The same as in `lockstep-replica`, because this executable also runs replicas.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The programs in the executable. The image and the release archives have one file, and links to it.
+#[derive(Clone, Copy, Debug)]
+pub enum Program {
+    /// `lockstep`
+    Lockstep,
+    /// `kubectl-lockstep`
+    Plugin,
+    /// `lockstep-replica`
+    Replica,
+}
+
+impl Program {
+    fn invoked() -> Option<Program> {
+        match Path::new(&std::env::args_os().next()?).file_name()?.to_str()? {
+            "lockstep" => Some(Program::Lockstep),
+            "lockstep-replica" => Some(Program::Replica),
+            // A user may give the plugin a shorter name.
+            name if name.starts_with("kubectl-") => Some(Program::Plugin),
+            _ => None,
+        }
+    }
+}
+
+/// Runs the program that the executable's name selects, or `default` under any other name.
+pub fn main(default: Program) -> ExitCode {
+    lockstep_wasm::run_compiler_if_requested();
+    match Program::invoked().unwrap_or(default) {
+        Program::Lockstep => program::run("lockstep", Cli::from_command_line().command),
+        Program::Replica => lockstep_replica::main(lockstep_replica::Args::from_command_line()),
+        #[cfg(feature = "kubectl")]
+        Program::Plugin => crate::kubectl::main(),
+        #[cfg(not(feature = "kubectl"))]
+        Program::Plugin => {
+            eprintln!("this program was built without the plugin; run `cargo install --locked --path client/kubectl`");
+            ExitCode::FAILURE
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Runs `lockstep recover --inspect` in one pod for each volume of a service.
+
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::{Api, Resource, ResourceExt};
+use lockstep_api::resource::{BACKUP_OF_LABEL, ReplicatedService};
+use lockstep_backup::recover::{Inspection, VolumeReport};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{POLL_INTERVAL, RecoverArgs, voters};
+use crate::CliError;
+use crate::kubectl::k8s::access::{Access, refused};
+use crate::kubectl::k8s::gather::{self, REPLICA};
+
+/// The name of the container, and the value of the component label.
+const INSPECTION: &str = "inspection";
+/// The time after which Kubernetes ends a pod, even if the plugin is gone.
+const DEADLINE_SECONDS: i64 = 3600;
+
+/// Returns a report for each claim that the service has or should have. Its path is the name of the claim.
+///
+/// # Errors
+/// Fails if the API server rejects a request. An unreadable volume is reported as unusable.
+pub async fn volumes(
+    access: &Access,
+    service: &ReplicatedService,
+    replicas: &[Pod],
+    args: &RecoverArgs,
+) -> Result<Vec<VolumeReport>, CliError> {
+    let (name, namespace) = (service.name_any(), &access.namespace);
+    let set = Api::<StatefulSet>::namespaced(access.client.clone(), namespace).get(&name).await;
+    let set = set.map_err(|error| refused("get statefulsets", namespace, &error))?;
+    let template = set.spec.unwrap_or_default().template;
+    let id = service.status.as_ref().and_then(|status| status.service_id.as_ref());
+    let reports = claims(access, service).await?.into_iter().map(async |(name, claim)| {
+        let found = match claim.as_ref().map_or(Some("the claim does not exist"), why_lost) {
+            Some(why) => Err(format!("lost; {why}")),
+            None => run(access, &pod(service, &template, &name, replicas, args)?, args).await?,
+        };
+        Ok(match found {
+            Ok(report) if report.error.is_none() && id.is_some_and(|id| *id != report.service) => {
+                VolumeReport::unusable(name, format!("it belongs to service {}", report.service))
+            }
+            Ok(mut report) => {
+                report.path = name;
+                report
+            }
+            Err(why) => VolumeReport::unusable(name, why),
+        })
+    });
+    try_join_all(reports).await
+}
+
+/// Returns the service's claims by name, and `None` for each that a voter should have. A claim that was created by hand
+/// has no labels, so they are selected by name.
+async fn claims(
+    access: &Access,
+    service: &ReplicatedService,
+) -> Result<BTreeMap<String, Option<PersistentVolumeClaim>>, CliError> {
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(access.client.clone(), &access.namespace);
+    let listed = api.list(&ListParams::default()).await;
+    let listed = listed.map_err(|error| refused("list persistentvolumeclaims", &access.namespace, &error))?.items;
+    let prefix = format!("data-{}-", service.name_any());
+    let is_own = |name: &str| name.strip_prefix(&prefix).is_some_and(|ordinal| ordinal.parse::<u8>().is_ok());
+    let existing = listed.into_iter().map(|claim| (claim.name_any(), Some(claim))).filter(|(name, _)| is_own(name));
+    Ok((0..voters(service)).map(|ordinal| (format!("{prefix}{ordinal}"), None)).chain(existing).collect())
+}
+
+fn why_lost(claim: &PersistentVolumeClaim) -> Option<&'static str> {
+    match claim.status.as_ref().and_then(|status| status.phase.as_deref()) {
+        _ if claim.metadata.deletion_timestamp.is_some() => Some("the claim is being deleted, so no pod can mount it"),
+        Some("Bound") => None,
+        _ => Some("the claim has no volume"),
+    }
+}
+
+/// Builds the pod that inspects `claim`, from the `template` of the replicas.
+fn pod(
+    service: &ReplicatedService,
+    template: &PodTemplateSpec,
+    claim: &str,
+    replicas: &[Pod],
+    args: &RecoverArgs,
+) -> Result<Pod, CliError> {
+    let like = template.spec.clone().unwrap_or_default();
+    let replica = like.containers.into_iter().find(|container| container.name == REPLICA).unwrap_or_default();
+    // With fsGroup, the kubelet or the storage driver may change the owner of the volume's files.
+    let mut context = like.security_context.unwrap_or_default();
+    context.fs_group_change_policy = None;
+    context.supplemental_groups.get_or_insert_default().extend(context.fs_group.take());
+    // Most volumes can be attached to only one node.
+    let user = replicas.iter().find(|pod| format!("data-{}", pod.name_any()) == claim);
+    let node = user
+        .filter(|pod| pod.metadata.deletion_timestamp.is_none())
+        .and_then(|pod| pod.spec.as_ref()?.node_name.clone());
+    let mut labels = service.spec.pod.as_ref().and_then(|pod| pod.labels.clone()).unwrap_or_default();
+    labels.extend([
+        ("app.kubernetes.io/component".into(), INSPECTION.into()),
+        (BACKUP_OF_LABEL.into(), service.name_any()),
+    ]);
+    let pod = json!({
+        "metadata": {
+            "generateName": format!("inspect-{claim}-"),
+            "labels": labels,
+            "ownerReferences": Vec::from_iter(service.owner_ref(&())),
+        },
+        "spec": {
+            "restartPolicy": "Never",
+            "activeDeadlineSeconds": DEADLINE_SECONDS,
+            "terminationGracePeriodSeconds": 1,
+            "serviceAccountName": like.service_account_name,
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "securityContext": context,
+            "nodeSelector": like.node_selector.filter(|_| node.is_none()),
+            "nodeName": node,
+            "tolerations": like.tolerations,
+            "priorityClassName": like.priority_class_name,
+            "imagePullSecrets": like.image_pull_secrets,
+            "containers": [{
+                "name": INSPECTION,
+                "image": args.image.clone().or(replica.image),
+                "imagePullPolicy": replica.image_pull_policy,
+                "command": ["/bin/lockstep", "recover", "/volume", "--inspect", "--report=/dev/termination-log"],
+                // The node may have no room for the requests of a second replica.
+                "resources": {
+                    "requests": {"cpu": "10m", "memory": "32Mi"},
+                    "limits": replica.resources.and_then(|resources| resources.limits),
+                },
+                "securityContext": replica.security_context,
+                "terminationMessagePolicy": "FallbackToLogsOnError",
+                "volumeMounts": [{"name": "volume", "mountPath": "/volume", "readOnly": true}],
+            }],
+            "volumes": [{"name": "volume", "persistentVolumeClaim": {"claimName": claim, "readOnly": true}}],
+        },
+    });
+    serde_json::from_value(pod).map_err(CliError::failed)
+}
+
+/// Runs a pod to its end, and returns its report or the reason why there is none.
+async fn run(access: &Access, pod: &Pod, args: &RecoverArgs) -> Result<Result<VolumeReport, String>, CliError> {
+    let api: Api<Pod> = Api::namespaced(access.client.clone(), &access.namespace);
+    let created = api.create(&PostParams::default(), pod).await;
+    let mut pod = created.map_err(|error| refused("create pods", &access.namespace, &error))?;
+    let started = Instant::now();
+    loop {
+        if let Some(result) = outcome(&pod, started.elapsed() > args.timeout) {
+            return Ok(result);
+        }
+        sleep(POLL_INTERVAL).await;
+        match api.get_opt(&pod.name_any()).await.map_err(|error| refused("get pods", &access.namespace, &error))? {
+            Some(found) => pod = found,
+            None => return Ok(Err("the pod that inspects it was deleted; its node may be down".to_owned())),
+        }
+    }
+}
+
+/// Returns the result of a pod that has ended, or that `is_late` and has not started.
+fn outcome(pod: &Pod, is_late: bool) -> Option<Result<VolumeReport, String>> {
+    let state = gather::container(pod, INSPECTION).and_then(|container| container.state.clone()).unwrap_or_default();
+    if let Some(ended) = state.terminated {
+        let message = ended.message.or(ended.reason).unwrap_or_default();
+        let report = serde_json::from_str::<Inspection>(&message).ok().and_then(|mut found| found.volumes.pop());
+        return Some(report.ok_or_else(|| {
+            match serde_json::from_str::<Value>(&message).unwrap_or_default()["error"].as_str() {
+                Some(error) => format!("the inspection failed: {error}"),
+                None if message.contains("unrecognized subcommand") => "the image is too old; pass --image".to_owned(),
+                None => format!("the inspection failed: {}", message.trim()),
+            }
+        }));
+    }
+    let status = pod.status.clone().unwrap_or_default();
+    let has_failed = status.phase.as_deref() == Some("Failed");
+    (has_failed || (is_late && state.running.is_none())).then(|| {
+        let unscheduled = status.conditions.into_iter().flatten().find(|condition| condition.type_ == "PodScheduled");
+        let waiting = state.waiting.and_then(|waiting| waiting.message.or(waiting.reason));
+        let cause = status.message.or(waiting).or(unscheduled.and_then(|condition| condition.message));
+        Err(format!("no pod could read it: {}", cause.as_deref().unwrap_or("its node does not respond")))
+    })
+}
+
+/// Deletes the service's inspection pods, which would keep their claims from being deleted.
+pub async fn remove_pods(access: &Access, service: &ReplicatedService) {
+    let api: Api<Pod> = Api::namespaced(access.client.clone(), &access.namespace);
+    let selector = format!("app.kubernetes.io/component={INSPECTION},{BACKUP_OF_LABEL}={}", service.name_any());
+    let removed = async {
+        for pod in api.list(&ListParams::default().labels(&selector)).await? {
+            api.delete(&pod.name_any(), &DeleteParams::default()).await?;
+        }
+        Ok(())
+    };
+    if let Err(error) = removed.await {
+        eprintln!("kubectl lockstep: failed to delete the pods with {selector}: {}", gather::api_message(&error));
+    }
+}

@@ -1,0 +1,235 @@
+//! `kubectl lockstep recover`: starts a new service from the surviving volumes of one that has lost its quorum.
+//!
+//! The plugin only reads the volumes ([`inspect`]) and creates a resource ([`successor`]). The operator does the rest,
+//! so the recovery continues if the plugin is interrupted after that. The old service is never changed.
+
+mod inspect;
+mod successor;
+
+use std::time::Duration;
+
+use clap::Args;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{ListParams, PostParams};
+use kube::{Api, ResourceExt};
+use lockstep_api::resource::{FaultModel, ReplicatedService, RestorePhase};
+use lockstep_backup::recover;
+use successor::Successor;
+
+use crate::CliError;
+use crate::commands::recover::confirm;
+use crate::kubectl::k8s::access::{Access, ClusterOptions, refused};
+use crate::kubectl::k8s::gather;
+use crate::output::print_raw;
+use crate::text::one_line;
+use crate::values::duration;
+
+/// The name of the command. It replaces the one of `lockstep`, which reads local directories.
+pub const NAME: &str = "recover";
+/// The interval at which pods and the new resource are read.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Start a new service from the surviving volumes of one that has lost its quorum.
+///
+/// The command inspects each volume read-only, says which writes may be lost, and asks for confirmation. It then
+/// creates a ReplicatedService with the old one's spec and the most advanced state. The old service is not changed.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kubectl lockstep recover -s kv --inspect
+  kubectl lockstep recover -s kv --name kv2")]
+pub struct RecoverArgs {
+    /// Name of the new service. Defaults to the old name with the suffix -recovered.
+    #[arg(long, value_name = "NEW")]
+    name: Option<String>,
+    /// Number of replicas of the new service. Defaults to that of the old one.
+    #[arg(long, value_name = "N")]
+    replicas: Option<u8>,
+    /// Image of the inspection and of the new service. Defaults to that of the old one.
+    #[arg(long)]
+    image: Option<String>,
+    /// Time after which a volume counts as lost if no pod can be started on it.
+    #[arg(long, default_value = "2m", value_parser = duration, value_name = "DURATION")]
+    timeout: Duration,
+    /// Only describe the volumes and what a recovery would lose.
+    #[arg(long, conflicts_with = "yes")]
+    inspect: bool,
+    /// Do not ask for confirmation. This accepts the loss of writes that the inspection describes.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Returns the command's definition.
+pub fn command() -> clap::Command {
+    RecoverArgs::augment_args(clap::Command::new(NAME))
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Fails if the service has a quorum, no volume is usable, the user does not confirm, or the restore fails.
+pub async fn run(cluster: &ClusterOptions, args: &RecoverArgs) -> Result<(), CliError> {
+    let access = cluster.access().await?;
+    let old = access.service(cluster.service.as_deref()).await?;
+    tokio::select! {
+        result = recover(&access, &old, args) => result,
+        _ = tokio::signal::ctrl_c() => {
+            inspect::remove_pods(&access, &old).await;
+            let message = "interrupted; if the new service was created, the operator continues its recovery".to_owned();
+            Err(CliError::Interrupted { code: 130, message })
+        }
+    }
+}
+
+async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -> Result<(), CliError> {
+    let api: Api<ReplicatedService> = Api::namespaced(access.client.clone(), &access.namespace);
+    let pods = pods_without_quorum(access, old).await?;
+    let successor = Successor::of(old, args)?;
+    let name = successor.name();
+    let taken =
+        api.get_opt(&name).await.map_err(|error| refused("get replicatedservices", &access.namespace, &error))?;
+    if taken.is_some() && !args.inspect {
+        return Err(CliError::Usage(format!("service {name} already exists; choose another with --name")));
+    }
+
+    let spinner = spinner("inspecting the volumes");
+    let volumes = inspect::volumes(access, old, &pods, args).await;
+    inspect::remove_pods(access, old).await;
+    drop(spinner);
+    let mut volumes = volumes?;
+    if old.spec.fault_model == FaultModel::Byzantine {
+        check_epochs(access, old, &mut volumes).await?;
+    }
+    let plan = recover::plan(&volumes).map_err(CliError::failed)?;
+    print(&plan.explanation)?;
+    if args.inspect {
+        return Ok(());
+    }
+    successor.notes.iter().try_for_each(|note| print(note))?;
+    if !args.yes {
+        confirm(&format!("\nRecover this state as service {name} in namespace {}?", access.namespace)).await?;
+    }
+
+    // The quorum may have returned while the user was reading.
+    pods_without_quorum(access, old).await?;
+    let resource = successor.restoring(&volumes[plan.chosen])?;
+    let created = api.create(&PostParams::default(), &resource).await;
+    let created = created.map_err(|error| refused("create replicatedservices", &access.namespace, &error))?;
+    if created.spec.restore.is_none() {
+        return Err(CliError::failed(format!(
+            "the installed CRD has no spec.restore, so service {name} is empty; delete it, and upgrade both charts"
+        )));
+    }
+    print(&format!("\ncreated service {name}"))?;
+    follow(access, &name).await?;
+    if !old.spec.destinations().is_empty() {
+        let resume = format!("{} outbox resume -n {} -s {name}", access.tools.lockstep, access.namespace);
+        print(&format!("delivery is paused; review the messages with `outbox list`, then run:\n  {resume}"))?;
+    }
+    print(&retirement(access, &old.name_any(), &name))
+}
+
+/// Holds the volumes against the genesis and the membership changes in the admin's Secret. The inspection pods cannot
+/// do that: mounting the Secret would give the admin key to the node of every replica.
+async fn check_epochs(
+    access: &Access,
+    service: &ReplicatedService,
+    volumes: &mut [recover::VolumeReport],
+) -> Result<(), CliError> {
+    match access.credentials(&service.name_any()).await {
+        Ok(credentials) => {
+            let epochs = credentials.epochs();
+            volumes.iter_mut().for_each(|it| recover::check_report(it, credentials.genesis(), epochs.history()));
+            Ok(())
+        }
+        // The Secret may have been lost with the volumes.
+        Err(error) => print(&format!(
+            "The volumes were not compared with the known membership changes: {}\n",
+            one_line(error.to_string())
+        )),
+    }
+}
+
+/// Returns the service's pods, unless a quorum of them is ready. The resource's status is not asked, because the
+/// operator may be down.
+async fn pods_without_quorum(access: &Access, service: &ReplicatedService) -> Result<Vec<Pod>, CliError> {
+    let (api, name) = (Api::<Pod>::namespaced(access.client.clone(), &access.namespace), service.name_any());
+    let listed = api.list(&ListParams::default().labels(&gather::selector(&name))).await;
+    let mut pods = listed.map_err(|error| refused("list pods", &access.namespace, &error))?.items;
+    pods.retain(|pod| gather::is_replica(&name, pod));
+    let is_ready = |pod: &&Pod| {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    };
+    let model = match service.spec.fault_model {
+        FaultModel::Byzantine => lockstep_types::FaultModel::Byzantine,
+        _ => lockstep_types::FaultModel::Crash,
+    };
+    let (ready, voters) = (pods.iter().filter(is_ready).count(), voters(service).max(1));
+    if ready >= model.quorum(voters) {
+        return Err(CliError::failed(format!(
+            "service {name} has a quorum: {ready} of {voters} replicas are ready, so the operator can replace lost \
+             ones; run `{} why -n {} -s {name}`",
+            access.tools.lockstep, access.namespace
+        )));
+    }
+    Ok(pods)
+}
+
+/// Returns the number of voters that the operator last saw.
+fn voters(service: &ReplicatedService) -> usize {
+    let known = service.status.iter().flat_map(|status| &status.members).filter(|member| !member.standby).count();
+    if known > 0 { known } else { usize::try_from(service.spec.replicas).unwrap_or(0) }
+}
+
+/// Prints the progress of the new service until it is ready.
+async fn follow(access: &Access, name: &str) -> Result<(), CliError> {
+    let mut shown = String::new();
+    loop {
+        let status = access.service(Some(name)).await?.status.unwrap_or_default();
+        if let Some(failed) =
+            status.restore.as_ref().filter(|it| matches!(it.phase, RestorePhase::Failed | RestorePhase::Refused))
+        {
+            return Err(CliError::failed(one_line(failed.message.as_deref().unwrap_or_default())));
+        }
+        let Some(ready) = status.condition("Ready") else {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        match (ready.status == "True", &status.restore) {
+            (true, Some(_)) => return Ok(()),
+            (true, None) => {
+                return Err(CliError::failed(format!(
+                    "the operator is too old for spec.restore, so service {name} is empty; delete it and its claims, \
+                     and upgrade the operator"
+                )));
+            }
+            (false, _) if ready.message != shown => {
+                eprintln!("{name}: {}", one_line(&ready.message));
+                shown.clone_from(&ready.message);
+            }
+            (false, _) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn retirement(access: &Access, old: &str, new: &str) -> String {
+    let (kubectl, namespace) = (&access.tools.kubectl, &access.namespace);
+    format!(
+        "service {new} is ready at {new}.{namespace}.svc:7400\n\n\
+         Stop the old service now, so that it cannot regain a quorum:\n  \
+         {kubectl} scale replicatedservice {old} -n {namespace} --replicas=0\n\
+         Once you have checked the data and moved the clients, delete it and its volumes:\n  \
+         {kubectl} delete replicatedservice {old} -n {namespace}\n  \
+         {kubectl} delete pvc -n {namespace} -l {}",
+        gather::selector(old)
+    )
+}
+
+#[cfg(test)]
+mod tests;
+
+fn print(text: &str) -> Result<(), CliError> {
+    print_raw(format!("{text}\n").as_bytes())
+}

@@ -1,0 +1,80 @@
+//! Derives the resource of the recovered service from that of the old one.
+
+use kube::ResourceExt;
+use lockstep_api::resource::{self, FaultModel, ReplicatedService, Restore};
+use lockstep_api::rules::NAME_MAX;
+use lockstep_backup::recover::VolumeReport;
+use serde_json::json;
+
+use super::{RecoverArgs, voters};
+use crate::CliError;
+
+const SUFFIX: &str = "-recovered";
+
+/// The new resource, without its source.
+#[derive(Debug)]
+pub struct Successor {
+    resource: ReplicatedService,
+    /// One sentence for each difference from the old service that the user must act on.
+    pub notes: Vec<String>,
+}
+
+impl Successor {
+    /// Copies the spec of `old`, apart from what two services cannot share. Labels and annotations are not copied,
+    /// because a GitOps tool would take the resource for its own and prune it.
+    ///
+    /// # Errors
+    /// Fails if the options make the resource invalid.
+    pub fn of(old: &ReplicatedService, args: &RecoverArgs) -> Result<Self, CliError> {
+        let default_name = || format!("{:.*}{SUFFIX}", NAME_MAX - SUFFIX.len(), old.name_any());
+        let name = args.name.clone().unwrap_or_else(default_name);
+        let (mut spec, mut notes) = (old.spec.clone(), Vec::new());
+        // A stopped service has no replicas in its spec.
+        let replicas = if spec.replicas > 0 { spec.replicas } else { i32::try_from(voters(old)).unwrap_or(0) };
+        spec.replicas = args.replicas.map_or(replicas, i32::from);
+        (spec.service_id, spec.restore, spec.image) = (None, None, args.image.clone().or(spec.image));
+        if let Some(port) = spec.service.as_mut().and_then(|service| service.node_port.take()) {
+            notes.push(format!("The old service keeps node port {port}; the new one gets another."));
+        }
+        if let Some(tls) = &mut spec.tls {
+            tls.trust_bundle = None;
+            if tls.secrets.take().is_some() {
+                notes.push(
+                    "The certificates in spec.tls.secrets name the old service, so the operator issues new ones."
+                        .into(),
+                );
+            }
+            for certificate in &mut tls.client_certificates {
+                let renamed = format!("{name}-{}", certificate.secret_name);
+                notes.push(format!("Clients that use Secret {} need Secret {renamed}.", certificate.secret_name));
+                certificate.secret_name = renamed;
+            }
+        }
+        if spec.fault_model == FaultModel::Byzantine {
+            notes.push("The new service has a new admin key and genesis. Add the clients' keys again.".to_owned());
+        }
+        let resource = ReplicatedService::new(&name, spec);
+        let invalid =
+            |why: &str| CliError::Usage(format!("the new service is invalid: {why}; see --name and --replicas"));
+        resource::validate(&resource).map_err(|errors| invalid(&errors.join("; ")))?;
+        if resource.spec.replicas == 0 {
+            return Err(invalid("it has no replicas"));
+        }
+        Ok(Successor { resource, notes })
+    }
+
+    /// Returns the name of the new service.
+    pub fn name(&self) -> String {
+        self.resource.name_any()
+    }
+
+    /// Returns the resource that restores `volume`, whose path is the name of its claim.
+    ///
+    /// # Errors
+    /// Fails if the API's types have changed.
+    pub fn restoring(mut self, volume: &VolumeReport) -> Result<ReplicatedService, CliError> {
+        let restore = json!({"volume": {"claimName": volume.path, "block": volume.block}});
+        self.resource.spec.restore = Some(serde_json::from_value::<Restore>(restore).map_err(CliError::failed)?);
+        Ok(self.resource)
+    }
+}
