@@ -5,10 +5,13 @@ SECONDS ?= 60
 PROFILE = release
 PLANTED_DIR = $(or $(CARGO_TARGET_DIR),target)/planted
 
-.PHONY: help test test-fast test-long test-kind test-status image dist kind kind-down crds reference scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-network bench-neighbours bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
+.PHONY: help demo test test-fast test-long test-kind test-status image dist kind kind-down crds reference scripts mutants simulate campaign torture instructions cluster cluster-down e2e bench bench-etcd bench-network bench-neighbours bench-scaling soak bench-machines bench-byzantine bench-tls bench-backup bench-failover fmt exhaustive bench-operator fuzz planted
 
 help: ## lists the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+demo: ## builds the CLI, and runs three replicas through leader kills; needs only Rust and a C compiler
+	@packaging/demo
 
 test: ## format, lints, unit tests, simulator, charts, SDKs, and the main scenarios on a real Kubernetes
 	@tests/run all
@@ -16,7 +19,7 @@ test: ## format, lints, unit tests, simulator, charts, SDKs, and the main scenar
 test-fast: ## make test without the cluster; needs no root
 	@tests/run fast
 
-test-long: ## mutants, planted bugs, fuzzing, instruction counts, torture, a rolling upgrade, and the other cluster scenarios; skips the steps that have passed, unless AGAIN=1
+test-long: ## mutants, planted bugs, fuzzing, instruction counts, torture, a rolling upgrade, and the other cluster scenarios; runs only the steps whose inputs changed, unless AGAIN=1
 	@tests/run long $(if $(AGAIN),--again)
 
 test-kind: ## the main scenarios on kind; without a running Docker, it needs root and starts a private engine
@@ -31,7 +34,7 @@ image: ## builds the container image as target/image.tar (and in Docker, if it i
 dist: ## creates the CLI archive, the client libraries, the charts, install.yaml and checksums in target/dist; option: IMAGE=repository:tag
 	@LOCKSTEP_DIST_IMAGE='$(IMAGE)' packaging/dist
 
-kind: ## runs the operator and an example on a local kind cluster; needs Docker, kind, kubectl and Helm
+kind: ## runs the operator and an example on a local kind cluster; needs only Docker
 	@packaging/kind up
 
 kind-down: ## deletes that cluster
@@ -41,7 +44,7 @@ crds: ## generates crds/, the chart's copy, the resource reference and the troub
 	cargo run --quiet -p lockstep-api --bin crdgen
 
 reference: ## generates docs/reference/commands.md from the help texts
-	UPDATE_REFERENCE=1 cargo test --quiet --workspace --bin kubectl-lockstep reference::
+	UPDATE_REFERENCE=1 cargo test --quiet -p lockstep --lib reference::
 
 scripts: ## updates the golden scripts of the consensus tests; review the diff
 	UPDATE_GOLDENFILES=1 cargo test --quiet -p lockstep-consensus -p lockstep-bft --test scripts
@@ -59,7 +62,7 @@ simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 APP
 		$(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) $(if $(OLD_KEYS),--old-keys) \
 		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 
-campaign: ## runs SEEDS=100000 new short seeds and adds them to the totals in docs/internals/testing.md
+campaign: ## runs SEEDS=100000 new short seeds and writes the result to docs/internals/testing.md
 	@replica/simulator/campaign --campaign $(if $(filter command%,$(origin SEEDS)),$(SEEDS),100000)
 
 torture: ## injects faults into real replicas under load; options: MINUTES=10 GROUPS=4 SERVICES=etcd,wasm SEED=n PLANTED=no-fsync

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # What steps need from the machine. Each function lacks_NAME prints one line for each thing that is missing, and nothing
-# if the machine has it or the steps can install it. The checks must work in bash 3.2, so that macOS gets an answer too.
+# if the machine has it or the steps fetch it themselves. If a line ends in "install the package NAME", the runner
+# first tries that with apt.
 
 has() { command -v "$1" >/dev/null; }
 
@@ -14,9 +15,6 @@ is_at_least() { # MAJOR MINOR TEXT-WITH-A-VERSION
 
 program() { has "$1" || echo "$1: install the package $2"; } # PROGRAM DEBIAN-PACKAGE
 
-# The steps install these programs themselves if they can.
-installed_by_root() { { is_root && has apt-get; } || program "$@"; } # PROGRAM DEBIAN-PACKAGE
-
 # The steps unpack these programs into the cache. Without root, that needs apt's package lists.
 unpacked() { # PROGRAM
   has "$1" || is_cached "packages/$1/usr/bin/$1" || { is_root && has apt-get; } ||
@@ -29,12 +27,11 @@ rust_target() { # TRIPLE
     echo "Rust's standard library for $1: install rustup or micromamba"
 }
 
-lacks_linux() { [[ $(uname -s) == Linux ]] || echo "Linux: the tests do not run on $(uname -s)"; }
-
 lacks_root() { is_root || echo 'root: the tests create network namespaces, cgroups and disks'; }
 
 # tests/cluster uses kind if Docker answers. Otherwise it runs the nodes, or an engine for them, on this machine.
 lacks_cluster() {
+  lacks_downloads
   [[ -n $(lacks_nodes) ]] || return 0
   { [[ ${LOCKSTEP_CLUSTER_PROVIDER-} != local ]] && has docker && timeout 20 docker info >/dev/null 2>&1; } ||
     lacks_nodes
@@ -48,11 +45,11 @@ lacks_nodes() {
 lacks_disks() {
   lacks_root
   ! is_root || losetup --find >/dev/null 2>&1 || echo 'loop devices: the tests cut the power of their own disks'
-  installed_by_root mkfs.ext4 e2fsprogs
+  program mkfs.ext4 e2fsprogs
   lacks_ip
 }
 
-lacks_ip() { installed_by_root ip iproute2; }
+lacks_ip() { program ip iproute2; }
 
 lacks_rust() {
   has cargo || echo 'cargo: install Rust from https://rustup.rs'
@@ -60,8 +57,8 @@ lacks_rust() {
 }
 
 lacks_linters() {
-  ! has cargo || has rustup || { has cargo-fmt && has cargo-clippy; } ||
-    echo 'rustfmt and clippy: install them or rustup'
+  ! has cargo || { cargo fmt --version && cargo clippy --version; } &>/dev/null ||
+    echo 'rustfmt and clippy: run rustup component add rustfmt clippy'
 }
 
 lacks_wasm() { rust_target wasm32-unknown-unknown; }
@@ -76,12 +73,21 @@ lacks_go() {
     echo "Go 1.26 or newer${version:+ (found $version)}: install it from https://go.dev/dl"
 }
 
+lacks_etcd() { lacks_go; }
+
+# packaging/tool downloads with either program.
+lacks_downloads() { has micromamba || program curl curl; }
+
+lacks_helm() { lacks_downloads; }
+
+lacks_actionlint() { lacks_downloads; }
+
 lacks_node() {
   local version
   version=$(node --version 2>/dev/null)
   is_at_least 20 0 "$version" ||
     echo "Node.js 20 or newer${version:+ (found $version)}: install it from https://nodejs.org"
-  installed_by_root npm npm
+  program npm npm
 }
 
 lacks_python() {
@@ -90,7 +96,7 @@ lacks_python() {
   is_at_least 3 10 "$version" || echo "Python 3.10 or newer${version:+ (found $version)}: install the package python3"
 }
 
-lacks_pip() { installed_by_root pip3 python3-pip; }
+lacks_pip() { program pip3 python3-pip; }
 
 lacks_venv() {
   python3 -c 'import ensurepip, venv' &>/dev/null || echo "Python's module venv: install the package python3-venv"
@@ -109,8 +115,8 @@ lacks_history() {
 }
 
 lacks_java() {
-  installed_by_root javac default-jdk-headless
-  installed_by_root mvn maven
+  program javac default-jdk-headless
+  program mvn maven
 }
 
 lacks_micromamba() { has micromamba || echo 'micromamba: see https://mamba.readthedocs.io'; }
@@ -124,13 +130,13 @@ lacks_registry() { unpacked docker-registry; }
 
 lacks_shellcheck() { unpacked shellcheck; }
 
-lacks_valgrind() { installed_by_root valgrind valgrind; }
+lacks_valgrind() { program valgrind valgrind; }
 
-lacks_faketime() { installed_by_root faketime faketime; }
+lacks_faketime() { program faketime faketime; }
 
-lacks_chromium() { installed_by_root chromium chromium; }
+lacks_chromium() { program chromium chromium; }
 
-lacks_jq() { installed_by_root jq jq; }
+lacks_jq() { program jq jq; }
 
 lacks_pgrep() { program pgrep procps; }
 
@@ -138,10 +144,51 @@ lacks_openssl() { program openssl openssl; }
 
 lacks_cxx() { program c++ build-essential; }
 
-# Prints everything that the steps need and this machine lacks. tests/run defines needs_of.
-missing_for() { # STEP…
-  local step need
-  for need in linux $(for step; do needs_of "$step"; done | tr ' ' '\n' | sort -u); do
-    "lacks_$need"
-  done | awk '!seen[$0]++'
+all_needs() { # STEP…
+  local step
+  for step; do needs_of "$step"; done | tr ' ' '\n' | awk 'NF && !seen[$0]++'
+}
+
+lacking() { # NEED…
+  local need
+  for need; do "lacks_$need" 2>&1; done | awk '!seen[$0]++'
+}
+
+# Prints everything that the steps need and this machine lacks.
+# shellcheck disable=SC2046 # Needs are single words.
+missing_for() { lacking $(all_needs "$@"); } # STEP…
+
+# Installs one package at a time, so that one that apt does not have costs only the steps that need it.
+install_packages_for() { # NEED…
+  local packages package apt=(apt-get -qq -o DPkg::Lock::Timeout=300)
+  packages=$(lacking "$@" | sed -n 's/.*: install the package //p' | sort -u)
+  [[ -n $packages ]] && is_root && has apt-get || return 0
+  "${apt[@]}" update
+  for package in $packages; do
+    echo "installing $package"
+    DEBIAN_FRONTEND=noninteractive "${apt[@]}" install --yes --no-install-recommends "$package" >/dev/null </dev/null
+  done
+}
+
+# Puts a toolchain from conda-forge first in PATH. Debian's Go and Node.js are too old, and this needs no root.
+install_toolchain() { # PACKAGE VERSION
+  local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/lockstep/$1-$2
+  if [[ ! -e $prefix/complete ]]; then
+    has micromamba && echo "installing $1 $2" && rm -rf "$prefix" &&
+      micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$1=$2" &&
+      touch "$prefix/complete" || return 0
+  fi
+  PATH=$prefix/bin:$PATH
+}
+
+# Installs as much as it can of what the steps need. Whatever fails here remains missing, and is reported as that.
+install_for() { # STEP…
+  local missing
+  missing=$(missing_for "$@")
+  [[ -n $missing ]] || return 0
+  [[ $missing != *'Go 1.26'* ]] || install_toolchain go-nocgo 1.26
+  [[ $missing != *'Node.js 20'* ]] || install_toolchain nodejs 22
+  [[ $missing != *rustfmt* ]] || ! has rustup || rustup component add rustfmt clippy
+  # shellcheck disable=SC2046 # Needs are single words.
+  install_packages_for $(all_needs "$@")
 }

@@ -1,47 +1,63 @@
 # shellcheck shell=bash
 # The record of the long suite: one row for each step, with the last commit at which it passed.
 #
-# A row holds for a working tree whose sources equal those of the row's commit. The sources are all files that Git does
-# not ignore, except those into which test runs write their results. Other Markdown files are sources, because tests
-# execute their examples.
+# A row has a digest of the step's inputs, and holds wherever they have that digest. The commit is only for the reader,
+# so the record also works in a shallow clone and after a rebase.
 
-record=docs/tallies/long.tsv
-sources=(. ':!docs/tallies' ':!docs/internals/testing.md')
+record=tests/runner/long.tsv
 
-# Prints the sources that differ from a commit. It fails if this clone does not have the commit.
-changed_since() { # COMMIT
-  git rev-parse --quiet --verify "$1^{commit}" >/dev/null 2>&1 &&
-    git diff --name-only "$1" -- "${sources[@]}" &&
-    git ls-files --others --exclude-standard -- "${sources[@]}"
+# Fails, and prints the reason, if the runner cannot find any step's inputs here.
+can_find_inputs() {
+  if [[ ! -e .git ]] || ! git rev-parse --quiet --verify HEAD >/dev/null 2>&1; then
+    echo 'this is not a Git checkout' && return 1
+  fi
+  { has cargo && has jq; } || { echo 'the runner needs cargo and jq to find the inputs' && return 1; }
 }
 
-same_sources() { # COMMIT
-  local changed
-  changed=$(changed_since "$1") && [[ -z $changed ]]
+# Fails if the table has a wrong input for one of the long steps among these.
+check_inputs() { # STEP…
+  local step
+  can_find_inputs >/dev/null || return 0
+  for step; do ! is_long "$step" || input_files "$step" >/dev/null || return; done
 }
 
-# Prints a digest of the files' names and modification times. Unlike a comparison of the contents, it also reveals a
-# change that was undone.
-stamp_of() { # PATHSPEC…
-  { git ls-files -z --cached --others --exclude-standard -- "$@" | sort -zu | xargs -0r stat -c '%n %s %y'; } 2>&1 |
-    sha256sum
+# Prints the digest of a step's inputs. If they are not those of HEAD, it prints the reason and fails.
+digest_of() { # STEP
+  local files changed definition
+  can_find_inputs || return
+  files=$(input_files "$1") || { echo 'its inputs cannot be found' && return 1; }
+  changed=$(git -c core.quotePath=false --no-optional-locks status --porcelain --no-renames --untracked-files=all) ||
+    { echo 'git status fails' && return 1; }
+  changed=$(cut -c4- <<<"$changed" | tr -d '"' | grep -xFf <(echo "$files"))
+  [[ -z $changed ]] || { echo "its inputs have uncommitted changes, such as ${changed%%$'\n'*}" && return 1; }
+  definition=$(definition_of "$1" <<<"${loaded_steps:?}")
+  [[ $definition == "$(git show HEAD:tests/run | definition_of "$1")" ]] ||
+    { echo 'its definition in tests/run is not the committed one' && return 1; }
+  {
+    echo "$definition"
+    git -c core.quotePath=false ls-tree -r HEAD |
+      awk -F '\t' 'NR == FNR { files[$0]; next } $2 in files' <(echo "$files") -
+  } | sha256sum | cut -c1-16
 }
 
-sources_stamp() { stamp_of "${sources[@]}"; }
+# Prints a digest of the input files' names and modification times. Unlike a comparison of the contents, it also reveals
+# a change that was undone.
+stamp_of() { input_files "$1" | xargs -rd '\n' stat -c '%n %a %s %y' 2>&1 | sha256sum; } # STEP
 
 row_of() { awk -F '\t' -v step="$1" 'NR > 1 && $1 == step' "$record" 2>/dev/null; } # STEP
 
-# Prints the state of a step, and returns whether the step has passed with the present sources.
+# Prints the state of a step, and returns whether the step has passed with its present inputs.
 state_of() { # STEP
-  local date commit seconds checks rerun changed
-  IFS=$'\t' read -r _ date commit seconds checks rerun < <(row_of "$1") || { echo 'has never passed' && return 1; }
+  local date commit recorded seconds checks rerun present
+  IFS=$'\t' read -r _ date commit recorded seconds checks rerun < <(row_of "$1") ||
+    { echo 'has never passed' && return 1; }
   local last="passed at $commit on $date"
-  if ! changed=$(changed_since "$commit"); then
-    echo "$last, but this clone lacks that commit"
-  elif [[ -n $changed ]]; then
-    echo "$last, but the sources have changed"
+  if ! present=$(digest_of "$1"); then
+    echo "$last, but $present"
+  elif [[ $present != "$recorded" ]]; then
+    echo "$last, but its inputs have changed"
   elif [[ $rerun == failed ]]; then
-    echo "$last, but failed later with the same sources"
+    echo "$last, but failed later with the same inputs"
   else
     echo "$last ($checks checks, $seconds s)"
     return 0
@@ -50,11 +66,11 @@ state_of() { # STEP
 }
 
 # Replaces a step's row. Steps may end at the same time, and an interruption must not leave half a table.
-write_row() ( # STEP DATE COMMIT SECONDS CHECKS RERUN
+write_row() ( # STEP DATE COMMIT DIGEST SECONDS CHECKS RERUN
   IFS=$'\t'
-  mkdir -p "${record%/*}" && exec 9<"${record%/*}" && flock 9 || exit
+  exec 9<"${record%/*}" && flock 9 || exit
   {
-    printf 'step\tdate\tcommit\tseconds\tchecks\trerun\n'
+    printf 'step\tdate\tcommit\tinputs\tseconds\tchecks\trerun\n'
     {
       [[ ! -e $record ]] || awk -F '\t' -v step="$1" 'NR > 1 && $1 != step' "$record"
       echo "$*"
@@ -62,28 +78,13 @@ write_row() ( # STEP DATE COMMIT SECONDS CHECKS RERUN
   } >"$record.new" && mv "$record.new" "$record"
 )
 
-# Prints the commit that a step tests if it starts now. If there is none, it prints the reason and fails.
-commit_under_test() {
-  local commit changed
-  if [[ ! -e .git ]] || ! commit=$(git rev-parse --quiet --verify --short=12 HEAD) ||
-    ! changed=$(changed_since "$commit"); then
-    echo 'this is not a Git checkout'
-  elif [[ -n $changed ]]; then
-    echo "the sources have uncommitted changes, such as ${changed%%$'\n'*}"
-  else
-    echo "$commit"
-    return 0
-  fi
-  return 1
-}
-
-record_pass() { # STEP COMMIT SECONDS CHECKS
+record_pass() { # STEP COMMIT DIGEST SECONDS CHECKS
   write_row "$1" "$(date --utc +%F)" "${@:2}" -
 }
 
 # A failure makes a step outstanding again. The row keeps the last passing commit.
-record_failure() { # STEP
+record_failure() { # STEP DIGEST
   local row
   IFS=$'\t' read -ra row < <(row_of "$1") || return 0
-  ! same_sources "${row[2]}" || write_row "${row[@]:0:5}" failed
+  [[ ${row[3]} != "$2" ]] || write_row "${row[@]:0:6}" failed
 }
