@@ -12,6 +12,15 @@ release_version() { # REPOSITORY
   sed -n 's/^version = "\(.*\)"$/\1/p' "$1/Cargo.toml"
 }
 
+# Prints the system and the architecture as Go and Docker name them, such as linux-amd64.
+host_platform() {
+  echo "$(uname -s | tr '[:upper:]' '[:lower:]')-$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')"
+}
+
+checksum() { # FILE…
+  if command -v sha256sum >/dev/null; then sha256sum -- "$@"; else shasum -a 256 -- "$@"; fi
+}
+
 archive() { # FILE PARENT DIRECTORY
   local owner=(--uid 0 --gid 0)
   [[ $(tar --version) != *GNU* ]] || owner=(--owner 0 --group 0)

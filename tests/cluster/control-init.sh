@@ -44,7 +44,7 @@ if [[ -d store ]]; then
   store_start
   etcd_servers=$(store_addresses http:// 0)
 else
-  init_supervise etcd kubernetes etcd --data-dir etcd --unsafe-no-fsync \
+  init_supervise etcd etcd --data-dir etcd --unsafe-no-fsync \
     --listen-client-urls "http://$control_ip:2379" --advertise-client-urls "http://$control_ip:2379" \
     --listen-peer-urls "http://$control_ip:2380" --initial-advertise-peer-urls "http://$control_ip:2380" \
     --initial-cluster "default=http://$control_ip:2380" &
@@ -53,7 +53,7 @@ else
   etcd_servers=http://$control_ip:2379
 fi
 
-init_supervise kube-apiserver kubernetes kube-apiserver \
+init_supervise kube-apiserver kube-apiserver \
   --etcd-servers "$etcd_servers" \
   --bind-address "$control_ip" --advertise-address "$control_ip" --secure-port 6443 \
   --service-cluster-ip-range "$services_cidr" \
@@ -75,7 +75,7 @@ until curl --fail --silent --noproxy '*' --max-time 2 --cacert "$pki/ca.crt" "$a
 done
 touch "$init_state/api-ready"
 
-init_supervise kube-controller-manager kubernetes kube-controller-manager \
+init_supervise kube-controller-manager kube-controller-manager \
   --kubeconfig "$pki/controller-manager.kubeconfig" --bind-address "$control_ip" --leader-elect=false \
   --service-account-private-key-file "$pki/sa.key" --root-ca-file "$pki/ca.crt" \
   --use-service-account-credentials \
@@ -84,7 +84,7 @@ init_supervise kube-controller-manager kubernetes kube-controller-manager \
   --node-monitor-period 1s --node-monitor-grace-period 6s \
   --kube-api-qps 200 --kube-api-burst 400 &
 
-init_supervise kube-scheduler kubernetes kube-scheduler \
+init_supervise kube-scheduler kube-scheduler \
   --kubeconfig "$pki/scheduler.kubeconfig" --bind-address "$control_ip" --leader-elect=false &
 
 init_supervise coredns coredns -conf Corefile &

@@ -63,12 +63,12 @@ if [[ ! -e $disk/imported ]]; then
   touch "$disk/imported"
 fi
 
-init_supervise kubelet kubernetes kubelet --config "$disk/kubelet.yaml" \
+init_supervise kubelet kubelet --config "$disk/kubelet.yaml" \
   --kubeconfig "$init_state/pki/node$number.kubeconfig" \
   --hostname-override "node$number" --node-ip "$(node_ip "$number")" &
 
 # Kubernetes 1.30 needs the feature gate.
-init_supervise kube-proxy kubernetes kube-proxy --kubeconfig "$init_state/pki/proxy.kubeconfig" \
+init_supervise kube-proxy kube-proxy --kubeconfig "$init_state/pki/proxy.kubeconfig" \
   --hostname-override "node$number" --proxy-mode nftables --cluster-cidr "$pods_cidr" \
   --feature-gates NFTablesProxyMode=true \
   --conntrack-max-per-core=0 --conntrack-tcp-timeout-established=0 --conntrack-tcp-timeout-close-wait=0 &

@@ -3,7 +3,21 @@
 # folder is named after its version and a hash of all that it is built from,
 # so what is there is right, and another version never takes its place.
 
-programs=(kubernetes coredns local-path-provisioner helm pause image)
+programs=(etcd kube-{apiserver,controller-manager,proxy,scheduler} kubectl kubelet coredns local-path-provisioner helm)
+
+# Prints the path of a program for the cluster. Only those without a recent build on conda-forge are compiled.
+cluster_program() { # PROGRAM
+  if [[ -n ${LOCKSTEP_KUBERNETES_VERSION-} && ($1 == kube* || $1 == etcd) ]]; then
+    # This one program acts as the component by whose name it is called.
+    build_program kubernetes
+    return
+  fi
+  case $1 in
+    kube* | helm | kind) "$here/../../packaging/tool" "$1" ;;
+    etcd) here=$here/../bench build_program etcd ;;
+    *) build_program "$1" ;;
+  esac
+}
 
 program_version() { # PROGRAM: the version of what it is
   local module
@@ -11,15 +25,11 @@ program_version() { # PROGRAM: the version of what it is
     kubernetes) module=k8s.io/kubernetes ;;
     coredns) module=github.com/coredns/coredns ;;
     local-path-provisioner) module=github.com/rancher/local-path-provisioner ;;
-    helm) module=helm.sh/helm/v3 ;;
-    kind) module=sigs.k8s.io/kind ;;
     cert-manager) module=github.com/cert-manager/cert-manager ;;
     etcd) module=go.etcd.io/etcd/server/v3 ;; # of tests/bench
     etcdctl | etcdutl) module=go.etcd.io/etcd/$1/v3 ;; # of tests/bench
     etcd-benchmark) module=go.etcd.io/etcd/v3 ;; # of tests/bench
     cometbft) module=github.com/cometbft/cometbft ;; # of tests/bench
-    actionlint) module=github.com/rhysd/actionlint ;; # of tests/packaging
-    promtool) module=github.com/prometheus/prometheus ;; # of tests/monitoring
     porcupine) module=github.com/anishathalye/porcupine ;; # of tests/torture
     *) echo v1 && return ;; # our own
   esac
@@ -30,20 +40,11 @@ program_version() { # PROGRAM: the version of what it is
 program_package() { # PROGRAM
   case $1 in
     local-path-provisioner) echo github.com/rancher/local-path-provisioner ;;
-    helm) echo helm.sh/helm/v3/cmd/helm ;;
-    kind) echo sigs.k8s.io/kind ;;
     etcd) echo go.etcd.io/etcd/server/v3 ;;
     etcdctl | etcdutl) echo "go.etcd.io/etcd/$1/v3" ;;
     etcd-benchmark) echo go.etcd.io/etcd/v3/tools/benchmark ;;
-    actionlint) echo github.com/rhysd/actionlint/cmd/actionlint ;;
-    promtool) echo github.com/prometheus/prometheus/cmd/promtool ;;
     *) echo . ;;
   esac
-}
-
-program_tags() { # PROGRAM
-  # Without what finds targets in clouds, which is most of Prometheus and nothing that is checked.
-  [[ $1 != promtool ]] || echo remove_all_sd
 }
 
 program_ldflags() { # PROGRAM
@@ -58,14 +59,6 @@ program_ldflags() { # PROGRAM
         flags+=" -X $package.gitMajor=1 -X $package.gitMinor=$(cut -d. -f2 <<<"$version")"
       done
       ;;
-    helm)
-      # As helm's own Makefile does; the version of Kubernetes is what
-      # `helm template` and `helm lint` assume when they ask no cluster.
-      flags+=" -X helm.sh/helm/v3/internal/version.version=$version"
-      for package in helm.sh/helm/v3/pkg/lint/rules helm.sh/helm/v3/pkg/chartutil; do
-        flags+=" -X $package.k8sVersionMajor=1 -X $package.k8sVersionMinor=$(program_version kubernetes | cut -d. -f2)"
-      done
-      ;;
   esac
   echo "$flags"
 }
@@ -74,7 +67,6 @@ program_dir() { # PROGRAM
   local hash
   hash=$({
     program_ldflags "$1"
-    program_tags "$1"
     uname -m
     cd "$here/go/$1" && find . -type f \( -name '*.go' -o -name 'go.*' \) ! -name '*_test.go' -print0 | sort -z | xargs -0 sha256sum
   } | sha256sum)
@@ -83,7 +75,7 @@ program_dir() { # PROGRAM
 
 build_program() { # PROGRAM: prints where it is, after building it if need be
   local name=$1 here=$here dir tmp
-  if [[ $name == kubernetes && -n ${LOCKSTEP_KUBERNETES_VERSION-} ]]; then here=$(kubernetes_source) || exit; fi
+  if [[ $name == kubernetes ]]; then here=$(kubernetes_source) || exit; fi
   dir=$(program_dir "$name")
   echo "$dir/$name"
   [[ -x $dir/$name ]] && return
@@ -95,7 +87,6 @@ build_program() { # PROGRAM: prints where it is, after building it if need be
     [[ -x $dir/$name ]] && exit
     case $name in
       kubernetes | cert-manager) log "building $name $(program_version "$name") (once; several minutes)" ;;
-      promtool) log "building $name $(program_version "$name") (once; two or three minutes)" ;;
       pause | image) log "building $name" ;;
       *) log "building $name $(program_version "$name") (once; about a minute)" ;;
     esac
@@ -106,7 +97,6 @@ build_program() { # PROGRAM: prints where it is, after building it if need be
     cd "$here/go/$name" || exit
     # GOGC and -dwarf=false shorten the build and leave the generated code as it is.
     GOGC=400 GOWORK=off CGO_ENABLED=0 go build -mod=readonly -trimpath -buildvcs=false -gcflags=all=-dwarf=false \
-      -tags "$(program_tags "$name")" \
       -ldflags "$(program_ldflags "$name")" -o "$tmp/$name" "$(program_package "$name")" >&2 8>&-
     chmod 755 "$tmp"
     rm -rf "$dir"
@@ -120,7 +110,7 @@ require_go() {
   local version
   version=$(go env GOVERSION 2>/dev/null) || die "go is missing, and some programs are to be built: install Go 1.25 or newer"
   [[ $version =~ ^go1\.(2[5-9]|[3-9][0-9]) ]] ||
-    die "$version is too old to build Kubernetes: install Go 1.25 or newer"
+    die "$version is too old to build the tests' programs: install Go 1.25 or newer"
 }
 
 # A folder with the programs under the names that they are called by.
@@ -129,8 +119,7 @@ link_programs() { # DIR PROGRAM…
   shift
   mkdir -p "$dir"
   for name in "$@"; do
-    path=$(build_program "$name")
+    path=$(cluster_program "$name")
     ln -sfn "$path" "$dir/$name"
   done
-  [[ ! -e $dir/kubernetes ]] || ln -sfn kubernetes "$dir/kubectl"
 }

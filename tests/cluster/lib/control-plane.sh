@@ -4,7 +4,7 @@
 local_prepare() {
   install_packages
   local name
-  for name in "${programs[@]}"; do build_program "$name" >/dev/null; done
+  for name in "${programs[@]}"; do cluster_program "$name" >/dev/null; done
   cluster_images >/dev/null
 }
 

@@ -13,11 +13,10 @@ init_mounts() { # STATE [DISK:PATH…]: binds folders of the node's disk
   mount -t tmpfs -o mode=755 tmpfs "$run"
   mkdir -p "$run/lockstep/state" "$run/lockstep/bin" "$run/lock" "$run/netns"
   mount --bind "$state" "$run/lockstep/state"
-  for program in kubernetes coredns local-path-provisioner; do
-    touch "$run/lockstep/bin/$program"
-    mount --bind "$(readlink -f "$state/bin/$program")" "$run/lockstep/bin/$program"
+  for program in "$state"/bin/*; do
+    touch "$run/lockstep/bin/${program##*/}"
+    mount --bind "$(readlink -f "$program")" "$run/lockstep/bin/${program##*/}"
   done
-  ln -s kubernetes "$run/lockstep/bin/kubectl"
   for pair in "$@"; do
     mkdir -p "${pair%%:*}" "${pair#*:}"
     mount --bind "${pair%%:*}" "${pair#*:}"

@@ -16,10 +16,10 @@ choose_provider() {
 # The client alone is no engine.
 docker_answers() { command -v docker >/dev/null && timeout 20 docker info >/dev/null 2>&1; }
 
-# The version in go/kind matches the node image, which a kind on PATH may not.
+# The pinned version matches the node image, which a kind on PATH may not.
 run_kind() { # ARGUMENT…
   local program
-  program=$(build_program kind) && KIND_EXPERIMENTAL_PROVIDER=docker "$program" "$@"
+  program=$(cluster_program kind) && KIND_EXPERIMENTAL_PROVIDER=docker "$program" "$@"
 }
 
 kind_node_name() { # N: as docker and Kubernetes call it
@@ -30,7 +30,7 @@ kind_prepare() {
   local name
   [[ -z ${LOCKSTEP_KUBERNETES_VERSION-} ]] ||
     die "LOCKSTEP_KUBERNETES_VERSION does not apply to kind: set LOCKSTEP_KIND_IMAGE to a node image"
-  for name in kind helm; do build_program "$name" >/dev/null; done
+  for name in kind helm; do cluster_program "$name" >/dev/null; done
   docker_answers || "$here/engine" prepare
 }
 

@@ -1,12 +1,11 @@
 # shellcheck shell=bash
-# Builds another version of Kubernetes than the one in go/kubernetes, if $LOCKSTEP_KUBERNETES_VERSION names one.
+# Builds the Kubernetes of $LOCKSTEP_KUBERNETES_VERSION from source, because conda-forge has only some versions.
 
-# Prints the directory whose go/kubernetes is the module to build. It generates the module of another version in the cache.
+# Prints the directory whose go/kubernetes is the module to build. It generates the module in the cache.
 kubernetes_source() {
   local version=v${LOCKSTEP_KUBERNETES_VERSION#v} dir tmp
   [[ $version =~ ^v1\.[3-9][0-9]\.[0-9]+$ ]] ||
     die "LOCKSTEP_KUBERNETES_VERSION=$LOCKSTEP_KUBERNETES_VERSION is not a version from 1.30 on, such as 1.30.4"
-  [[ $version != "$(program_version kubernetes)" ]] || { echo "$here" && return; }
   dir=$cache/cluster-src/$version-$(cat "$here/go/kubernetes/main.go" "${BASH_SOURCE[0]}" | sha256sum | cut -c1-12)
   echo "$dir"
   [[ ! -d $dir ]] || return 0

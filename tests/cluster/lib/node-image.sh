@@ -1,16 +1,18 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # lib/common.sh sets $here and $cache.
-# Builds the node image in node-image/ from Debian's packages and from the programs in go/.
+# Builds the node image in node-image/ from Debian's packages and from the programs of the local provider.
 
 node_image_label=dev.lockstep.node-image
-node_programs=(kubernetes coredns local-path-provisioner)
+host_programs=(kubeadm kubectl kubelet)
+pod_programs=(etcd kube-{apiserver,controller-manager,proxy,scheduler} coredns local-path-provisioner)
+node_programs=("${host_programs[@]}" "${pod_programs[@]}")
 
 node_system() { debian_root systemd containerd runc containernetworking-plugins iptables nftables iproute2 procps; }
 
 # Does everything that needs the network.
 prepare_node_image() {
   local name
-  for name in "${node_programs[@]}"; do build_program "$name" >/dev/null; done
+  for name in "${node_programs[@]}"; do cluster_program "$name" >/dev/null; done
   cluster_images >/dev/null
   node_system >/dev/null
 }
@@ -18,7 +20,7 @@ prepare_node_image() {
 node_image_hash() {
   local name
   {
-    for name in "${node_programs[@]}"; do build_program "$name"; done
+    for name in "${node_programs[@]}"; do cluster_program "$name"; done
     cluster_images
     node_system
     (cd "$here" && find lib/node-image.sh node-image manifests -type f -print0 | sort -z | xargs -0 sha256sum)
@@ -44,11 +46,9 @@ assemble_node_image() { # IMAGE HASH
   local name version names=()
   context=$(mktemp -d "$cache/engine/run/context-XXXXXX")
   cp -r "$here/node-image/." "$context"
-  mkdir "$context/bin" "$context/root/images"
-  for name in "${node_programs[@]}"; do cp "$(build_program "$name")" "$context/bin"; done
-  for name in etcd kubeadm kubectl kubelet kube-{apiserver,controller-manager,proxy,scheduler}; do
-    ln -s kubernetes "$context/bin/$name"
-  done
+  mkdir "$context"/{bin,components,root/images}
+  for name in "${host_programs[@]}"; do cp "$(cluster_program "$name")" "$context/bin"; done
+  for name in "${pod_programs[@]}"; do cp "$(cluster_program "$name")" "$context/components"; done
   version=$("$context/bin/kubeadm" version --output short)
   echo "$version" >"$context/root/kind/version"
   {

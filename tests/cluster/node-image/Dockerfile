@@ -9,7 +9,7 @@ RUN rm -r /usr/bin/containerd* /usr/bin/ctr /usr/sbin/runc /usr/lib/cni /usr/lib
 # One image runs every component that kubeadm starts, and the storage provisioner. kube-proxy needs its iptables.
 FROM scratch AS components
 COPY --from=trimmed / /
-COPY bin/ /usr/local/bin/
+COPY components/ /usr/local/bin/
 ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin
 
 # kubeadm's Corefile forwards other names to the node's resolver, which is on the node's loopback. The shell ignores the
