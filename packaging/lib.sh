@@ -18,7 +18,7 @@ host_platform() {
 }
 
 checksum() { # FILE…
-  if command -v sha256sum >/dev/null; then sha256sum -- "$@"; else shasum -a 256 -- "$@"; fi
+  if command -v sha256sum >/dev/null; then sha256sum "$@"; else shasum -a 256 "$@"; fi
 }
 
 archive() { # FILE PARENT DIRECTORY
@@ -40,14 +40,18 @@ require_static_resolver() {
   fi
 }
 
-# Creates the image's file system from built programs.
-stage_image() { # PROGRAMS ROOT
+stage_static_program() { # PROGRAM ROOT PATH
+  [[ $(ldd "$1" 2>/dev/null) != *'=>'* ]] || die "$1 is not static, and the image has no libraries"
+  install -m 755 "$1" "$2$3"
+}
+
+# Creates the image's file system from built programs. Tests name a function in place of stage_static_program.
+stage_image() { # PROGRAMS ROOT [FUNCTION]
   local root=$2 program
   install -d -m 755 "$root" "$root/bin" "$root/etc" "$root/etc/ssl" "$root/etc/ssl/certs"
   install -d -m 1777 "$root/tmp"
   for program in "${image_programs[@]}"; do
-    [[ $(ldd "$1/$program" 2>/dev/null) != *'=>'* ]] || die "$1/$program is not static, and the image has no libraries"
-    install -m 755 "$1/$program" "$root/bin/$program"
+    "${3:-stage_static_program}" "$1/$program" "$root" "/bin/$program"
   done
   # The CLI contains the replica, and runs it under this name.
   ln -sfn lockstep "$root/bin/lockstep-replica"

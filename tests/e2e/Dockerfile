@@ -1,5 +1,5 @@
 # The pods of the `unary`, `bank`, `etcd` and `orders` tests. tests/e2e/run builds it with tests/cluster/image.
 FROM scratch
-COPY e2e /e2e
+COPY . /
 USER 65532:65532
 ENTRYPOINT ["/e2e"]

@@ -23,15 +23,14 @@ build_faulty_replica() {
 }
 
 build_static() { # OUTPUT PROFILE CARGO-ARGUMENT…
-  local output=$1 profile=$2 packages=(lockstep lockstep-kubectl lockstep-operator lockstep-replica) triple folder
+  local output=$1 profile=$2 packages=(lockstep lockstep-operator lockstep-replica) triple
   command -v cargo >/dev/null || { echo "cargo is missing: install Rust" >&2 && return 1; }
   # A target that is named keeps the flags from build scripts and macros, which cannot be static.
   triple=$(rustc -vV | sed -n 's/^host: //p') || return
   RUSTFLAGS="${RUSTFLAGS:-} -C target-feature=+crt-static" CARGO_TARGET_DIR=$output \
     cargo build --locked --manifest-path "$repository/Cargo.toml" --target "$triple" --profile "$profile" \
     "${packages[@]/#/--package=}" "${@:3}" >&2 || return
-  [[ $profile != dev ]] || folder=debug # the one that is not named after its profile
-  echo "$output/$triple/${folder:-$profile}"
+  echo "$output/$triple/${profile/#dev/debug}"
 }
 
 # Writes the sources of a released commit into a directory.
@@ -41,9 +40,26 @@ unpack_release() { # COMMIT DIRECTORY
   mkdir -p "$2" && git -C "$repository" archive "$1" | tar -x -C "$2"
 }
 
+# Copies the dynamic loader and the shared libraries of a program, if it has any, into an image's file system. Name
+# resolution needs no further library from glibc 2.34 on.
+stage_libraries() { # PROGRAM ROOT
+  local library
+  for library in $(ldd "$1" 2>/dev/null | grep -o '/[^ ]*'); do
+    install -D -m 755 "$library" "$2$library"
+  done
+}
+
+# Most of a debug program is symbols, which every node would have to load. A panic still names its file and line.
+stage_test_program() { # PROGRAM ROOT PATH
+  install -d "$2${3%/*}"
+  strip -o "$2$3" "$1"
+  chmod 755 "$2$3"
+  stage_libraries "$1" "$2"
+}
+
 # Creates a build context for the last stage of the Dockerfile in $repository. It takes the place of the build stage.
 # The caller sources that tree's packaging/lib.sh.
-image_context() { # PROGRAMS DIRECTORY
-  stage_image "$1" "$2/image"
+image_context() { # PROGRAMS DIRECTORY [STAGING-FUNCTION]
+  stage_image "$1" "$2/image" "${@:3}"
   sed -n '/^FROM scratch/,$ { s/--from=build //; p }' "$repository/Dockerfile" >"$2/Dockerfile"
 }
