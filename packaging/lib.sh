@@ -40,8 +40,10 @@ require_static_resolver() {
   fi
 }
 
+is_static() { [[ $(ldd "$1" 2>/dev/null) != *'=>'* ]]; } # PROGRAM
+
 stage_static_program() { # PROGRAM ROOT PATH
-  [[ $(ldd "$1" 2>/dev/null) != *'=>'* ]] || die "$1 is not static, and the image has no libraries"
+  is_static "$1" || die "$1 is not static, and the image has no libraries"
   install -m 755 "$1" "$2$3"
 }
 
