@@ -23,7 +23,9 @@ use jiff::Timestamp;
 
 pub use archive::{Archive, Contents};
 pub use local::run;
-pub use log::{LOG_BYTES_MAX, Log, READ_BYTES_MAX};
+#[cfg(test)]
+pub use log::LOG_BYTES_MAX;
+pub use log::{Log, READ_BYTES_MAX};
 pub use redact::Redactor;
 
 use crate::CliError;

@@ -21,6 +21,7 @@ use crate::commands::recover::confirm;
 use crate::kubectl::k8s::access::{Access, ClusterOptions, refused};
 use crate::kubectl::k8s::gather;
 use crate::output::print_raw;
+use crate::output::progress::spinner;
 use crate::text::one_line;
 use crate::values::duration;
 
