@@ -6,7 +6,7 @@
 #[allow(dead_code, reason = "the other test binary uses the rest of the helpers")]
 #[path = "../replica/certificates.rs"]
 mod certificates;
-mod from_0_1_1;
+mod fault_models;
 #[allow(dead_code, reason = "the other test binary uses the rest of the harness")]
 #[path = "../replica/service.rs"]
 mod service;

@@ -1,4 +1,4 @@
-//! Upgrades from release 0.1.1, in both fault models.
+//! Upgrades from the releases that have both fault models.
 
 use lockstep_client::Credentials;
 use lockstep_proof::{AdminPin, SecretKey, Signer};
@@ -6,11 +6,11 @@ use lockstep_proof::{AdminPin, SecretKey, Signer};
 use super::*;
 
 /// Starts replicas of the release. Also returns this release's executable.
-fn start(count: usize, fault_model: &str) -> (Service, PathBuf) {
+fn start(release: &str, count: usize, fault_model: &str) -> (Service, PathBuf) {
     let mut service = Service::stopped(count);
     let new = service.replicas[0].program.clone();
     for replica in &mut service.replicas {
-        replica.program = released("0_1_1");
+        replica.program = released(release);
         replica.option(&format!("--fault-model={fault_model}"));
         replica.start();
     }
@@ -25,13 +25,12 @@ async fn level(service: &Service) -> Option<FeatureLevel> {
     Some(service.replicas[0].status_report().await?.machine?.feature_level)
 }
 
-#[tokio::test]
-async fn crash_service_rolls_forward_and_back_under_load() {
-    let (mut service, new) = start(3, "crash");
+async fn roll_crash_service_forward_and_back(release: &str) {
+    let (mut service, new) = start(release, 3, "crash");
     service.bootstrap().await;
     let client = Client::connect(options(&service)).expect("valid addresses");
     under_load(&client, async |written| {
-        for program in [new, released("0_1_1")] {
+        for program in [new, released(release)] {
             for index in 0..3 {
                 restart(&mut service, index, &program).await;
                 lead(&mut service, index).await;
@@ -44,12 +43,41 @@ async fn crash_service_rolls_forward_and_back_under_load() {
 }
 
 #[tokio::test]
-async fn byzantine_service_raises_its_level_after_the_last_replica() {
-    let ((mut service, new), old) = (start(4, "byzantine"), released("0_1_1"));
+async fn crash_service_of_0_1_1_rolls_forward_and_back_under_load() {
+    roll_crash_service_forward_and_back("0_1_1").await;
+}
+
+#[tokio::test]
+async fn crash_service_of_0_1_2_rolls_forward_and_back_under_load() {
+    roll_crash_service_forward_and_back("0_1_2").await;
+}
+
+async fn bootstrap_signed(service: &mut Service) -> Client {
     let key = SecretKey::from_seed([1; 32]);
     service.bootstrap_with(|genesis| *genesis = AdminPin::seal(genesis.clone(), &key.public_key())).await;
     let credentials = Credentials::new(service.genesis.clone().expect("a genesis"), key);
-    let client = Client::connect_signed(options(&service), credentials).expect("valid addresses");
+    Client::connect_signed(options(service), credentials).expect("valid addresses")
+}
+
+#[tokio::test]
+async fn byzantine_service_of_0_1_2_rolls_forward_under_load() {
+    let (mut service, new) = start("0_1_2", 4, "byzantine");
+    let client = bootstrap_signed(&mut service).await;
+    under_load(&client, async |written| {
+        makes_progress(written).await;
+        for index in 0..4 {
+            restart(&mut service, index, &new).await;
+            makes_progress(written).await;
+        }
+    })
+    .await;
+    service.digests_agree().await;
+}
+
+#[tokio::test]
+async fn byzantine_service_raises_its_level_after_the_last_replica() {
+    let ((mut service, new), old) = (start("0_1_1", 4, "byzantine"), released("0_1_1"));
+    let client = bootstrap_signed(&mut service).await;
     under_load(&client, async |written| {
         for (index, program) in [(0, &new), (1, &new), (2, &new), (2, &old), (2, &new), (3, &new)] {
             makes_progress(written).await;
