@@ -3,12 +3,25 @@
 
 # The compiler runs natively and cross-compiles, because emulation is many times slower. Docker's legacy builder sets
 # neither BUILDPLATFORM nor TARGETARCH, and builds for its own architecture.
-FROM --platform=${BUILDPLATFORM:-linux} docker.io/library/rust:1.95.0-bookworm AS build
+FROM --platform=${BUILDPLATFORM:-linux} docker.io/library/rust:1.95.0-bookworm AS toolchain
 ARG TARGETARCH
 WORKDIR /src
 COPY packaging/cross-compile packaging/lib.sh packaging/
 RUN packaging/cross-compile install-toolchain
-COPY . .
+
+# Docker compares copied files by content, so the next stage repeats a step only if its part of the checkout changed.
+# Cache mounts would be simpler, but the legacy builder has none.
+FROM toolchain AS inputs
+COPY . /checkout
+RUN packaging/cross-compile split /checkout /inputs
+
+FROM toolchain AS build
+ARG TARGETARCH
+# The Cargo profile. `release` saves the time and the memory of link-time optimisation.
+ARG PROFILE=shipping
+COPY --from=inputs /inputs/skeleton/ ./
+RUN packaging/cross-compile dependencies
+COPY --from=inputs /inputs/sources/ ./
 RUN packaging/cross-compile build /image
 
 # tests/cluster/build-image builds this stage alone, from programs that it compiles on the host. Use only instructions that

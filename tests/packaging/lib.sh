@@ -58,6 +58,16 @@ fails_with() { # MESSAGE COMMAND…
   contains "$output" "$1"
 }
 
+copy_checkout() { # DIRECTORY
+  mkdir "$1"
+  tar --create --directory "$repository" --exclude={.git,.lockstep,node_modules,target} . | tar -x -C "$1"
+}
+
+change_docs_charts_and_tests() { # CHECKOUT
+  echo | tee -a "$1"/{README.md,docs/guides/tutorial.md,charts/lockstep/values.yaml} \
+    "$1"/{tests/e2e/src/main.rs,replica/tests/replica/main.rs,replica/engine/tests/added.rs} >/dev/null
+}
+
 # Creates a program in ./bin, and puts that directory first in PATH.
 stand_in() { # NAME SCRIPT
   mkdir -p bin
