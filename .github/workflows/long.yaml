@@ -51,6 +51,7 @@ jobs:
           # Some steps build earlier releases from their commits.
           fetch-depth: 0
           persist-credentials: false
+      - uses: ./.github/actions/free-disk
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
@@ -66,7 +67,7 @@ jobs:
         run: rustup toolchain install
       - name: Raise the inotify limits for four nodes
         run: sudo sysctl fs.inotify.max_user_instances=512 fs.inotify.max_user_watches=524288
-      # A named step runs even if docs/tallies/long.tsv says that it has passed.
+      # A named step runs even if tests/runner/long.tsv says that it has passed.
       - name: Run the step as root
         run: sudo --preserve-env env "HOME=$HOME" "PATH=$RUNNER_TEMP/micromamba-bin:$PATH" tests/run "$STEP"
       - name: Make the logs readable
@@ -77,7 +78,7 @@ jobs:
         with:
           name: long-${{ matrix.step }}
           path: |
-            docs/tallies/long.tsv
+            tests/runner/long.tsv
             target/*-logs
             target/fuzz/failed
             target/torture

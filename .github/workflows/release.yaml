@@ -1,5 +1,8 @@
 # Builds a release from a tag. It publishes the image and the charts in this repository's container registry, and the
 # files of `make dist` as a GitHub release.
+#
+# The runners of a private repository have two cores and 7 or 8 GB, which suffices for one link with link-time
+# optimisation. Each job therefore builds for one platform.
 name: Release
 
 on:
@@ -44,7 +47,7 @@ jobs:
     name: Files for ${{ matrix.platform }}
     needs: version
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 180
     permissions:
       contents: read
     strategy:
@@ -54,13 +57,13 @@ jobs:
           - {platform: linux-arm64, runner: ubuntu-24.04-arm}
           - {platform: darwin-arm64, runner: macos-15}
     env:
+      CARGO_INCREMENTAL: "0"
       LOCKSTEP_DIST_IMAGE: ${{ needs.version.outputs.repository }}:${{ needs.version.outputs.version }}
       PLATFORM: ${{ matrix.platform }}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: azure/setup-helm@v4
       - name: Install Rust
         run: rustup toolchain install
       - run: packaging/dist target/dist
@@ -68,7 +71,6 @@ jobs:
         run: |
           tar -xzf target/dist/lockstep-*-"$PLATFORM".tar.gz -C "$RUNNER_TEMP" --strip-components 1
           cd "$RUNNER_TEMP"
-          wc -c lockstep kubectl-lockstep
           ./kubectl-lockstep --version
           ./lockstep dev --demo
       - uses: actions/upload-artifact@v4
@@ -87,12 +89,47 @@ jobs:
             target/dist/lockstep?client-*
           if-no-files-found: error
 
-  # This job waits for the files, so that a tag whose programs do not build publishes nothing.
+  image:
+    name: Image for ${{ matrix.architecture }}
+    needs: version
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 240
+    permissions:
+      contents: read
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    env:
+      IMAGE: ${{ needs.version.outputs.repository }}:${{ needs.version.outputs.version }}-${{ matrix.architecture }}
+      VERSION: ${{ needs.version.outputs.version }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/free-disk
+      - name: Build the image
+        run: |
+          docker build --tag "$IMAGE" \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
+            --label "org.opencontainers.image.revision=$GITHUB_SHA" \
+            --label "org.opencontainers.image.version=$VERSION" .
+          docker save --output "$RUNNER_TEMP/image.tar" "$IMAGE"
+      - name: Run the demo in the image
+        run: docker run --rm --workdir /tmp "$IMAGE" dev --demo
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ matrix.architecture }}
+          path: ${{ runner.temp }}/image.tar
+          if-no-files-found: error
+
+  # This job waits for all builds, so that a tag whose programs do not build publishes nothing.
   registry:
     name: Publish the image and the charts
-    needs: [version, files]
+    needs: [version, files, image]
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 20
     permissions:
       contents: read
       packages: write
@@ -103,25 +140,31 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: azure/setup-helm@v4
       - uses: actions/download-artifact@v5
         with:
           name: files-charts
           path: ${{ runner.temp }}/charts
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: image-*
+          path: ${{ runner.temp }}
+      - name: Install Helm
+        run: |
+          helm=$(packaging/tool helm)
+          dirname "$helm" >>"$GITHUB_PATH"
       - name: Log in
         env:
           TOKEN: ${{ github.token }}
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-      # The Dockerfile cross-compiles, so the builder needs no emulator.
-      - name: Build and push the image
+      - name: Push the image
         run: |
-          docker buildx create --use
-          docker buildx build --platform linux/amd64,linux/arm64 --tag "$REPOSITORY:$VERSION" --push \
-            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
-            --label "org.opencontainers.image.revision=$GITHUB_SHA" \
-            --label "org.opencontainers.image.version=$VERSION" .
+          for architecture in amd64 arm64; do
+            docker load --input "$RUNNER_TEMP/image-$architecture/image.tar"
+            docker push "$REPOSITORY:$VERSION-$architecture"
+          done
+          docker buildx imagetools create --tag "$REPOSITORY:$VERSION" "$REPOSITORY:$VERSION"-{amd64,arm64}
       - name: Push the charts
         run: for chart in "$RUNNER_TEMP"/charts/lockstep{,-crds}-"$VERSION".tgz; do helm push "$chart" "oci://$REPOSITORY/charts"; done
 
