@@ -35,6 +35,10 @@ impl Program {
 /// Runs the program that the executable's name selects, or `default` under any other name.
 pub fn main(default: Program) -> ExitCode {
     lockstep_wasm::run_compiler_if_requested();
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if cfg!(target_feature = "crt-static") {
+        use_built_in_resolvers();
+    }
     match Program::invoked().unwrap_or(default) {
         Program::Lockstep => program::run("lockstep", Cli::from_command_line().command),
         Program::Replica => lockstep_replica::main(lockstep_replica::Args::from_command_line()),
@@ -46,4 +50,18 @@ pub fn main(default: Program) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Resolves names only through `/etc/hosts` and DNS. A static glibc would otherwise load the modules that the host's
+/// `nsswitch.conf` lists, such as systemd's, and crash in them.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[allow(unsafe_code)]
+fn use_built_in_resolvers() {
+    use std::ffi::{c_char, c_int};
+
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+    }
+    // SAFETY: The declaration is that of <nss.h>, both strings are static, and no other thread exists yet.
+    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }
