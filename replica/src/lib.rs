@@ -1,5 +1,5 @@
 //! The replica process. It connects [`lockstep_engine::Engine`] to sockets, threads, clocks, signals and the data
-//! directory. The engine makes all protocol decisions. This crate turns I/O into engine events and performs the I/O
+//! directory. The engine makes all protocol decisions. The process turns I/O into engine events and performs the I/O
 //! that the engine requests.
 //!
 //! ```text
@@ -27,43 +27,34 @@
 //! Other threads reach the engine only through channels. If the core thread or a worker thread panics, the process
 //! exits.
 //!
-//! # Layers
+//! # Crates
 //!
-//! A module imports only from the rows below its own.
+//! This crate only connects the following ones, whose names start with `lockstep-replica-`.
 //!
-//! | Module | Subject |
-//! |---|---|
-//! | `startup` | Wiring, signals and shutdown |
-//! | `api` | The front ends: gRPC, HTTP, etcd's API, admin calls, probes and the [`Gateway`] |
-//! | `ingress` | The one way to the engine, which checks readiness, authorizes and charges each request |
-//! | `runtime` | The engine's event loop, the peers and the worker threads |
-//! | `net` | Listeners, TLS, framing and the memory of connections |
-//! | [`args`], `metrics` | Command-line options, and Prometheus metrics |
+//! | Crate | Subject | Builds on |
+//! |---|---|---|
+//! | `grpc`, `http`, `etcd` | The front ends | `port` |
+//! | `port` | The servers for clients: connections, HTTP/2 and the choice of a front end | `ingress` |
+//! | `runtime` | The engine's event loop, the peers, the worker threads, the [`args`] and the metrics | `ingress` |
+//! | `ingress` | The one way to the engine, which checks readiness, authorizes and charges each request | `net` |
+//! | `net` | Listeners, TLS, framing and the memory of connections | |
 //!
 //! # Limits
 //!
-//! The process limits the message size ([`lockstep_wire::limits`]), the number of connections, the streams per
+//! The process limits the message size (`lockstep_wire::limits`), the number of connections, the streams per
 //! connection, the requests per stream and the memory that clients hold. A request that one of these limits rejects
 //! has not reached any log.
 
-pub mod args;
-
-mod api;
-mod clock;
-mod error;
-mod ingress;
-mod metrics;
-mod net;
-mod runtime;
+mod gateway;
+mod signals;
 mod startup;
-mod threads;
 
 use std::process::ExitCode;
 
-pub use api::gateway::Gateway;
 pub use args::{Args, LogFormat, TlsMode};
-pub use error::RunError;
+pub use gateway::Gateway;
 pub use lockstep_engine::Identity;
+pub use lockstep_replica_runtime::{RunError, args};
 
 /// Reads the identity in a data directory without locking the directory. Returns `None` if there is no identity that
 /// this release can read.

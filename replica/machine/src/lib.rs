@@ -22,6 +22,7 @@
 //! | [`executor`] | [`Executor`], which applies blocks |
 //! | [`machine`] | The [`StateMachine`] contract and the lookup of built-in machines |
 //! | `kind` | [`MachineKind`], the parsed name of a machine |
+//! | [`operation`] | A client's request to a replica, and its answer |
 //! | [`transaction`] | [`Transaction`], through which a call writes, emits events, sets timers and sends |
 //! | `system` | The replicated state beside the store: code, events, timers, messages and idempotency keys |
 //! | [`sandbox`] | [`Sandbox`], which runs a machine without consensus for tests and tools |
@@ -54,6 +55,7 @@ mod kind;
 pub mod machine;
 #[cfg(test)]
 mod model;
+pub mod operation;
 pub mod sandbox;
 mod sessions;
 pub mod snapshot;

@@ -1,6 +1,8 @@
 //! What the replica, the operator and the delivery worker share for their metrics: build information, the resource
-//! usage of the process, the listener, a small HTTP server, and the golden-file check for their pages.
+//! usage of the process, the declaration of metrics, the listener, a small HTTP server, and the golden-file check for
+//! their pages.
 
+mod declare;
 mod listen;
 mod page;
 #[cfg(target_os = "linux")]
@@ -11,6 +13,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
+pub use declare::{Labels, Rows, seconds, signed, unexported};
 pub use listen::listen;
 pub use page::assert_matches_golden;
 pub use server::Server;

@@ -6,7 +6,7 @@
 
 use lockstep_fuzz::fuzz_target;
 
-#[path = "../../../replica/src/api/port/authority.rs"]
+#[path = "../../../replica/port/src/authority.rs"]
 mod authority;
 
 fuzz_target!(|data: &[u8]| {

@@ -16,19 +16,14 @@ use prost::Message;
 use tokio::runtime::{Builder, Runtime};
 
 #[expect(dead_code, unused_imports, reason = "only the framing is fuzzed")]
-#[path = "../../../replica/src/net/budget/mod.rs"]
+#[path = "../../../replica/net/src/budget/mod.rs"]
 mod budget;
 #[allow(dead_code, reason = "only message decoding is fuzzed")]
 #[path = "../../../replica/wire/src/codec.rs"]
 mod codec;
 #[expect(dead_code, reason = "only the framing is fuzzed")]
-#[path = "../../../replica/src/net/messages/mod.rs"]
+#[path = "../../../replica/net/src/messages/mod.rs"]
 mod messages;
-
-/// The path under which the framing imports the budget.
-mod net {
-    pub(crate) use super::budget;
-}
 
 use budget::{Account, Budget};
 use messages::{Encoding, Messages};

@@ -4,6 +4,10 @@
 //! The result must not depend on the chunk size, every message must decode, and all charged memory must be released.
 #![no_main]
 
+// The modules below stand in for these crates.
+extern crate self as lockstep_replica_net;
+extern crate self as lockstep_replica_port;
+
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -13,27 +17,22 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use tokio::runtime::{Builder, Runtime};
 
 #[allow(dead_code, unused_imports, reason = "only the parser is fuzzed")]
-#[path = "../../../replica/src/net/budget/mod.rs"]
+#[path = "../../../replica/net/src/budget/mod.rs"]
 mod budget;
 #[allow(dead_code, reason = "only the parser is fuzzed")]
-#[path = "../../../replica/src/net/messages/mod.rs"]
+#[path = "../../../replica/net/src/messages/mod.rs"]
 mod messages;
 #[allow(dead_code, reason = "a stream of requests covers a single one")]
-#[path = "../../../replica/src/api/etcd/json/requests.rs"]
+#[path = "../../../replica/api/etcd/src/json/requests.rs"]
 mod requests;
 
 /// Replaces what the parser imports from the front end.
-mod api {
-    pub mod etcd {
-        /// It is below the size of an input, so that the fuzzer reaches it.
-        pub const MESSAGE_BYTES_MAX: usize = 4 << 10;
-        pub type Messages = futures::stream::BoxStream<'static, Result<bytes::Bytes, tonic::Status>>;
-    }
-}
+type Messages = futures::stream::BoxStream<'static, Result<Bytes, tonic::Status>>;
 
-/// The path under which the included files import each other.
-mod net {
-    pub(crate) use super::{budget, messages};
+/// Replaces what the parser imports from the client port.
+mod etcd {
+    /// It is below the size of an input, so that the fuzzer reaches it.
+    pub const MESSAGE_BYTES_MAX: usize = 4 << 10;
 }
 
 /// Replaces the replica's thread pool.

@@ -15,7 +15,7 @@ use prost::Message;
 use tonic::Streaming;
 use tonic::codec::Codec;
 
-#[path = "../../../replica/src/runtime/peers/convert/mod.rs"]
+#[path = "../../../replica/runtime/src/peers/convert/mod.rs"]
 mod convert;
 #[path = "../../../replica/wire/src/sealed.rs"]
 mod sealed;

@@ -52,7 +52,17 @@ impl Ledger {
     /// Torture runs with real processes.
     pub const TORTURE: Ledger = Ledger {
         target: "torture",
-        sources: &["client/src", "replica/src", "replica/wire", "tests/torture/src"],
+        sources: &[
+            "client/src",
+            "replica/api",
+            "replica/ingress",
+            "replica/net",
+            "replica/port",
+            "replica/runtime",
+            "replica/src",
+            "replica/wire",
+            "tests/torture/src",
+        ],
         deterministic: false,
     };
 

@@ -6,18 +6,16 @@ use std::sync::LazyLock;
 use lockstep_tidy::{files, product_code, root};
 use regex::Regex;
 
-/// The top-level modules of each program. A module may use only those on later lines.
+/// The top-level modules of each program. A module may use only those on later lines, and those in its own string.
 const PROGRAMS: [(&str, &[&[&str]]); 3] = [
     (
-        "replica/src",
+        "replica/runtime/src",
         &[
-            &["startup"],
-            &["api"],
-            &["ingress"],
-            &["runtime"],
-            &["net"],
+            &["lifecycle"],
+            &["host"],
+            &["core disk_probe job_runner key log_writer machine measured peers process resources task_runner trace"],
             &["args", "metrics"],
-            &["clock", "error", "threads"],
+            &["error"],
         ],
     ),
     (
@@ -123,16 +121,20 @@ fn paths_are_expanded_and_resolved() {
 fn imports_between_modules_point_down() {
     let mut upward = Vec::new();
     for (directory, layers) in PROGRAMS {
-        let layer = |path: &Path| {
-            let found = layers.iter().position(|names| names.contains(&path[0].as_str()));
+        let place = |path: &Path| {
+            let has_module = |group: &&str| group.split(' ').any(|name| name == path[0]);
+            let found = layers
+                .iter()
+                .enumerate()
+                .find_map(|(layer, groups)| Some((layer, groups.iter().position(has_module)?)));
             found.unwrap_or_else(|| panic!("{directory}: give {} a place in PROGRAMS", path[0]))
         };
         let imports = imports(directory);
         assert!(imports.len() > 50, "only {} modules were found in {directory}", imports.len());
         for (module, used) in imports {
-            let own = layer(&module);
+            let own = place(&module);
             // The empty path is a glob of the crate root, which would hide what it imports.
-            let is_upward = |path: &&Path| path.is_empty() || (path[0] != module[0] && layer(path) <= own);
+            let is_upward = |path: &&Path| path.is_empty() || (place(path) != own && place(path).0 <= own.0);
             let describe = |path: &Path| format!("{directory}: {} may not use {}", module.join("::"), path.join("::"));
             upward.extend(used.iter().filter(is_upward).map(describe));
         }

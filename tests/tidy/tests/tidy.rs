@@ -29,24 +29,111 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["lockstep-bft", "lockstep-consensus", "lockstep-machine", "lockstep-proof", "lockstep-types", "lockstep-wal"],
     ),
     (
-        "lockstep-replica",
+        "lockstep-replica-net",
+        &["lockstep-proof", "lockstep-telemetry", "lockstep-tls", "lockstep-types", "lockstep-wire"],
+    ),
+    (
+        "lockstep-replica-ingress",
+        &[
+            "lockstep-client",
+            "lockstep-consensus",
+            "lockstep-etcd",
+            "lockstep-machine",
+            "lockstep-proof",
+            "lockstep-replica-net",
+            "lockstep-session",
+            "lockstep-tls",
+            "lockstep-types",
+            "lockstep-wire",
+        ],
+    ),
+    (
+        "lockstep-replica-port",
+        &[
+            "lockstep-proof",
+            "lockstep-replica-ingress",
+            "lockstep-replica-net",
+            "lockstep-telemetry",
+            "lockstep-tls",
+            "lockstep-types",
+            "lockstep-wire",
+        ],
+    ),
+    (
+        "lockstep-replica-runtime",
         &[
             "lockstep-bft",
-            "lockstep-client",
             "lockstep-consensus",
             "lockstep-engine",
             "lockstep-etcd",
-            "lockstep-etcd-file",
             "lockstep-faulty",
             "lockstep-machine",
             "lockstep-proof",
-            "lockstep-session",
+            "lockstep-replica-ingress",
+            "lockstep-replica-net",
             "lockstep-telemetry",
             "lockstep-tls",
             "lockstep-types",
             "lockstep-wal",
             "lockstep-wasm",
             "lockstep-wire",
+        ],
+    ),
+    (
+        "lockstep-replica-grpc",
+        &[
+            "lockstep-machine",
+            "lockstep-proof",
+            "lockstep-replica-ingress",
+            "lockstep-replica-net",
+            "lockstep-replica-port",
+            "lockstep-types",
+            "lockstep-wire",
+        ],
+    ),
+    (
+        "lockstep-replica-http",
+        &[
+            "lockstep-client",
+            "lockstep-machine",
+            "lockstep-replica-ingress",
+            "lockstep-replica-net",
+            "lockstep-replica-port",
+            "lockstep-types",
+            "lockstep-wire",
+        ],
+    ),
+    (
+        "lockstep-replica-etcd",
+        &[
+            "lockstep-consensus",
+            "lockstep-etcd",
+            "lockstep-etcd-file",
+            "lockstep-machine",
+            "lockstep-replica-ingress",
+            "lockstep-replica-net",
+            "lockstep-replica-port",
+            "lockstep-session",
+            "lockstep-telemetry",
+            "lockstep-tls",
+            "lockstep-types",
+            "lockstep-wire",
+        ],
+    ),
+    (
+        "lockstep-replica",
+        &[
+            "lockstep-client",
+            "lockstep-engine",
+            "lockstep-faulty",
+            "lockstep-replica-etcd",
+            "lockstep-replica-grpc",
+            "lockstep-replica-http",
+            "lockstep-replica-ingress",
+            "lockstep-replica-port",
+            "lockstep-replica-runtime",
+            "lockstep-types",
+            "lockstep-wasm",
         ],
     ),
     (
@@ -180,6 +267,31 @@ fn dependencies_between_crates_point_down() {
             assert!(allowed.contains(&dependency.as_str()), "{name} may not depend on {dependency}");
         }
     }
+}
+
+/// A front end must reach the replica only through the ingress. A change to the engine then recompiles no front end,
+/// and a change to a front end recompiles neither the runtime nor another front end.
+#[test]
+fn front_ends_and_the_runtime_meet_only_in_the_ingress() {
+    const FRONT_ENDS: [&str; 3] = ["lockstep-replica-etcd", "lockstep-replica-grpc", "lockstep-replica-http"];
+    const RUNTIME: &str = "lockstep-replica-runtime";
+    let packages = packages();
+    let assert_independent = |name: &str, forbidden: &[&str]| {
+        let (mut reached, mut next) = (BTreeSet::new(), Vec::from_iter(&packages[name]));
+        while let Some(dependency) = next.pop() {
+            if reached.insert(dependency.as_str()) {
+                next.extend(packages.get(dependency).into_iter().flatten());
+            }
+        }
+        assert!(reached.contains("lockstep-replica-ingress"), "{name} does not use the ingress");
+        for other in FRONT_ENDS.iter().chain(forbidden) {
+            assert!(!reached.contains(other), "{name} may not depend on {other}, even indirectly");
+        }
+    };
+    for name in FRONT_ENDS {
+        assert_independent(name, &[RUNTIME, "lockstep-engine", "lockstep-wal", "lockstep-wasm"]);
+    }
+    assert_independent(RUNTIME, &["lockstep-replica-port"]);
 }
 
 #[test]

@@ -1,0 +1,44 @@
+//! Restarts the TTLs of all leases when this replica becomes the leader. [`Request::Elected`] has the effect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lockstep_consensus::RoleName;
+use lockstep_etcd::{Request, View};
+use lockstep_machine::Executor;
+use lockstep_types::FeatureLevel;
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::{Call, EtcdApi};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Runs until the core thread stops.
+pub(super) async fn run(api: Arc<EtcdApi>) -> Option<()> {
+    let call = Call::of_replica(&api);
+    let (mut status, mut announced) = (api.ingress.running()?.published.summary.clone(), None);
+    loop {
+        let leading =
+            status.wait_for(|it| it.role == RoleName::Leader && !it.is_rebuilding && Some(it.view) != announced);
+        let view = leading.await.ok()?.view;
+        match announce(&call).await {
+            Ok(()) => announced = Some(view),
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// Writes nothing to a service without leases, because a write would rule out an import.
+async fn announce(call: &Call) -> Result<(), Status> {
+    call.barrier().await?;
+    let is_needed = |state: &Executor| {
+        View::Live(state.store()).lease_count() > 0
+            && state.feature_level() >= FeatureLevel::CLOCKS
+            && !state.import_state().is_running()
+    };
+    if call.api.ingress.inspect(is_needed).await?.ok_or_else(|| Status::unavailable("the state is being rebuilt"))? {
+        call.commit(call.api.own(&Request::Elected)?).await?;
+    }
+    Ok(())
+}

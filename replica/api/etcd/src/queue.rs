@@ -1,0 +1,289 @@
+//! The queue behind locks and elections. Its keys are those of etcd's `clientv3/concurrency`, so both can share a name.
+//!
+//! Each waiter has the key `NAME/LEASE`, with the lease id in hexadecimal. The key with the lowest `create_revision` is
+//! first. A waiter watches only the key just ahead of its own, so a release wakes one waiter.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use lockstep_etcd::limits::KEY_BYTES_MAX;
+use lockstep_etcd::pb::compare::{CompareResult, CompareTarget, TargetUnion};
+use lockstep_etcd::pb::event::EventType;
+use lockstep_etcd::pb::range_request::{SortOrder, SortTarget};
+use lockstep_etcd::pb::watch_request::RequestUnion;
+use lockstep_etcd::{Error, Operation, Response, pb};
+use lockstep_replica_net::budget::{Charge, Pool};
+use tokio::time::sleep;
+use tonic::Status;
+
+use super::leadership::is_outage;
+use super::methods::{decode, encode};
+use super::{Call, Messages};
+
+/// The TTL in seconds of the lease for a waiter that names none, as in etcd.
+const DEFAULT_TTL: i64 = 60;
+/// The time for adding or removing a waiter's key. Both outlive a cancelled call, so its deadline does not apply.
+const DETACHED_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a waiter reads again after it has reached no leader.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(100);
+/// The memory of the task that adds or removes a key, apart from the key and the value.
+const TASK_BYTES: usize = 8 << 10;
+
+/// The keys of one lock or election.
+#[derive(Clone)]
+pub(super) struct Queue {
+    pub prefix: Bytes,
+    pub end: Bytes,
+}
+
+impl Queue {
+    pub fn named(name: &[u8]) -> Result<Self, Error> {
+        if name.len() >= KEY_BYTES_MAX {
+            return Err(Error::KeyTooLarge);
+        }
+        // `0` follows `/`.
+        Ok(Queue { prefix: [name, b"/"].concat().into(), end: [name, b"0"].concat().into() })
+    }
+
+    /// Returns the request for the first key.
+    pub fn first(&self) -> pb::RangeRequest {
+        pb::RangeRequest {
+            key: self.prefix.clone(),
+            range_end: self.end.clone(),
+            sort_target: SortTarget::Create.into(),
+            sort_order: SortOrder::Ascend.into(),
+            limit: 1,
+            ..Default::default()
+        }
+    }
+
+    /// Returns the request for the key just ahead of the one that was created at a revision.
+    fn ahead_of(&self, created: i64) -> pb::RangeRequest {
+        let sort_order = SortOrder::Descend.into();
+        pb::RangeRequest { sort_order, max_create_revision: created - 1, keys_only: true, ..self.first() }
+    }
+
+    /// Returns the transaction that undoes a cancelled attempt, which wrote its key at the revision `written`.
+    ///
+    /// Attempts with the same lease share the key, and can commit in any order. The transaction must never delete a key
+    /// for which another attempt has reported success.
+    fn withdrawal(&self, key: &Bytes, created: i64, written: i64) -> pb::TxnRequest {
+        let mut undo = delete(key);
+        if created < written {
+            // An earlier attempt has reported success only if no older key is left.
+            let is_first = pb::Compare {
+                range_end: self.end.clone(),
+                result: CompareResult::Greater.into(),
+                ..equals(&self.prefix, CompareTarget::Create, TargetUnion::CreateRevision(created - 1))
+            };
+            let failure = vec![step(undo)];
+            undo = Operation::RequestTxn(pb::TxnRequest { compare: vec![is_first], success: Vec::new(), failure });
+        }
+        // A later attempt has changed `mod_revision`.
+        let unchanged = equals(key, CompareTarget::Mod, TargetUnion::ModRevision(written));
+        pb::TxnRequest { compare: vec![unchanged], success: vec![step(undo)], failure: Vec::new() }
+    }
+}
+
+/// A waiter's key.
+pub(super) struct Place {
+    pub key: Bytes,
+    pub lease: i64,
+    pub created: i64,
+    /// The header of the latest response that has shown the key.
+    pub header: Option<pb::ResponseHeader>,
+}
+
+/// Removes a waiter's key when it is dropped, unless it has been disarmed.
+struct Withdrawal(Option<(Call, pb::TxnRequest, Charge)>);
+
+impl Drop for Withdrawal {
+    fn drop(&mut self) {
+        // A call can also be dropped with its runtime, at exit.
+        if let (Some((call, delete, charge)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(async move {
+                let _charge = charge;
+                if let Err(error) = call.txn(delete).await {
+                    tracing::debug!(%error, "could not remove a waiter's key; it ends with its lease");
+                }
+            });
+        }
+    }
+}
+
+impl Call {
+    /// Joins a queue and waits to be first. Returns `None` if the key is deleted before that. If the call fails or is
+    /// cancelled, the key is removed.
+    pub(super) async fn wait_in(&self, queue: &Queue, lease: i64, value: Bytes) -> Result<Option<Place>, Status> {
+        let lease =
+            if lease == 0 { self.grant(pb::LeaseGrantRequest { ttl: DEFAULT_TTL, id: 0 }).await?.id } else { lease };
+        let sign = if lease < 0 { "-" } else { "" };
+        let key: Bytes = [&*queue.prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
+        let charge = self.account.charge(Pool::Calls, TASK_BYTES + key.len() + value.len())?;
+        let put = pb::PutRequest { key, value, lease, prev_kv: true, ..Default::default() };
+        // A write outlives a cancelled call. The task does too, and then drops the withdrawal.
+        let joining = Call { timeout: DETACHED_TIMEOUT, ..self.clone() }.join(put, queue.clone(), charge);
+        let (mut place, is_first, mut withdrawal) = tokio::spawn(joining).await.map_err(|_| Error::Stopped)??;
+        // As in etcd, `hasleader` concerns only the arrival of a unary call.
+        let waiter = Call { needs_leader: false, ..self.clone() };
+        let is_first = is_first || waiter.advance(queue, &mut place).await?;
+        withdrawal.0.take();
+        Ok(is_first.then_some(place))
+    }
+
+    /// Puts a waiter's key, and returns whether it is first. A key that exists already keeps its place.
+    async fn join(
+        self,
+        put: pb::PutRequest,
+        queue: Queue,
+        charge: Charge,
+    ) -> Result<(Place, bool, Withdrawal), Status> {
+        let (key, lease) = (put.key.clone(), put.lease);
+        let first = pb::RangeRequest { keys_only: true, ..queue.first() };
+        let success = vec![step(Operation::RequestPut(put)), step(Operation::RequestRange(first))];
+        let response = self.txn(pb::TxnRequest { success, ..Default::default() }).await?;
+        let written = response.header.map_or(0, |header| header.revision);
+        let created = match response.responses.first().and_then(|it| it.response.as_ref()) {
+            Some(Response::ResponsePut(pb::PutResponse { prev_kv: Some(previous), .. })) => previous.create_revision,
+            _ => written,
+        };
+        let is_first = found(&response).is_some_and(|first| first.key == key);
+        let withdrawal = Withdrawal(Some((self, queue.withdrawal(&key, created, written), charge)));
+        Ok((Place { key, lease, created, header: response.header }, is_first, withdrawal))
+    }
+
+    /// Waits until no key is ahead. Returns false if the waiter's own key is gone.
+    async fn advance(&self, queue: &Queue, place: &mut Place) -> Result<bool, Status> {
+        loop {
+            let ahead = Operation::RequestRange(queue.ahead_of(place.created));
+            let response = match self.if_created(&place.key, place.created, ahead).await {
+                Err(status) if is_outage(&status) => {
+                    sleep(OUTAGE_PAUSE).await;
+                    continue;
+                }
+                response => response?,
+            };
+            place.header = response.header;
+            let Some(ahead) = found(&response) else { return Ok(response.succeeded) };
+            let mut events = self.events_after(response.header, ahead.key.clone(), Bytes::new()).await?;
+            while events.next().await?.is_some_and(|event| event.r#type() != EventType::Delete) {}
+        }
+    }
+
+    /// Executes an operation if a key exists and was created at this revision.
+    pub(super) async fn if_created(
+        &self,
+        key: &Bytes,
+        revision: i64,
+        operation: Operation,
+    ) -> Result<pb::TxnResponse, Status> {
+        let compare = vec![equals(key, CompareTarget::Create, TargetUnion::CreateRevision(revision))];
+        self.txn(pb::TxnRequest { compare, success: vec![step(operation)], failure: Vec::new() }).await
+    }
+
+    async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+        match Box::pin(self.operation(Operation::RequestTxn(request))).await? {
+            Response::ResponseTxn(response) => Ok(response),
+            _ => Err(Status::internal("lockstep: unexpected response to a transaction")),
+        }
+    }
+
+    /// Watches a range from the revision after a response.
+    pub(super) async fn events_after(
+        &self,
+        header: Option<pb::ResponseHeader>,
+        key: Bytes,
+        range_end: Bytes,
+    ) -> Result<Events, Status> {
+        let start_revision = header.map_or(0, |header| header.revision) + 1;
+        let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+        let request = encode(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        let requests = stream::iter([Ok(request)]).chain(stream::pending()).boxed();
+        let responses = Box::pin(self.clone().stream("/etcdserverpb.Watch/Watch", requests)).await?;
+        Ok(Events { responses, received: Vec::new().into_iter() })
+    }
+}
+
+/// The events of one watch.
+pub(super) struct Events {
+    responses: Messages,
+    received: std::vec::IntoIter<pb::Event>,
+}
+
+impl Events {
+    /// Returns `None` if the next event has been compacted. The caller must then read the keys again.
+    pub async fn next(&mut self) -> Result<Option<pb::Event>, Status> {
+        loop {
+            if let Some(event) = self.received.next() {
+                return Ok(Some(event));
+            }
+            let response: pb::WatchResponse = decode(self.responses.next().await.ok_or(Error::Stopped)??)?;
+            if response.compact_revision > 0 {
+                return Ok(None);
+            }
+            if response.canceled {
+                return Err(Status::unavailable(response.cancel_reason));
+            }
+            self.received = response.events.into_iter();
+        }
+    }
+}
+
+pub(super) fn delete(key: &Bytes) -> Operation {
+    Operation::RequestDeleteRange(pb::DeleteRangeRequest { key: key.clone(), ..Default::default() })
+}
+
+fn step(operation: Operation) -> pb::RequestOp {
+    pb::RequestOp { request: Some(operation) }
+}
+
+fn equals(key: &Bytes, target: CompareTarget, value: TargetUnion) -> pb::Compare {
+    pb::Compare {
+        key: key.clone(),
+        range_end: Bytes::new(),
+        target: target.into(),
+        result: CompareResult::Equal.into(),
+        target_union: Some(value),
+    }
+}
+
+/// Returns the key that a transaction's last operation has read.
+fn found(response: &pb::TxnResponse) -> Option<&pb::KeyValue> {
+    match response.responses.last()?.response.as_ref()? {
+        Response::ResponseRange(range) => range.kvs.first(),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use lockstep_etcd::{Budget, Etcd, KeyRange, Position, Request, View};
+    use lockstep_machine::Sandbox;
+
+    use super::*;
+
+    /// Returns whether the key `lock/b` remains after these operations and a withdrawal.
+    fn remains(operations: &[Operation], created: i64, written: i64) -> bool {
+        let withdrawal = Queue::named(b"lock").unwrap().withdrawal(&"lock/b".into(), created, written);
+        let mut service = Sandbox::new(Arc::new(Etcd));
+        for operation in operations.iter().chain([&Operation::RequestTxn(withdrawal)]) {
+            service.call(Request::encode_operation(operation)).unwrap();
+        }
+        let (view, range) = (View::Live(service.executor().store()), KeyRange { key: b"lock/b", end: b"" });
+        view.keys(range, Position::first(i64::MAX), &mut { Budget::INLINE }).count() == 1
+    }
+
+    #[test]
+    fn withdrawal_keeps_a_key_that_another_attempt_may_hold() {
+        let put = |key: &'static str| Operation::RequestPut(pb::PutRequest { key: key.into(), ..Default::default() });
+        // The holder writes at revision 2, and the waiter's two attempts at 3 and 4.
+        let history = [put("lock/a"), put("lock/b"), put("lock/b"), delete(&"lock/a".into())];
+        assert!(!remains(&history[..2], 3, 3), "the only attempt");
+        assert!(remains(&history[..3], 3, 3), "a later attempt waits");
+        assert!(!remains(&history[..3], 3, 4), "no attempt can have succeeded");
+        assert!(remains(&history, 3, 4), "the earlier attempt may hold the lock");
+    }
+}

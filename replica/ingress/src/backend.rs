@@ -1,0 +1,122 @@
+//! What the unary gRPC services and the HTTP API pass their requests to: this replica, or a gateway's client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use lockstep_client::SavedReceipt;
+use lockstep_machine::{MachineKind, Transaction};
+use lockstep_replica_net::budget::Account;
+use lockstep_types::ServiceId;
+use lockstep_wire::Refusal;
+
+use super::gateway::Gateway;
+use crate::Ingress;
+use crate::access::Access;
+use crate::call::{Call, CallError};
+use crate::watch::{Batch, Watch, WatchError};
+
+/// The executor of requests that have no session.
+#[derive(Clone)]
+pub enum Backend {
+    /// The replica in this process.
+    Replica(Arc<Ingress>),
+    /// The client of a Byzantine service.
+    Gateway(Arc<Gateway>),
+}
+
+impl Backend {
+    /// Checks that requests are accepted and, if `requested` is given, that they go to that service.
+    #[inline]
+    pub fn accepting(&self, requested: Option<ServiceId>) -> Result<MachineKind, Refusal> {
+        match self {
+            Backend::Replica(ingress) => ingress.check_accepting(requested).map(|running| running.machine),
+            Backend::Gateway(gateway) => gateway.accepting(requested),
+        }
+    }
+
+    /// Returns true if unsigned requests are refused.
+    #[inline]
+    pub fn needs_signatures(&self) -> bool {
+        matches!(self, Backend::Replica(ingress) if ingress.settings.is_byzantine())
+    }
+
+    /// Returns a backend for one call, which keeps that call's receipt. Only a gateway has receipts.
+    pub fn keeping_receipts(&self) -> Option<Self> {
+        let Backend::Gateway(gateway) = self else { return None };
+        Some(Backend::Gateway(Arc::new(gateway.keeping_receipts())))
+    }
+
+    /// Takes the receipt from a backend that [keeps](Self::keeping_receipts) it.
+    pub fn take_receipt(&self) -> Option<SavedReceipt> {
+        let Backend::Gateway(gateway) = self else { return None };
+        gateway.take_receipt()
+    }
+
+    /// Starts a stream of events. Its first batch is empty, and its last item is an error.
+    pub async fn watch(
+        &self,
+        access: &Access,
+        account: &Account,
+        after: Option<u64>,
+        prefix: String,
+    ) -> Result<BoxStream<'static, Result<Batch, WatchError>>, WatchError> {
+        if prefix.len() > Transaction::TOPIC_BYTES_MAX || !prefix.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(WatchError::InvalidPrefix);
+        }
+        match self {
+            Backend::Replica(ingress) => {
+                Ok(Watch::start(ingress, access, account, after, prefix).await?.into_stream().boxed())
+            }
+            Backend::Gateway(gateway) => gateway.watch(after, prefix).await,
+        }
+    }
+}
+
+/// The context of one call.
+pub struct Context<'a> {
+    /// The executor of the call.
+    pub backend: &'a Backend,
+    /// The caller's rights.
+    pub access: &'a Access,
+    /// The memory of the caller's connection.
+    pub account: &'a Account,
+    /// The time within which the call must be answered.
+    pub timeout: Duration,
+    /// The caller's id for the request, for the log.
+    pub request_id: Option<&'a str>,
+}
+
+impl Context<'_> {
+    /// Answers a linearizable query.
+    pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
+        let Context { backend, access, account, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.read(body).await,
+            Backend::Gateway(gateway) => gateway.read(body, timeout).await,
+        }
+    }
+
+    /// Reads the active code's description of its routes.
+    pub async fn description(&self) -> Result<Bytes, CallError> {
+        let Context { backend, access, account, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.description().await,
+            Backend::Gateway(gateway) => gateway.description(timeout).await,
+        }
+    }
+
+    /// Executes a request, at most once for the idempotency key if there is one. Sets `is_replayed` if the result is
+    /// the one that the key already had.
+    pub async fn write(&self, key: Option<Bytes>, body: Bytes, is_replayed: &mut bool) -> Result<Bytes, CallError> {
+        let Context { backend, access, account, timeout, request_id } = *self;
+        match backend {
+            Backend::Replica(ingress) => {
+                Call { ingress, access, account, timeout, request_id }.write(key, body, is_replayed).await
+            }
+            Backend::Gateway(gateway) => gateway.write(key, body, timeout, is_replayed).await,
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The backend of the gateway (`docs/guides/gateway.md`): a client that signs requests and verifies their receipts.
+//!
+//! The gateway shares the replica's front ends, so both accept the same requests and return the same errors. Boxes
+//! keep the state of its futures out of every call to a replica, and compile the client library's code only here.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream;
+use futures::stream::{BoxStream, StreamExt};
+use lockstep_client::{Client, ClientError, MachineError, SavedReceipt, WatchError as ClientWatchError, WatchOptions};
+use lockstep_machine::MachineKind;
+use lockstep_types::limits::REQUEST_BYTES_MAX;
+use lockstep_types::{Genesis, MachineStatus, ServiceId};
+use lockstep_wire::Refusal;
+use lockstep_wire::v1::refusal::Reason;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use crate::call::CallError;
+use crate::watch::{Batch, KEEP_ALIVE_INTERVAL, WatchError};
+
+/// The maximum number of event streams. Each one polls the service.
+const WATCHERS_MAX: usize = 256;
+/// The timeout of a read of events. It is shorter than the keep-alive interval, so that an outage ends a stream.
+const EVENTS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a read of the status, which is also the health check.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Executes unsigned requests in a service with the Byzantine fault model.
+#[derive(Clone, Debug)]
+pub struct Gateway {
+    client: Client,
+    genesis: Genesis,
+    machine: MachineKind,
+    watchers: Arc<Semaphore>,
+    is_stopping: watch::Sender<bool>,
+}
+
+impl Gateway {
+    /// Returns a gateway that signs with the key of `client`, or `None` if the client has no credentials for a
+    /// machine that this release knows.
+    pub fn new(client: Client) -> Option<Self> {
+        let genesis = client.signed_admin()?.genesis().clone();
+        let (watchers, is_stopping) = (Arc::new(Semaphore::new(WATCHERS_MAX)), watch::Sender::new(false));
+        Some(Gateway { client, machine: genesis.machine.parse().ok()?, genesis, watchers, is_stopping })
+    }
+
+    /// Returns the genesis of the service.
+    pub fn genesis(&self) -> &Genesis {
+        &self.genesis
+    }
+
+    /// Returns the state machine of the service.
+    pub fn machine(&self) -> MachineKind {
+        self.machine
+    }
+
+    /// Begins the shutdown, which ends all streams.
+    pub fn stop(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    /// Returns a future that completes when the shutdown begins.
+    pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_stopping = self.is_stopping.subscribe();
+        async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
+    }
+
+    /// Closes the client's session.
+    pub fn close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.client.with_timeout(Duration::from_secs(1)).close().await;
+        })
+    }
+
+    /// Reads the status of the state machine.
+    ///
+    /// # Errors
+    /// The service does not answer, or it does not accept the gateway's key. The message names the cause.
+    pub fn machine_status(&self) -> BoxFuture<'_, Result<MachineStatus, String>> {
+        Box::pin(async move {
+            let admin = self.client.with_timeout(STATUS_TIMEOUT).signed_admin().expect("a gateway has credentials");
+            admin.machine_status().await.map_err(|error| error.to_string())
+        })
+    }
+
+    /// Returns the number of invalid receipts from each replica.
+    pub fn invalid_receipts(&self) -> BTreeMap<String, u64> {
+        self.client.invalid_receipts()
+    }
+
+    pub(crate) fn keeping_receipts(&self) -> Self {
+        Gateway { client: self.client.keeping_receipts().expect("a gateway has credentials"), ..self.clone() }
+    }
+
+    pub(crate) fn take_receipt(&self) -> Option<SavedReceipt> {
+        self.client.take_receipt()
+    }
+
+    /// Returns the state machine, unless `requested` names another service.
+    pub fn accepting(&self, requested: Option<ServiceId>) -> Result<MachineKind, Refusal> {
+        let ours = self.genesis.service;
+        match requested.filter(|requested| *requested != ours) {
+            None => Ok(self.machine),
+            Some(requested) => Err(not_executed(
+                Reason::WrongService,
+                format!("this gateway serves service {ours}, not {requested}; check the address"),
+            )),
+        }
+    }
+
+    /// Answers a linearizable query.
+    pub fn read(&self, body: Bytes, timeout: Duration) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            check_size(&body)?;
+            self.client.with_timeout(timeout).machine().query(body).await.map_err(call_error)
+        })
+    }
+
+    pub(crate) fn description(&self, timeout: Duration) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        Box::pin(async move { self.client.with_timeout(timeout).machine().description().await.map_err(call_error) })
+    }
+
+    /// Executes a request, at most once for the idempotency key if there is one.
+    pub fn write<'a>(
+        &'a self,
+        key: Option<Bytes>,
+        body: Bytes,
+        timeout: Duration,
+        is_replayed: &'a mut bool,
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            check_size(&body)?;
+            let machine = self.client.with_timeout(timeout).machine();
+            let result = match key {
+                Some(key) => {
+                    let marked = machine.call_with_key_marked(&String::from_utf8_lossy(&key), body).await;
+                    *is_replayed = marked.is_replayed;
+                    marked.result
+                }
+                None => machine.call(body).await,
+            };
+            result.map_err(call_error)
+        })
+    }
+
+    pub(crate) fn watch(
+        &self,
+        after: Option<u64>,
+        prefix: String,
+    ) -> BoxFuture<'_, Result<BoxStream<'static, Result<Batch, WatchError>>, WatchError>> {
+        Box::pin(async move {
+            let permit = Arc::clone(&self.watchers).try_acquire_owned().map_err(|_| {
+                let message = format!("this gateway has reached its limit of {WATCHERS_MAX} event streams");
+                WatchError::Refused(not_executed(Reason::Overloaded, message))
+            })?;
+            let options = after.into_iter().fold(WatchOptions::default().topic_prefix(prefix), WatchOptions::after);
+            let watch = match self.client.with_timeout(EVENTS_TIMEOUT).machine().watch(options).await {
+                Ok(watch) => watch,
+                Err(error @ ClientWatchError::Refused { .. }) => {
+                    return Err(match after.zip(self.machine_status().await.ok().map(|status| status.last_event)) {
+                        Some((after, newest)) if after > newest => WatchError::BeyondNewest { after, newest },
+                        _ => watch_error(error),
+                    });
+                }
+                Err(error) => return Err(watch_error(error)),
+            };
+            let first = Batch { events: Vec::new(), position: watch.position() };
+            let rest = stream::unfold(Some((watch, permit, self.is_stopping.subscribe())), |state| async move {
+                let (mut watch, permit, mut is_stopping) = state?;
+                let events = tokio::select! {
+                    // A batch without events keeps an idle stream alive.
+                    next = timeout(KEEP_ALIVE_INTERVAL, watch.next()) => next.ok().transpose().map_err(watch_error),
+                    _ = is_stopping.wait_for(|is_stopping| *is_stopping) => Err(WatchError::Refused(stopping())),
+                };
+                let batch = events.map(|event| Batch { events: Vec::from_iter(event), position: watch.position() });
+                let state = batch.is_ok().then_some((watch, permit, is_stopping));
+                Some((batch, state))
+            });
+            Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+        })
+    }
+}
+
+fn check_size(body: &[u8]) -> Result<(), CallError> {
+    if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(()) }
+}
+
+fn not_executed(reason: Reason, message: String) -> Refusal {
+    Refusal { reason, message, never_proposed: true, leader: None }
+}
+
+/// Returns the refusal of a gateway that is shutting down.
+pub fn stopping() -> Refusal {
+    not_executed(Reason::Stopping, "this gateway is shutting down".to_owned())
+}
+
+/// Translates an error of the client library, whose own messages refer to its API.
+fn call_error(error: MachineError) -> CallError {
+    let uncertain = |reason, cause: String| {
+        let message = format!("{cause}; the request may have been executed");
+        Refusal { reason, message, never_proposed: false, leader: None }
+    };
+    CallError::Refused(match error {
+        MachineError::Failed(failure) => return CallError::Failed(failure),
+        MachineError::Unconfirmed { tried, .. } | MachineError::Client(ClientError::Unknown { tried, .. }) => {
+            uncertain(Reason::Deadline, format!("no replica returned a valid receipt in time; tried {tried}"))
+        }
+        MachineError::Client(ClientError::Lost { reason, .. }) => uncertain(Reason::LeaderLost, reason),
+        MachineError::Client(ClientError::Closed) => stopping(),
+        error if error.is_certain() => not_executed(Reason::NoLeader, error.to_string()),
+        error => uncertain(Reason::LeaderLost, error.to_string()),
+    })
+}
+
+fn watch_error(error: ClientWatchError) -> WatchError {
+    match error {
+        ClientWatchError::Compacted { position, compacted, .. } => WatchError::Compacted { after: position, compacted },
+        ClientWatchError::Denied(failure) => WatchError::Denied(failure),
+        error => WatchError::Refused(not_executed(Reason::NoLeader, error.to_string())),
+    }
+}

@@ -1,0 +1,78 @@
+//! Charges for responses, whose size is known only once they exist.
+//!
+//! A response holds its charge until the last reference to its bytes is dropped. A read whose response does not fit is
+//! discarded, and repeated when it is its turn. The reply to a write cannot be repeated, so it does not queue.
+
+use bytes::Bytes;
+
+use super::{Account, Charge, Claim, Exhausted, Pool};
+
+/// Responses up to this size, which are the majority, are not counted. The charge for their call covers them.
+pub const SMALL_REPLY_BYTES: usize = 1 << 10;
+
+impl Account {
+    /// Charges bytes that cannot be refused, even if they exceed the pool.
+    #[inline]
+    pub fn hold(&self, response: Bytes) -> Bytes {
+        self.attach(Claim::Forced, response).expect("a forced claim succeeds")
+    }
+
+    /// Charges the reply to a read, unless it would have to wait.
+    #[inline]
+    pub fn hold_in_turn(&self, reply: Bytes) -> Option<Bytes> {
+        self.attach(Claim::New, reply)
+    }
+
+    /// Charges a reply that the client can ask for again, unless it exceeds the connection's share.
+    pub fn hold_within_share(&self, reply: Bytes) -> Option<Bytes> {
+        self.attach(Claim::Started, reply)
+    }
+
+    /// Charges the reply to a write, unless the pool is full.
+    #[inline]
+    pub fn hold_if_possible(&self, reply: Bytes) -> Option<Bytes> {
+        self.attach(Claim::Urgent, reply)
+    }
+
+    /// Returns the result of `read` once there is room for the size that it reports. The caller must have the response
+    /// [held](Account::hold) before it yields, which the client port does for each part of a body.
+    pub async fn read_in_turn<T, E, F>(&self, mut read: impl FnMut() -> F) -> Result<T, E>
+    where
+        E: From<Exhausted>,
+        F: Future<Output = Result<(T, usize), E>>,
+    {
+        let mut turn: Option<Charge> = None;
+        loop {
+            let bytes = {
+                let (result, bytes) = read().await?;
+                // The data may have grown during the wait.
+                let has_turn = turn.take().is_some_and(|mut turn| turn.raise_to(bytes).is_ok());
+                if bytes <= SMALL_REPLY_BYTES || has_turn || self.admit(Pool::Responses, bytes).is_ok() {
+                    return Ok(result);
+                }
+                bytes
+            };
+            turn = Some(self.wait(Pool::Responses, bytes).await?);
+        }
+    }
+
+    #[inline]
+    fn attach(&self, claim: Claim, bytes: Bytes) -> Option<Bytes> {
+        if bytes.len() <= SMALL_REPLY_BYTES {
+            return Some(bytes);
+        }
+        let _charge = self.claim(Pool::Responses, claim, bytes.len()).ok()?;
+        Some(Bytes::from_owner(Held { bytes, _charge }))
+    }
+}
+
+struct Held {
+    bytes: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

@@ -1,0 +1,155 @@
+//! The errors of the HTTP API: their status codes and their JSON form.
+
+use axum::http::header::RETRY_AFTER;
+use axum::http::{HeaderValue, Response, StatusCode};
+use lockstep_replica_ingress::access::Denial;
+use lockstep_replica_ingress::call::CallError;
+use lockstep_replica_ingress::errors::reason_label;
+use lockstep_replica_ingress::watch::WatchError;
+use lockstep_replica_net::budget::Exhausted;
+use lockstep_types::{Failure, FailureCode};
+use lockstep_wire::Refusal;
+use lockstep_wire::v1::refusal::Reason;
+use serde_json::{Value, json};
+use tonic::body::Body;
+
+use super::{insert_bytes, json_response};
+use crate::deadline::DeadlineError;
+
+/// An error response.
+#[derive(Debug)]
+pub struct ApiError {
+    status: StatusCode,
+    json: Value,
+}
+
+impl ApiError {
+    /// Returns an error for a request that changed nothing. Programs rely on `code`, so it must never be renamed.
+    pub fn new(status: StatusCode, code: &str, message: impl ToString) -> Self {
+        ApiError { status, json: json!({ "code": code, "message": message.to_string(), "may_have_executed": false }) }
+    }
+
+    /// Returns the error for a malformed request.
+    pub fn invalid(message: impl ToString) -> Self {
+        ApiError::new(StatusCode::BAD_REQUEST, "invalid_request", message)
+    }
+
+    pub(crate) fn overloaded(message: impl ToString) -> Self {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
+    }
+
+    /// Converts the error of a query.
+    pub fn of_query(error: CallError) -> Self {
+        match error {
+            CallError::Failed(failure) => failure.into(),
+            CallError::Denied(denial) => denial.into(),
+            CallError::Refused(refusal) => refusal.into(),
+            CallError::TooLarge => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", error),
+            CallError::KeysUnavailable => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "keys_unavailable", error),
+            CallError::Unexpected(_) => ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error),
+        }
+    }
+
+    /// Converts the error of a write, and tells whether the write may have been executed.
+    pub fn of_write(error: CallError, has_key: bool) -> Self {
+        let may_have_executed = match &error {
+            // The engine resends a request with a key, and these failures describe only one of its copies.
+            CallError::Failed(failure) => has_key && matches!(failure.code, FailureCode::Busy | FailureCode::NoCode),
+            CallError::KeysUnavailable | CallError::Unexpected(_) => true,
+            CallError::Refused(refusal) => !refusal.never_proposed,
+            CallError::Denied(_) | CallError::TooLarge => false,
+        };
+        ApiError::of_query(error).with("may_have_executed", may_have_executed)
+    }
+
+    /// Returns whether the error is the request's result, and does not only describe this attempt.
+    pub fn is_final(&self) -> bool {
+        matches!(self.status.as_u16(), 422 | 500 | 507) && self.json["may_have_executed"] == false
+    }
+
+    /// Sets a field of the JSON form.
+    pub fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
+        self.json[field] = value.into();
+        self
+    }
+
+    /// Returns the JSON form.
+    pub fn json(&self) -> &Value {
+        &self.json
+    }
+
+    /// Returns the response that reports this error.
+    pub fn into_response(self) -> Response<Body> {
+        let mut response = json_response(self.status, &self.json);
+        if self.status == StatusCode::SERVICE_UNAVAILABLE {
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+}
+
+impl From<DeadlineError> for ApiError {
+    fn from(error: DeadlineError) -> Self {
+        let DeadlineError::OutOfRange { now } = error else { return ApiError::invalid(error) };
+        ApiError::new(StatusCode::PRECONDITION_FAILED, "deadline_out_of_range", error.to_string())
+            .with("server_time_ms", now)
+    }
+}
+
+impl From<Failure> for ApiError {
+    fn from(Failure { code, detail }: Failure) -> Self {
+        let status = match code {
+            FailureCode::Rejected => StatusCode::UNPROCESSABLE_ENTITY,
+            FailureCode::NotAuthorized => StatusCode::FORBIDDEN,
+            FailureCode::KeyReused => StatusCode::CONFLICT,
+            FailureCode::QuotaExceeded | FailureCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
+            FailureCode::Busy | FailureCode::NoCode => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let mut error = ApiError::new(status, code.name(), code.description());
+        if !detail.is_empty() {
+            insert_bytes(&mut error.json, "detail", &detail);
+        }
+        error
+    }
+}
+
+impl From<Denial> for ApiError {
+    fn from(denial: Denial) -> Self {
+        ApiError::new(StatusCode::FORBIDDEN, FailureCode::PermissionDenied.name(), denial)
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(refusal: Refusal) -> Self {
+        let status = match refusal.reason {
+            Reason::Deadline | Reason::LeaderLost => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        ApiError::new(status, reason_label(refusal.reason), refusal.message)
+    }
+}
+
+impl From<WatchError> for ApiError {
+    fn from(error: WatchError) -> Self {
+        match error {
+            WatchError::Compacted { compacted, .. } => {
+                ApiError::new(StatusCode::GONE, "compacted", error).with("compacted_event", compacted)
+            }
+            WatchError::BeyondNewest { newest, .. } => {
+                ApiError::new(StatusCode::BAD_REQUEST, "unknown_event", error).with("last_event", newest)
+            }
+            WatchError::Denied(ref failure) => ApiError::new(StatusCode::FORBIDDEN, failure.code.name(), error),
+            WatchError::InvalidPrefix => ApiError::invalid(error),
+            WatchError::TooManyWatchers => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_watchers", error),
+            WatchError::Refused(refusal) => refusal.into(),
+            WatchError::Unavailable(_) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", error),
+        }
+    }
+}
+
+impl From<Exhausted> for ApiError {
+    fn from(Exhausted: Exhausted) -> Self {
+        ApiError::overloaded(Exhausted::MESSAGE)
+    }
+}

@@ -1,0 +1,106 @@
+//! What the port, the HTTP API and etcd's JSON gateway share for requests that are not gRPC calls.
+//!
+//! The port answers some of them itself, when it is full or a certificate expires, and uses the HTTP API's errors.
+
+mod error;
+mod origin;
+
+use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Request, Response, StatusCode, Version};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use http_body_util::Full;
+use lockstep_replica_ingress::watch::WatchError;
+use serde_json::Value;
+use tonic::body::Body;
+
+pub use error::ApiError;
+pub use origin::check as check_origin;
+
+use crate::metadata;
+
+/// The media type of JSON.
+pub const JSON: &str = "application/json";
+/// The media type of server-sent events.
+pub const EVENT_STREAM: &str = "text/event-stream";
+/// The path of the HTTP API's status.
+pub const STATUS: &str = "/v1/status";
+
+/// Returns whether a request is not a gRPC call. HTTP/1 never reaches a gRPC service, because a web page could then
+/// post to it.
+pub(crate) fn is_plain<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    let has_grpc_type =
+        || request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    let is_grpc = || path.starts_with("/lockstep.v1.") || path.starts_with("/grpc.") || has_grpc_type();
+    request.version() != Version::HTTP_2 || !is_grpc()
+}
+
+/// Adds the headers that every response has.
+pub fn with_common_headers(request: &Parts, mut response: Response<Body>) -> Response<Body> {
+    let headers = response.headers_mut();
+    // Replies come from the user's code. A browser must not guess that one is a page or a script.
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Some(id) = metadata::request_id(&request.headers).and_then(|id| id.parse().ok()) {
+        headers.insert(metadata::REQUEST_ID, id);
+    }
+    response
+}
+
+/// Returns the response to a request for which the replica has no capacity.
+pub(crate) fn overloaded(message: impl ToString) -> Response<Body> {
+    ApiError::overloaded(message).into_response()
+}
+
+/// The same, for when the replica cannot even afford to send a body.
+pub(crate) fn overloaded_without_body() -> Response<()> {
+    let mut response = overloaded("").map(drop);
+    for name in [CONTENT_TYPE, CONTENT_LENGTH] {
+        response.headers_mut().remove(name);
+    }
+    response
+}
+
+/// Returns the response to a plaintext request on a port that requires TLS.
+pub(crate) fn tls_required(message: &str) -> Response<Body> {
+    ApiError::new(StatusCode::FORBIDDEN, "tls_required", message).into_response()
+}
+
+pub(crate) fn is_event_stream(response: &Response<Body>) -> bool {
+    response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == EVENT_STREAM)
+}
+
+/// Returns a response whose body is complete.
+pub fn response(status: StatusCode, content_type: &'static str, bytes: Bytes) -> Response<Body> {
+    let length = HeaderValue::from(bytes.len());
+    let mut response = Response::new(Body::new(Full::new(bytes)));
+    *response.status_mut() = status;
+    response.headers_mut().extend([(CONTENT_TYPE, HeaderValue::from_static(content_type)), (CONTENT_LENGTH, length)]);
+    response
+}
+
+/// Returns a response with one line of JSON.
+pub fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
+    response(status, JSON, format!("{value}\n").into())
+}
+
+/// Returns the bytes as a string, if they are UTF-8 and have no ASCII control characters other than white space.
+pub fn as_text(bytes: &[u8]) -> Option<&str> {
+    let is_binary = |byte: &u8| *byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r');
+    std::str::from_utf8(bytes).ok().filter(|_| !bytes.iter().any(is_binary))
+}
+
+/// Adds the machine's bytes to a JSON object: as the string `name` if they are text, and otherwise as `name_base64`.
+pub fn insert_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+    match as_text(bytes) {
+        Some(text) => object[name] = text.into(),
+        None => object[format!("{name}_base64")] = BASE64_STANDARD.encode(bytes).into(),
+    }
+}
+
+/// Returns the server-sent event that ends a stream.
+pub fn error_event(error: WatchError) -> String {
+    format!("event: error\ndata: {}\n\n", ApiError::from(error).json())
+}

@@ -1,0 +1,455 @@
+//! One HTTP/2 connection of the client port.
+//!
+//! The connection uses h2 directly. hyper leaves unread request data in h2, which cannot be measured and disconnects a
+//! client that has sent many small frames. Here the connection reads in short steps, and after each step it accepts all
+//! new calls and moves all data into their [inboxes](super::inbox). h2 thus never holds more than one step's input,
+//! however many frames and cancellations have piled up in the socket.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, RecvStream};
+use lockstep_replica_ingress::Ingress;
+use lockstep_replica_ingress::access::Access;
+use lockstep_replica_ingress::errors::not_executed;
+use lockstep_replica_ingress::replica::Stage;
+use lockstep_replica_net::budget::{Account, Charge, Exhausted, Pool};
+use lockstep_replica_net::listen::{
+    Caller, Connection, PREFACE_BYTES, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat,
+};
+use lockstep_replica_net::transport::{Certified, Lease, LeaseState, Secured};
+use tokio::io::AsyncReadExt;
+use tokio::task::{unconstrained, yield_now};
+use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until, timeout};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::transport::server::Connected;
+
+use super::cork::{Cork, Corked};
+use super::inbox::Inboxes;
+use super::interrupt;
+use super::respond::{Chunk, respond};
+use super::router::{Router, Target};
+use super::stream_limit::{FRAME_HEADER_BYTES, Room, StreamLimit};
+use super::windows::Windows;
+use crate::http;
+
+/// The bytes that one step reads. With TLS, it may also process the rest of a record and one read buffer.
+const STEP_BYTES: usize = 16 << 10;
+/// The steps after which a connection yields to the others.
+const STEPS: usize = 4;
+/// The interval at which a connection that has stopped reading checks whether it may continue.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(20);
+/// The cancelled calls that may wait to be accepted. This is more than one step can read.
+const CANCELLED_CALLS_MAX: usize = 4096;
+/// The calls that the server has ended early and whose late frames it ignores.
+const ENDED_CALLS_MAX: usize = 256;
+/// h2's limit on the overhead of small frames. This is more than one step can read.
+const SMALL_FRAMES_BYTES_MAX: usize = 4 << 20;
+/// The size limit of a call's headers.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// The time of silence after which a client is pinged. If its host is gone, TCP then closes the connection.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The approximate size of h2's table entries for a call. The tables never shrink, so their peak size is charged.
+const TABLE_BYTES_PER_CALL: usize = 1536;
+/// The same for a received frame.
+const TABLE_BYTES_PER_FRAME: usize = 256;
+/// The size of the tables that is part of a connection's fixed cost.
+const TABLE_BYTES_FREE: usize = 16 << 10;
+
+/// The memory of a call that waits for its turn, apart from its headers.
+const WAITING_CALL_BYTES: usize = 2 << 10;
+/// The same with usual headers and its table entries.
+const USUAL_WAITING_CALL_BYTES: usize = WAITING_CALL_BYTES + (1 << 10) + TABLE_BYTES_PER_CALL;
+
+/// Serves a connection until it closes.
+pub(super) async fn serve(
+    router: Arc<Router>,
+    mut connection: Secured<Connection>,
+    account: Account,
+) -> Result<(), h2::Error> {
+    let ingress = Arc::clone(&router.ingress);
+    let (Caller { seat, identity, .. }, lease) = (connection.connect_info(), connection.lease().cloned());
+    // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
+    let read_limit = connection.limit_reads(2 * STEP_BYTES);
+    let preface = timeout(PREFACE_TIMEOUT, read_preface(&mut connection)).await;
+    let (preface, client_settings) =
+        preface.map_err(|_| Reason::SETTINGS_TIMEOUT)?.map_err(|_| Reason::PROTOCOL_ERROR)?;
+    let (connection, cork) = Corked::new(connection, preface);
+    let windows = Windows::wide(&ingress, &account);
+    let tables = account.empty_charge(Pool::Buffers);
+    let stream_limit =
+        StreamLimit::new(Instant::now(), ingress.limits.streams, room(&ingress, &tables), &client_settings);
+    cork.announce(stream_limit.get());
+    let handshake = timeout(PREFACE_TIMEOUT, settings(&ingress, windows).handshake(connection));
+    let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
+    let mut draining = pin!(first(ingress.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
+    let mut stopped = pin!(first(ingress.reached(Stage::Stopped), lease.as_ref(), LeaseState::Closed));
+    let pings = h2.ping_pong();
+    let (inboxes, open_calls, waiting_calls) = Default::default();
+    let mut server = Server {
+        h2,
+        cork,
+        router,
+        seat,
+        identity,
+        lease,
+        read_limit,
+        account,
+        tables,
+        inboxes,
+        windows,
+        stream_limit,
+        open_calls,
+        waiting_calls,
+        pings,
+        timer: None,
+        silence: 0,
+        is_evicted: false,
+    };
+
+    let (mut is_draining, mut ticks) = (false, interval(PING_INTERVAL));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks.reset();
+    loop {
+        tokio::select! {
+            biased;
+            result = poll_fn(|cx| server.poll(cx)) => return result,
+            () = &mut draining, if !is_draining => {
+                is_draining = true;
+                server.h2.graceful_shutdown();
+            }
+            () = &mut stopped, if is_draining => break,
+            _ = ticks.tick() => if !server.tick() {
+                tracing::debug!("closing a client connection that is silent or holds unused memory");
+                return Ok(());
+            }
+        }
+    }
+    // An idle client may not have read the first GOAWAY. This one tells it that later calls are safe to retry.
+    server.h2.abrupt_shutdown(Reason::NO_ERROR);
+    poll_fn(|cx| server.h2.poll_closed(cx)).await
+}
+
+/// Reads the start of a connection. Returns those bytes, and the client's settings if they came with the preface. h2
+/// validates both.
+///
+/// This must not wait for the settings. Over TLS, `lockstep-client` sends them only after the server's first bytes.
+async fn read_preface(connection: &mut Secured<Connection>) -> std::io::Result<(Bytes, Bytes)> {
+    const SETTINGS_START: usize = PREFACE_BYTES + FRAME_HEADER_BYTES;
+    // The lowest byte of the frame's length is enough for 42 settings.
+    let end = |bytes: &[u8]| SETTINGS_START + usize::from(bytes[PREFACE_BYTES + 2]);
+    let mut bytes = [0; SETTINGS_START + u8::MAX as usize];
+    let mut length = connection.read_exact(&mut bytes[..PREFACE_BYTES]).await?;
+    while length < end(&bytes) {
+        match unconstrained(connection.read(&mut bytes[length..])).now_or_never().transpose()? {
+            None | Some(0) => break,
+            Some(count) => length += count,
+        }
+    }
+    let settings = bytes[..length].get(SETTINGS_START..end(&bytes)).unwrap_or_default();
+    Ok((Bytes::copy_from_slice(&bytes[..length]), Bytes::copy_from_slice(settings)))
+}
+
+/// Returns a future that completes when shutdown reaches a stage, or when the lease reaches `state`.
+fn first<F: Future<Output = ()>>(
+    stage: F,
+    lease: Option<&Lease>,
+    state: LeaseState,
+) -> impl Future<Output = ()> + use<F> {
+    let lease = Lease::reached(lease, state);
+    async {
+        tokio::select! {
+            biased;
+            () = stage => {}
+            () = lease => {}
+        }
+    }
+}
+
+fn settings(ingress: &Ingress, windows: Windows) -> Builder {
+    let mut builder = Builder::new();
+    builder
+        .max_concurrent_streams(ingress.limits.streams)
+        .initial_window_size(windows.stream)
+        .initial_connection_window_size(windows.connection)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
+        .max_concurrent_reset_streams(ENDED_CALLS_MAX)
+        .data_frame_budget(SMALL_FRAMES_BYTES_MAX);
+    builder
+}
+
+/// Returns the room for the calls of the connection that has these tables.
+fn room(ingress: &Ingress, tables: &Charge) -> Room {
+    let Ingress { limits, budget, connections, .. } = ingress;
+    let (quarter, used) = (limits.bytes(Pool::Buffers) / 4, budget.used(Pool::Buffers));
+    Room {
+        waiting: quarter / USUAL_WAITING_CALL_BYTES / connections.open().max(1),
+        entries: tables.bytes().max((3 * quarter).saturating_sub(used) / 2) / TABLE_BYTES_PER_CALL,
+        is_ample: used < 2 * quarter && budget.used(Pool::Calls) < limits.bytes(Pool::Calls) / 3,
+        is_backlogged: used >= quarter && tables.account().is_waiting(Pool::Messages),
+    }
+}
+
+struct Server {
+    h2: h2::server::Connection<Corked<Secured<Connection>>, Chunk>,
+    cork: Arc<Cork>,
+    router: Arc<Router>,
+    seat: Arc<Seat>,
+    identity: Option<Arc<Certified>>,
+    lease: Option<Lease>,
+    read_limit: ReadLimit,
+    account: Account,
+    /// The charge for h2's tables.
+    tables: Charge,
+    inboxes: Inboxes,
+    windows: Windows,
+    stream_limit: StreamLimit,
+    /// Every open call holds a reference.
+    open_calls: Arc<()>,
+    /// The same for those that wait for their turn.
+    waiting_calls: Arc<()>,
+    pings: Option<PingPong>,
+    timer: Option<Pin<Box<Sleep>>>,
+    /// The ticks since the client last sent anything.
+    silence: u32,
+    /// Whether the client has been told to leave, so that its tables are freed.
+    is_evicted: bool,
+}
+
+impl Server {
+    /// Reads and writes until the socket blocks or the turn is over. Completes when the connection has closed.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        self.adjust_settings();
+        let mut has_read = false;
+        for _ in 0..STEPS {
+            let step = self.step_bytes();
+            self.read_limit.reset(step);
+            let mut calls = Arc::strong_count(&self.open_calls);
+            // With one call there is nothing to combine. The first reference is the connection's own.
+            if calls > 2 {
+                self.cork.close();
+            }
+            loop {
+                match self.h2.poll_accept(cx) {
+                    Poll::Ready(Some(accepted)) => {
+                        let (request, sender) = accepted?;
+                        calls += 1;
+                        self.accept(request, sender);
+                    }
+                    Poll::Ready(None) => return Poll::Ready(Ok(())),
+                    // Every poll ends with a flush.
+                    Poll::Pending if self.cork.open() => {}
+                    Poll::Pending => break,
+                }
+            }
+            let frames = self.inboxes.fill();
+            let tables = calls * TABLE_BYTES_PER_CALL + frames * TABLE_BYTES_PER_FRAME;
+            if self.tables.raise_to(tables.saturating_sub(TABLE_BYTES_FREE)).is_err() {
+                self.router.ingress.count_overload();
+                return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
+            }
+            let left = self.read_limit.left();
+            if left < step {
+                (self.silence, has_read) = (0, true);
+            }
+            if self.adjust_stream_limit() {
+                break;
+            }
+            if step == 0 {
+                self.silence = 0;
+                self.wake_at(Instant::now() + PAUSE_INTERVAL, cx);
+                return Poll::Pending;
+            }
+            if left > 0 {
+                // The client may have used up its window. The next turn sees what the calls leave unread.
+                let is_full = self.inboxes.unread_bytes() >= self.windows.connection as usize / 2;
+                // The input may have acknowledged the previous settings.
+                if has_read && (is_full || self.cork.unannounced().is_some()) {
+                    break;
+                }
+                if let Some(deadline) = self.stream_limit.deadline() {
+                    self.wake_at(deadline, cx);
+                }
+                return Poll::Pending;
+            }
+            if step < STEP_BYTES {
+                break;
+            }
+        }
+        // The first poll schedules the task behind all sockets that are ready.
+        let _ = pin!(yield_now()).poll(cx);
+        Poll::Pending
+    }
+
+    /// Returns the bytes that the next step may read.
+    ///
+    /// A client may send calls before it knows the stream limit. While many wait, further ones are left in the socket.
+    /// Reading stops only while the engine has a request of this connection, because all else may depend on more input.
+    fn step_bytes(&self) -> usize {
+        let Ingress { budget, limits, .. } = &*self.router.ingress;
+        let is_below = |pool, quarters| budget.used(pool) < limits.bytes(pool) / 4 * quarters;
+        if is_below(Pool::Buffers, 1) || (is_below(Pool::Calls, 2) && budget.waiters(Pool::Calls) == 0) {
+            STEP_BYTES
+        } else if self.account.is_waiting(Pool::Calls) && self.account.uses(Pool::Pending) {
+            0
+        } else {
+            SHORT_READ_BYTES
+        }
+    }
+
+    fn wake_at(&mut self, deadline: Instant, cx: &mut Context<'_>) {
+        self.timer.take_if(|timer| timer.deadline() != deadline);
+        if self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline))).as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    /// Returns true if the limit has changed, which the next turn announces.
+    fn adjust_stream_limit(&mut self) -> bool {
+        let [open, waiting] = [&self.open_calls, &self.waiting_calls].map(|calls| Arc::strong_count(calls) - 1);
+        let (running, room) = (open.saturating_sub(waiting), room(&self.router.ingress, &self.tables));
+        let has_changed = self.stream_limit.update(Instant::now(), running, waiting, room);
+        if has_changed {
+            self.cork.announce(self.stream_limit.get());
+        }
+        has_changed
+    }
+
+    fn adjust_settings(&mut self) {
+        let wide = Windows::wide(&self.router.ingress, &self.account);
+        let next = self.windows.next(wide, self.inboxes.unread_bytes(), self.inboxes.filled(), || {
+            Windows::backlog_max(&self.router.ingress)
+        });
+        let is_resized = next.stream != self.windows.stream;
+        let needs_frame = is_resized || self.cork.unannounced().is_some();
+        // This fails until the client has acknowledged the previous change.
+        if needs_frame && self.h2.set_initial_window_size(next.stream).is_err() && is_resized {
+            return;
+        }
+        if std::mem::replace(&mut self.windows, next).connection != next.connection {
+            self.h2.set_target_window_size(next.connection);
+        }
+    }
+
+    /// Starts a call or queues it, unless it is cancelled or refused.
+    fn accept(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) {
+        if sender.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready() {
+            return;
+        }
+        let target = Target::of(&request);
+        self.stream_limit.count_arrival(!matches!(target, Target::Http { .. }));
+        let limit = &self.router.ingress.connections;
+        if !target.is_for_operators() && !limit.promote(&self.seat) {
+            refuse(sender, target, Status::unavailable(limit.refusal()));
+            // The client's next connection may reach another replica.
+            self.h2.graceful_shutdown();
+            return;
+        }
+        let headers = header_bytes(&request);
+        let bytes = target.overhead() + headers;
+        let (head, stream) = request.into_parts();
+        let body = Body::new(self.inboxes.open(stream, &self.account));
+        let mut request = interrupt::request(target, Request::from_parts(head, body), self.lease.as_ref());
+        Access::attach(&self.router.ingress, self.identity.as_ref(), &mut request);
+        let (router, lease, open) = (Arc::clone(&self.router), self.lease.clone(), Arc::clone(&self.open_calls));
+        let call = Accepted { router, target, request, sender, lease, open };
+        if let Ok(charge) = self.account.admit(Pool::Calls, bytes) {
+            call.start(charge);
+        } else if let Ok(waiting) = self.account.charge(Pool::Buffers, WAITING_CALL_BYTES + headers) {
+            tokio::spawn(Box::new(call).start_in_turn(waiting, Arc::clone(&self.waiting_calls), bytes));
+        } else {
+            call.refuse();
+        }
+    }
+
+    /// Does the periodic work. Returns false if the connection must be closed.
+    fn tick(&mut self) -> bool {
+        let needed = (Arc::strong_count(&self.open_calls) - 1) * TABLE_BYTES_PER_CALL;
+        if self.tables.bytes() > 4 * needed && self.account.is_in_the_way_of(Pool::Buffers) {
+            // Only closing the connection frees its tables. Its calls get one interval to end, and its watches resume.
+            if std::mem::replace(&mut self.is_evicted, true) {
+                return false;
+            }
+            self.h2.graceful_shutdown();
+        }
+        self.silence += 1;
+        if self.silence == 2
+            && let Some(pings) = &mut self.pings
+        {
+            // Any input counts as an answer. h2 only needs the previous answer to be taken.
+            let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
+            let _ = pings.send_ping(Ping::opaque());
+        }
+        self.silence <= 2 || !self.router.ingress.gives_up_on(&self.account, PING_INTERVAL * (self.silence - 1))
+    }
+}
+
+/// A call that has not started.
+struct Accepted {
+    router: Arc<Router>,
+    target: Target,
+    request: Request<Body>,
+    sender: SendResponse<Chunk>,
+    lease: Option<Lease>,
+    open: Arc<()>,
+}
+
+impl Accepted {
+    async fn start_in_turn(mut self: Box<Self>, waiting: Charge, _counted: Arc<()>, bytes: usize) {
+        tokio::select! {
+            _ = poll_fn(|cx| self.sender.poll_reset(cx)) => {}
+            charge = waiting.account().wait(Pool::Calls, bytes) => match charge {
+                Ok(charge) => self.start(charge),
+                Err(Exhausted) => self.refuse(),
+            }
+        }
+    }
+
+    fn refuse(self) {
+        self.router.ingress.count_overload();
+        refuse(self.sender, self.target, Exhausted.into());
+    }
+
+    fn start(self, charge: Charge) {
+        let Accepted { router, target, request, sender, lease, open } = self;
+        // The future is large, and the runtime would move it several times.
+        tokio::spawn(Box::pin(async move {
+            let account = charge.account().clone();
+            let interruptible = |response| interrupt::response(target, response, lease.as_ref());
+            let response = pin!(router.call(target, request, &account).map(interruptible));
+            if let Err(error) = respond(target, response, sender, charge, open).await {
+                tracing::debug!(%error, "failed to send a response");
+            }
+        }));
+    }
+}
+
+/// Returns the approximate memory of a request's decoded headers.
+fn header_bytes<B>(request: &Request<B>) -> usize {
+    const ENTRY_BYTES: usize = 128;
+    let headers = request.headers().iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
+    let uri = request.uri();
+    let target = uri.path_and_query().map_or(0, |path| path.as_str().len());
+    target + uri.authority().map_or(0, |host| host.as_str().len()) + headers.sum::<usize>()
+}
+
+/// Answers a call with headers alone, which need no task and no flow control.
+fn refuse(mut sender: SendResponse<Chunk>, target: Target, status: Status) {
+    let response = match target {
+        Target::Http { .. } => http::overloaded_without_body(),
+        _ => not_executed(status).into_http::<()>(),
+    };
+    let response: Response<()> = response;
+    // The client may have cancelled the call.
+    let _ = sender.send_response(response, true);
+}

@@ -1,0 +1,116 @@
+//! Ends the long-lived streams of a connection whose [`Lease`] is closing, in the way that shutdown does.
+//!
+//! Requests in flight are still answered. The client then resumes on a new connection with its current certificate.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http_body::Frame;
+use lockstep_replica_ingress::watch::WatchError;
+use lockstep_replica_net::transport::{Lease, LeaseState};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+
+use super::router::Target;
+use crate::etcd::JsonLines;
+use crate::http;
+
+const REASON: &str = "no longer accepts the certificate of this connection";
+
+/// Makes the requests of a client stream end with an error. The stream passes it on after its last response.
+pub(super) fn request(target: Target, request: Request<Body>, lease: Option<&Lease>) -> Request<Body> {
+    match (target, lease) {
+        (Target::Exchange | Target::Submit, Some(lease)) => request.map(|body| wrap(body, lease, Kind::Requests)),
+        _ => request,
+    }
+}
+
+/// Makes a stream of events or of health updates end with an error.
+pub fn response(target: Target, response: Response<Body>, lease: Option<&Lease>) -> Response<Body> {
+    let Some(lease) = lease else { return response };
+    let kind = match target {
+        Target::Watch | Target::Health | Target::Etcd { is_stream: true, .. } => Kind::GrpcResponses,
+        Target::Http { .. } if http::is_event_stream(&response) => Kind::ServerSentEvents,
+        Target::Http { .. } if response.extensions().get::<JsonLines>().is_some() => Kind::JsonLines,
+        _ => return response,
+    };
+    response.map(|body| wrap(body, lease, kind))
+}
+
+fn wrap(body: Body, lease: &Lease, kind: Kind) -> Body {
+    Body::new(Interruptible { body, closing: Some(Box::pin(Lease::reached(Some(lease), LeaseState::Closing))), kind })
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Requests,
+    GrpcResponses,
+    ServerSentEvents,
+    JsonLines,
+}
+
+struct Interruptible {
+    body: Body,
+    /// `None` once the body has been interrupted.
+    closing: Option<BoxFuture<'static, ()>>,
+    kind: Kind,
+}
+
+impl Interruptible {
+    fn last_frame(&self) -> Result<Frame<Bytes>, Status> {
+        let status = Status::unavailable(format!("this replica {REASON}; connect again"));
+        match self.kind {
+            Kind::Requests => Err(status),
+            Kind::ServerSentEvents => Ok(Frame::data(http::error_event(WatchError::Unavailable(REASON)).into())),
+            Kind::JsonLines => Ok(Frame::data(JsonLines::error(&status))),
+            Kind::GrpcResponses => {
+                let mut trailers = Default::default();
+                status.add_header(&mut trailers)?;
+                Ok(Frame::trailers(trailers))
+            }
+        }
+    }
+}
+
+impl http_body::Body for Interruptible {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        let Some(closing) = &mut this.closing else { return Poll::Ready(None) };
+        // A busy client may never pause, so its requests end at once.
+        if this.kind != Kind::Requests || closing.as_mut().poll(cx).is_pending() {
+            let frame = Pin::new(&mut this.body).poll_frame(cx);
+            if frame.is_ready() || this.kind == Kind::Requests {
+                return frame;
+            }
+            // A response pauses only between two messages.
+            ready!(closing.as_mut().poll(cx));
+        }
+        this.closing = None;
+        Poll::Ready(Some(this.last_frame()))
+    }
+
+    /// A refusal has its status in its headers. gRPC clients accept that only if the headers end the stream.
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body::Body as _;
+
+    use super::*;
+
+    #[test]
+    fn refusal_ends_with_its_headers() {
+        let body = Status::permission_denied("").into_http().into_body();
+        let closing = Some(Box::pin(std::future::pending()) as BoxFuture<'_, ()>);
+        assert!(Body::new(Interruptible { body, closing, kind: Kind::GrpcResponses }).is_end_stream());
+    }
+}

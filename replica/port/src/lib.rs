@@ -1,0 +1,174 @@
+//! The server on the client port, for HTTP/1 and HTTP/2. It passes each request to a front end of its [`Router`].
+//!
+//! The servers are spawned or boxed here, because an async function would be compiled in the crate that awaits it.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `http2` | One HTTP/2 connection: its calls, pings and shutdown |
+//! | `authority` | Accepting the irregular `:authority` of etcd's older clients |
+//! | `cork` | Combining its writes |
+//! | `inbox` | The unread part of a request body |
+//! | `interrupt` | Ending streams when the client's certificate is not valid any more |
+//! | `respond` | Sending a response, and ending calls whose client does not read |
+//! | `router` | The traits of the front ends, and the choice between them |
+//! | `stream_limit` | How many streams a client may open |
+//! | `windows` | How much a client may send ahead of its turn |
+//! | [`metadata`], [`idempotency`], [`deadline`], `call_timeout` | The headers that the front ends share |
+//! | [`http`], [`etcd`] | What the port must know of these two APIs |
+//! | [`gateway`], [`scrape`] | The simpler servers of the gateway and of the metrics port |
+
+mod authority;
+mod call_timeout;
+mod cork;
+pub mod deadline;
+pub mod etcd;
+pub mod gateway;
+pub mod http;
+mod http2;
+pub mod idempotency;
+mod inbox;
+mod interrupt;
+pub mod metadata;
+mod respond;
+mod router;
+pub mod scrape;
+mod stream_limit;
+mod windows;
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+
+use http_body_util::BodyExt;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use lockstep_replica_ingress::access::Access;
+use lockstep_replica_ingress::errors::not_executed;
+use lockstep_replica_ingress::replica::Stage;
+use lockstep_replica_ingress::stream::OpenStream;
+use lockstep_replica_net::budget::Account;
+use lockstep_replica_net::listen::{self, Caller, Connection, PREFACE_TIMEOUT, Seats};
+use lockstep_replica_net::transport::{Lease, LeaseState, Secured, Tls};
+use lockstep_tls::Port;
+use prometheus_client::metrics::counter::Counter;
+use tokio::net::TcpListener;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderValue, Request, Response, header};
+use tonic::transport::server::Connected;
+
+pub use respond::Resumable;
+pub use router::{Answer, EtcdFrontEnd, GrpcFrontEnd, HttpFrontEnd, PROBE_BYTES_MAX, Router, Target};
+
+/// The size limit of the headers of an HTTP/1 request, which is also that of the connection's buffers.
+const HTTP1_BUFFER_BYTES: usize = 32 << 10;
+
+/// Starts a task that serves clients until the replica drains. It ends once all connections have closed.
+pub fn start(router: Router, tls: Option<Arc<Tls>>, listener: TcpListener) -> JoinHandle<()> {
+    tokio::spawn(serve(Arc::new(router), tls, listener))
+}
+
+async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener) {
+    let ingress = &router.ingress;
+    // `ConnectionLimit` has already counted the connections that come here.
+    let mut spare = Seats::new(ingress.limits.spare_connections, Counter::default());
+    let mut connections = JoinSet::new();
+    let mut draining = pin!(ingress.reached(Stage::Draining));
+    loop {
+        let (stream, address) = tokio::select! {
+            accepted = listen::accept(&listener) => accepted,
+            Some(_) = connections.join_next() => continue,
+            () = &mut draining => break,
+        };
+        let seat = match ingress.connections.admit() {
+            Some(seat) => Some(seat),
+            None => spare.take().await,
+        };
+        if let Some(seat) = seat {
+            connections.spawn(serve_connection(
+                Arc::clone(&router),
+                tls.clone(),
+                Connection::new(stream, address, seat),
+            ));
+        }
+    }
+    drop(listener);
+    while connections.join_next().await.is_some() {}
+}
+
+async fn serve_connection(router: Arc<Router>, tls: Option<Arc<Tls>>, connection: Connection) {
+    if let Err(error) = secure_and_serve(router, tls, connection).await {
+        tracing::debug!(%error, "client connection failed");
+    }
+}
+
+async fn secure_and_serve(
+    router: Arc<Router>,
+    tls: Option<Arc<Tls>>,
+    mut connection: Connection,
+) -> Result<(), tower::BoxError> {
+    let account = Account::at(&router.ingress.budget, Some(connection.connect_info().address.ip()));
+    let (ingress, holder) = (Arc::clone(&router.ingress), account.clone());
+    connection.judge_blocked_writes(move |waited| ingress.gives_up_on(&holder, waited));
+    // The boxes keep a connection from paying for the state of the handshake and of both protocols.
+    let mut connection = match &tls {
+        Some(tls) => Box::pin(tls.accept(Port::Clients, connection, refuse_plaintext)).await?,
+        None => Secured::Plain(connection),
+    };
+    let is_http2 = timeout(PREFACE_TIMEOUT, connection.is_http2()).await??;
+    let Caller { address, identity, .. } = connection.connect_info();
+    if let Some(identity) = &identity {
+        tracing::debug!(%address, %identity, "accepted a client certificate");
+    }
+    let _plaintext = identity.is_none().then(|| OpenStream::new(&router.ingress.metrics.plaintext_connections));
+    if is_http2 {
+        Ok(Box::pin(http2::serve(router, connection, account)).await?)
+    } else {
+        Ok(Box::pin(serve_http1(&router, connection, account)).await?)
+    }
+}
+
+/// Serves the HTTP API. HTTP/1 never reaches a gRPC service, because a web page could then post to it.
+async fn serve_http1(router: &Router, connection: Secured<Connection>, account: Account) -> hyper::Result<()> {
+    let (caller, lease) = (connection.connect_info(), connection.lease().cloned());
+    let (ingress, seat, account, lease) = (&router.ingress, &caller.seat, &account, lease.as_ref());
+    let identity = caller.identity.as_ref();
+    let service = service_fn(|mut request: Request<hyper::body::Incoming>| async move {
+        Access::attach(ingress, identity, &mut request);
+        let target = Target::of(&request);
+        let response = if target.is_for_operators() || ingress.connections.promote(seat) {
+            interrupt::response(target, router.serve_http(request.map(Body::new), account).await, lease)
+        } else {
+            let mut response = http::overloaded(ingress.connections.refusal());
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            response
+        };
+        let account = account.clone();
+        let charged = |body: Body| body.map_frame(move |frame| frame.map_data(|bytes| account.hold(bytes)));
+        Ok::<_, Infallible>(response.map(charged))
+    });
+    let mut builder = http1::Builder::new();
+    // hyper enforces its timeout for request headers only if it has a timer.
+    builder.timer(TokioTimer::new()).max_buf_size(HTTP1_BUFFER_BYTES);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), service));
+    tokio::select! {
+        result = connection.as_mut() => return result,
+        () = ingress.reached(Stage::Draining) => connection.as_mut().graceful_shutdown(),
+        () = Lease::reached(lease, LeaseState::Closing) => connection.as_mut().graceful_shutdown(),
+    }
+    tokio::select! {
+        result = connection => result,
+        () = Lease::reached(lease, LeaseState::Closed) => Ok(()),
+    }
+}
+
+fn refuse_plaintext(request: &Request<hyper::body::Incoming>) -> Response<Body> {
+    let message = "this replica requires TLS; connect with a client certificate of its service";
+    if http::is_plain(request) {
+        return http::tls_required(message);
+    }
+    not_executed(Status::unauthenticated(message)).into_http()
+}

@@ -1,0 +1,42 @@
+//! The server on the metrics port, for Prometheus and the kubelet.
+
+use std::sync::Arc;
+
+use axum::http::{StatusCode, header};
+use axum::response::IntoResponse;
+use lockstep_replica_ingress::Ingress;
+use lockstep_replica_ingress::replica::Stage;
+use lockstep_replica_net::listen::{self, Seats};
+use tokio::net::TcpListener;
+use tonic::service::Routes;
+use tonic::transport::Server;
+
+use crate::EtcdFrontEnd;
+
+/// The concurrent calls on a connection. Its caller needs only one.
+const CALLS_MAX: u32 = 8;
+
+/// Starts a task that serves these routes until the replica stops.
+pub fn start(ingress: &Ingress, routes: Routes, listener: TcpListener) {
+    let seats = Seats::new(ingress.limits.metrics_connections, ingress.metrics.refused_connections.clone());
+    let stopped = ingress.reached(Stage::Stopped);
+    tokio::spawn(async move {
+        let server = Server::builder().accept_http1(true).max_concurrent_streams(CALLS_MAX).add_routes(routes);
+        if let Err(error) = server.serve_with_incoming_shutdown(listen::connections(listener, seats), stopped).await {
+            tracing::error!(%error, "metrics server failed");
+        }
+    });
+}
+
+/// Returns the HTTP routes of the metrics port.
+pub fn routes(etcd: Arc<dyn EtcdFrontEnd>) -> Routes {
+    let page = move || {
+        let etcd = Arc::clone(&etcd);
+        async move { ([(header::CONTENT_TYPE, lockstep_telemetry::MEDIA_TYPE)], etcd.scrape().await) }
+    };
+    axum::Router::new()
+        .route("/metrics", axum::routing::get(page))
+        .route("/", axum::routing::get(|| async { "Lockstep replica; metrics are at /metrics\n" }))
+        .fallback(|| async { (StatusCode::NOT_FOUND, "not found; metrics are at /metrics\n").into_response() })
+        .into()
+}

@@ -1,0 +1,74 @@
+//! The flow-control windows of one HTTP/2 connection.
+//!
+//! A client sends on all of its streams at once, whether their calls have their turn or not. What it sends ahead waits
+//! in the [inboxes](super::inbox). If that filled the connection's window, the calls that have their turn could never
+//! receive the rest of their messages. Once much is waiting, the connection therefore narrows the windows of its
+//! streams, which stops those that wait, and no longer counts the waiting bytes against its own window.
+//!
+//! A window cannot be taken back, so a connection gets a large one only while there are few connections, or while it
+//! sends much and memory is plentiful.
+
+use lockstep_replica_ingress::Ingress;
+use lockstep_replica_net::budget::{Account, Pool};
+
+const CONNECTION_BYTES_MIN: usize = 64 << 10;
+const CONNECTION_BYTES_MAX: usize = 16 << 20;
+const STREAM_BYTES_MIN: usize = 2 << 10;
+
+/// The sizes of the windows in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Windows {
+    pub stream: u32,
+    pub connection: u32,
+}
+
+impl Windows {
+    /// Returns the windows of a connection on which nothing waits.
+    pub fn wide(ingress: &Ingress, account: &Account) -> Self {
+        let Ingress { limits, budget, connections, .. } = ingress;
+        let (all, is_spare) = (limits.bytes(Pool::Buffers) / 8, |pool| budget.used(pool) < limits.bytes(pool) / 4);
+        let sends_much = account.held(Pool::Messages) + account.held(Pool::Pending) >= CONNECTION_BYTES_MIN / 2;
+        let is_favoured = sends_much && is_spare(Pool::Messages) && is_spare(Pool::Buffers);
+        let share = all / if is_favoured { budget.holders(Pool::Messages).max(1) } else { connections.open().max(4) };
+        Windows::of(all.min(CONNECTION_BYTES_MAX) / 4, share.clamp(CONNECTION_BYTES_MIN, CONNECTION_BYTES_MAX))
+    }
+
+    /// Returns the bytes that may wait on a connection whose streams are narrow.
+    pub fn backlog_max(ingress: &Ingress) -> usize {
+        let free = ingress.limits.bytes(Pool::Buffers).saturating_sub(ingress.budget.used(Pool::Buffers));
+        free / 8 / ingress.budget.holders(Pool::Buffers).max(1)
+    }
+
+    /// Returns the windows that follow these, while `unread` bytes wait on this many `streams`.
+    pub fn next(self, wide: Windows, unread: usize, streams: usize, backlog_max: impl FnOnce() -> usize) -> Windows {
+        let (current, base) = (self.stream as usize, wide.connection as usize);
+        if unread == 0 || (self.stream == wide.stream && unread < base / 2) {
+            return wide;
+        }
+        let base = backlog_max().clamp(base, CONNECTION_BYTES_MAX);
+        let share =
+            (1_usize << (base / streams.max(1)).max(1).ilog2()).clamp(STREAM_BYTES_MIN, wide.stream as usize / 2);
+        // Changes must be rare, because each one visits all streams on both ends.
+        let grows = share >= 4 * current && unread < base;
+        Windows::of(if grows { share / 2 } else { share.min(current) }, base + unread)
+    }
+
+    fn of(stream: usize, connection: usize) -> Self {
+        let [stream, connection] = [stream, connection].map(|bytes| bytes.min(1 << 30) as u32);
+        Windows { stream, connection }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streams_stay_narrow_until_nothing_waits() {
+        let wide = Windows::of(256 << 10, 1 << 20);
+        assert_eq!(wide.next(wide, 100_000, 128, || 0), wide);
+        let narrow = wide.next(wide, 1 << 20, 128, || 0);
+        assert_eq!(narrow, Windows::of(8 << 10, 2 << 20));
+        assert_eq!((narrow.next(wide, 1, 1, || 0).stream, narrow.next(wide, 0, 128, || 0)), (64 << 10, wide));
+    }
+}

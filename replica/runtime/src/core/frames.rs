@@ -1,0 +1,167 @@
+//! The clients of a Byzantine service that wait for receipts, and the delivery of those receipts to the main thread.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lockstep_consensus::Moment;
+use lockstep_engine::{Event, FrameRefusal, Token};
+use lockstep_proof::{Encoding, History, PublicKey, Receipt};
+use lockstep_replica_ingress::queue::{ClientFrame, FrameAnswer, FrameReplyTo, FrameSink};
+use lockstep_replica_net::budget::SMALL_REPLY_BYTES;
+use lockstep_wire::v1::submit_response::Hint;
+
+use crate::metrics::Metrics;
+
+/// The memory of a pending frame, apart from its bytes.
+const FRAME_OVERHEAD: usize = 512;
+/// The memory of each request in a pending frame, apart from its bytes.
+const REQUEST_OVERHEAD: usize = 32;
+/// The pending bytes of one client key. It is half of what consensus takes, so one client cannot keep the others out.
+const KEY_BYTES_MAX: usize = 4 << 20;
+
+/// The clients that are waiting for receipts.
+pub(super) struct FrameCallers {
+    waiting: HashMap<Token, Caller>,
+    /// The size of the frames that the engine holds, and its limit.
+    pending_bytes: usize,
+    pending_bytes_max: usize,
+    /// The part of `pending_bytes` that each key has signed.
+    key_bytes: HashMap<PublicKey, usize>,
+    metrics: Arc<Metrics>,
+}
+
+struct Caller {
+    reply: FrameReplyTo,
+    key: PublicKey,
+    since: Moment,
+    /// The frame's part of [`FrameCallers::pending_bytes`].
+    bytes: usize,
+    recalled: Vec<u32>,
+}
+
+impl FrameCallers {
+    pub fn new(pending_bytes_max: usize, metrics: Arc<Metrics>) -> Self {
+        let (waiting, key_bytes) = Default::default();
+        FrameCallers { waiting, pending_bytes: 0, pending_bytes_max, key_bytes, metrics }
+    }
+
+    /// Registers a frame and returns its event. Returns `None` if the frame has been refused.
+    pub fn admit(&mut self, now: Moment, token: Token, submitted: ClientFrame) -> Option<Event> {
+        let ClientFrame { frame, deadline, reply } = submitted;
+        self.metrics.observe_arrivals(frame.requests().len() as u64, 0);
+        let bytes = FRAME_OVERHEAD + frame.as_bytes().len() + REQUEST_OVERHEAD * frame.requests().len();
+        let key = frame.signer();
+        let key_bytes = self.key_bytes.get(&key).unwrap_or(&0) + bytes;
+        let exceeds_share = key_bytes > KEY_BYTES_MAX.min(self.pending_bytes_max / 2);
+        if exceeds_share || self.pending_bytes + bytes > self.pending_bytes_max {
+            self.send(reply, Err(Hint::Overloaded), Vec::new());
+            return None;
+        }
+        self.pending_bytes += bytes;
+        self.key_bytes.insert(key, key_bytes);
+        self.waiting.insert(token, Caller { reply, key, since: now, bytes, recalled: Vec::new() });
+        Some(Event::Frame { token, frame, deadline })
+    }
+
+    /// Notes that a request of a frame is about to get the stored result of its idempotency key.
+    pub fn mark_recalled(&mut self, token: Token, index: u32) {
+        self.waiting.entry(token).and_modify(|caller| caller.recalled.push(index));
+    }
+
+    /// Delivers the engine's answers.
+    pub fn answer(
+        &mut self,
+        now: Moment,
+        answers: Vec<(Token, Result<Vec<Receipt>, FrameRefusal>)>,
+        history: Option<&History>,
+    ) {
+        for (token, answer) in answers {
+            let Caller { reply, key, since, bytes, recalled } =
+                self.waiting.remove(&token).expect("the engine answers a frame once");
+            self.pending_bytes -= bytes;
+            let key_bytes = self.key_bytes.get_mut(&key).expect("the frame was charged to its key");
+            *key_bytes -= bytes;
+            if *key_bytes == 0 {
+                self.key_bytes.remove(&key);
+            }
+            let result = answer.map_err(hint).and_then(|mut receipts| {
+                if let Some(history) = history.filter(|_| !reply.sink.accepts_quorum) {
+                    receipts.iter_mut().for_each(|receipt| shorten(receipt, history));
+                }
+                self.metrics.observe_receipts(&receipts, Duration::from_micros(now.since(since)));
+                receipts.iter().map(|receipt| Self::encode(&reply.sink, receipt).ok_or(Hint::Overloaded)).collect()
+            });
+            self.send(reply, result, recalled);
+        }
+    }
+
+    /// Encodes a receipt, unless it exceeds a budget for unread responses. The frame's slots cover a small one.
+    fn encode(sink: &FrameSink, receipt: &Receipt) -> Option<Bytes> {
+        let encoded = receipt.encode();
+        if encoded.len() <= (receipt.replies.len() + 1) * SMALL_REPLY_BYTES {
+            return Some(encoded);
+        }
+        sink.account.hold_within_share(encoded)
+    }
+
+    fn send(
+        &self,
+        FrameReplyTo { sink, id, slots, _share }: FrameReplyTo,
+        result: Result<Vec<Bytes>, Hint>,
+        recalled: Vec<u32>,
+    ) {
+        if let Err(hint) = result {
+            self.metrics.observe_hint(hint);
+        }
+        // The client may have disconnected.
+        let _ = sink.answers.send(FrameAnswer { id, slots, result, recalled });
+    }
+}
+
+/// Leaves f+1 signatures.
+fn shorten(receipt: &mut Receipt, history: &History) {
+    if let Some(configuration) = history.configuration(receipt.statement.epoch) {
+        receipt.signatures.truncate(configuration.liars_max() + 1);
+    }
+}
+
+fn hint(refusal: FrameRefusal) -> Hint {
+    match refusal {
+        FrameRefusal::Unauthorized => Hint::Unauthorized,
+        FrameRefusal::Overloaded => Hint::Overloaded,
+        FrameRefusal::Unavailable => Hint::Unavailable,
+        FrameRefusal::Deadline => Hint::Deadline,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_proof::{Ed25519, Frame, SecretKey, verify};
+    use lockstep_types::ServiceId;
+    use tokio::sync::{Semaphore, mpsc};
+
+    use super::*;
+    use lockstep_replica_net::budget::{Account, Budget};
+
+    #[test]
+    fn one_key_cannot_fill_the_pending_budget() {
+        let (service, now, budget) = (ServiceId::from_bytes([1; 16]), Moment::default(), Budget::new(|_| 0));
+        let mut callers = FrameCallers::new(10_000, Arc::new(Metrics::new()));
+        let (answers, mut answered) = mpsc::unbounded_channel();
+        let sink = Arc::new(FrameSink { answers, account: Account::new(&budget), accepts_quorum: true });
+        let admit = |callers: &mut FrameCallers, id: u64, key: u8| {
+            let frame = Frame::sign(service, &SecretKey::from_seed([key; 32]), [0; 16], 0, &[vec![0; 3000].into()]);
+            let frame = Box::new(verify(service, &Ed25519::default(), frame.unwrap()).unwrap());
+            let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            let reply = FrameReplyTo { sink: Arc::clone(&sink), id, slots: 2, _share: share };
+            callers.admit(now, Token(id), ClientFrame { frame, deadline: now, reply }).is_some()
+        };
+        let admitted = [(0, 1), (1, 1), (2, 2), (3, 3)].map(|(id, key)| admit(&mut callers, id, key));
+        assert_eq!(admitted, [true, false, true, false]);
+        assert_eq!(answered.try_recv().unwrap().result, Err(Hint::Overloaded));
+        callers.answer(now, vec![(Token(0), Err(FrameRefusal::Deadline))], None);
+        assert!(admit(&mut callers, 4, 1));
+    }
+}

@@ -1,0 +1,42 @@
+//! Lets other threads read the applied state without a read index, and tells them its height and whether
+//! etcd's clients must log in.
+
+use lockstep_etcd::View;
+use lockstep_etcd::auth::Settings;
+use lockstep_machine::Executor;
+use lockstep_replica_ingress::replica::Inspection;
+use lockstep_types::Height;
+use tokio::sync::watch;
+
+/// The reads that wait for the end of a poll, which compares the digests of new blocks with those of the peers.
+pub(crate) struct Inspector {
+    waiting: Vec<Inspection>,
+    applied: watch::Sender<Height>,
+    etcd_auth: watch::Sender<Settings>,
+    is_etcd: bool,
+}
+
+impl Inspector {
+    pub fn new(is_etcd: bool) -> Self {
+        Inspector { waiting: Vec::new(), applied: Default::default(), etcd_auth: Default::default(), is_etcd }
+    }
+
+    pub fn subscribe(&self) -> (watch::Receiver<Height>, watch::Receiver<Settings>) {
+        (self.applied.subscribe(), self.etcd_auth.subscribe())
+    }
+
+    pub(super) fn push(&mut self, inspection: Inspection) {
+        self.waiting.push(inspection);
+    }
+
+    /// Publishes the height of the state, and runs the waiting reads on it.
+    pub fn serve(&mut self, state: Option<&Executor>) {
+        if let Some(state) = state.filter(|state| state.applied() != *self.applied.borrow()) {
+            if self.is_etcd {
+                self.etcd_auth.send_replace(View::Live(state.store()).auth());
+            }
+            self.applied.send_replace(state.applied());
+        }
+        self.waiting.drain(..).for_each(|inspection| inspection(state));
+    }
+}

@@ -1,0 +1,191 @@
+//! Decides what to warn of, for the status and the metrics alike. `docs/reference/diagnosis.md` lists the thresholds.
+
+use std::time::SystemTime;
+
+use lockstep_engine::{ClockStatus, Resources, Symptoms};
+use lockstep_machine::{MachineKind, TIMERS_MAX, Tables};
+use lockstep_replica_ingress::observe::ClientLoad;
+use lockstep_replica_net::budget::Pool;
+use lockstep_wire::{Warning, WarningKind};
+
+use crate::process::Process;
+
+/// The use of a limit from which it is near.
+const NEAR_PERCENT: u64 = 90;
+/// The same for the idempotency keys, which can fill their table within seconds.
+const KEYS_NEAR_PERCENT: u64 = 50;
+/// The same for the memory of clients.
+const CLIENT_MEMORY_NEAR_PERCENT: u64 = 75;
+/// A full table of idempotency keys is normal while its oldest key has been dispensable for this many microseconds.
+const KEYS_MARGIN: i64 = 60_000_000;
+/// The space and the inodes that a volume should have beside those for two more snapshots.
+const SPARE_BYTES: u64 = 1 << 30;
+const SPARE_INODES: u64 = 1_000;
+/// The least average size of a snapshot's files.
+const CHUNK_BYTES: u64 = 256 << 10;
+/// The difference between two clocks that is worth a warning.
+const SKEW_MS: u64 = 1_000;
+
+/// Returns the current warnings of this replica.
+pub(super) fn current(process: &Process, load: &ClientLoad) -> Vec<Warning> {
+    let ClientLoad { connections, budget, limits, .. } = load;
+    // Each pool keeps a reserve, and one connection gets at most about three quarters of it.
+    let pools = [
+        ("unread input", Pool::Buffers),
+        ("open calls", Pool::Calls),
+        ("requests", Pool::Messages),
+        ("unread responses", Pool::Responses),
+        ("watches", Pool::Watches),
+    ];
+    let budgets = pools.map(|(what, pool)| (what, budget.used(pool), limits.bytes(pool) / 4 * 3));
+    let mut found = vec![
+        count(WarningKind::Connections, "client connections", connections.open, connections.limit),
+        count(WarningKind::Watchers, "event streams", load.watchers, limits.event_streams as u64),
+        client_memory(budgets),
+        process.disk_probe.warning(),
+    ];
+    found.extend(process.tls.iter().flat_map(|tls| tls.warnings(SystemTime::now())));
+    if let Some((status, running)) = process.last_status().zip(process.running()) {
+        let (symptoms, snapshot_bytes) = (&status.symptoms, status.machine.snapshot_bytes);
+        found.extend([progress(symptoms), sessions(symptoms), keys(&symptoms.tables), clock(&status.clock)]);
+        let (what, limit) = match running.shared.machine {
+            MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
+            MachineKind::KeyValue | MachineKind::KeyValueWithFaults | MachineKind::Wasm => ("timers", TIMERS_MAX),
+        };
+        found.push(count(WarningKind::Timers, what, symptoms.tables.timers, limit));
+        if let Some(resources) = &status.usage.resources {
+            // The status has a field of its own for a full disk.
+            found.push(disk(resources, status.log_bytes, snapshot_bytes).filter(|_| !status.usage.disk_low));
+            found.extend([inodes(resources, snapshot_bytes), resources.memory_bytes.and_then(memory)]);
+        }
+    }
+    found.into_iter().flatten().collect()
+}
+
+fn count(kind: WarningKind, what: &str, used: u64, limit: u64) -> Option<Warning> {
+    let is_near = used > 0 && used * 100 >= limit.saturating_mul(NEAR_PERCENT);
+    is_near.then(|| Warning::new(kind, used >= limit, format!("{used} of at most {limit} {what} are in use")))
+}
+
+/// Describes the fullest budget, given the name, the use and the usable size of each.
+fn client_memory<const N: usize>(budgets: [(&str, usize, usize); N]) -> Option<Warning> {
+    let shares = budgets.map(|(what, used, usable)| (used as u64 * 100 / usable.max(1) as u64, what));
+    let (percent, what) = shares.into_iter().max().filter(|(percent, _)| *percent >= CLIENT_MEMORY_NEAR_PERCENT)?;
+    let message = format!("{}% of the memory for {what} is in use", percent.min(100));
+    Some(Warning::new(WarningKind::ClientMemory, percent >= 100, message))
+}
+
+fn progress(symptoms: &Symptoms) -> Option<Warning> {
+    let message = match symptoms.held_for {
+        Some(wait) => format!("has held all writes back for {} s, until a snapshot frees disk space", wait / 1_000_000),
+        None => format!("has waited {} s for the next block to commit", symptoms.stalled_for? / 1_000_000),
+    };
+    Some(Warning::new(WarningKind::Progress, true, message))
+}
+
+fn sessions(&Symptoms { has_lost_session, tables, .. }: &Symptoms) -> Option<Warning> {
+    let message = match has_lost_session {
+        true => "the session table is full, and has evicted sessions that were still in use",
+        false => "the session table is nearly full, so new sessions evict the longest idle ones",
+    };
+    (tables.sessions_percent >= NEAR_PERCENT)
+        .then(|| Warning::new(WarningKind::Sessions, has_lost_session, message.to_owned()))
+}
+
+fn keys(tables: &Tables) -> Option<Warning> {
+    let (percent, due) = (tables.keys_percent, tables.oldest_key_due?);
+    let is_reached = percent >= 100 && due > 0;
+    let message = match is_reached {
+        true => "the table of idempotency keys is full of recent keys, so calls with new keys fail as busy".to_owned(),
+        false => format!("recent keys fill {}% of the table of idempotency keys", percent.min(100)),
+    };
+    (percent >= KEYS_NEAR_PERCENT && due > -KEYS_MARGIN)
+        .then(|| Warning::new(WarningKind::IdempotencyKeys, is_reached, message))
+}
+
+fn clock(&ClockStatus { offset_ms, is_disputed, log_ahead_ms }: &ClockStatus) -> Option<Warning> {
+    // A Byzantine leader may legitimately be two seconds ahead.
+    let (is_reached, message) = if log_ahead_ms > 3 * SKEW_MS {
+        (true, format!("the last block is {} s ahead of the clock, so log time stands still", log_ahead_ms / 1000))
+    } else if is_disputed {
+        (true, "no quorum of the voters agrees with this replica's clock".to_owned())
+    } else {
+        let seconds = Some(offset_ms.unsigned_abs()).filter(|offset| *offset >= SKEW_MS)? / 1000;
+        let side = if offset_ms > 0 { "ahead of" } else { "behind" };
+        (false, format!("the clock is {seconds} s {side} the time of the service"))
+    };
+    Some(Warning::new(WarningKind::Clock, is_reached, message))
+}
+
+/// The log counts as free, because the replica compacts it when space is short.
+fn disk(resources: &Resources, log_bytes: u64, snapshot_bytes: u64) -> Option<Warning> {
+    let (free, total) = (resources.disk_free_bytes, resources.disk_total_bytes);
+    let is_near = free.saturating_add(log_bytes) < (total / 3).min(SPARE_BYTES + 2 * snapshot_bytes);
+    let message = || format!("the volume has {} of {} MiB free", free >> 20, total >> 20);
+    is_near.then(|| Warning::new(WarningKind::Disk, false, message()))
+}
+
+fn inodes(resources: &Resources, snapshot_bytes: u64) -> Option<Warning> {
+    let free = resources.free_inodes.filter(|free| *free < SPARE_INODES + 2 * snapshot_bytes / CHUNK_BYTES)?;
+    Some(Warning::new(WarningKind::Inodes, resources.lacks_inodes(), format!("the volume has {free} free inodes")))
+}
+
+/// Only anonymous memory counts, because the kernel can drop the rest. Other systems than Linux give no warning.
+fn memory(limit_bytes: u64) -> Option<Warning> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let used = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?;
+    count(WarningKind::Memory, "MiB of memory", used.parse::<u64>().ok()?.div_ceil(1024), limit_bytes >> 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STAGES: [Option<bool>; 3] = [None, Some(false), Some(true)];
+
+    fn stage(warning: Option<Warning>) -> Option<bool> {
+        warning.map(|warning| warning.is_reached)
+    }
+
+    #[test]
+    fn each_limit_warns_before_it_is_reached() {
+        assert_eq!([89, 90, 100].map(|used| stage(count(WarningKind::Timers, "timers", used, 100))), STAGES);
+        let of_budget = |used| stage(client_memory([("a", 0, 100), ("b", used, 100), ("c", 500, 1000)]));
+        assert_eq!([74, 75, 100].map(of_budget), STAGES);
+        let with_inodes = |free| Resources { free_inodes: Some(free), ..Resources::default() };
+        assert_eq!([1_008, 1_007, 15].map(|free| stage(inodes(&with_inodes(free), 1 << 20))), STAGES);
+        let with_keys = |keys_percent| Tables { keys_percent, oldest_key_due: Some(1), ..Tables::default() };
+        assert_eq!([49, 50, 100].map(|percent| stage(keys(&with_keys(percent)))), STAGES);
+        let of_sessions = |(sessions_percent, has_lost_session)| {
+            let tables = Tables { sessions_percent, ..Tables::default() };
+            stage(sessions(&Symptoms { tables, has_lost_session, ..Symptoms::default() }))
+        };
+        assert_eq!([(89, true), (90, false), (100, true)].map(of_sessions), STAGES);
+        let of_clock =
+            |(offset_ms, is_disputed)| stage(clock(&ClockStatus { offset_ms, is_disputed, log_ahead_ms: 0 }));
+        assert_eq!([(999, false), (-1_000, false), (0, true)].map(of_clock), STAGES);
+        assert_eq!(stage(clock(&ClockStatus { log_ahead_ms: 60_000, ..ClockStatus::default() })), Some(true));
+    }
+
+    #[test]
+    fn table_that_is_full_of_old_keys_is_normal() {
+        let with = |due| stage(keys(&Tables { keys_percent: 100, oldest_key_due: Some(due), ..Tables::default() }));
+        assert_eq!([-KEYS_MARGIN, 0, 1].map(with), STAGES);
+    }
+
+    #[test]
+    fn disk_warns_unless_the_log_or_a_large_volume_leaves_enough() {
+        let warns = |(free, log, total): (u64, u64, u64)| {
+            let resources =
+                Resources { disk_free_bytes: free << 20, disk_total_bytes: total << 20, ..Default::default() };
+            disk(&resources, log << 20, 0).is_some()
+        };
+        assert_eq!([(200, 64, 1024), (200, 512, 1024), (5_000, 64, 1 << 20)].map(warns), [true, false, false]);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn memory_of_this_process_is_compared_with_the_limit() {
+        assert_eq!([1 << 50, 1 << 20].map(|limit| stage(memory(limit))), [None, Some(true)]);
+    }
+}

@@ -1,0 +1,38 @@
+//! The metrics of the state's size and quota, and of the other limits.
+
+use lockstep_engine::Status;
+use lockstep_telemetry::{metrics, signed};
+use lockstep_wire::{Warning, WarningKind};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+
+metrics! {
+    pub(crate) struct UsageMetrics {
+        /// Size of the state, as the quota counts it
+        state_bytes: Gauge = "state_bytes",
+        /// Size above which the state cannot grow, or 0 if there is no quota
+        quota_bytes: Gauge = "state_quota_bytes",
+        /// Largest state that this replica's memory and volume hold safely
+        capacity_bytes: Gauge = "state_capacity_bytes",
+        /// 1 if this replica's volume has only its reserve for deletes left
+        disk_low: Gauge = "disk_low",
+        /// 1 if a limit of this kind is near, and 2 if it has been reached
+        warnings: Family<[(&'static str, &'static str); 1], Gauge> = "warning",
+    }
+}
+
+impl UsageMetrics {
+    pub fn observe_warnings(&self, warnings: &[Warning]) {
+        for kind in WarningKind::ALL {
+            let level = warnings.iter().find(|it| it.kind == *kind).map_or(0, |it| 1 + i64::from(it.is_reached));
+            self.warnings.get_or_create(&[("kind", kind.name())]).set(level);
+        }
+    }
+
+    pub fn observe_status(&self, status: &Status) {
+        self.state_bytes.set(signed(status.machine.state_bytes));
+        self.quota_bytes.set(signed(status.usage.quota_bytes.unwrap_or(0)));
+        self.capacity_bytes.set(signed(status.usage.capacity_bytes.unwrap_or(0)));
+        self.disk_low.set(status.usage.disk_low.into());
+    }
+}

@@ -1,0 +1,64 @@
+//! The set of replicas that may open a peer stream: the members that this replica knows, and members from newer
+//! configurations that it has not seen yet.
+
+use std::collections::BTreeMap;
+
+use lockstep_engine::MembershipStatus;
+use lockstep_types::{Configuration, Epoch, ReplicaId, ServiceId, Slot};
+
+use crate::peers::HelloError;
+
+/// The members of both the newest configuration in the log and the newest committed one.
+#[derive(Clone, Debug)]
+pub(crate) struct Members {
+    newest: Configuration,
+    /// The epoch and the next free slot of the newest committed configuration. An uncommitted change may be replaced,
+    /// and its slot assigned to another replica.
+    committed: (Epoch, Slot),
+    slots: BTreeMap<ReplicaId, Slot>,
+}
+
+impl Members {
+    pub fn of(newest: Configuration) -> Self {
+        let slots = newest.members().map(|(slot, replica)| (replica, slot)).collect();
+        Members { committed: (newest.epoch(), newest.next_slot()), newest, slots }
+    }
+
+    /// Builds the set from the engine's status. A member stays in it until its removal is committed.
+    pub fn from_status(membership: &MembershipStatus) -> Self {
+        let mut members = Members::of(membership.newest.clone());
+        let removing = membership.committed.members().filter(|(slot, _)| membership.newest.member(*slot).is_none());
+        members.slots.extend(removing.map(|(slot, replica)| (replica, slot)));
+        members.committed = (membership.committed.epoch(), membership.committed.next_slot());
+        members
+    }
+
+    pub fn newest(&self) -> &Configuration {
+        &self.newest
+    }
+
+    /// Returns the slots of all members.
+    pub fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.slots.values().copied()
+    }
+
+    /// Returns whether these members are too old to know who holds `slot` in the configuration of `epoch`.
+    pub fn predate(&self, slot: Slot, epoch: Epoch) -> bool {
+        let (committed, next) = self.committed;
+        epoch > committed && slot >= next
+    }
+
+    /// Returns the slot of a member.
+    ///
+    /// # Errors
+    /// The replica was removed, or is unknown.
+    pub fn slot_of(&self, service: ServiceId, replica: ReplicaId) -> Result<Slot, HelloError> {
+        if let Some(slot) = self.slots.get(&replica) {
+            return Ok(*slot);
+        }
+        if let Some((slot, _)) = self.newest.removed().iter().find(|(_, removed)| **removed == replica) {
+            return Err(HelloError::Removed { replica, slot: *slot, service });
+        }
+        Err(HelloError::NotMember { replica, service })
+    }
+}
