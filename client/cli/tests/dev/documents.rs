@@ -3,8 +3,8 @@
 //! Three programs are replaced by scripts: `cargo` runs the binary under test, `lockstep dev` uses free ports, and
 //! `pkill` only matches this test's replicas.
 //!
-//! A debug build compiles a machine slowly. `tests/run` therefore runs the `go_machine_*` and `typescript_machine_*`
-//! tests in a step of their own, with the release build in `LOCKSTEP`.
+//! The `go_machine_*` and `typescript_machine_*` tests need a toolchain, so `tests/run` has steps for them.
+//! `LOCKSTEP` can name an optimised program.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -156,19 +156,19 @@ fn long_byzantine_manual_works_as_shown() {
 }
 
 #[test]
-#[ignore = "needs Go and a release build: tests/run guides"]
+#[ignore = "needs Go: tests/run guides"]
 fn go_machine_is_built_and_upgraded_as_the_tutorial_shows() {
     follow_all(&document("docs/guides/tutorial.md", "## Write a state machine"), 6);
 }
 
 #[test]
-#[ignore = "needs Go and a release build: tests/run guides"]
+#[ignore = "needs Go: tests/run guides"]
 fn go_machine_runs_as_the_readme_shows() {
     follow_all(&document("README.md", "## Your own state machine"), 1);
 }
 
 #[test]
-#[ignore = "needs Go and a release build: tests/run guides"]
+#[ignore = "needs Go: tests/run guides"]
 fn go_machine_is_debugged_as_the_guide_shows() {
     follow_all(&document("docs/guides/debugging.md", "## Find and repair a bug"), 6);
 }
