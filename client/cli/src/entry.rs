@@ -52,7 +52,7 @@ pub fn main(default: Program) -> ExitCode {
     }
 }
 
-/// Resolves names only through `/etc/hosts` and DNS. A static glibc would otherwise load the modules that the host's
+/// Looks up hosts and users only in `/etc` and DNS. A static glibc would otherwise load the modules that the host's
 /// `nsswitch.conf` lists, such as systemd's, and crash in them.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code)]
@@ -62,6 +62,8 @@ fn use_built_in_resolvers() {
     unsafe extern "C" {
         fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
     }
-    // SAFETY: The declaration is that of <nss.h>, both strings are static, and no other thread exists yet.
-    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+    for (database, services) in [(c"hosts", c"files dns"), (c"passwd", c"files")] {
+        // SAFETY: The declaration is that of <nss.h>, both strings are static, and no other thread exists yet.
+        unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
+    }
 }
