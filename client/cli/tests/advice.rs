@@ -68,9 +68,11 @@ fn options_that_the_command_line_mentions_exist() {
         has_option(command, name) || command.get_subcommands().any(|inner| is_known(inner, name))
     }
     let (root, option) = (built(), Regex::new(r#"(?:[ `(]|\\n)--([a-z][a-z-]+)"#).unwrap());
-    // The options of kubectl in the commands that the plugin advises.
-    let kubectl = Regex::new(r#"(?:\{kubectl\}|\{\} (?:patch|wait)|`kubectl) [^"`]*"#).unwrap();
-    let own = texts().into_iter().filter(|(path, _)| path.starts_with("client/cli/src/"));
+    // The options of kubectl and Cargo in the commands that a message advises.
+    let kubectl = Regex::new(r#"(?:\{kubectl\}|\{\} (?:patch|wait)|`kubectl|`cargo) [^"`]*"#).unwrap();
+    // The plugin has a command tree of its own.
+    let is_own = |path: &str| path.starts_with("client/cli/src/") && !path.contains("/kubectl/");
+    let own = texts().into_iter().filter(|(path, _)| is_own(path));
     let mut faults = Vec::new();
     // `why` builds kubectl commands from parts, and `tools` has their prefixes.
     for (path, text) in own.filter(|(path, _)| !path.contains("/why/") && !path.ends_with("/tools.rs")) {
