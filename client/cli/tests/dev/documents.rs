@@ -3,7 +3,7 @@
 //! Three programs are replaced by scripts: `cargo` runs the binary under test, `lockstep dev` uses free ports, and
 //! `pkill` only matches this test's replicas.
 //!
-//! The `go_machine_*` and `typescript_machine_*` tests need a toolchain, so `tests/run` has steps for them.
+//! The `go_machine_*` and `long_guide_*` tests need a toolchain, so `tests/run` has steps for them.
 //! `LOCKSTEP` can name an optimised program.
 
 use std::fs;
@@ -156,8 +156,8 @@ fn long_byzantine_manual_works_as_shown() {
 }
 
 #[test]
-#[ignore = "needs Go: tests/run guides"]
-fn go_machine_is_built_and_upgraded_as_the_tutorial_shows() {
+#[ignore = "needs Go: tests/run machines-long"]
+fn long_guide_builds_and_upgrades_a_machine_as_shown() {
     follow_all(&document("docs/guides/tutorial.md", "## Write a state machine"), 6);
 }
 
@@ -168,14 +168,14 @@ fn go_machine_runs_as_the_readme_shows() {
 }
 
 #[test]
-#[ignore = "needs Go: tests/run guides"]
-fn go_machine_is_debugged_as_the_guide_shows() {
+#[ignore = "needs Go: tests/run machines-long"]
+fn long_guide_debugs_a_machine_as_shown() {
     follow_all(&document("docs/guides/debugging.md", "## Find and repair a bug"), 6);
 }
 
 #[test]
 #[ignore = "needs Node.js and a release build: tests/run machines-long"]
-fn typescript_machine_takes_orders_as_the_guide_shows() {
+fn long_guide_takes_orders_as_shown() {
     follow_all(&document("docs/guides/orders.md", "## Run it locally"), 6);
 }
 
