@@ -61,6 +61,13 @@ fn tests_of_one_package_reuse_the_build_of_the_workspace() {
 }
 
 #[test]
+fn programs_for_the_scripts_reuse_the_build_of_the_tests() {
+    let (tests, programs) = (units(&["--workspace", LINUX]), units(&["--workspace", INSTALL, LINUX]));
+    let different = Vec::from_iter(programs.difference(&tests));
+    assert!(different.is_empty(), "give these the features of the tests in tests/features: {different:?}");
+}
+
+#[test]
 fn installing_the_plugin_reuses_the_build_of_the_cli() {
     let [cli, plugin] = ["lockstep", "lockstep-kubectl"].map(|name| units(&["--package", name, INSTALL, LINUX]));
     assert_eq!(plugin.difference(&cli).map(|unit| &unit.name).collect::<Vec<_>>(), ["lockstep-kubectl"]);
