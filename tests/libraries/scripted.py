@@ -38,8 +38,20 @@ class Handler(BaseHTTPRequestHandler):
         self.server.connections.append(self.request)
         with suppress(OSError):
             if self.server.tls:
-                self.request.do_handshake()
+                self.shake_hands()
             super().handle()
+
+    def shake_hands(self) -> None:
+        try:
+            self.request.do_handshake()
+        except ssl.SSLError:
+            # Like a replica, read on after the alert. Closing a socket with unread data would reset the connection.
+            if self.server.lingers:
+                self.request.shutdown(socket.SHUT_WR)
+                self.request.settimeout(1)
+                while self.request.recv(1 << 16):
+                    pass
+            raise
 
     def do_POST(self) -> None:
         script, requests = self.server.script, self.server.requests
@@ -55,6 +67,7 @@ class Scripted(ThreadingHTTPServer):
     """Sends these bytes in turn, and repeats the last ones."""
 
     request_queue_size = 64
+    lingers = True
 
     def __init__(self, *script: bytes, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)

@@ -19,7 +19,9 @@ def test_refused_certificate_is_certain_and_quick(
     server_tls.maximum_version = version
     with Scripted(OK, tls=server_tls) as server:
         with Driver(language, [server.address] * 2, tls=str(certificates / case), timeoutMs=5000) as client:
-            # The server closes the connection while the client still writes the large request.
+            # A proxy may reset the connection while the client still writes the large request. Node.js reads nothing
+            # after a failed write, so it can miss the alert, and the outcome is then rightly unknown.
+            server.lingers = language == "typescript"
             sizes = [0, 1_000_000] * 5
             for size in sizes:
                 assert "certificate" in client.fails("UnavailableError", "call", body="x" * size)["text"]
