@@ -95,9 +95,12 @@ build_program() { # PROGRAM: prints where it is, after building it if need be
     # -mod=readonly and go.sum make the build reproducible; no cgo makes the
     # program static, and so usable in an image.
     cd "$here/go/$name" || exit
+    # Kubernetes' client is most of these two programs, and they hardly run it.
+    local quick=()
+    [[ $name != @(coredns|local-path-provisioner) ]] || quick=('-gcflags=k8s.io/...=-N -l -dwarf=false')
     # GOGC and -dwarf=false shorten the build and leave the generated code as it is.
     GOGC=400 GOWORK=off CGO_ENABLED=0 go build -mod=readonly -trimpath -buildvcs=false -gcflags=all=-dwarf=false \
-      -ldflags "$(program_ldflags "$name")" -o "$tmp/$name" "$(program_package "$name")" >&2 8>&-
+      "${quick[@]}" -ldflags "$(program_ldflags "$name")" -o "$tmp/$name" "$(program_package "$name")" >&2 8>&-
     chmod 755 "$tmp"
     rm -rf "$dir"
     mv -T "$tmp" "$dir"
