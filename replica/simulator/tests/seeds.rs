@@ -2,10 +2,10 @@
 
 use lockstep_simulator::{Counters, Kind, Scenario, run, try_without};
 
-/// The number of default seeds. Each takes about a second in a debug build.
+/// The number of default seeds.
 const SEEDS: u64 = 24;
 
-/// The number of short seeds. Each takes about a twentieth of a second.
+/// The number of short seeds.
 const SHORT_SEEDS: u64 = 100;
 
 /// The number of seeds of the Byzantine model.

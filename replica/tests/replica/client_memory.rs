@@ -100,7 +100,8 @@ fn patient<T>(message: T) -> tonic::Request<T> {
 }
 
 #[tokio::test]
-async fn calls_that_exceed_the_memory_wait_their_turn() {
+#[ignore = "slow: tests/run load"]
+async fn long_load_calls_that_exceed_the_memory_wait_their_turn() {
     let service = start().await;
     let replica = &service.replicas[0];
     // The usual timeout is too short for the last call of a burst.

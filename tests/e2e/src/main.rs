@@ -40,9 +40,8 @@ use tokio::time::timeout;
 
 /// The environment variable that keeps the tests' namespaces.
 const KEEP: &str = "KEEP";
-/// The number of concurrent tests. With optimised programs, they mostly wait. A debug build of this program tests the
-/// debug image, in which the replicas and the client of one test can occupy two cores.
-const CONCURRENCY: usize = if cfg!(debug_assertions) { 1 } else { 3 };
+/// The number of concurrent tests. They mostly wait.
+const CONCURRENCY: usize = 3;
 /// The timeout of one test.
 const TEST_LIMIT: Duration = Duration::from_secs(720);
 

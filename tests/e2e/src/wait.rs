@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::{Result, fail};
 
-/// The polling interval. It is short because it limits the precision of every measured time.
-const PAUSE: Duration = Duration::from_millis(100);
+/// The polling interval. It is short because it limits the precision of every measured time. A debug build tests
+/// the debug image, whose times mean little, and whose replicas need the processor more than kubectl does.
+const PAUSE: Duration = Duration::from_millis(if cfg!(debug_assertions) { 400 } else { 100 });
 
 /// Calls `check` until it succeeds. Fails with the last error of `check` once `within` has passed.
 pub async fn until<T>(what: &str, within: Duration, check: impl AsyncFnMut() -> Result<T>) -> Result<T> {

@@ -365,7 +365,7 @@ fn automatic_quota_ignores_the_smallest_and_the_largest_voter() {
 
 #[test]
 fn replica_in_the_slot_of_another_signs_nothing() {
-    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 1, EngineOptions::default());
+    let mut group = Group::stopped(1, EngineOptions::default());
     group.genesis.voters = (11..=14).map(|number| signer(number).public_key().replica_id()).collect();
     group.genesis = lockstep_proof::AdminPin::seal(group.genesis.clone(), &signer(ADMIN).public_key());
     group.up(1);

@@ -282,7 +282,7 @@ fn scrub_finds_corrupt_segment_and_compacts_it_away() {
     const SEGMENT: u64 = 4 << 20;
     let wal = lockstep_wal::Options { segment_bytes: SEGMENT };
     let options = EngineOptions { wal, ..scrubbing() };
-    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 3, options);
+    let mut group = Group::stopped(3, options);
     // Disable regular snapshots, which would compact the log anyway.
     group.genesis.snapshot_bytes = 1 << 40;
     (1..=3).for_each(|number| group.up(number));

@@ -31,7 +31,7 @@ const FULL: Resources = Resources { disk_free_bytes: 2 * SEGMENT_BYTES, ..LARGE 
 fn group_of(level: FeatureLevel) -> Group {
     let wal = lockstep_wal::Options { segment_bytes: SEGMENT_BYTES };
     let options = EngineOptions { wal, block_bytes: 128 << 10, ..EngineOptions::default() };
-    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 3, options);
+    let mut group = Group::stopped(3, options);
     group.genesis.snapshot_bytes = 1 << 30;
     (1..=3).for_each(|number| group.up(number));
     group.until("there is a leader", |group| group.leader().is_some());

@@ -23,7 +23,7 @@ fn start(mut group: Group, round_trip_ms: u64, mbit: u64) -> (Group, u32) {
 }
 
 fn crash(round_trip_ms: u64, mbit: u64) -> (Group, u32) {
-    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 3, EngineOptions::default());
+    let mut group = Group::stopped(3, EngineOptions::default());
     group.genesis.snapshot_bytes = 1 << 30;
     start(group, round_trip_ms, mbit)
 }

@@ -242,7 +242,8 @@ async fn watchers_beyond_the_memory_are_refused_or_must_resume() {
 }
 
 #[tokio::test]
-async fn ten_thousand_watch_streams_leave_their_connection_usable() {
+#[ignore = "slow: tests/run load"]
+async fn long_load_ten_thousand_watch_streams_leave_their_connection_usable() {
     let service = start(2048 * MIB).await;
     let replica = &service.replicas[0];
     let calls = connect(replica).await;

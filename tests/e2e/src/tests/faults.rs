@@ -22,11 +22,19 @@ const RESTARTS_WITHIN: Duration = Duration::from_secs(200);
 const WRITES: u64 = 100;
 
 pub async fn run(scope: &Scope, fault: Fault, recoveries: &mut Recoveries) -> Result {
-    let service = Service::start(scope, "kv", 3).await?;
     let targets = match fault {
         Fault::Deleted | Fault::Killed | Fault::NodeOff => &[Some("kv-0"), Some("kv-1"), Some("kv-2"), None][..],
         Fault::VolumeDestroyed => &[Some("kv-2"), None],
     };
+    each(scope, fault, targets, recoveries).await
+}
+
+pub async fn replace_leader(scope: &Scope, recoveries: &mut Recoveries) -> Result {
+    each(scope, Fault::VolumeDestroyed, &[None], recoveries).await
+}
+
+async fn each(scope: &Scope, fault: Fault, targets: &[Option<&str>], recoveries: &mut Recoveries) -> Result {
+    let service = Service::start(scope, "kv", 3).await?;
     for target in targets {
         recoveries.add(one(&service, fault, *target).await?);
     }

@@ -91,7 +91,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "tutorial",
         description: "every Kubernetes command of the tutorial prints what the tutorial shows",
-        suite: Suite::Main,
+        suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(tutorial::run(scope)),
     },
@@ -175,7 +175,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "unary",
         description: "plain unary puts succeed through the Service and through port-forwards",
-        suite: Suite::Main,
+        suite: Suite::Long,
         // Its client makes 200 connections, and gets little processor time beside replicas that compile code.
         concurrent: false,
         run: |scope, _| Box::pin(unary::run(scope)),
@@ -282,7 +282,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "killed",
         description: "each replica and then the leader gets SIGKILL under load, with no lost or repeated write",
-        suite: Suite::Main,
+        suite: Suite::Long,
         concurrent: false,
         run: |scope, recoveries| Box::pin(faults::run(scope, Fault::Killed, recoveries)),
     },
@@ -299,6 +299,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, recoveries| Box::pin(faults::run(scope, Fault::VolumeDestroyed, recoveries)),
+    },
+    Test {
+        name: "replaced",
+        description: "the leader loses its volume under load, and a new replica catches up and takes its place",
+        suite: Suite::Main,
+        concurrent: false,
+        run: |scope, recoveries| Box::pin(faults::replace_leader(scope, recoveries)),
     },
     Test {
         name: "bank",

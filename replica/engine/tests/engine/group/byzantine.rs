@@ -86,7 +86,7 @@ impl Group {
 
     /// Like [`Self::byzantine`], with all replicas down.
     pub fn stopped_byzantine(options: EngineOptions) -> Group {
-        let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 7, options);
+        let mut group = Group::stopped(7, options);
         group.genesis.voters = (1..=4).map(|number| signer(number).public_key().replica_id()).collect();
         group.genesis = AdminPin::seal(group.genesis.clone(), &signer(ADMIN).public_key());
         group

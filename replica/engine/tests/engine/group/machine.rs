@@ -102,7 +102,7 @@ impl Instance for BackgroundInstance {
 
 /// Starts a group of three that runs [`Background`]. The machine of replica `n` is at index `n - 1`.
 pub fn start() -> (Group, [Background; 3]) {
-    let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), 3, EngineOptions::default());
+    let mut group = Group::stopped(3, EngineOptions::default());
     let machines = [1, 2, 3].map(|number| group.up_with_background(number));
     group.until("there is a leader", |group| group.leader().is_some());
     group.until_equal();

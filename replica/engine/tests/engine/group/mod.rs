@@ -125,13 +125,21 @@ impl Group {
     }
 
     pub fn start_with(count: u32, options: EngineOptions) -> Group {
-        let mut group = Group::stopped_in(tempfile::tempdir().unwrap(), count, options);
+        let mut group = Group::stopped(count, options);
         (1..=count).for_each(|number| group.up(number));
         group.until("there is a leader", |group| group.leader().is_some());
         group
     }
 
-    /// Creates a group with all replicas down. Their data directories are `1`, `2` and so on under `root`.
+    /// Creates a group with all replicas down. No test of a group cuts the power, so syncs would only take time, and
+    /// the files are in memory if it has room for them.
+    pub fn stopped(count: u32, options: EngineOptions) -> Group {
+        let free = |root: &TempDir| lockstep_wal::Disk::free(&FileDisk::open(root.path()).ok()?).ok();
+        let in_memory = tempfile::tempdir_in("/dev/shm").ok().filter(|root| free(root) > Some(4 << 30));
+        Group::stopped_in(in_memory.unwrap_or_else(|| tempfile::tempdir().unwrap()), count, options)
+    }
+
+    /// Like [`Group::stopped`]. The data directories are `1`, `2` and so on under `root`.
     pub fn stopped_in(root: TempDir, count: u32, options: EngineOptions) -> Group {
         let genesis = genesis(count);
         let hosts = (1..=count)

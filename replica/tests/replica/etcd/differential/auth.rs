@@ -19,7 +19,7 @@ use crate::http2::framed;
 
 const CALLS: usize = 1200;
 /// Both servers spend most of a seed's time on password hashes.
-const SEEDS_MAX: usize = 8;
+const SEEDS_MAX: usize = 9;
 const USERS: [&str; 4] = ["root", "app", "app", "other"];
 const ROLES: [&str; 4] = ["root", "app", "app", "other"];
 const KEYS: [&str; 6] = ["a", "a/1", "a0", "b", "c", "d"];

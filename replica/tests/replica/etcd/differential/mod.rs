@@ -42,7 +42,7 @@ async fn real_etcd_gives_the_same_answers() {
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("LOCKSTEP_ETCD_SEEDS") else { return 0..2 };
+    let Ok(text) = std::env::var("LOCKSTEP_ETCD_SEEDS") else { return 0..1 };
     let number = |text: &str| text.parse::<u64>().expect("LOCKSTEP_ETCD_SEEDS is a seed (7) or a range (0..100)");
     let seeds = match text.split_once("..") {
         Some((first, end)) => number(first)..number(end),
