@@ -100,8 +100,8 @@ fn patient<T>(message: T) -> tonic::Request<T> {
 }
 
 #[tokio::test]
-#[ignore = "slow: tests/run load"]
-async fn long_load_calls_that_exceed_the_memory_wait_their_turn() {
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_calls_that_exceed_the_memory_wait_their_turn() {
     let service = start().await;
     let replica = &service.replicas[0];
     // The usual timeout is too short for the last call of a burst.
@@ -125,7 +125,8 @@ async fn long_load_calls_that_exceed_the_memory_wait_their_turn() {
 }
 
 #[tokio::test]
-async fn burst_of_complete_calls_waits_in_the_sockets() {
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_burst_of_complete_calls_waits_in_the_sockets() {
     const CALLS: u32 = 1000;
     let service = start().await;
     let put = v1::PutRequest { key: "key".into(), value: "value".into() };

@@ -120,7 +120,8 @@ async fn activation_is_followed_by_a_snapshot() {
 }
 
 #[tokio::test]
-async fn upgrade_does_not_wait_for_a_stopped_voter_which_compiles_when_it_returns() {
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_upgrade_does_not_wait_for_a_stopped_voter_which_compiles_when_it_returns() {
     let mut service = with_probe(3).await;
     let leader = service.leader().await;
     let stopped = (leader + 1) % 3;
@@ -136,7 +137,8 @@ async fn upgrade_does_not_wait_for_a_stopped_voter_which_compiles_when_it_return
 }
 
 #[tokio::test]
-async fn slow_machine_delays_neither_consensus_nor_shutdown() {
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_slow_machine_delays_neither_consensus_nor_shutdown() {
     let mut service = with_probe(3).await;
     let leader = service.leader().await;
     let replica = &service.replicas[leader];

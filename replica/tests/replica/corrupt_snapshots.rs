@@ -112,7 +112,8 @@ async fn corrupt_shared_chunk_is_repaired_from_peers() {
 }
 
 #[tokio::test]
-async fn replica_with_unreadable_state_still_votes() {
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_replica_with_unreadable_state_still_votes() {
     let mut service = Service::bootstrapped_with(3, |genesis| genesis.snapshot_bytes = SNAPSHOT_BYTES).await;
     let leader = service.leader().await;
     let faulty = (leader + 1) % 3;

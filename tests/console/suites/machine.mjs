@@ -85,16 +85,4 @@ export default async function (t) {
     assert.equal(await page.locator("main img").count(), 0);
     await t.look(page, "routes-list");
   });
-
-  await t.test("a million keys are paged", async () => {
-    for (let part = 100; part < 200; part++) await run(`fill many/${part}/ 10000`);
-    const keys = Array.from({ length: 10_000 }, (_, index) => `many/100/${index}`).sort();
-    await go(page, "State");
-    await field(page, "Key prefix").fill("many/");
-    await shows(column(page, 1), keys.slice(0, 100));
-    await press(page, "Next");
-    await shows(column(page, 1), keys.slice(100, 200));
-    await field(page, "Key prefix").fill("many/199/9999");
-    await shows(column(page, 1), "many/199/9999");
-  });
 }

@@ -89,7 +89,8 @@ impl ClientPod {
     /// Starts a client on `node` and waits for its first acknowledged write. `name` must be unused in the namespace.
     pub async fn start(service: &Service, name: &str, node: &Node) -> Result<Self> {
         // The rate is limited because the whole cluster shares a few cores, and these tests do not measure throughput.
-        Self::start_with(service, name, node, &["--concurrency", "4", "--rate", "400"]).await
+        let rate = if cfg!(debug_assertions) { "30" } else { "400" };
+        Self::start_with(service, name, node, &["--concurrency", "4", "--rate", rate]).await
     }
 
     /// Like [`Self::start`], with the given options for `lockstep load`.

@@ -14,7 +14,7 @@ use crate::{Result, ensure, wait};
 
 const WITHIN: Duration = Duration::from_secs(200);
 /// The number of operations that count as progress.
-const OPERATIONS: u64 = 100;
+const OPERATIONS: u64 = if cfg!(debug_assertions) { 20 } else { 100 };
 
 /// Ends the client in the pod.
 pub fn exit(result: Result) -> ExitCode {

@@ -48,7 +48,8 @@ fn date(year: u32) -> String {
 }
 
 #[test]
-fn reused_chunks_are_locked_for_as_long_as_the_new_backup() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_reused_chunks_are_locked_for_as_long_as_the_new_backup() {
     let (server, source) = (Server::start(), Service::key_value(1));
     let store = Store::s3(&server).with(&[("LOCKSTEP_S3_ENCRYPTION", "AES256")]);
     source.fill(0..6, b'a');

@@ -166,12 +166,14 @@ fn truncated_log_is_repaired() {
 }
 
 #[test]
-fn replica_without_hard_state_is_replaced() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_replica_without_hard_state_is_replaced() {
     assert_replaceable(|dir| destroy_hard_state(&data(dir, "r2")), "r2", "r2 failed to start: ");
 }
 
 #[test]
-fn replica_without_identity_is_replaced() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_replica_without_identity_is_replaced() {
     assert_replaceable(|dir| delete_with_copy(&data(dir, "r2"), "identity"), "r2", "but no file identity");
 }
 
@@ -185,7 +187,8 @@ fn replica_without_log_is_replaced() {
 }
 
 #[test]
-fn copied_replica_is_not_started_and_is_replaced() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_copied_replica_is_not_started_and_is_replaced() {
     let damage = |dir: &TempDir| {
         fs::remove_dir_all(data(dir, "r2")).unwrap();
         copy(&data(dir, "r1"), &data(dir, "r2"));
@@ -194,7 +197,8 @@ fn copied_replica_is_not_started_and_is_replaced() {
 }
 
 #[test]
-fn copy_of_a_replacement_is_not_started() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_copy_of_a_replacement_is_not_started() {
     let damage = |dir: &TempDir| {
         delete_with_copy(&data(dir, "r2"), "identity");
         let base = ports();
@@ -211,7 +215,8 @@ fn copy_of_a_replacement_is_not_started() {
 }
 
 #[test]
-fn replica_restored_from_old_copy_is_replaced() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_replica_restored_from_old_copy_is_replaced() {
     let damage = |dir: &TempDir| {
         // The copy lacks the writes that the replica acknowledges below.
         let old = dir.path().join("old");
@@ -253,7 +258,8 @@ fn replica_wiped_while_running_is_replaced() {
 }
 
 #[test]
-fn whole_service_can_be_restored_from_a_copy() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_whole_service_can_be_restored_from_a_copy() {
     let dir = TempDir::new().unwrap();
     let base = ports();
     run_and_stop(&dir, base);

@@ -141,7 +141,8 @@ fn follow_all(blocks: &[Block], shown: usize) {
 }
 
 #[test]
-fn tutorial_breaks_and_repairs_a_service_as_shown() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_tutorial_breaks_and_repairs_a_service_as_shown() {
     follow_all(&document("docs/guides/tutorial.md", "## Break a service"), 11);
 }
 

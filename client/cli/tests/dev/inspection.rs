@@ -106,7 +106,8 @@ fn post(port: u16, key: &str, body: &str) -> String {
 }
 
 #[test]
-fn replicas_mark_replayed_replies_and_count_each_execution_once() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_replicas_mark_replayed_replies_and_count_each_execution_once() {
     let app = App::new(json!({"replicas": 3}), &[]);
     let dev = app.start();
     let ports = [0, 10, 20].map(|offset| app.base + offset);

@@ -21,8 +21,8 @@ fn interrupted_demo_reports_no_verification() {
 }
 
 #[test]
-#[ignore = "slow: tests/run load"]
-fn long_load_demo_with_hung_replica_reports_it_and_fails() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_demo_with_hung_replica_reports_it_and_fails() {
     let dir = TempDir::new().unwrap();
     let mut demo = Dev::run(command(&dir, ports(), &["--demo"]).stderr(Stdio::piped()));
     demo.wait_for("writing with ");

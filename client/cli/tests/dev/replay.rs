@@ -103,7 +103,8 @@ fn compacted_service_is_replayed_from_its_oldest_snapshot() {
 }
 
 #[test]
-fn replay_without_a_quorum_warns_and_rehearses_nothing() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_replay_without_a_quorum_warns_and_rehearses_nothing() {
     let app = App::new(json!({"replicas": 3}), &[]);
     let dev = app.start();
     app.call("put k 1");

@@ -10,7 +10,8 @@ use tempfile::TempDir;
 use crate::support::*;
 
 #[test]
-fn demo_without_a_file_passes_in_an_empty_directory() {
+#[ignore = "slow: tests/run units-long"]
+fn long_case_demo_without_a_file_passes_in_an_empty_directory() {
     let dir = TempDir::new().unwrap();
     let result = command_without_file(&dir, ports(), &["--demo", "--kills", "2"]).output().unwrap();
     let stdout = String::from_utf8(result.stdout).unwrap();

@@ -206,7 +206,8 @@ async fn idle_and_stalled_watchers_disturb_nobody_and_lose_nothing() {
 }
 
 #[tokio::test]
-async fn watchers_beyond_the_memory_are_refused_or_must_resume() {
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_watchers_beyond_the_memory_are_refused_or_must_resume() {
     const LIMIT: u64 = 256 * MIB;
     let service = start(LIMIT).await;
     let (replica, large) = (&service.replicas[0], "v".repeat(1_000_000));
@@ -242,8 +243,8 @@ async fn watchers_beyond_the_memory_are_refused_or_must_resume() {
 }
 
 #[tokio::test]
-#[ignore = "slow: tests/run load"]
-async fn long_load_ten_thousand_watch_streams_leave_their_connection_usable() {
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_ten_thousand_watch_streams_leave_their_connection_usable() {
     let service = start(2048 * MIB).await;
     let replica = &service.replicas[0];
     let calls = connect(replica).await;

@@ -29,8 +29,9 @@ pub async fn run(scope: &Scope, fault: Fault, recoveries: &mut Recoveries) -> Re
     each(scope, fault, targets, recoveries).await
 }
 
-pub async fn replace_leader(scope: &Scope, recoveries: &mut Recoveries) -> Result {
-    each(scope, Fault::VolumeDestroyed, &[None], recoveries).await
+/// Other tests run at the same time, so the table of recoveries omits this one.
+pub async fn replace_leader(scope: &Scope) -> Result {
+    each(scope, Fault::VolumeDestroyed, &[None], &mut Recoveries::default()).await
 }
 
 async fn each(scope: &Scope, fault: Fault, targets: &[Option<&str>], recoveries: &mut Recoveries) -> Result {

@@ -98,7 +98,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "ready",
         description: "a resource applied with kubectl becomes Ready, and the CLI works in a pod",
-        suite: Suite::Main,
+        suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(ready::run(scope)),
     },
@@ -304,8 +304,8 @@ pub const TESTS: &[Test] = &[
         name: "replaced",
         description: "the leader loses its volume under load, and a new replica catches up and takes its place",
         suite: Suite::Main,
-        concurrent: false,
-        run: |scope, recoveries| Box::pin(faults::replace_leader(scope, recoveries)),
+        concurrent: true,
+        run: |scope, _| Box::pin(faults::replace_leader(scope)),
     },
     Test {
         name: "bank",
