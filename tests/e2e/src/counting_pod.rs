@@ -13,7 +13,7 @@ use crate::scope::Scope;
 use crate::{Result, ensure, wait};
 
 const WITHIN: Duration = Duration::from_secs(200);
-/// The number of operations that count as progress.
+/// The number of operations that count as progress. The debug image needs much longer for each.
 const OPERATIONS: u64 = if cfg!(debug_assertions) { 20 } else { 100 };
 
 /// Ends the client in the pod.
