@@ -24,7 +24,7 @@ source "${BASH_SOURCE[0]%/*}/table.sh"
 
 # Bash reads the steps at the start, so a later change to the file does not reach this run.
 loaded_steps=$(<tests/run)
-steps=() left_out=() skipped=0 up_to_date=0 logs='' group=''
+steps=() left_out=() groups=() skipped=0 up_to_date=0 logs=''
 
 usage() { sed -n '1d; /^#/!q; s/^# \{0,1\}//p' tests/run; }
 
@@ -88,7 +88,7 @@ run_background() { # STEP…
   renice -n 10 $$ >/dev/null 2>&1
   # Linux shares processor time between sessions and cgroups first, so the cluster would not outrank a mere process.
   { echo 10 >/proc/self/autogroup; } 2>/dev/null
-  for step; do ! in_background "$step" || run_step "$step"; done
+  for step; do [[ $(job_of "$step") != bg ]] || run_step "$step"; done
 }
 
 # Prints the state of each step of the long suite, and fails if any is outstanding.
@@ -134,18 +134,36 @@ drop_impossible_steps() { # SUITE
   steps=("${rest[@]}")
 }
 
-# Steps that the user names all run in the foreground.
-run_steps() { # SUITE
-  local step
-  if [[ -n $1 ]] && ((${#steps[@]} > 0)); then
-    # The background job gets its own session and process group, so that the trap ends all of its children.
-    setsid tests/run --background "$counts" "${steps[@]}" &
-    group=$!
-  fi
-  for step in "${steps[@]}"; do
-    if [[ -z $1 ]] || ! in_background "$step"; then echo "== $step" && run_step "$step"; fi
+# The job gets its own session and process group, so that the trap ends all of its children.
+start_job() { # --background|--beside STEP…
+  setsid tests/run "$1" "$counts" "${@:2}" &
+  groups+=("$!")
+}
+
+# Waits for the jobs that were started last, until this many remain.
+finish_jobs() { # COUNT
+  while ((${#groups[@]} > $1)); do
+    wait "${groups[-1]}"
+    unset 'groups[-1]'
   done
-  [[ -z $group ]] || wait "$group"
+}
+
+# Steps that the user names all run in the foreground, one at a time.
+run_steps() { # SUITE
+  local step job=fg background
+  [[ -z $1 ]] || ((${#steps[@]} == 0)) || start_job --background "${steps[@]}"
+  background=${#groups[@]}
+  for step in "${steps[@]}"; do
+    [[ -z $1 ]] || job=$(job_of "$step")
+    case $job in
+    with) echo "== $step" && start_job --beside "$step" ;;
+    fg)
+      echo "== $step" && run_step "$step"
+      finish_jobs "$background"
+      ;;
+    esac
+  done
+  finish_jobs 0
   for step in "${steps[@]}"; do
     grep -q "^$step " "$counts" || echo "$step 0 1" >>"$counts"
   done
@@ -188,6 +206,7 @@ main() {
   status) show_status; return ;;
   'inputs '*) can_find_inputs && input_files "$2"; return ;;
   '--background '*) counts=$2 && set_up && run_background "${@:3}"; return ;;
+  '--beside '*) counts=$2 && set_up && run_step "$3"; return ;;
   all | fast | long | 'long --again') suite=$1 && mapfile -t steps < <(steps_of "$1") ;;
   *) steps=("$@") ;;
   esac
@@ -200,7 +219,7 @@ main() {
   [[ $* != long ]] || drop_passed_steps
 
   set_up && counts=$(mktemp) || return
-  trap '[[ -z $group ]] || kill -- "-$group" 2>/dev/null; rm -f "$counts"' EXIT
+  trap '((${#groups[@]} == 0)) || kill -- "${groups[@]/#/-}" 2>/dev/null; rm -f "$counts"' EXIT
   # Without this, bash would go on to the next step after a program that handles Ctrl-C itself.
   trap 'exit 130' INT
   install_for "${steps[@]}"

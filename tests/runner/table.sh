@@ -7,7 +7,7 @@ cell() { rows | awk -F '|' -v step="$1" -v column="$2" '$1 == step { print $colu
 
 suite_of() { cell "$1" 2; }
 
-in_background() { [[ $(cell "$1" 3) == bg ]]; }
+job_of() { cell "$1" 3; }
 
 shown_of() { cell "$1" 4; }
 

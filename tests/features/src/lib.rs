@@ -7,4 +7,4 @@
 //! `cargo hakari` generates such a crate as an ordinary dependency, and in one piece. That would add all of it to the
 //! demo, to the consensus tests and to the programs that use `lockstep-client`.
 //!
-//! After a change to the dependencies, `cargo test -p lockstep-tidy` names the features that are missing here.
+//! After a change to the dependencies, `tests/run features` names the features that are missing here.

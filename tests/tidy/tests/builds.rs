@@ -45,8 +45,10 @@ fn names(arguments: &[&str]) -> BTreeSet<String> {
     units(arguments).into_iter().map(|unit| unit.name).collect()
 }
 
+/// Only a manifest can break this, and a failure costs only build time, so `make test` does not wait for it.
 #[test]
-fn tests_of_one_package_reuse_the_build_of_the_workspace() {
+#[ignore = "resolves the dependencies once for each package; run: tests/run features"]
+fn each_package_reuses_the_build_of_the_workspace() {
     let (workspace, mut missing) = (units(&["--workspace", LINUX]), Vec::new());
     assert!(workspace.len() > 200 && workspace.iter().any(|unit| unit.name == "protox" && unit.at_build_time));
     for package in packages() {
