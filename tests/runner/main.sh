@@ -95,9 +95,11 @@ run_background() { # STEP…
 show_status() {
   local step state verdict total=0 outstanding=0
   for step in $(steps_of long); do
-    check_inputs "$step" || return 2
     total=$((total + 1)) verdict=ok
     state=$(state_of "$step") || verdict=outstanding outstanding=$((outstanding + 1))
+    # Finding the inputs takes most of this command's time, so it does not repeat what state_of has done.
+    [[ $state != *'inputs cannot be found' ]] || return 2
+    [[ $state != 'has never passed' ]] || check_inputs "$step" || return 2
     printf '%-12s %-16s %s\n' "$verdict" "$step" "$state"
   done
   echo "$outstanding of $total steps are outstanding"
@@ -197,14 +199,19 @@ main() {
   # Descriptor 9 is the lock of .ci/run, which Make holds. A daemon that outlives its step must not inherit it.
   exec 9>&-
   case $* in
-  '' | -h | --help | list | inputs) usage && return 2 ;;
+  -h | --help) usage; return ;;
+  '' | list | inputs) usage && return 2 ;;
   'list '*) steps_of "$2" || { echo "unknown suite $2" >&2 && return 2; }; return ;;
   esac
   # The code up to here must work in bash 3.2, so that macOS gets this answer.
   [[ $(uname -s) == Linux ]] || { printf 'The tests need Linux.\n0 passed, 1 failed\n' && return 1; }
   case $* in
   status) show_status; return ;;
-  'inputs '*) can_find_inputs && input_files "$2"; return ;;
+  'inputs '*)
+    is_long "$2" || { echo "$2 is not a step of the long suite, and only those have inputs" >&2 && return 2; }
+    can_find_inputs && input_files "$2"
+    return
+    ;;
   '--background '*) counts=$2 && set_up && run_background "${@:3}"; return ;;
   '--beside '*) counts=$2 && set_up && run_step "$3"; return ;;
   all | fast | long | 'long --again') suite=$1 && mapfile -t steps < <(steps_of "$1") ;;
@@ -222,6 +229,7 @@ main() {
   trap '((${#groups[@]} == 0)) || kill -- "${groups[@]/#/-}" 2>/dev/null; rm -f "$counts"' EXIT
   # Without this, bash would go on to the next step after a program that handles Ctrl-C itself.
   trap 'exit 130' INT
+  echo 'checking what this machine has'
   install_for "${steps[@]}"
   drop_impossible_steps "$suite"
   run_steps "$suite"

@@ -34,7 +34,7 @@ lacks_cluster() {
   lacks_downloads
   [[ -n $(lacks_nodes) ]] || return 0
   { [[ ${LOCKSTEP_CLUSTER_PROVIDER-} != local ]] && has docker && timeout 20 docker info >/dev/null 2>&1; } ||
-    lacks_nodes
+    { lacks_nodes && echo 'or, in place of that, a running Docker that this user may use'; }
 }
 
 lacks_nodes() {

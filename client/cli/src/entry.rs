@@ -46,8 +46,11 @@ pub fn main(default: Program) -> ExitCode {
         Program::Plugin => crate::kubectl::main(),
         #[cfg(not(feature = "kubectl"))]
         Program::Plugin => {
-            eprintln!("this program was built without the plugin; run `cargo install --locked --path client/kubectl`");
-            ExitCode::FAILURE
+            eprintln!(
+                "kubectl-lockstep: this build, from `make demo`, has no plugin; install it with \
+                 `cargo install --locked --path client/kubectl`"
+            );
+            ExitCode::from(2)
         }
     }
 }

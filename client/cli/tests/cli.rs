@@ -135,6 +135,7 @@ fn status_without_service_shows_the_cause() {
     let table = String::from_utf8(output.stdout.clone()).unwrap();
     assert!(table.contains("127.0.0.1:1") && table.contains("unreachable: Connection refused"), "{table}");
     assert!(stderr(&output).starts_with("lockstep: no replica is reachable at 127.0.0.1:1; "));
+    assert!(stderr(&output).contains("`lockstep dev` starts a local one"));
 }
 
 #[test]

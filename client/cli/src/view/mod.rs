@@ -144,9 +144,12 @@ pub fn check_reachable(rows: &[Row], endpoints: &[String]) -> Result<(), CliErro
     if let Some(Row { address, response: Err(cause), .. }) = rows.iter().find(|row| row.is_tls_failure) {
         return Err(CliError::Failed(format!("cannot connect to {address}: {cause}; check --tls (LOCKSTEP_TLS)")));
     }
+    let is_local = endpoints.iter().all(|endpoint| endpoint.starts_with("127.0.0.1:"));
+    let start = if is_local { "; `lockstep dev` starts a local one" } else { "" };
     let endpoints = endpoints.join(",");
     Err(CliError::Failed(format!(
-        "no replica is reachable at {endpoints}; check --endpoints (LOCKSTEP_ENDPOINTS) and that the service is running"
+        "no replica is reachable at {endpoints}; check --endpoints (LOCKSTEP_ENDPOINTS) and that the service is \
+         running{start}"
     )))
 }
 

@@ -124,7 +124,7 @@ impl HttpApi {
         if self.backend.accepting(None)? == MachineKind::KeyValue && KvRequest::decode(body.clone()).is_err() {
             return Err(ApiError::invalid(
                 "this service runs the built-in key-value store, whose requests are binary; \
-                 use `lockstep put` and `lockstep get`, or the gRPC service lockstep.v1.KeyValue",
+                 use `lockstep kv put` and `lockstep kv get`, or the gRPC service lockstep.v1.KeyValue",
             ));
         }
         let proving = receipts::backend(&request.headers, &self.backend)?;

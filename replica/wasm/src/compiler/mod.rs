@@ -21,8 +21,8 @@ use crate::module::{self, Module};
 pub const HAS_RUNTIME: bool = cfg!(feature = "runtime");
 
 /// The message for a user who needs the runtime in a build without it.
-pub const NO_RUNTIME: &str = "this program was built without WebAssembly, as `make demo` does; install the full one with \
-                          `cargo install --locked --path client/cli`";
+pub const NO_RUNTIME: &str = "this build, from `make demo`, has no WebAssembly support; install the full CLI with \
+                              `cargo install --locked --path client/cli`";
 
 /// The place where code is compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

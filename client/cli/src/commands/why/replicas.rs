@@ -91,8 +91,7 @@ fn check_service(
                 Finding::new(down, Reason::NoLeader, service, message, next).with_command(context.command("status")),
             ];
         }
-        let message =
-            format!("not bootstrapped yet: {} replicas are reachable and none has a genesis", reachable.len());
+        let message = format!("not bootstrapped yet: no reachable replica has a genesis ({} reached)", reachable.len());
         let next = if context.has_operator {
             "wait; the operator bootstraps the service once it reaches all replicas"
         } else {
