@@ -96,10 +96,11 @@ show_status() {
   local step state verdict total=0 outstanding=0
   for step in $(steps_of long); do
     total=$((total + 1)) verdict=ok
-    state=$(state_of "$step") || verdict=outstanding outstanding=$((outstanding + 1))
-    # Finding the inputs takes most of this command's time, so it does not repeat what state_of has done.
-    [[ $state != *'inputs cannot be found' ]] || return 2
-    [[ $state != 'has never passed' ]] || check_inputs "$step" || return 2
+    state=$(state_of "$step")
+    case $? in
+    1) verdict=outstanding outstanding=$((outstanding + 1)) ;;
+    2) return 2 ;;
+    esac
     printf '%-12s %-16s %s\n' "$verdict" "$step" "$state"
   done
   echo "$outstanding of $total steps are outstanding"

@@ -22,10 +22,11 @@ check_inputs() { # STEP…
 }
 
 # Prints the digest of a step's inputs. If they are not those of HEAD, it prints the reason and fails.
+# The status is 2 if the table has a wrong input.
 digest_of() { # STEP
   local files changed definition
   can_find_inputs || return
-  files=$(input_files "$1") || { echo 'its inputs cannot be found' && return 1; }
+  files=$(input_files "$1") || { echo 'its inputs cannot be found' && return 2; }
   changed=$(git -c core.quotePath=false --no-optional-locks status --porcelain --no-renames --untracked-files=all) ||
     { echo 'git status fails' && return 1; }
   changed=$(cut -c4- <<<"$changed" | tr -d '"' | grep -xFf <(echo "$files"))
@@ -47,12 +48,15 @@ stamp_of() { input_files "$1" | xargs -rd '\n' stat -c '%n %a %s %y' 2>&1 | sha2
 row_of() { awk -F '\t' -v step="$1" 'NR > 1 && $1 == step' "$record" 2>/dev/null; } # STEP
 
 # Prints the state of a step, and returns whether the step has passed with its present inputs.
+# The status is 2 if the table has a wrong input.
 state_of() { # STEP
-  local date commit recorded seconds checks rerun present
+  local date commit recorded seconds checks rerun present status=0
+  present=$(digest_of "$1") || status=$?
+  ((status != 2)) || { echo "$present" && return 2; }
   IFS=$'\t' read -r _ date commit recorded seconds checks rerun < <(row_of "$1") ||
     { echo 'has never passed' && return 1; }
   local last="passed at $commit on $date"
-  if ! present=$(digest_of "$1"); then
+  if ((status != 0)); then
     echo "$last, but $present"
   elif [[ $present != "$recorded" ]]; then
     echo "$last, but its inputs have changed"
