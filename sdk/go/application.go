@@ -39,6 +39,13 @@ func (m Machine) Application() Application {
 	return Application{Apply: m.Apply, Query: m.Query, OnTimer: m.OnTimer, Migrate: m.Migrate}
 }
 
+// NewContext is the function of that name for a call of this application. Only hosts need this method.
+func (a *Application) NewContext(host Host, sequence, timeMillis, seed, version uint64) *Context {
+	ctx := NewContext(host, sequence, timeMillis, seed, version)
+	ctx.application = a
+	return ctx
+}
+
 // Fire calls the handler for a timer. Only hosts need this method.
 func (a *Application) Fire(ctx *Context, name string) error {
 	return Machine{OnTimer: a.OnTimer}.Fire(ctx, name)
@@ -56,7 +63,7 @@ func (a *Application) Receive(ctx *Context, answer Answer) error {
 func (a *Application) Convert(ctx *Context, name string, entry *Entry) error {
 	switch backfill := a.Backfills[name]; {
 	case backfill.Each == nil:
-		return errors.New(`the machine has no backfill "` + name + `"`)
+		return noBackfill(name)
 	case entry != nil:
 		return backfill.Each(ctx, entry.Key, entry.Value)
 	case backfill.Done != nil:
@@ -64,6 +71,8 @@ func (a *Application) Convert(ctx *Context, name string, entry *Entry) error {
 	}
 	return nil
 }
+
+func noBackfill(name string) error { return errors.New(`the machine has no backfill "` + name + `"`) }
 
 // A Caller is the verified sender of a request.
 type Caller struct {
@@ -104,7 +113,10 @@ func (c *Context) Send(destination string, message Message) uint64 {
 }
 
 // StartBackfill makes Lockstep run one of [Application.Backfills] on each key that starts with the prefix, between
-// other calls. It replaces a running backfill of the same name.
+// other calls. It replaces a running backfill of the same name, and panics if the application has no such backfill.
 func (c *Context) StartBackfill(name, prefix string) {
+	if c.application != nil && c.application.Backfills[name].Each == nil {
+		panic("cannot start the backfill: " + noBackfill(name).Error())
+	}
 	c.live().(ApplicationHost).StartBackfill(name, prefix)
 }

@@ -40,27 +40,43 @@ type Context struct {
 	// Rand yields numbers that differ for each Sequence. They are not secret.
 	Rand *rand.Rand
 
-	host  Host
-	ended *atomic.Pointer[func(string)]
+	host   Host
+	ended  *atomic.Pointer[func(string)]
+	writes *writeLog
+	// application is nil if the host has not named it.
+	application *Application
 	// probe is set only by inspect.
 	probe *described
 }
 
 // NewContext returns the context of a call. Only implementations of [Host] need it.
 func NewContext(host Host, sequence, timeMillis, seed, version uint64) *Context {
-	source := splitMix(seed)
-	ended := new(atomic.Pointer[func(string)])
-	return &Context{sequence, time.UnixMilli(int64(timeMillis)).UTC(), version, rand.New(&source), host, ended, nil}
+	// One allocation holds all that the copies of a context share.
+	shared := &struct {
+		source splitMix
+		ended  atomic.Pointer[func(string)]
+		writes writeLog
+	}{source: splitMix(seed)}
+	return &Context{
+		Sequence: sequence, Time: time.UnixMilli(int64(timeMillis)).UTC(), Version: version,
+		Rand: rand.New(&shared.source), host: host, ended: &shared.ended, writes: &shared.writes,
+	}
 }
 
 // Get returns the value of a key, and whether the key exists.
 func (c *Context) Get(key string) ([]byte, bool) { return c.live().Get(key) }
 
 // Put sets a key to a value.
-func (c *Context) Put(key string, value []byte) { c.live().Put(key, value) }
+func (c *Context) Put(key string, value []byte) {
+	c.live().Put(key, value)
+	c.writes.add(key)
+}
 
 // Delete removes a key, if it exists.
-func (c *Context) Delete(key string) { c.live().Delete(key) }
+func (c *Context) Delete(key string) {
+	c.live().Delete(key)
+	c.writes.add(key)
+}
 
 // GetJSON decodes the value of a key into target, and returns whether the key exists. It panics if the value does not
 // fit the target. As with json.Unmarshal, fields and map entries that the value lacks stay as they are in the target.
@@ -76,8 +92,8 @@ func (c *Context) GetJSON(key string, target any) bool {
 // PutJSON sets a key to the JSON form of a value. It panics if [Context.GetJSON] would not return an equal value.
 func (c *Context) PutJSON(key string, value any) { c.Put(key, encode(value, forStore)) }
 
-// Range iterates in byte order from start up to but excluding end. It reads ahead, so the loop may miss its own changes
-// to later keys.
+// Range iterates in byte order from start up to but excluding end. Each step gives the next key and its value as they
+// are then, so the loop sees its own changes to later keys.
 func (c *Context) Range(start, end string) iter.Seq2[string, []byte] { return c.scan(start, &end) }
 
 // Prefix iterates over the keys that start with the prefix, as [Context.Range] does.
@@ -123,24 +139,6 @@ func (c *Context) CancelTimer(name string) { c.live().CancelTimer(name) }
 
 // Logf writes a line to the replica's log.
 func (c *Context) Logf(format string, args ...any) { c.live().Log(fmt.Sprintf(format, args...)) }
-
-// scan starts with small pages, because many loops need only the first entry.
-func (c *Context) scan(start string, end *string) iter.Seq2[string, []byte] {
-	return func(yield func(string, []byte) bool) {
-		for next, limit := start, uint32(4); ; limit = min(4*limit, 256) {
-			page := c.live().Scan(next, end, limit)
-			if len(page) == 0 {
-				return
-			}
-			for _, entry := range page {
-				if !yield(entry.Key, entry.Value) {
-					return
-				}
-			}
-			next = page[len(page)-1].Key + "\x00"
-		}
-	}
-}
 
 func decodeStored(key string, value []byte, target any) {
 	if err := decodeAll(newDecoder(value), target); err != nil {

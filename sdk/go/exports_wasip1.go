@@ -109,7 +109,7 @@ func begin(sequence, timeMillis, seed, version uint64, argument list) (*Context,
 	beginCall(timeMillis, seed)
 	residents = runGoroutines()
 	noteIdleWorkers()
-	current = NewContext(wasmHost{}, sequence, timeMillis, seed, version)
+	current = registered.NewContext(wasmHost{}, sequence, timeMillis, seed, version)
 	return current, data
 }
 

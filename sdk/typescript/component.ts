@@ -55,7 +55,7 @@ export function describe(call: Call): Uint8Array {
 }
 
 function run<T>(call: Call, handler: (context: Context) => T | Promise<T>): T {
-  const context = new Context(host, call);
+  const context = new Context(host, call, machine);
   current = context;
   try {
     return complete(() => handler(context));

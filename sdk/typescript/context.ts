@@ -2,7 +2,13 @@
 
 import { type Data, keyToText, toBytes, toText } from "./encoding.ts";
 import { decode, encode, toJson } from "./json.ts";
+import type { Machine } from "./machine.ts";
 import { type Request, type Sent, toSent } from "./messages.ts";
+import { keyAfter, toOrdered, Writes } from "./writes.ts";
+
+/** The first page of a loop is small, because many loops need only one entry. */
+const FIRST_PAGE = 4;
+const PAGE_MAX = 256;
 
 /** A key and its value. */
 export type Entry = [key: Uint8Array, value: Uint8Array];
@@ -56,13 +62,17 @@ export class Context {
   readonly version: number;
   #host: Host | undefined;
   #random: bigint;
+  /** The first loop makes this, so that other calls do not pay for it. */
+  #writes: Writes | undefined;
+  readonly #machine: Pick<Machine, "backfills"> | undefined;
 
-  constructor(host: Host, call: Call) {
+  constructor(host: Host, call: Call, machine?: Pick<Machine, "backfills">) {
     this.sequence = Number(call.sequence);
     this.timeMs = Number(call.timeMs);
     this.version = Number(call.version);
     this.#host = host;
     this.#random = call.seed;
+    this.#machine = machine;
   }
 
   /** Makes every further use of a context throw. Only hosts need this method. */
@@ -111,7 +121,9 @@ export class Context {
 
   /** Sets a key to a value. */
   put(key: Data, value: Data): void {
-    this.#live().put(toBytes(key), toBytes(value));
+    const bytes = toBytes(key);
+    this.#live().put(bytes, toBytes(value));
+    this.#writes?.add(key, bytes);
   }
 
   /** Sets a key to the JSON form of a value. It throws unless {@link getJson} would return an equal value. */
@@ -121,26 +133,41 @@ export class Context {
 
   /** Removes a key, if it exists. */
   delete(key: Data): void {
-    this.#live().delete(toBytes(key));
+    const bytes = toBytes(key);
+    this.#live().delete(bytes);
+    this.#writes?.add(key, bytes);
   }
 
   /**
-   * Iterates in byte order from `start` up to but excluding `end`. It reads ahead, so a loop may miss its own changes to
-   * later keys.
+   * Iterates in byte order from `start` up to but excluding `end`. Each step gives the next key and its value as they
+   * are then, so a loop sees its own changes to later keys.
    */
   *range(start: Data, end?: Data): Generator<Entry, void> {
     const bound = end === undefined ? null : toBytes(end);
-    // The first page is small, because many loops need only one entry.
-    for (let next = toBytes(start), limit = 4; ; limit = Math.min(4 * limit, 256)) {
+    this.#writes ??= new Writes();
+    const writes = this.#writes;
+    for (let next = toBytes(start), limit = FIRST_PAGE; ; ) {
       const page = this.#live().scan(next, bound, limit);
-      const last = page.at(-1)?.[0];
-      if (!last) return;
-      next = new Uint8Array(last.length + 1);
-      next.set(last);
+      const lastKey = page.at(-1)?.[0];
+      if (!lastKey) return;
+      const last = toOrdered(lastKey);
+      let seen = writes.count;
+      let passed = "";
+      limit = Math.min(4 * limit, PAGE_MAX);
       for (const entry of page) {
+        // The loop's body may change the bytes of the key.
+        passed = toOrdered(entry[0]);
         yield entry;
         this.#live();
+        if (writes.count === seen) continue;
+        if (writes.mayHaveChanged(seen, passed, last)) {
+          // A loop that writes ahead of itself would drop a large page again.
+          limit = 1;
+          break;
+        }
+        seen = writes.count;
       }
+      next = keyAfter(passed);
     }
   }
 
@@ -192,6 +219,9 @@ export class Context {
 
   /** Starts one of the machine's `backfills` for the keys with a prefix. This replaces a running one of that name. */
   startBackfill(name: string, prefix: Data): void {
+    if (this.#machine && !this.#machine.backfills?.[name]?.each) {
+      throw new RangeError(`cannot start the backfill: the machine has no backfill "${name}"`);
+    }
     this.#live().startBackfill(String(name).toWellFormed(), toBytes(prefix));
   }
 

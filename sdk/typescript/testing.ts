@@ -126,7 +126,8 @@ export class Service {
   upgrade(machine: Machine): void | Promise<void> {
     return this.#inOrder(() => {
       this.#sequence++;
-      const migrated = this.#run(MIGRATION_BYTES_MAX, this.#version + 1, (context) => activate(machine, context));
+      const migrate = (context: Context) => activate(machine, context);
+      const migrated = this.#run(MIGRATION_BYTES_MAX, this.#version + 1, migrate, SYSTEM, machine);
       return andThen(migrated, () => {
         this.#machine = machine;
         this.#version++;
@@ -236,12 +237,13 @@ export class Service {
     version: number,
     handler: (context: Context, transaction: Transaction) => T | Promise<T>,
     caller = SYSTEM,
+    machine = this.#machine,
   ): T | Promise<T> {
     const { destinations, logs } = this;
     const transaction = new Transaction(this.#state, { clock: this.#clock, bytesMax, caller, destinations, logs });
     const sequence = BigInt(this.#sequence);
     const call = { sequence, timeMs: BigInt(START_MS + this.#clock), seed: sequence, version: BigInt(version) };
-    const context = new Context(transaction, call);
+    const context = new Context(transaction, call, machine);
     const finish = (outcome: () => T) => {
       Context.end(context);
       return this.#commit(transaction, outcome);

@@ -96,12 +96,14 @@ func (s *Service) Upgrade(machine lockstep.Machine) error {
 // UpgradeApplication is [Service.Upgrade] for an application.
 func (s *Service) UpgradeApplication(machine lockstep.Application) error {
 	s.sequence++
+	previous := s.machine
+	s.machine = machine
 	if machine.Migrate != nil {
 		if err := s.run(migrationBytesMax, s.version+1, machine.Migrate); err != nil {
+			s.machine = previous
 			return err
 		}
 	}
-	s.machine = machine
 	s.version++
 	s.retrySoon()
 	return nil
@@ -142,7 +144,7 @@ func (s *Service) execute(
 ) (string, error) {
 	t := &transaction{clock: s.clock, store: maps.Clone(s.Store), pending: s.pending.clone(), bytesMax: bytesMax}
 	t.caller, t.destinations, t.failed = caller, s.destinations, make(chan struct{})
-	ctx := lockstep.NewContext(t, s.sequence, startMillis+s.clock/1000, s.sequence, version)
+	ctx := s.machine.NewContext(t, s.sequence, startMillis+s.clock/1000, s.sequence, version)
 	s.running.Store(t)
 	defer s.running.Store(nil)
 	var reply []byte

@@ -76,8 +76,9 @@ class WitWorld:
 
 
 def _run(call: _Call, handler: Callable[[Context], object], encode: Callable[[Any], bytes] = lambda _: b"") -> bytes:
+    context = Context(HOST, call.sequence, call.time_ms, call.seed, call.version, _machine.backfills)
     try:
-        return encode(_work.complete(Context(HOST, call.sequence, call.time_ms, call.seed, call.version), handler))
+        return encode(_work.complete(context, handler))
     except Rejection as rejection:
         raise _Err(rejection.detail) from None
     except BaseException as error:

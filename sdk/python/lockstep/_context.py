@@ -3,8 +3,10 @@
 import builtins
 import math
 import random
-from collections.abc import Iterable, Iterator, Mapping
+from collections import deque
+from collections.abc import Container, Iterable, Iterator, Mapping
 from functools import cached_property
+from itertools import islice
 from typing import Any, NoReturn, Protocol, TypeVar, overload
 
 from ._convert import to_type
@@ -15,6 +17,11 @@ from ._random import SplitMix
 T = TypeVar("T")
 
 Headers = Mapping[str, str] | Iterable[tuple[str, str]]
+
+# The first page of a loop is small, because many loops need only one entry.
+_FIRST_PAGE, _PAGE_MAX = 4, 256
+# A loop that has missed more writes than this drops its page without looking at them.
+_RECENT_WRITES_MAX = 64
 
 
 class Host(Protocol):
@@ -71,12 +78,19 @@ class Context:
     version: int
     """Counts the activations of code, from 1."""
 
-    def __init__(self, host: Host, sequence: int, time_ms: int, seed: int, version: int) -> None:
+    _recent: deque[bytes] | None = None
+    """The last keys that the call has changed, from the newest. The first loop makes it."""
+    _writes = 0
+
+    def __init__(
+        self, host: Host, sequence: int, time_ms: int, seed: int, version: int, backfills: Container[str] | None = None
+    ) -> None:
         self.sequence = sequence
         self.time_ms = time_ms
         self.version = version
         self._host = host
         self._seed = seed
+        self._backfills = backfills
 
     @cached_property
     def random(self) -> random.Random:
@@ -105,7 +119,10 @@ class Context:
 
     def put(self, key: Data, value: Data) -> None:
         """Sets a key to a value."""
-        self._host.put(to_bytes(key), to_bytes(value))
+        self._host.put(key := to_bytes(key), to_bytes(value))
+        if self._recent is not None:
+            self._recent.appendleft(key)
+            self._writes += 1
 
     def put_json(self, key: Data, value: object, *, type: object = None) -> None:
         """Sets a key to the JSON form of a value. It accepts the same values as `to_json`."""
@@ -113,22 +130,33 @@ class Context:
 
     def delete(self, key: Data) -> None:
         """Removes a key, if it exists."""
-        self._host.delete(to_bytes(key))
+        self._host.delete(key := to_bytes(key))
+        if self._recent is not None:
+            self._recent.appendleft(key)
+            self._writes += 1
 
     def range(self, start: Data, end: Data | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Iterates in byte order from `start` up to but excluding `end`.
 
-        It reads ahead, so a loop may miss its own changes to later keys.
+        Each step gives the next key and its value as they are then, so a loop sees its own changes to later keys.
         """
         low, high = to_bytes(start), None if end is None else to_bytes(end)
-        # The first page is small, because many loops need only one entry.
-        limit = 4
+        if self._recent is None:
+            self._recent = deque(maxlen=_RECENT_WRITES_MAX)
+        recent, limit = self._recent, _FIRST_PAGE
         while page := self._host.scan(low, high, limit):
+            seen, last, limit = self._writes, page[-1][0], min(4 * limit, _PAGE_MAX)
             for entry in page:
                 yield entry
                 if type(self._host) is EndedHost:
                     raise Ended
-            low, limit = page[-1][0] + b"\0", min(4 * limit, 256)
+                if self._writes != seen:
+                    if _may_have_changed(recent, self._writes - seen, entry[0], last):
+                        # A loop that writes ahead of itself would drop a large page again.
+                        limit = 1
+                        break
+                    seen = self._writes
+            low = entry[0] + b"\0"
 
     def prefix(self, prefix: Data) -> Iterator[tuple[bytes, bytes]]:
         """Iterates over the keys that start with `prefix`, as `range` does."""
@@ -192,6 +220,8 @@ class Context:
 
     def start_backfill(self, name: str, prefix: Data) -> None:
         """Runs one of `Machine.backfills` over the keys with a prefix. This replaces a running one of that name."""
+        if self._backfills is not None and name not in self._backfills:
+            raise ValueError(f'cannot start the backfill: the machine has no backfill "{name}"')
         self._host.start_backfill(_text(name), to_bytes(prefix))
 
     def log(self, text: object) -> None:
@@ -210,6 +240,13 @@ def http_content(headers: Headers, body: Data | None, json: object) -> tuple[lis
     if all(name.lower() != "content-type" for name, _ in fields):
         fields.append(("Content-Type", "application/json"))
     return fields, to_message(json, "json")
+
+
+def _may_have_changed(recent: deque[bytes], writes: int, passed: bytes, last: bytes) -> bool:
+    """Returns whether one of that many last writes may have changed a key above `passed` and up to `last`."""
+    if writes == 1:
+        return passed < recent[0] <= last
+    return writes > len(recent) or any(passed < key <= last for key in islice(recent, writes))
 
 
 def _text(text: str) -> str:

@@ -85,7 +85,7 @@ class Service:
     def upgrade(self, machine: Machine) -> None:
         """Activates other code. If its migration fails, the previous code stays active."""
         self._sequence += 1
-        self._run(_MIGRATION_BYTES_MAX, self._version + 1, machine.migrate)
+        self._run(_MIGRATION_BYTES_MAX, self._version + 1, machine, machine.migrate)
         self._machine = machine
         self._version += 1
         for task, due in self._tasks.items():
@@ -181,12 +181,16 @@ class Service:
 
     def _run_task(self, handler: Callable[[Context], object]) -> None:
         self._sequence += 1
-        self._run(_WRITE_BYTES_MAX, self._version, handler)
+        self._run(_WRITE_BYTES_MAX, self._version, self._machine, handler)
 
     def _request(self, handler: AsyncHandler, request: Data, bytes_max: int) -> bytes:
-        return self._run(bytes_max, self._version, lambda context: handler(context, to_bytes(request)), replies=True)
+        return self._run(
+            bytes_max, self._version, self._machine, lambda context: handler(context, to_bytes(request)), replies=True
+        )
 
-    def _run(self, bytes_max: int, version: int, handler: Callable[[Context], object], replies: bool = False) -> bytes:
+    def _run(
+        self, bytes_max: int, version: int, code: Machine, handler: Callable[[Context], object], replies: bool = False
+    ) -> bytes:
         """Commits the effects of a call only if it succeeds."""
         transaction = Transaction(
             store=dict(self.store),
@@ -198,7 +202,7 @@ class Service:
             last_id=self._last_id,
             bytes_max=bytes_max,
         )
-        context = Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version)
+        context = Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version, code.backfills)
         try:
             result = _work.complete(context, handler)
             reply = to_bytes(result) if replies else b""

@@ -169,10 +169,10 @@ impl Host {
     }
 }
 
-pub fn begin(sequence: u64, time_ms: u64, seed: u64, version: u64) -> Context {
+pub fn begin<M: Machine>(sequence: u64, time_ms: u64, seed: u64, version: u64) -> Context {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| panic::set_hook(Box::new(abort)));
-    Context::new(Host, sequence, time_ms, seed, version)
+    Context::new(Host, M::BACKFILLS, [sequence, time_ms, seed, version])
 }
 
 fn abort(panic: &panic::PanicHookInfo) {

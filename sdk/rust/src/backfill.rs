@@ -23,10 +23,15 @@ impl Backfill {
     }
 }
 
+pub(crate) fn find(backfills: &[Backfill], name: &str) -> std::result::Result<Backfill, String> {
+    let found = backfills.iter().find(|backfill| backfill.name == name);
+    found.copied().ok_or_else(|| format!("the machine has no backfill \"{name}\""))
+}
+
 pub(crate) fn run(backfills: &[Backfill], context: &mut Context, name: &str, entry: Option<Entry>) -> Result<()> {
-    match (backfills.iter().find(|backfill| backfill.name == name), entry) {
-        (Some(backfill), Some((key, value))) => (backfill.each)(context, &key, &value),
-        (Some(backfill), None) => (backfill.done)(context),
-        (None, _) => Err(format!("the machine has no backfill \"{name}\"").into()),
+    let backfill = find(backfills, name)?;
+    match entry {
+        Some((key, value)) => (backfill.each)(context, &key, &value),
+        None => (backfill.done)(context),
     }
 }

@@ -1,25 +1,22 @@
 //! The information about a call, and its access to the replicated state.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 #[cfg(target_family = "wasm")]
-use crate::abi::Host;
+pub(crate) use crate::abi::Host;
 use crate::encoding::{decode, encode, to_json};
+use crate::entries::{Entries, Shared};
 #[cfg(not(target_family = "wasm"))]
-use crate::testing::Host;
-use crate::{Caller, Message};
+pub(crate) use crate::testing::Host;
+use crate::{Backfill, Caller, Message};
 
 pub(crate) type Entry = (Vec<u8>, Vec<u8>);
-
-/// The text that [`Entries::json`] has returned in one call for keys that are not UTF-8.
-type LossyKeys = Mutex<BTreeSet<Vec<u8>>>;
 
 /// Describes one call and gives it access to the replicated state. It is the same on every replica.
 ///
@@ -33,20 +30,37 @@ pub struct Context {
     pub version: u64,
     random: Cell<u64>,
     host: Host,
-    /// Iterators refer to this weakly, and so notice the end of the call.
-    lossy_keys: OnceLock<Arc<LossyKeys>>,
+    /// Is set by the first iterator, so that other calls do not pay for it.
+    iterators: OnceLock<Arc<Shared>>,
+    backfills: &'static [Backfill],
 }
 
 impl Context {
-    pub(crate) fn new(host: Host, sequence: u64, time_ms: u64, seed: u64, version: u64) -> Self {
-        Context { sequence, time_ms, version, random: Cell::new(seed), host, lossy_keys: OnceLock::new() }
+    pub(crate) fn new(
+        host: Host,
+        backfills: &'static [Backfill],
+        [sequence, time_ms, seed, version]: [u64; 4],
+    ) -> Self {
+        Context { sequence, time_ms, version, random: Cell::new(seed), host, iterators: OnceLock::new(), backfills }
     }
 
     /// Refuses text that stands for a binary key, because it would name another entry.
     fn exact<'a>(&self, key: &'a [u8]) -> &'a [u8] {
-        let is_lossy = self.lossy_keys.get().is_some_and(|keys| keys.lock().is_ok_and(|keys| keys.contains(key)));
+        let is_lossy = self.iterators.get().is_some_and(|shared| shared.keys().lossy.contains(key));
         assert!(!is_lossy, "key \"{}\" was decoded from invalid UTF-8; iterate without json()", key.escape_ascii());
         key
+    }
+
+    /// Is [`exact`](Self::exact) for a key that is about to change, and tells the iterators.
+    fn changing<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        if let Some(shared) = self.iterators.get() {
+            shared.keys().note_write(key);
+        }
+        self.exact(key)
+    }
+
+    fn entries(&self, start: &[u8], end: Option<Vec<u8>>) -> Entries {
+        Entries::new(self.host.clone(), self.iterators.get_or_init(Arc::default), start, end)
     }
 
     /// Returns the verified sender of the request.
@@ -80,7 +94,7 @@ impl Context {
 
     /// Sets a key to a value.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.host.put(self.exact(key.as_ref()), value.as_ref());
+        self.host.put(self.changing(key.as_ref()), value.as_ref());
     }
 
     /// Sets a key to the JSON form of a value.
@@ -109,19 +123,19 @@ impl Context {
 
     /// Removes a key, if it exists.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) {
-        self.host.delete(self.exact(key.as_ref()));
+        self.host.delete(self.changing(key.as_ref()));
     }
 
     /// Iterates from `start` up to but excluding `end`.
     pub fn range(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Entries {
-        Entries::new(self, start.as_ref(), Some(end.as_ref().to_vec()))
+        self.entries(start.as_ref(), Some(end.as_ref().to_vec()))
     }
 
     /// Iterates over the keys that start with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Entries {
         let prefix = prefix.as_ref();
         let last = prefix.iter().rposition(|byte| *byte != 0xff);
-        Entries::new(self, prefix, last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat()))
+        self.entries(prefix, last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat()))
     }
 
     /// Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters.
@@ -154,7 +168,14 @@ impl Context {
 
     /// Makes Lockstep run one of [`Machine::BACKFILLS`](crate::Machine::BACKFILLS) on each key that starts with
     /// `prefix`, between other calls. This replaces a running backfill of the same name.
+    ///
+    /// # Panics
+    /// If the machine has no backfill of this name.
+    #[track_caller]
     pub fn start_backfill(&mut self, name: &str, prefix: impl AsRef<[u8]>) {
+        if let Err(problem) = crate::backfill::find(self.backfills, name) {
+            panic!("cannot start the backfill: {problem}");
+        }
         self.host.start_backfill(name, prefix.as_ref());
     }
 
@@ -164,59 +185,8 @@ impl Context {
     }
 }
 
-/// Keys and values in byte order. The iterator reads ahead, so a loop may miss its own changes to later keys.
-#[must_use]
-pub struct Entries {
-    host: Host,
-    call: Weak<LossyKeys>,
-    page: std::vec::IntoIter<Entry>,
-    start: Vec<u8>,
-    end: Option<Vec<u8>>,
-    /// The size of the next page. The first is small, because many loops need only one entry.
-    limit: u32,
-}
-
-impl Entries {
-    fn new(context: &Context, start: &[u8], end: Option<Vec<u8>>) -> Self {
-        let call = Arc::downgrade(context.lossy_keys.get_or_init(Arc::default));
-        Entries { host: context.host.clone(), call, page: Vec::new().into_iter(), start: start.to_vec(), end, limit: 4 }
-    }
-
-    /// Decodes the keys as text and the values as JSON. The iterator panics if a value does not fit the type.
-    ///
-    /// Invalid UTF-8 in a key becomes U+FFFD, and the context refuses that text as a key.
-    pub fn json<T: DeserializeOwned>(self) -> impl Iterator<Item = (String, T)> {
-        let call = self.call.clone();
-        self.map(move |(key, value)| {
-            let value = decode_stored(&key, &value);
-            let text = String::from_utf8(key).unwrap_or_else(|error| {
-                let text = String::from_utf8_lossy(error.as_bytes()).into_owned();
-                let keys = call.upgrade().expect("the call is running");
-                keys.lock().expect("nothing panics with the lock").insert(text.clone().into_bytes());
-                text
-            });
-            (text, value)
-        })
-    }
-}
-
-impl Iterator for Entries {
-    type Item = Entry;
-
-    fn next(&mut self) -> Option<Entry> {
-        assert!(self.call.strong_count() > 0, "the iterator belongs to a call that has ended");
-        self.page.next().or_else(|| {
-            let page = self.host.scan(&self.start, self.end.as_deref(), self.limit);
-            self.start = [&page.last()?.0[..], &[0]].concat();
-            self.limit = (4 * self.limit).min(256);
-            self.page = page.into_iter();
-            self.page.next()
-        })
-    }
-}
-
 #[track_caller]
-fn decode_stored<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> T {
+pub(crate) fn decode_stored<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> T {
     match decode(value) {
         Ok(value) => value,
         Err(error) => panic!("cannot decode the value of key \"{}\": {error}", key.escape_ascii()),

@@ -32,6 +32,7 @@ mod caller;
 mod context;
 #[doc(hidden)]
 pub mod encoding;
+mod entries;
 mod message;
 #[cfg(feature = "schemars")]
 mod routes;
@@ -43,8 +44,9 @@ use std::fmt::Display;
 
 pub use backfill::Backfill;
 pub use caller::{Caller, Role};
-pub use context::{Context, Entries};
+pub use context::Context;
 pub use encoding::{from_json, to_json};
+pub use entries::Entries;
 pub use message::{Answer, Message};
 #[cfg(feature = "schemars")]
 pub use routes::Routes;
@@ -140,7 +142,7 @@ macro_rules! export {
                 version: u64,
                 $($parameter: $type),*
             ) -> *const usize {
-                let context = $crate::abi::begin(sequence, time_ms, seed, version);
+                let context = $crate::abi::begin::<$machine>(sequence, time_ms, seed, version);
                 // SAFETY: The host passes lists that it allocated with `cabi_realloc`.
                 unsafe { $crate::abi::$function::<$machine>(context, $($parameter),*) }
             }

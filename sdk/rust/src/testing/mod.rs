@@ -144,8 +144,9 @@ impl Service {
     /// Activates other code. If its migration fails, the previous code stays active.
     pub fn upgrade<M: Machine>(&mut self) -> Result<(), Failure> {
         self.sequence += 1;
-        self.run(SYSTEM, MIGRATION_BYTES_MAX, self.version + 1, M::migrate)?;
-        self.handlers = Handlers::of::<M>();
+        let previous = std::mem::replace(&mut self.handlers, Handlers::of::<M>());
+        self.run(SYSTEM, MIGRATION_BYTES_MAX, self.version + 1, M::migrate)
+            .inspect_err(|_| self.handlers = previous)?;
         self.version += 1;
         // New code retries at once.
         self.pending.tasks.values_mut().filter(|due| due.failures > 0).for_each(|due| due.at = self.clock + SOON);
@@ -175,7 +176,8 @@ impl Service {
     ) -> Result<T, Failure> {
         let host = Host::begin(self, caller, bytes_max);
         let time_ms = START_MS + self.clock.as_millis() as u64;
-        let mut context = Context::new(host.clone(), self.sequence, time_ms, self.sequence, version);
+        let mut context =
+            Context::new(host.clone(), self.handlers.backfills, [self.sequence, time_ms, self.sequence, version]);
         let result = panic::catch_unwind(AssertUnwindSafe(|| call(&mut context)));
         let transaction = host.end();
         self.logs.extend(transaction.logs);

@@ -12,6 +12,10 @@ import (
 func application() lockstep.Application {
 	all := machine.Application()
 	all.OnAnswer, all.Backfills = onAnswer, map[string]lockstep.Backfill{"mark": {Each: mark, Done: marked}}
+	all.Backfills["a/b"] = lockstep.Backfill{Each: mark}
+	for n := range 17 {
+		all.Backfills[fmt.Sprint(n)] = lockstep.Backfill{Each: mark}
+	}
 	return all
 }
 

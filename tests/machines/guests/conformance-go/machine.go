@@ -121,6 +121,8 @@ func read(ctx *lockstep.Context, name, a, b string) string {
 		return strings.Join(keys(ctx.Range(a, b)), " ")
 	case "count":
 		return fmt.Sprint(len(keys(ctx.Prefix(a))))
+	case "walk":
+		return walk(ctx, a)
 	case "binary":
 		for _, key := range []string{"\xfe\xff", "\xfe\xff\x00", "\xff", "\xff\xff", "\xff\xff\xff"} {
 			ctx.Put(key, nil)
@@ -155,6 +157,25 @@ func read(ctx *lockstep.Context, name, a, b string) string {
 		return err.Error()
 	}
 	panic(a)
+}
+
+func walk(ctx *lockstep.Context, prefix string) string {
+	var visited []string
+	for key, changes := range ctx.Prefix(prefix) {
+		visited = append(visited, key)
+		for change := range strings.SplitSeq(string(changes), ",") {
+			if key, value, ok := strings.Cut(change, "="); ok {
+				ctx.Put(key, []byte(value))
+			} else if key, count, ok := strings.Cut(change, "+"); ok {
+				for range number(count) {
+					ctx.Put(key, nil)
+				}
+			} else if change != "" {
+				ctx.Delete(change)
+			}
+		}
+	}
+	return strings.Join(visited, " ")
 }
 
 func keys(entries iter.Seq2[string, []byte]) (keys []string) {

@@ -27,6 +27,22 @@ def clear(context: Context, prefix: str) -> None:
         context.delete(key)
 
 
+def walk(context: Context, prefix: str) -> str:
+    visited = []
+    for key, changes in context.prefix(prefix):
+        visited.append(key.decode())
+        for change in filter(None, changes.decode().split(",")):
+            if "=" in change:
+                context.put(*change.split("="))
+            elif "+" in change:
+                target, count = change.split("+")
+                for _ in range(int(count)):
+                    context.put(target, "")
+            else:
+                context.delete(change)
+    return " ".join(visited)
+
+
 def binary(context: Context) -> str:
     for key in [b"\xfe\xff", b"\xfe\xff\x00", b"\xff", b"\xff\xff", b"\xff\xff\xff"]:
         context.put(key, "")
@@ -73,6 +89,7 @@ OPERATIONS: dict[str, Callable[..., object]] = {
     "prefix": lambda context, prefix: b" ".join(key for key, _ in context.prefix(prefix)).decode(),
     "range": lambda context, start, end: b" ".join(key for key, _ in context.range(start, end)).decode(),
     "count": lambda context, prefix: len(list(context.prefix(prefix))),
+    "walk": walk,
     "binary": binary,
     "context": lambda context: f"{context.sequence} {context.time_ms} {context.version}",
     "random": lambda context: context.random.getrandbits(64),
@@ -164,5 +181,6 @@ machine = Machine(
     on_timer=on_timer,
     migrate=migrate,
     on_answer=on_answer,
-    backfills={"mark": Backfill(mark, lambda context: context.emit("marked", caller(context)))},
+    backfills={"mark": Backfill(mark, lambda context: context.emit("marked", caller(context)))}
+    | {str(name): Backfill(mark) for name in ["a/b", *range(17)]},
 )

@@ -29,6 +29,21 @@ const OPERATIONS: Record<string, (context: Context, a: string, b: string) => unk
   prefix: (context, prefix) => keys(context.prefix(prefix)).join(" "),
   range: (context, start, end) => keys(context.range(start, end)).join(" "),
   count: (context, prefix) => [...context.prefix(prefix)].length,
+  walk(context, prefix) {
+    const visited = [];
+    for (const [key, changes] of context.prefix(prefix)) {
+      visited.push(toText(key));
+      // The loop must not depend on the bytes that it has given away.
+      key.fill(0);
+      for (const change of toText(changes).split(",").filter(Boolean)) {
+        const [target = "", value] = change.split(/[=+]/);
+        if (value === undefined) context.delete(target);
+        else if (change.includes("=")) context.put(target, value);
+        else for (let n = Number(value); n--; ) context.put(target, "");
+      }
+    }
+    return visited.join(" ");
+  },
   binary(context) {
     for (const key of [[254, 255], [254, 255, 0], [255], [255, 255], [255, 255, 255]]) {
       context.put(Uint8Array.from(key), "");
@@ -105,6 +120,7 @@ export default {
     if (context.get("broken")) throw new Rejection("broken");
   },
   backfills: {
+    ...Object.fromEntries(["a/b", ...Array(17).keys()].map((name) => [name, { each() {} }])),
     mark: {
       async each(context, key, value) {
         if (toText(await value) === "bad") throw new Rejection("bad value");

@@ -19,11 +19,22 @@ enum Request {
     Increment { number: i64 },
 }
 
+const OTHER_BACKFILLS: [&str; 18] =
+    ["a/b", "0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16"];
+
 pub struct Conformance;
 lockstep::export!(Conformance);
 
 impl Machine for Conformance {
-    const BACKFILLS: &[Backfill] = &[Backfill::new("mark", mark).done(marked)];
+    const BACKFILLS: &[Backfill] = &{
+        let mut all = [Backfill::new("mark", mark).done(marked); OTHER_BACKFILLS.len() + 1];
+        let mut index = 0;
+        while index < OTHER_BACKFILLS.len() {
+            all[index] = Backfill::new(OTHER_BACKFILLS[index], mark);
+            index += 1;
+        }
+        all
+    };
 
     fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
         match from_json(request)? {
@@ -127,6 +138,7 @@ fn write(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
         ["timer", name, delay] => context.set_timer(name, Duration::from_millis(delay.parse()?)),
         ["cancel", name, _] => context.cancel_timer(name),
         ["backfill", name, prefix] => context.start_backfill(name, prefix),
+        ["walk", prefix, _] => return Ok(Some(walk(context, prefix))),
         ["binary", ..] => {
             [&b"\xfe\xff"[..], b"\xfe\xff\x00", b"\xff", b"\xff\xff", b"\xff\xff\xff"]
                 .iter()
@@ -136,6 +148,21 @@ fn write(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
         _ => return send(context, op),
     }
     Ok(None)
+}
+
+fn walk(context: &mut Context, prefix: &str) -> String {
+    let mut visited = Vec::new();
+    for (key, changes) in context.prefix(prefix) {
+        visited.push(text(key));
+        for change in text(changes).split_terminator(',') {
+            match (change.split_once('='), change.split_once('+')) {
+                (Some((key, value)), _) => context.put(key, value),
+                (_, Some((key, count))) => (0..count.parse().unwrap()).for_each(|_: u32| context.put(key, "")),
+                _ => context.delete(change),
+            }
+        }
+    }
+    visited.join(" ")
 }
 
 fn send(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
