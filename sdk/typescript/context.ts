@@ -154,11 +154,13 @@ export class Context {
       let seen = writes.count;
       let passed = "";
       limit = Math.min(4 * limit, PAGE_MAX);
-      for (const entry of page) {
-        // The loop's body may change the bytes of the key.
+      // This loop avoids iterators and calls, whose steps would add up.
+      for (let index = 0, count = page.length; index < count; index++) {
+        const entry = page[index] as Entry;
+        // The caller may change the bytes of the key.
         passed = toOrdered(entry[0]);
         yield entry;
-        this.#live();
+        if (!this.#host) this.#live();
         if (writes.count === seen) continue;
         if (writes.mayHaveChanged(seen, passed, last)) {
           // A loop that writes ahead of itself would drop a large page again.

@@ -3,7 +3,7 @@
 import type { Context } from "./context.ts";
 import { encode, fromJson, toJson } from "./json.ts";
 import { type AsyncHandler, andThen, type Handler, type Machine, Rejection } from "./machine.ts";
-import { schemaOf } from "./schema.ts";
+import { type Fit, Mismatch, traitsOf } from "./schema.ts";
 import { type Fields, object, type Shape, type Type } from "./types.ts";
 
 /** Answers the decoded body of a request with a value that has a JSON form. */
@@ -20,7 +20,7 @@ type HandlerOf<R extends Record<string, Route>> = true extends { [N in keyof R]:
 /** What the service's OpenAPI document says about a route, apart from its fields. */
 export interface RouteOptions<Reply = unknown> {
   description?: string;
-  /** The compiler checks the handler against this type. Nothing checks a reply at run time. */
+  /** A reply loses the fields that this type lacks, and fails the call if it does not fit otherwise. */
   reply?: Type<Reply>;
 }
 
@@ -50,9 +50,22 @@ export function route<F extends Fields>(
   { description, reply }: RouteOptions = {},
 ): Route {
   const check = object(fields);
-  const checked: Route & Described = (context, body, name) => handler(context, check(body, name));
-  checked[DESCRIPTION] = () => ({ description, request: schemaOf(check), reply: reply && schemaOf(reply) });
+  const finish = reply && fitReply.bind(null, traitsOf(reply).fit);
+  const checked: Route & Described = (context, body, name) => {
+    const result = handler(context, check(body, name));
+    return finish ? andThen(result, finish) : result;
+  };
+  const schemaOf = (type?: object) => type && traitsOf(type).schema();
+  checked[DESCRIPTION] = () => ({ description, request: schemaOf(check), reply: schemaOf(reply) });
   return checked;
+}
+
+function fitReply(fit: Fit, reply: unknown): unknown {
+  try {
+    return fit(reply ?? null, "reply");
+  } catch (error) {
+    throw error instanceof Mismatch ? new TypeError(`the reply does not fit its type: ${error.problem}`) : error;
+  }
 }
 
 /** Returns a handler that passes the body of `{"name": body}` to the route of that name. */

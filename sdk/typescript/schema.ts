@@ -1,26 +1,47 @@
-/** Attaches JSON Schemas to the types of `types.ts`. A schema is built only when the machine describes itself. */
+/** What the types of `types.ts` have besides their check of a request. */
+
+import { Rejection } from "./machine.ts";
+
+/** A value does not fit its type. That rejects a request, but is the machine's bug in a reply. */
+export class Mismatch extends Rejection {
+  /** Starts with the path of the value. */
+  readonly problem: string;
+
+  constructor(problem: string) {
+    super(`invalid request: ${problem}`);
+    this.problem = problem;
+  }
+}
 
 /** A JSON Schema of draft 2020-12. */
 export type Schema = Record<string, unknown>;
 
-const SCHEMA = Symbol("schema");
-const REQUIRED = Symbol("required");
+/** Returns a part of a reply without its undeclared fields, or throws if it does not fit its type. */
+export type Fit = (value: unknown, path: string) => unknown;
 
-type Described = { [SCHEMA]?: () => Schema; [REQUIRED]?: boolean };
-
-/** Gives a type its schema, and returns the type. */
-export function setSchema<T extends object>(type: T, schema: () => Schema, required = true): T {
-  (type as Described)[SCHEMA] = schema;
-  (type as Described)[REQUIRED] = required;
-  return type;
+/** The description of a type. */
+export interface Traits {
+  /** Runs only when the machine describes itself. */
+  schema: () => Schema;
+  /** Whether the type is known to reject a missing field. */
+  isRequired: boolean;
+  fit: Fit;
 }
 
-/** Returns the schema of a type. That of a machine's own function allows any value. */
-export function schemaOf(type: object): Schema {
-  return (type as Described)[SCHEMA]?.() ?? {};
+const TRAITS = Symbol("traits");
+const UNKNOWN: Traits = { schema: () => ({}), isRequired: false, fit: (value) => value };
+
+/** Gives a type its traits, and returns the type. */
+export function setTraits<T extends object>(type: T, traits: Traits): T {
+  return Object.assign(type, { [TRAITS]: traits });
 }
 
-/** Returns whether a type is known to reject a missing field. */
-export function isRequired(type: object): boolean {
-  return (type as Described)[REQUIRED] ?? false;
+/** Returns the traits of a type. Those of a machine's own function allow any value. */
+export function traitsOf(type: object): Traits {
+  return (type as { [TRAITS]?: Traits })[TRAITS] ?? UNKNOWN;
+}
+
+/** Returns whether a type is a machine's own function. */
+export function isOwn(type: object): boolean {
+  return !(TRAITS in type);
 }

@@ -1,7 +1,9 @@
-/** Types that check the fields of a request at run time, and from which the compiler infers their static types. */
+/** Types that check requests and replies at run time, and from which the compiler infers their static types. */
 
+import { encode, fromJson } from "./json.ts";
+import { compile, isConstraint, UNSUPPORTED } from "./keywords.ts";
 import { Rejection } from "./machine.ts";
-import { isRequired, type Schema, schemaOf, setSchema } from "./schema.ts";
+import { type Fit, isOwn, Mismatch, type Schema, setTraits, traitsOf } from "./schema.ts";
 
 /** Returns the value if it has the type, and rejects the request otherwise. `path` names the value in the message. */
 export type Type<T> = (value: unknown, path: string) => T;
@@ -13,7 +15,7 @@ export type Fields = Record<string, Type<unknown>>;
 export type Shape<F extends Fields> = { [Name in keyof F]: ReturnType<F[Name]> };
 
 function invalid(path: string, problem: string): never {
-  throw new Rejection(`invalid request: ${path} ${problem}`);
+  throw new Mismatch(`${path} ${problem}`);
 }
 
 function mismatch(value: unknown, path: string, expected: string): never {
@@ -50,57 +52,141 @@ export const bigint: Type<bigint> = (value, path) => {
   return Number.isSafeInteger(value) ? BigInt(Number(value)) : mismatch(value, path, "an integer");
 };
 
-setSchema(json, () => ({}));
-setSchema(string, () => ({ type: "string" }));
-setSchema(boolean, () => ({ type: "boolean" }));
-setSchema(number, () => ({ type: "number", format: "double" }));
-setSchema(integer, () => ({ type: "integer", format: "int64", minimum: 1 - 2 ** 53, maximum: 2 ** 53 - 1 }));
-setSchema(bigint, () => ({ type: "integer" }));
+/** Returns what JSON has in place of an object with a `toJSON` method, such as a `Date`. */
+function toPlain(value: unknown): unknown {
+  const convert = typeof value === "object" && (value as { toJSON?: unknown } | null)?.toJSON;
+  return typeof convert === "function" ? convert.call(value) : value;
+}
+
+function scalar<T>(type: Type<T>, schema: Schema): Type<T> {
+  const fit: Fit = (original, path) => {
+    const value = typeof original === "object" ? toPlain(original) : original;
+    // JSON does not tell a small bigint from a number.
+    type(typeof value === "bigint" && Number.isSafeInteger(Number(value)) ? Number(value) : value, path);
+    return value;
+  };
+  return setTraits(type, { schema: () => schema, isRequired: true, fit });
+}
+
+scalar(json, {});
+scalar(string, { type: "string" });
+scalar(boolean, { type: "boolean" });
+scalar(number, { type: "number", format: "double" });
+scalar(integer, { type: "integer", format: "int64", minimum: 1 - 2 ** 53, maximum: 2 ** 53 - 1 });
+scalar(bigint, { type: "integer" });
+
+/** Makes any exception of a machine's own function reject the request, since that is how validators refuse a value. */
+function guarded<T>(type: Type<T>): Type<T> {
+  if (!isOwn(type)) return type;
+  return (value, path) => {
+    try {
+      return type(value, path);
+    } catch (error) {
+      if (error instanceof Rejection) throw error;
+      // The message of zod's error is a JSON document.
+      const issue = (error as { issues?: { path?: unknown; message?: unknown }[] } | undefined)?.issues?.[0];
+      const steps = Array.isArray(issue?.path) ? issue.path.map((step) => step?.key ?? step) : [];
+      const place = steps.map((step) => (typeof step === "number" ? `[${step}]` : `.${String(step)}`)).join("");
+      return invalid(path + place, `is invalid: ${issue?.message ?? (error instanceof Error ? error.message : error)}`);
+    }
+  };
+}
 
 /** One of these strings. */
 export function oneOf<const T extends string>(...choices: T[]): Type<T> {
   const check: Type<T> = (value, path) =>
     choices.includes(value as T) ? (value as T) : mismatch(value, path, `one of: ${choices.join(", ")}`);
-  return setSchema(check, () => ({ type: "string", enum: choices }));
+  return scalar(check, { type: "string", enum: choices });
 }
 
-/** The same type with more keywords in its schema, such as a `description`. They check nothing. */
+/** The same type with more keywords in its schema, such as `description` or `minimum`. A value must satisfy them. */
 export function annotated<T>(type: Type<T>, keywords: Schema): Type<T> {
-  return setSchema(type.bind(null), () => ({ ...schemaOf(type), ...keywords }), isRequired(type));
+  const [convert, inner] = [guarded(type), traitsOf(type)];
+  const schema = () => without(UNSUPPORTED, { ...inner.schema(), ...keywords });
+  if (!isConstraint(keywords)) return setTraits(convert.bind(null), { ...inner, schema });
+  // These keywords decide which parts `additionalProperties` and `items` apply to.
+  const { properties = {}, patternProperties, prefixItems } = schema();
+  const declared = Object.fromEntries(Object.keys(properties as object).map((name) => [name, true]));
+  const problemOf = compile({ properties: declared, patternProperties, prefixItems, ...keywords });
+  const enforce = (value: unknown, path: string) => {
+    const problem = value !== undefined && problemOf(value, path);
+    if (problem) throw new Mismatch(problem);
+  };
+  const check: Type<T> = (value, path) => {
+    enforce(value, path);
+    return convert(value, path);
+  };
+  const fit: Fit = (original, path) => {
+    const value = inner.fit(original, path);
+    enforce(typeof value === "object" ? fromJson(encode(value, "message", path)) : value, path);
+    return value;
+  };
+  return setTraits(check, { schema, isRequired: inner.isRequired, fit });
+}
+
+function without(names: string[], schema: Schema): Schema {
+  return Object.fromEntries(Object.entries(schema).filter(([name]) => !names.includes(name)));
 }
 
 /** A value that may be missing or `null`. */
 export function optional<T>(type: Type<T>): Type<T | undefined> {
+  const [convert, inner] = [guarded(type), traitsOf(type)];
   const check: Type<T | undefined> = (value, path) =>
-    value === undefined || value === null ? undefined : type(value, path);
-  return setSchema(check, () => ({ anyOf: [schemaOf(type), { type: "null" }] }), false);
+    value === undefined || value === null ? undefined : convert(value, path);
+  const fit: Fit = (value, path) => (value === undefined || value === null ? value : inner.fit(value, path));
+  return setTraits(check, { schema: () => ({ anyOf: [inner.schema(), { type: "null" }] }), isRequired: false, fit });
 }
 
 /** An array. */
 export function array<T>(item: Type<T>): Type<T[]> {
-  const check: Type<T[]> = (value, path) =>
-    Array.isArray(value) ? value.map((v, index) => item(v, `${path}[${index}]`)) : mismatch(value, path, "an array");
-  return setSchema(check, () => ({ type: "array", items: schemaOf(item) }));
+  const inner = traitsOf(item);
+  const each =
+    <U>(convert: Type<U>): Type<U[]> =>
+    (value, path) =>
+      Array.isArray(value) ? value.map((v, at) => convert(v, `${path}[${at}]`)) : mismatch(value, path, "an array");
+  const fitItems = each(inner.fit);
+  const fit: Fit = (value, path) => fitItems(toPlain(value), path);
+  const schema = () => ({ type: "array", items: inner.schema() });
+  return setTraits(each(guarded(item)), { schema, isRequired: true, fit });
 }
 
-/** An object with these fields and no others. */
+function toObject(value: unknown, path: string): Record<string, unknown> {
+  const isObject = typeof value === "object" && value !== null && !Array.isArray(value);
+  return isObject ? (value as Record<string, unknown>) : mismatch(value, path, "an object");
+}
+
+/** An object with these fields. A request with another field is rejected, and a reply loses it. */
 export function object<F extends Fields>(fields: F): Type<Shape<F>> {
-  const types = Object.entries(fields);
-  const check: Type<Shape<F>> = (value, path) => {
-    if (typeof value !== "object" || value === null || Array.isArray(value)) return mismatch(value, path, "an object");
+  const members = Object.entries(fields).map(([name, type]) => ({ name, convert: guarded(type), ...traitsOf(type) }));
+  const check: Type<Shape<F>> = (given, path) => {
+    const value = toObject(given, path);
     for (const name of Object.keys(value)) {
       if (!Object.hasOwn(fields, name)) invalid(`${path}.${name}`, "is not a known field");
     }
     const shape: Record<string, unknown> = {};
-    for (const [name, type] of types) {
-      shape[name] = type(Object.hasOwn(value, name) ? Reflect.get(value, name) : undefined, `${path}.${name}`);
+    for (const { name, convert } of members) {
+      shape[name] = convert(Object.hasOwn(value, name) ? value[name] : undefined, `${path}.${name}`);
     }
     return shape as Shape<F>;
   };
-  return setSchema(check, () => ({
+  const fit: Fit = (given, path) => {
+    const value = toObject(toPlain(given), path);
+    // The copy keeps the order of the fields, and the encoder leaves out those that are undefined.
+    const kept = { ...value };
+    for (const name in kept) if (!Object.hasOwn(fields, name)) kept[name] = undefined;
+    for (let index = 0; index < members.length; index++) {
+      const { name, fit } = members[index] as (typeof members)[number];
+      // A getter of a class counts, but a method of every object does not.
+      const part = value[name];
+      kept[name] = fit(typeof part === "function" ? undefined : part, `${path}.${name}`);
+    }
+    return kept;
+  };
+  const schema = () => ({
     type: "object",
-    properties: Object.fromEntries(types.map(([name, type]) => [name, schemaOf(type)])),
-    required: types.filter(([, type]) => isRequired(type)).map(([name]) => name),
+    properties: Object.fromEntries(members.map(({ name, schema }) => [name, schema()])),
+    required: members.filter(({ isRequired }) => isRequired).map(({ name }) => name),
     additionalProperties: false,
-  }));
+  });
+  return setTraits(check, { schema, isRequired: true, fit });
 }

@@ -7,12 +7,8 @@ const RECENT_WRITES_MAX = 64;
 /** No stored key is longer, so further bytes cannot decide whether a page has changed. */
 const KEY_BYTES_MAX = 4 << 10;
 
-const { fromCharCode } = String;
-
 /** Returns one character for each byte. Such strings compare as the keys do, in far fewer steps, and cannot change. */
-export function toOrdered(key: Uint8Array): string {
-  return fromCharCode.apply(null, key as unknown as number[]);
-}
+export const toOrdered = Function.prototype.apply.bind(String.fromCharCode, null) as (key: Uint8Array) => string;
 
 /** Returns the least key above one from {@link toOrdered}. */
 export function keyAfter(ordered: string): Uint8Array {

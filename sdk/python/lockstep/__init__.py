@@ -6,8 +6,9 @@ so all state must be in the store, which `Context` gives access to.
 
 from ._context import Context
 from ._encoding import Data, from_json, to_json
-from ._machine import AsyncHandler, Backfill, Handler, Machine, Rejection
+from ._machine import AsyncHandler, Backfill, Handler, Machine
 from ._messages import Answer, Caller
+from ._rejection import Rejection
 from ._routes import dispatch
 
 __all__ = [

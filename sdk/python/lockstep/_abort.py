@@ -8,7 +8,7 @@ from types import FrameType
 from typing import NoReturn
 
 from . import _stack
-from ._encoding import printable
+from ._rejection import printable
 
 # componentize-py generates this module during the build.
 HOST = importlib.import_module("wit_world.imports.host")

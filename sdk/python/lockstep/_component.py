@@ -9,8 +9,9 @@ from . import _abort, _files, _imports, _stack, _stdlib, _work
 from ._abort import HOST
 from ._context import Context
 from ._encoding import to_bytes
-from ._machine import Machine, Rejection, run_backfill
+from ._machine import Machine, run_backfill
 from ._messages import Answer
+from ._rejection import Rejection
 from ._routes import describe
 
 # componentize-py generates this module during the build.

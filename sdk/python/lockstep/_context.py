@@ -10,9 +10,10 @@ from itertools import islice
 from typing import Any, NoReturn, Protocol, TypeVar, overload
 
 from ._convert import to_type
-from ._encoding import Data, from_stored, printable, to_bytes, to_json, to_message
+from ._encoding import Data, from_stored, to_bytes, to_json, to_message
 from ._messages import Caller, Role
 from ._random import SplitMix
+from ._rejection import printable
 
 T = TypeVar("T")
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ._annotations import aliased, choices, fields, is_alias, is_record, split
+from ._rejection import Rejection
 from ._scalars import Scalar, lacks_offset, scalar
 
 Convert = Callable[[Any], Any]
@@ -50,14 +51,14 @@ class Converters:
         if form := scalar(kind):
             return _text(kind, form, self._is_request)
         if isinstance(kind, enum.EnumMeta) and issubclass(kind, enum.Flag):
-            return lambda value: _construct(kind, value=_expect(value, int))
+            return lambda value: _construct(kind, {"value": _expect(value, int)})
         if kind is typing.Literal or isinstance(kind, enum.EnumMeta):
             return _choice(choices(kind, arguments))
         if kind is typing.Union:
             return self._any_of([it for it in arguments if it is not types.NoneType], types.NoneType in arguments)
         if kind is list or (kind is tuple and arguments[-1] is ...):
             item = self.of(arguments[0])
-            return lambda value: kind([_part(index, item, it) for index, it in enumerate(_expect(value, list))])
+            return lambda value: kind([part(index, item, it) for index, it in enumerate(_expect(value, list))])
         if kind is tuple:
             return _tuple([self.of(argument) for argument in arguments])
         if kind is dict:
@@ -105,14 +106,14 @@ class Converters:
         def convert(value: Any) -> object:
             if self._ignores_unknown:
                 value = {name: it for name, it in _expect(value, dict).items() if name in known}
-            parts = {name: _part(name, converters.get(name, _unknown), it) for name, it in _expect(value, dict).items()}
+            parts = {name: part(name, converters.get(name, _unknown), it) for name, it in _expect(value, dict).items()}
             for name in required:
                 if name not in parts:
-                    raise _inside(name, Mismatch("is missing"))
+                    raise inside(name, Mismatch("is missing"))
             attributes = [(name, parts.pop(name)) for name in assigned if name in parts]
-            record = _construct(kind, **parts)
-            for name, part in attributes:
-                object.__setattr__(record, name, part)
+            record = _construct(kind, parts, Exception if self._is_request else ValueError)
+            for name, attribute in attributes:
+                object.__setattr__(record, name, attribute)
             return record
 
         return convert
@@ -133,16 +134,18 @@ def to_type(decoded: object, annotation: object, path: str = "value", converters
         raise ValueError(f"{path}{mismatch}") from None
 
 
-def _inside(key: object, mismatch: Mismatch) -> Mismatch:
+def inside(key: object, mismatch: Mismatch) -> Mismatch:
+    """Adds the step from a container to the path of a mismatch."""
     mismatch.path = step(key) + mismatch.path
     return mismatch
 
 
-def _part(key: object, convert: Convert, value: object) -> Any:
+def part(key: object, convert: Convert, value: object) -> Any:
+    """Converts one part of a container."""
     try:
         return convert(value)
     except Mismatch as mismatch:
-        raise _inside(key, mismatch) from None
+        raise inside(key, mismatch) from None
 
 
 def _unknown(_value: object) -> None:
@@ -155,11 +158,14 @@ def _expect(value: object, kind: type) -> Any:
     raise Mismatch(f"must be of type {kind.__name__}")
 
 
-def _construct(kind: Any, /, **arguments: object) -> object:
+def _construct(kind: Any, arguments: dict[str, object], refusal: type[Exception] = ValueError) -> object:
+    """Validators refuse a request with exceptions of all kinds, such as that of `assert`."""
     try:
         return kind(**arguments)
-    except ValueError as error:
-        raise Mismatch(f"is invalid: {error}") from None
+    except Rejection:
+        raise
+    except refusal as error:
+        raise Mismatch(f"is invalid: {str(error) or type(error).__name__}") from None
 
 
 def _text(kind: type, form: Scalar, is_request: bool) -> Convert:
@@ -208,7 +214,7 @@ def _tuple(items: list[Convert]) -> Convert:
     def convert(value: Any) -> object:
         if len(_expect(value, list)) != len(items):
             raise Mismatch(f"must have {len(items)} items")
-        return tuple([_part(index, item, value[index]) for index, item in enumerate(items)])
+        return tuple([part(index, item, value[index]) for index, item in enumerate(items)])
 
     return convert
 
@@ -225,7 +231,7 @@ def _mapping(key: Convert, item: Convert) -> Convert:
             raise Mismatch(f"is a key that{mismatch}") from None
 
     def convert(value: Any) -> object:
-        result = {_part(name, convert_key, name): _part(name, item, it) for name, it in _expect(value, dict).items()}
+        result = {part(name, convert_key, name): part(name, item, it) for name, it in _expect(value, dict).items()}
         if len(result) != len(value):
             raise Mismatch("has two keys that are equal")
         return result

@@ -11,6 +11,7 @@ from functools import cached_property
 from typing import Any, NoReturn, TypeVar, overload
 
 from ._convert import step, to_type
+from ._rejection import printable
 from ._scalars import scalar, to_text
 
 T = TypeVar("T")
@@ -29,11 +30,6 @@ def to_bytes(data: Data) -> bytes:
     if isinstance(data, bytes | bytearray):
         return bytes(data)
     raise TypeError(f"expected bytes or str, but got {type(data).__name__}")
-
-
-def printable(text: str) -> bytes:
-    """Encodes text as UTF-8, with escapes for unpaired surrogates."""
-    return text.encode(errors="backslashreplace")
 
 
 @overload

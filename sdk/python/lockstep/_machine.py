@@ -4,22 +4,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from ._context import Context
-from ._encoding import Data, printable
+from ._encoding import Data
 from ._messages import Answer
+from ._rejection import Rejection
 
 Handler = Callable[[Context, bytes], Data]
 """Answers a request."""
 
 AsyncHandler = Callable[[Context, bytes], Data | Awaitable[Data]]
 """Answers a request, and may be a coroutine function."""
-
-
-class Rejection(Exception):
-    """Rejects a request. The client gets the detail. Any other exception fails the call as a trap."""
-
-    def __init__(self, detail: Data) -> None:
-        super().__init__(detail)
-        self.detail = printable(str(detail)) if isinstance(detail, str | int) else bytes(detail)
 
 
 def _no_request_handler(_context: Context, _request: bytes) -> Data:

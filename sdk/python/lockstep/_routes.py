@@ -6,13 +6,16 @@ import inspect
 import types
 import typing
 from collections.abc import Awaitable, Callable
+from functools import cached_property
 from typing import Any
 
 from ._annotations import Field
 from ._context import Context
 from ._convert import REQUESTS, Convert, Mismatch
-from ._encoding import REPLY, from_json, to_message
-from ._machine import Machine, Rejection
+from ._encoding import REPLY, from_json, from_stored, to_message
+from ._machine import Machine
+from ._rejection import Rejection
+from ._replies import Fit, fitter
 from ._schema import Schema, Schemas, documentation
 
 _Check = Callable[[Any], bool]
@@ -22,8 +25,9 @@ def dispatch(**functions: Callable[..., object]) -> Callable[[Context, bytes], A
     """Returns a handler that calls the function of the request's name, and replies with the JSON form of its result.
 
     The function gets the context, and the fields of the request as keyword arguments. The request is rejected unless
-    they fit the parameters and their annotations. A parameter named `from_` gets the field `from`. The handler
-    returns bytes, or an awaitable of them if the function is `async`.
+    they fit the parameters and their annotations. A parameter named `from_` gets the field `from`. A reply loses
+    the fields that the return annotation lacks, and fails the call if it does not fit otherwise. The handler returns
+    bytes, or an awaitable of them if the function is `async`.
     """
     routes = {name.removesuffix("_"): _Route(name, function) for name, function in functions.items()}
     names = ", ".join(sorted(routes))
@@ -38,8 +42,9 @@ def dispatch(**functions: Callable[..., object]) -> Callable[[Context, bytes], A
         [(name, body)] = envelope.items()
         if name not in routes:
             raise _invalid(f'unknown name "{name}"; expected one of: {names}')
-        reply = routes[name].call(context, name, body)
-        return _encode_later(reply) if hasattr(reply, "__await__") else to_message(reply, REPLY)
+        route = routes[name]
+        reply = route.call(context, name, body)
+        return route.encode_later(reply) if hasattr(reply, "__await__") else route.encode(reply)
 
     # `functools.wraps` copies this to a handler that wraps this one.
     vars(handle)["_lockstep_routes"] = routes
@@ -55,10 +60,6 @@ def describe(machine: Machine) -> bytes:
     }
     parts["$defs"] = schemas.definitions
     return to_message({part: content for part, content in parts.items() if content}, "description")
-
-
-async def _encode_later(reply: Any) -> bytes:
-    return to_message(await reply, REPLY)
 
 
 class _Route:
@@ -78,7 +79,27 @@ class _Route:
                 raise TypeError(f"a request cannot have the field {name}.{field}: {error}") from None
         self._required = [field for field, it in self._request.items() if it.is_required]
 
+    @cached_property
+    def _fit(self) -> Fit | None:
+        """Is made late, because the annotation may name a class that follows the call of `dispatch`."""
+        return fitter(self._reply)
+
+    def encode(self, reply: object) -> bytes:
+        data = to_message(reply, REPLY)
+        if self._fit is None:
+            return data
+        try:
+            fitted = self._fit(decoded := from_stored(data))
+        except Mismatch as mismatch:
+            raise TypeError(f"the reply does not fit its annotation: {REPLY}{mismatch}") from None
+        return data if fitted is decoded else to_message(fitted, REPLY)
+
+    async def encode_later(self, reply: Any) -> bytes:
+        return self.encode(await reply)
+
     def describe(self, schemas: Schemas) -> Schema:
+        # A component describes itself during the build, so no call pays for this.
+        _ = self._fit
         content = {"request": schemas.of_fields(self._request), "reply": schemas.of(self._reply)}
         return documentation(self._function) | content
 

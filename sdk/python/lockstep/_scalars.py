@@ -16,6 +16,15 @@ class Scalar(NamedTuple):
     pattern: re.Pattern[str]
     parse: Callable[[Any, str], object]
 
+    def is_published(self, text: str) -> bool:
+        """Returns whether a text has the form that the schema promises."""
+        return bool(self.pattern.fullmatch(text)) and not lacks_offset(self, text)
+
+
+def of_keywords(schema: dict[str, Any]) -> Scalar | None:
+    """Returns the text form whose keywords a schema has."""
+    return next((form for form in _SCALARS.values() if form.keywords.items() <= schema.items()), None)
+
 
 def scalar(kind: object) -> Scalar | None:
     """Returns the text form of exactly this class."""

@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Iterable, Iterator
 from types import FrameType
 
-from ._encoding import printable
+from ._rejection import printable
 
 FRAMES_MAX = 256
 CAUSES_MAX = 8

@@ -14,7 +14,7 @@ from typing import Any
 from . import _stdlib
 from ._context import Context, Ended, EndedHost
 from ._loop import Loop, Unfinished, refuse_thread
-from ._machine import Rejection
+from ._rejection import Rejection
 
 _FRAMES: dict[type, str] = {CoroutineType: "cr_frame", GeneratorType: "gi_frame", AsyncGeneratorType: "ag_frame"}
 

@@ -12,8 +12,9 @@ from typing import Any
 from . import _routes, _stdlib, _work
 from ._context import Context, Headers, http_content
 from ._encoding import Data, from_json, to_bytes, to_message
-from ._machine import AsyncHandler, Machine, Rejection, run_backfill
+from ._machine import AsyncHandler, Machine, run_backfill
 from ._messages import Answer, Caller
+from ._rejection import Rejection
 from ._test_host import DELAY_MIN_MS, Cursor, Due, Event, Message, Task, Transaction
 from ._test_rules import check_response
 

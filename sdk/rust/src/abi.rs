@@ -182,11 +182,11 @@ fn abort(panic: &panic::PanicHookInfo) {
 }
 
 pub unsafe fn apply<M: Machine>(mut context: Context, request: *mut u8, length: usize) -> *const usize {
-    finish(M::apply(&mut context, &unsafe { take(request, length) }))
+    finish(crate::apply::<M>(&mut context, &unsafe { take(request, length) }))
 }
 
 pub unsafe fn query<M: Machine>(context: Context, request: *mut u8, length: usize) -> *const usize {
-    finish(M::query(&context, &unsafe { take(request, length) }))
+    finish(crate::query::<M>(&context, &unsafe { take(request, length) }))
 }
 
 pub unsafe fn on_timer<M: Machine>(mut context: Context, name: *mut u8, length: usize) -> *const usize {

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 #[cfg(target_family = "wasm")]
 pub(crate) use crate::abi::Host;
-use crate::encoding::{decode, encode, to_json};
+use crate::encoding::{Stored, decode, encode, to_json};
 use crate::entries::{Entries, Shared};
 #[cfg(not(target_family = "wasm"))]
 pub(crate) use crate::testing::Host;
@@ -101,15 +101,20 @@ impl Context {
     ///
     /// # Panics
     /// If a part would not be read as an equal value, such as NaN or `Some(None)`. The message has its path.
+    ///
+    /// The feature `exact-json` adds the losses that depend on `Deserialize`: an untagged enum that returns as another
+    /// variant, and a 128-bit integer inside a type with `tag`, `flatten` or `untagged`.
     #[track_caller]
-    pub fn put_json(&mut self, key: impl AsRef<[u8]>, value: &(impl Serialize + ?Sized)) {
-        self.put(key, encode(value, true));
+    pub fn put_json(&mut self, key: impl AsRef<[u8]>, value: &(impl Stored + ?Sized)) {
+        match value.to_stored() {
+            Ok(json) => self.put(key, json),
+            Err(problem) => panic!("JSON cannot keep the value of key \"{}\": {problem}", key.as_ref().escape_ascii()),
+        }
     }
 
-    /// Is [`put_json`](Self::put_json), but first decodes the JSON and compares the result with the value.
+    /// Is [`put_json`](Self::put_json), but decodes the JSON and compares the result with the value by `==`.
     ///
-    /// This finds the losses that depend on `Deserialize`, which `put_json` cannot call: an untagged enum that returns
-    /// as another variant, a skipped field, and a 128-bit integer inside a type with `tag`, `flatten` or `untagged`.
+    /// This needs no feature. It also finds a skipped field, and variants that differ in nothing but their names.
     ///
     /// # Panics
     /// If [`get_json`](Self::get_json) would not return an equal value.

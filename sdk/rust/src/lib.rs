@@ -45,7 +45,7 @@ use std::fmt::Display;
 pub use backfill::Backfill;
 pub use caller::{Caller, Role};
 pub use context::Context;
-pub use encoding::{from_json, to_json};
+pub use encoding::{Stored, from_json, to_json};
 pub use entries::Entries;
 pub use message::{Answer, Message};
 #[cfg(feature = "schemars")]
@@ -105,6 +105,22 @@ macro_rules! reject {
     ($($format:tt)+) => {
         return ::std::result::Result::Err($crate::Rejection(::std::format!($($format)+).into_bytes()))
     };
+}
+
+/// Passes a request to [`Machine::apply`], under the machine's description if the SDK can read one.
+fn apply<M: Machine>(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
+    #[cfg(feature = "schemars")]
+    return routes::enforce(M::describe, "calls", request, || M::apply(context, request));
+    #[cfg(not(feature = "schemars"))]
+    M::apply(context, request)
+}
+
+/// Is [`apply`] for a query.
+fn query<M: Machine>(context: &Context, request: &[u8]) -> Result<Vec<u8>> {
+    #[cfg(feature = "schemars")]
+    return routes::enforce(M::describe, "queries", request, || M::query(context, request));
+    #[cfg(not(feature = "schemars"))]
+    M::query(context, request)
 }
 
 fn panic_message(payload: &(dyn Any + Send)) -> &str {

@@ -14,6 +14,8 @@ const DEPTH_MAX: u32 = 127;
 /// The position of a part in a value.
 pub enum Path<'a> {
     Root,
+    /// A value that is not called `value`.
+    Named(&'a str),
     Field(&'a Path<'a>, &'a str),
     Index(&'a Path<'a>, usize),
     /// An entry of a map, with a function that returns its key as JSON.
@@ -24,6 +26,7 @@ impl Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Path::Root => f.write_str("value"),
+            Path::Named(name) => f.write_str(name),
             Path::Field(parent, name) => write!(f, "{parent}.{name}"),
             Path::Index(parent, index) => write!(f, "{parent}[{index}]"),
             Path::Key(parent, key) => write!(f, "{parent}[{}]", key()),
@@ -33,19 +36,35 @@ impl Display for Path<'_> {
 
 /// Serializes a value, or panics with the path of the part that JSON cannot keep.
 #[track_caller]
-pub fn serialize<S: Serializer>(value: &(impl Serialize + ?Sized), inner: S, path: &Path, is_stored: bool) -> S::Ok {
-    let run = Run { is_stored, ..Run::default() };
-    match Checked(value, At { run: &run, path, is_in_some: false }).serialize(inner) {
+pub fn serialize<S: Serializer>(value: &(impl Serialize + ?Sized), inner: S, path: &Path, run: &Run) -> S::Ok {
+    match Checked(value, At { run, path, is_in_some: false }).serialize(inner) {
         Ok(output) => output,
-        Err(error) => panic!("JSON cannot keep {}: {error}", run.failed_path.into_inner().unwrap_or_default()),
+        Err(error) => panic!("JSON cannot keep {}: {error}", run.failed_path.get().map_or("", String::as_str)),
     }
 }
 
+/// The serialization of one value.
 #[derive(Default)]
-struct Run {
-    is_stored: bool,
+pub struct Run {
+    pub is_stored: bool,
+    /// Sums up the types of the parts, which JSON does not show. It tells the variants of an untagged enum apart.
+    pub trace: Cell<u64>,
     depth: Cell<u32>,
     failed_path: OnceCell<String>,
+}
+
+impl Run {
+    pub fn new(is_stored: bool) -> Self {
+        Run { is_stored, ..Run::default() }
+    }
+
+    fn note(&self, name: &str) {
+        if cfg!(feature = "exact-json") && self.is_stored {
+            // FNV-1a.
+            let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+            self.trace.set(self.trace.get().wrapping_add(name.bytes().fold(0xcbf2_9ce4_8422_2325, add)));
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -81,6 +100,7 @@ impl<T: Serialize + ?Sized> Serialize for Checked<'_, &T> {
     fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
         let At { run, path, .. } = self.1;
         let depth = run.depth.get();
+        run.note(std::any::type_name::<T>());
         let result = self.0.serialize(Checked(inner, self.1));
         run.depth.set(depth);
         result.inspect_err(|_| _ = run.failed_path.get_or_init(|| path.to_string()))
@@ -91,17 +111,19 @@ macro_rules! scalars {
     ($($method:ident($($name:ident: $type:ty),*) $(if $finite:expr)?;)*) => {$(
         fn $method(self, $($name: $type),*) -> Result<S::Ok, S::Error> {
             $(require($finite, "it is NaN or infinite")?;)?
+            self.1.run.note(stringify!($($type),*));
             self.0.$method($($name),*)
         }
     )*};
 }
 
 macro_rules! containers {
-    ($($method:ident($($name:ident: $type:ty),*) -> $state:ident, $levels:literal, $may_repeat:expr;)*) => {$(
+    ($($method:ident($($name:ident: $type:ty),*) -> $state:ident, $levels:literal, $may_repeat:expr, $kind:expr;)*) => {$(
         type $state = Container<'a, S::$state>;
 
         fn $method(self, $($name: $type),*) -> Result<Self::$state, S::Error> {
             self.1.descend($levels)?;
+            self.1.run.note($kind);
             let keys = $may_repeat.then(BTreeSet::new);
             let inner = self.0.$method($($name),*)?;
             Ok(Container { inner, at: self.1, count: 0, first_field: None, key: String::new(), keys })
@@ -125,14 +147,16 @@ impl<'a, S: Serializer> Serializer for Checked<'a, S> {
     }
 
     containers! {
-        serialize_seq(length: Option<usize>) -> SerializeSeq, 1, false;
-        serialize_tuple(length: usize) -> SerializeTuple, 1, false;
-        serialize_tuple_struct(name: Name, length: usize) -> SerializeTupleStruct, 1, false;
-        serialize_tuple_variant(name: Name, index: u32, case: Name, length: usize) -> SerializeTupleVariant, 2, false;
-        serialize_struct(name: Name, length: usize) -> SerializeStruct, 1, false;
-        serialize_struct_variant(name: Name, index: u32, case: Name, length: usize) -> SerializeStructVariant, 2, false;
+        serialize_seq(length: Option<usize>) -> SerializeSeq, 1, false, "sequence";
+        serialize_tuple(length: usize) -> SerializeTuple, 1, false, "tuple";
+        serialize_tuple_struct(name: Name, length: usize) -> SerializeTupleStruct, 1, false, name;
+        serialize_tuple_variant(name: Name, index: u32, case: Name, length: usize)
+            -> SerializeTupleVariant, 2, false, name;
+        serialize_struct(name: Name, length: usize) -> SerializeStruct, 1, false, name;
+        serialize_struct_variant(name: Name, index: u32, case: Name, length: usize)
+            -> SerializeStructVariant, 2, false, name;
         // `#[serde(flatten)]` makes a map of unknown length, in which a key can repeat.
-        serialize_map(length: Option<usize>) -> SerializeMap, 1, length.is_none();
+        serialize_map(length: Option<usize>) -> SerializeMap, 1, length.is_none(), "map";
     }
 
     fn serialize_none(self) -> Result<S::Ok, S::Error> {
@@ -153,6 +177,7 @@ impl<'a, S: Serializer> Serializer for Checked<'a, S> {
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: Name, value: &T) -> Result<S::Ok, S::Error> {
+        self.1.run.note(name);
         self.0.serialize_newtype_struct(name, &Checked(value, self.1))
     }
 

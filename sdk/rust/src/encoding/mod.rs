@@ -3,12 +3,14 @@
 mod check;
 mod keys;
 mod literal;
+mod stored;
 
 pub use check::Path;
 pub use literal::leaf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub use serde_json::{Map, Value};
+pub use stored::Stored;
 
 use crate::Result;
 
@@ -53,11 +55,24 @@ pub fn to_json(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
 /// Encodes a value. One that `is_stored` must also decode to an equal value.
 #[track_caller]
 pub(crate) fn encode(value: &(impl Serialize + ?Sized), is_stored: bool) -> Vec<u8> {
+    encode_in(&check::Run::new(is_stored), value)
+}
+
+/// Encodes a stored value, and also returns its [trace](check::Run::trace).
+#[cfg(feature = "exact-json")]
+#[track_caller]
+fn encode_traced(value: &(impl Serialize + ?Sized)) -> (Vec<u8>, u64) {
+    let run = check::Run::new(true);
+    (encode_in(&run, value), run.trace.get())
+}
+
+#[track_caller]
+fn encode_in(run: &check::Run, value: &(impl Serialize + ?Sized)) -> Vec<u8> {
     let mut json = Vec::with_capacity(128);
     let mut marker = keys::Marker::default();
     let mut writer = serde_json::Serializer::with_formatter(&mut json, &mut marker);
-    check::serialize(value, &mut writer, &Path::Root, is_stored);
-    marker.finish(&mut json, is_stored);
+    check::serialize(value, &mut writer, &Path::Root, run);
+    marker.finish(&mut json, run.is_stored);
     json
 }
 

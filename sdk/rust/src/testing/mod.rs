@@ -77,8 +77,8 @@ struct Handlers {
 impl Handlers {
     fn of<M: Machine>() -> Self {
         Handlers {
-            apply: M::apply,
-            query: M::query,
+            apply: crate::apply::<M>,
+            query: crate::query::<M>,
             on_timer: M::on_timer,
             on_answer: M::on_answer,
             backfills: M::BACKFILLS,

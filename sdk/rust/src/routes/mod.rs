@@ -1,14 +1,25 @@
-//! Derives a machine's description from the enums of its requests.
+//! Derives a machine's description from the enums of its requests, and holds its calls to that description.
+
+mod contract;
+mod keywords;
+mod scalars;
 
 use std::any::type_name;
 
 use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::transform::{RecursiveTransform, Transform};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
+
+pub(crate) use self::contract::enforce;
+
+const CHECKABLE: RecursiveTransform<fn(&mut Schema)> = RecursiveTransform(scalars::remove_unsupported_pattern);
 
 /// Builds the result of [`Machine::describe`](crate::Machine::describe).
 ///
-/// Each variant of an enum is a route, and its doc comment describes the route.
+/// Each variant of an enum is a route, and its doc comment describes the route. The SDK rejects a request that
+/// breaks a constraint such as `#[schemars(range(min = 1))]`. A reply loses the fields that its declared type lacks, and
+/// fails the call if it does not fit otherwise.
 #[must_use]
 pub struct Routes {
     description: Value,
@@ -25,8 +36,9 @@ impl Routes {
     /// # Panics
     /// If the type does not have the form `{"variant": …}`.
     pub fn calls<T: JsonSchema>() -> Self {
-        let requests = SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/$requests".into()).into();
-        let replies = SchemaSettings::draft2020_12().for_serialize().into();
+        let settings = SchemaSettings::draft2020_12().with_transform(CHECKABLE);
+        let requests = settings.clone().with(|it| it.definitions_path = "/$requests".into()).into();
+        let replies = settings.for_serialize().into();
         Routes { description: json!({}), kind: "calls", requests, replies }.add::<T>()
     }
 
@@ -46,7 +58,7 @@ impl Routes {
     pub fn reply<T: JsonSchema>(mut self, name: &str) -> Self {
         let route = &mut self.description[self.kind][name];
         assert!(route.is_object(), "the {} have no route {name:?}", self.kind);
-        route["reply"] = self.replies.subschema_for::<T>().into();
+        route["reply"] = checkable(self.replies.subschema_for::<T>());
         self
     }
 
@@ -59,7 +71,7 @@ impl Routes {
     }
 
     fn add<T: JsonSchema>(mut self) -> Self {
-        let schema = T::json_schema(&mut self.requests).to_value();
+        let schema = checkable(T::json_schema(&mut self.requests));
         for variant in schema["oneOf"].as_array().map_or(std::slice::from_ref(&schema), Vec::as_slice) {
             let Some(requests) = requests(variant) else {
                 panic!("cannot describe {}: it must be an enum without `tag` or `untagged`", type_name::<T>())
@@ -74,6 +86,12 @@ impl Routes {
         }
         self
     }
+}
+
+/// A generator transforms only its definitions.
+fn checkable(mut schema: Schema) -> Value {
+    { CHECKABLE }.transform(&mut schema);
+    schema.to_value()
 }
 
 /// Returns the names and bodies that a variant's schema allows. Unit variants may share a schema, and accept `null`.

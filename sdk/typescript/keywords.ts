@@ -1,0 +1,206 @@
+/** Enforces the keywords of JSON Schema 2020-12 that `t.annotated` publishes. */
+
+import { FORMATS } from "./formats.ts";
+import type { Schema } from "./schema.ts";
+
+/** Returns the path and the problem of the first part that does not fit, if there is one. */
+export type Check = (value: unknown, path: string) => string | undefined;
+
+type Numeric = number | bigint;
+type Json = Record<string, unknown>;
+/** Makes the check of one keyword from its value, and from the schema that has it. */
+type Keyword = (argument: never, schema: Schema) => Check;
+
+/** The keywords that need more than the schema in which they stand. They are not published, since nothing checks them. */
+export const UNSUPPORTED = ["$ref", "$dynamicRef", "unevaluatedItems", "unevaluatedProperties"];
+
+const isNumber = (value: unknown): value is Numeric => typeof value === "number" || typeof value === "bigint";
+const isString = (value: unknown): value is string => typeof value === "string";
+const isArray = (value: unknown): value is unknown[] => Array.isArray(value);
+const isObject = (value: unknown): value is Json => typeof value === "object" && value !== null && !isArray(value);
+const isAny = (_: unknown): _ is unknown => true;
+
+function hasType(value: unknown, type: string): boolean {
+  if (type === "integer") return typeof value === "bigint" || Number.isInteger(value);
+  return type === (value === null ? "null" : isArray(value) ? "array" : isNumber(value) ? "number" : typeof value);
+}
+
+/** Returns a text that only equal values share. */
+function canonical(value: unknown): string {
+  if (isArray(value)) return `[${value.map(canonical)}]`;
+  if (!isObject(value)) return isNumber(value) ? String(value) : JSON.stringify(value);
+  const names = Object.keys(value).sort();
+  return `{${names.map((name) => `${JSON.stringify(name)}:${canonical(value[name])}`)}}`;
+}
+
+/** Divides the decimal forms, because 0.07 is no multiple of 0.01 in floating point. */
+function isMultiple(value: Numeric, unit: Numeric): boolean {
+  const parse = (number: Numeric): [digits: bigint, exponent: number] => {
+    const [mantissa = "", exponent = 0] = String(number).split("e");
+    const [whole, fraction = ""] = mantissa.split(".");
+    return [BigInt(whole + fraction), Number(exponent) - fraction.length];
+  };
+  const [[a, p], [b, q]] = [parse(value), parse(unit)];
+  return p >= q ? (a * 10n ** BigInt(p - q)) % b === 0n : a % (b * 10n ** BigInt(q - p)) === 0n;
+}
+
+/** Compiles a pattern. The flag `u` refuses needless escapes such as `\-`, which many patterns have. */
+function toPattern(source: string): RegExp {
+  try {
+    return new RegExp(source, "u");
+  } catch {
+    return new RegExp(source);
+  }
+}
+
+/** Counts code points. Most texts are far enough from the bound that their length decides. */
+const isShorter = (text: string, bound: number) =>
+  text.length < bound || (text.length < 2 * bound && [...text].length < bound);
+
+/** Returns a check that ignores the values of other kinds. */
+function rule<T>(isKind: (value: unknown) => value is T, holds: (value: T) => boolean, problem: string): Check {
+  return (value, path) => (!isKind(value) || holds(value) ? undefined : `${path} must ${problem}`);
+}
+
+function first<T>(items: T[], check: (item: T, index: number) => string | undefined): string | undefined {
+  for (let index = 0; index < items.length; index++) {
+    const problem = check(items[index] as T, index);
+    if (problem) return problem;
+  }
+  return undefined;
+}
+
+function eachItem(checkOf: (index: number) => Check | undefined): Check {
+  return (value, path) =>
+    isArray(value) ? first(value, (item, index) => checkOf(index)?.(item, `${path}[${index}]`)) : undefined;
+}
+
+function eachField(check: (name: string, object: Json, path: string) => string | undefined): Check {
+  return (value, path) => (isObject(value) ? first(Object.keys(value), (name) => check(name, value, path)) : undefined);
+}
+
+function compileEach(schemas: Json): Map<string, Check> {
+  return new Map(Object.entries(schemas).map(([name, schema]) => [name, compile(schema)]));
+}
+
+function requires(names: string[]): Check {
+  return (value, path) =>
+    first(names, (name) => (!isObject(value) || Object.hasOwn(value, name) ? undefined : `${path}.${name} is missing`));
+}
+
+function dependent(checks: Map<string, Check>): Check {
+  return eachField((name, object, path) => checks.get(name)?.(object, path));
+}
+
+function alternatives(schemas: unknown[], fitsMax: number): Check {
+  const checks = schemas.map(compile);
+  return (value, path) => {
+    const problems = checks.map((check) => check(value, path)).filter(Boolean);
+    if (problems.length === checks.length) return problems.join(", or ");
+    return checks.length - problems.length > fitsMax ? `${path} must fit only one of its schemas` : undefined;
+  };
+}
+
+const KEYWORDS: Record<string, Keyword> = {
+  type(names: string | string[]) {
+    const types = [names].flat();
+    return rule(isAny, (value) => types.some((type) => hasType(value, type)), `be of type ${types.join(" or ")}`);
+  },
+  enum(choices: unknown[]) {
+    const texts = choices.map(canonical);
+    return rule(isAny, (value) => texts.includes(canonical(value)), `be one of: ${texts.join(", ")}`);
+  },
+  const: (only: unknown) => rule(isAny, (value) => canonical(value) === canonical(only), `be ${canonical(only)}`),
+  format: (name: string) => rule(isAny, FORMATS.get(name) ?? isAny, `have the format ${name}`),
+
+  minimum: (bound: number) => rule(isNumber, (value) => value >= bound, `be at least ${bound}`),
+  maximum: (bound: number) => rule(isNumber, (value) => value <= bound, `be at most ${bound}`),
+  exclusiveMinimum: (bound: number) => rule(isNumber, (value) => value > bound, `be greater than ${bound}`),
+  exclusiveMaximum: (bound: number) => rule(isNumber, (value) => value < bound, `be less than ${bound}`),
+  multipleOf: (unit: number) => rule(isNumber, (value) => isMultiple(value, unit), `be a multiple of ${unit}`),
+
+  minLength: (bound: number) => rule(isString, (text) => !isShorter(text, bound), `have at least ${bound} characters`),
+  maxLength: (bound: number) =>
+    rule(isString, (text) => isShorter(text, bound + 1), `have at most ${bound} characters`),
+  pattern(source: string) {
+    const pattern = toPattern(source);
+    return rule(isString, (text) => pattern.test(text), `match ${source}`);
+  },
+
+  minItems: (bound: number) => rule(isArray, (items) => items.length >= bound, `have at least ${bound} items`),
+  maxItems: (bound: number) => rule(isArray, (items) => items.length <= bound, `have at most ${bound} items`),
+  uniqueItems: (isSet: boolean) =>
+    rule(isArray, (items) => !isSet || new Set(items.map(canonical)).size === items.length, "not repeat an item"),
+  prefixItems(schemas: unknown[]) {
+    const checks = schemas.map(compile);
+    return eachItem((index) => checks[index]);
+  },
+  items(schema: unknown, { prefixItems = [] }) {
+    const check = compile(schema);
+    return eachItem((index) => (index < (prefixItems as []).length ? undefined : check));
+  },
+  contains(schema: unknown, { minContains = 1, maxContains = Number.POSITIVE_INFINITY }) {
+    const [check, least, most] = [compile(schema), Number(minContains), Number(maxContains)];
+    const holds = (items: unknown[]) => {
+      const count = items.filter((item) => !check(item, "")).length;
+      return least <= count && count <= most;
+    };
+    return rule(isArray, holds, `have ${least} to ${most} items that fit ${canonical(schema)}`);
+  },
+
+  minProperties: (bound: number) =>
+    rule(isObject, (object) => Object.keys(object).length >= bound, `have at least ${bound} fields`),
+  maxProperties: (bound: number) =>
+    rule(isObject, (object) => Object.keys(object).length <= bound, `have at most ${bound} fields`),
+  required: requires,
+  properties(schemas: Json) {
+    const checks = compileEach(schemas);
+    return eachField((name, object, path) => checks.get(name)?.(object[name], `${path}.${name}`));
+  },
+  patternProperties(schemas: Json) {
+    const checks = [...compileEach(schemas)].map(([source, check]) => [toPattern(source), check] as const);
+    return eachField((name, object, path) =>
+      first(checks, ([pattern, check]) => (pattern.test(name) ? check(object[name], `${path}.${name}`) : undefined)),
+    );
+  },
+  additionalProperties(schema: unknown, { properties = {}, patternProperties = {} }) {
+    const [check, patterns] = [compile(schema), Object.keys(patternProperties as Json).map(toPattern)];
+    const isDeclared = (name: string) => Object.hasOwn(properties as Json, name) || patterns.some((p) => p.test(name));
+    return eachField((name, object, path) => (isDeclared(name) ? undefined : check(object[name], `${path}.${name}`)));
+  },
+  propertyNames(schema: unknown) {
+    const check = compile(schema);
+    return eachField((name, _, path) => check(name, `the name of ${path}.${name}`));
+  },
+  dependentRequired: (names: Record<string, string[]>) =>
+    dependent(new Map(Object.entries(names).map(([name, others]) => [name, requires(others)]))),
+  dependentSchemas: (schemas: Json) => dependent(compileEach(schemas)),
+
+  allOf: (schemas: unknown[]) => all(schemas.map(compile)),
+  anyOf: (schemas: unknown[]) => alternatives(schemas, schemas.length),
+  oneOf: (schemas: unknown[]) => alternatives(schemas, 1),
+  not(schema: unknown) {
+    const check = compile(schema);
+    return rule(isAny, (value) => !!check(value, ""), `not fit ${canonical(schema)}`);
+  },
+  if(schema: unknown, parent) {
+    const [condition, met, unmet] = [compile(schema), compile(parent.then), compile(parent.else)];
+    return (value, path) => (condition(value, path) ? unmet : met)(value, path);
+  },
+};
+
+function all(checks: Check[]): Check {
+  return checks.length === 1 ? (checks[0] as Check) : (value, path) => first(checks, (check) => check(value, path));
+}
+
+/** Returns the check of a schema for decoded JSON. Other keywords, such as `description`, allow every value. */
+export function compile(schema: unknown): Check {
+  if (!isObject(schema)) return rule(isAny, () => schema !== false, "not be there");
+  const names = Object.keys(schema).filter((name) => Object.hasOwn(KEYWORDS, name) && schema[name] !== undefined);
+  return all(names.map((name) => (KEYWORDS[name] as Keyword)(schema[name] as never, schema)));
+}
+
+/** Returns whether a schema can refuse a value. */
+export function isConstraint(schema: Schema): boolean {
+  return Object.keys(schema).some((name) => Object.hasOwn(KEYWORDS, name));
+}
