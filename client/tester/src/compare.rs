@@ -12,13 +12,17 @@ use crate::report::{Cause, Mismatch, Origin, Subject, Value};
 pub(crate) fn calls(expected: &Call, actual: &Call) -> Vec<Mismatch> {
     let reply = Mismatch::between(Subject::Reply, Value::from(&expected.result), Value::from(&actual.result));
     let (expected, actual) = (&expected.effects, &actual.effects);
-    let [event, message] = outputs(&[expected], &[actual]);
-    let mismatches =
-        [reply, writes(expected, actual), event, message, timers(expected, actual), backfills(expected, actual)];
-    mismatches.into_iter().flatten().collect()
+    [reply, writes(expected, actual)].into_iter().chain(beside_keys(expected, actual)).flatten().collect()
 }
 
-fn writes(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
+/// Returns the first event, message, timer and backfill that differ.
+pub(crate) fn beside_keys(expected: &Effects, actual: &Effects) -> [Option<Mismatch>; 4] {
+    let [event, message] = outputs(&[expected], &[actual]);
+    [event, message, timers(expected, actual), backfills(expected, actual)]
+}
+
+/// Returns the first key that differs.
+pub(crate) fn writes(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
     let mismatches = expected.writes.iter().chain(&actual.writes).filter_map(|(key, write)| {
         // A call that did not write the key left the value that the other call replaced.
         let value =

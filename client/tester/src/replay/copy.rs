@@ -8,12 +8,12 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use lockstep_machine::{Context, Executor, Sandbox, Unavailable};
-use lockstep_types::codec::Reader;
 use lockstep_types::control::Control;
-use lockstep_types::inspect::{Inspection, Listing, Range, Repair, Selection, Timer};
+use lockstep_types::inspect::{Repair, Selection};
 use lockstep_types::outbox::{Declaration, Destination, MessageState, OutboxStatus};
 use lockstep_types::{Caller, Command, FailureCode, FeatureLevel, LogTime, Outcome};
 
+use super::pending::timers;
 use crate::CallKind;
 use crate::probe::{Call, Probe};
 
@@ -205,13 +205,6 @@ fn retried_as(kind: &CallKind) -> Option<Bytes> {
 }
 
 fn failing_timers(state: &Executor) -> HashSet<Bytes> {
-    let (view, mut range, mut names) = (state.view(), Range::new("", u32::MAX), HashSet::new());
-    while let Ok(reply) = view.inspect(&Inspection::Timers(range.clone(), Selection::Failing), state.store())
-        && let Ok(page) = Reader::decode(reply, |reader| Listing::read(reader, Timer::read))
-        && let Some(last) = page.items.last()
-    {
-        range = range.after(&last.name);
-        names.extend(page.items.iter().map(|it| it.job().map_or(it.name.clone(), |job| job.to_owned().into())));
-    }
-    names
+    let failing = timers(state, Selection::Failing);
+    failing.iter().map(|it| it.job().map_or(it.name.clone(), |job| job.to_owned().into())).collect()
 }

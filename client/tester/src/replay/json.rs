@@ -2,7 +2,8 @@
 
 use serde_json::{Value as Json, json};
 
-use super::rehearsal::{Changed, Rehearsed};
+use super::differences::Changed;
+use super::rehearsal::Rehearsed;
 use super::text::{input, time};
 use super::{Findings, Span, route_of};
 use crate::CallKind;
@@ -69,7 +70,7 @@ fn call(call: &Call) -> Json {
 }
 
 fn rehearsal(rehearsed: &Rehearsed) -> Json {
-    let Rehearsed { code, upgrade, traffic } = rehearsed;
+    let Rehearsed { code, upgrade, traffic, pending } = rehearsed;
     let migration = |call: &Call| {
         json!({
             "failure": call.result.as_ref().err().map(failure),
@@ -93,10 +94,18 @@ fn rehearsal(rehearsed: &Rehearsed) -> Json {
         "unfinishedBackfills": upgrade.unfinished,
         "failedFirstMigration": traffic.failed_migration.as_ref().map(migration),
         "compared": span(traffic.compared),
-        "newFailures": traffic.failures,
-        "differingCalls": traffic.differing,
-        "changes": Json::from_iter(traffic.changes.iter().map(change)),
+        "newFailures": traffic.differences.failures,
+        "differingCalls": traffic.differences.differing,
+        "changes": Json::from_iter(traffic.differences.changes.iter().map(change)),
         "differingKeys": traffic.differing_keys,
         "keys": Json::from_iter(traffic.keys.iter().map(mismatch)),
+        "pending": {
+            "timers": pending.timers,
+            "messages": pending.messages,
+            "untried": pending.untried,
+            "newFailures": pending.differences.failures,
+            "differingCalls": pending.differences.differing,
+            "changes": Json::from_iter(pending.differences.changes.iter().map(change)),
+        },
     })
 }

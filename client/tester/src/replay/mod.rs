@@ -6,7 +6,9 @@
 //! replicas made.
 
 mod copy;
+mod differences;
 mod json;
+mod pending;
 mod rehearsal;
 mod text;
 

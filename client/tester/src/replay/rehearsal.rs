@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 
 use lockstep_machine::{BACKFILLS_MAX, Code, Executor, RETRY_INTERVAL, Sandbox};
 use lockstep_types::outbox::{Backfill, Destination};
-use lockstep_types::{CodeId, CodeLimits, Command, FailureCode, LogTime};
+use lockstep_types::{CodeId, CodeLimits, Command, LogTime};
 
 use super::copy::{Copy, extended};
+use super::differences::{Differences, Selection};
+use super::pending::Pending;
 use super::{Filter, Span};
-use crate::probe::{Call, Effects, Mode, Probe};
+use crate::probe::{Call, Mode, Probe};
 use crate::reference::upload;
-use crate::{CallKind, Error, Mismatch, Subject, Value, compare};
+use crate::{CallKind, Error, Mismatch, Subject, compare};
 
 /// The code to rehearse.
 #[derive(Clone, Debug)]
@@ -41,6 +43,8 @@ pub(super) struct Rehearsed {
     /// The upgrade of the last state, which is the closest to the one that the code will meet.
     pub upgrade: Upgraded,
     pub traffic: Traffic,
+    /// It is empty if the migration fails on the last state.
+    pub pending: Pending,
 }
 
 impl Rehearsed {
@@ -50,7 +54,12 @@ impl Rehearsed {
             && backfill_failures.is_empty()
             && unfinished.is_empty()
             && self.traffic.failed_migration.is_none()
-            && self.traffic.failures == 0
+            && self.failures() == 0
+    }
+
+    /// Returns the number of recorded and pending calls that fail only with the new code.
+    pub fn failures(&self) -> u64 {
+        self.traffic.differences.failures + self.pending.differences.failures
     }
 }
 
@@ -74,36 +83,17 @@ pub(super) struct Traffic {
     pub compared: Span,
     /// The number of those calls that ran the new code, which a repair does not.
     pub exercised: u64,
-    /// The number of calls that differ, and the first ones of them.
-    pub differing: u64,
-    pub changes: Vec<Changed>,
-    /// The number of calls that fail only with the new code, apart from rejections.
-    pub failures: u64,
+    pub differences: Differences,
     /// The number of keys that would differ in the end, and the first ones of them.
     pub differing_keys: u64,
     pub keys: Vec<Mismatch>,
-}
-
-/// A call that would differ. A timer or an answer may run in only one of the two services.
-#[derive(Debug)]
-pub(super) struct Changed {
-    pub recorded: Option<Call>,
-    pub rehearsed: Option<Call>,
-    pub mismatches: Vec<Mismatch>,
-}
-
-impl Changed {
-    pub fn call(&self) -> &Call {
-        self.recorded.as_ref().or(self.rehearsed.as_ref()).expect("one of the services has made the call")
-    }
 }
 
 #[derive(Debug)]
 pub(super) struct Rehearsal {
     probe: Probe,
     candidate: Candidate,
-    filter: Filter,
-    limit: usize,
+    shown: Selection,
     /// The version of the service's code that the copy has replaced.
     version: Option<u64>,
     /// The last state before [`Filter::since`], until the rehearsal starts from it.
@@ -119,8 +109,7 @@ impl Rehearsal {
         Rehearsal {
             probe,
             candidate,
-            filter,
-            limit,
+            shown: Selection { filter, limit },
             version: None,
             before: None,
             copy: None,
@@ -133,7 +122,7 @@ impl Rehearsal {
         let deployment = state.machine_status().deployment;
         if deployment.active.is_none() || state.import_state().is_running() {
             return Ok(());
-        } else if time < self.filter.since {
+        } else if time < self.shown.filter.since {
             self.before = Some((state.clone(), time));
             return Ok(());
         } else if let Some((before, time)) = self.before.take() {
@@ -146,7 +135,7 @@ impl Rehearsal {
         for (recorded, rehearsed) in copy.follow(&self.probe, recorded, state, time)? {
             recorded.iter().for_each(|call| self.traffic.compared.add(call));
             self.traffic.exercised += u64::from(recorded.is_some_and(|it| !matches!(it.kind, CallKind::Repair(_))));
-            self.compare(recorded, rehearsed);
+            self.traffic.differences.add(&self.shown, recorded, rehearsed, None);
         }
         Ok(())
     }
@@ -161,40 +150,6 @@ impl Rehearsal {
         Ok(())
     }
 
-    fn compare(&mut self, recorded: Option<&Call>, rehearsed: Option<Call>) {
-        let is_fault = |call: &Call| {
-            let may_reject = matches!(call.kind, CallKind::Request | CallKind::Repair(_));
-            call.result.as_ref().is_err_and(|failure| !may_reject || failure.code != FailureCode::Rejected)
-        };
-        let both = [recorded, rehearsed.as_ref()];
-        let is_new_fault = both[1].is_some_and(is_fault) && !recorded.is_some_and(is_fault);
-        self.traffic.failures += u64::from(is_new_fault);
-        // A backfill belongs to the code that has started it, and may run in other blocks. Only its failure counts.
-        if !is_new_fault && both.into_iter().flatten().any(|call| matches!(call.kind, CallKind::Backfill(..))) {
-            return;
-        }
-        let result = match both.map(|call| call.map(|call| &call.result)) {
-            // The message of a trap names a line, which any edit moves.
-            [Some(Err(old)), Some(Err(new))] if old.code == new.code && old.code != FailureCode::Rejected => None,
-            [Some(old), Some(new)] => Mismatch::between(Subject::Reply, old.into(), new.into()),
-            [None, Some(new @ Err(_))] => Some(Mismatch::new(Subject::Reply, Value::Absent, new.into())),
-            [Some(old), None] if recorded.is_some_and(|call| call.kind == CallKind::Request) => {
-                Some(Mismatch::new(Subject::Reply, old.into(), Value::Absent))
-            }
-            _ => None,
-        };
-        let [old, new] = both.map(|call| Vec::<&Effects>::from_iter(call.map(|call| &call.effects)));
-        let mismatches: Vec<_> = result.into_iter().chain(compare::outputs(&old, &new).into_iter().flatten()).collect();
-        if mismatches.is_empty() || !both.into_iter().flatten().any(|call| self.filter.matches(call)) {
-            return;
-        }
-        self.traffic.differing += 1;
-        // The first new failure is shown even after many other differences.
-        if self.traffic.changes.len() < self.limit || (is_new_fault && self.traffic.failures == 1) {
-            self.traffic.changes.push(Changed { recorded: recorded.cloned(), rehearsed, mismatches });
-        }
-    }
-
     pub fn finish(mut self, state: &Executor, time: LogTime) -> Result<Rehearsed, Error> {
         if state.machine_status().deployment.active.is_none() || state.import_state().is_running() {
             return Err(Error::NoActiveCode);
@@ -202,18 +157,24 @@ impl Rehearsal {
         if let Some(Copy { mut sandbox, .. }) = self.copy.take() {
             self.finish_backfills(&mut sandbox, time, false, &mut Upgraded::default())?;
             let keys = compare::keys(state.store(), sandbox.executor().store());
-            for key in
-                keys.filter(|it| self.filter.key.as_ref().is_none_or(|key| it.subject == Subject::Key(key.clone())))
+            for key in keys
+                .filter(|it| self.shown.filter.key.as_ref().is_none_or(|key| it.subject == Subject::Key(key.clone())))
             {
                 self.traffic.differing_keys += 1;
-                self.traffic.keys.extend((self.traffic.keys.len() < self.limit).then_some(key));
+                self.traffic.keys.extend((self.traffic.keys.len() < self.shown.limit).then_some(key));
             }
         }
         let (mut sandbox, mut upgrade) = self.activate(state, time)?;
+        let mut pending = Pending::default();
         if upgrade.migration.as_ref().is_none_or(|call| call.result.is_ok()) {
-            self.finish_backfills(&mut sandbox, time, true, &mut upgrade)?;
+            let fired = self.finish_backfills(&mut sandbox, time, true, &mut upgrade)?;
+            pending = Pending::rehearse(&self.probe, &self.shown, [&self.fork(state, time), &sandbox], fired, time)?;
         }
-        Ok(Rehearsed { code: self.candidate.code.id, upgrade, traffic: self.traffic })
+        Ok(Rehearsed { code: self.candidate.code.id, upgrade, traffic: self.traffic, pending })
+    }
+
+    fn fork(&self, state: &Executor, time: LogTime) -> Sandbox {
+        Sandbox::fork(state, std::sync::Arc::new(self.probe.clone()), time)
     }
 
     /// Activates the candidate on a copy of the state.
@@ -222,8 +183,7 @@ impl Rehearsal {
             (state.machine_status().deployment, &self.candidate);
         let code = Code { limits: limits.unwrap_or(deployment.limits), ..code.clone() };
         let declaration = extended(state.view().outbox_status().declaration, destinations);
-        let fork = Sandbox::fork(state, std::sync::Arc::new(self.probe.clone()), time);
-        let mut sandbox = upload(&self.probe, fork, &code, &declaration)?;
+        let mut sandbox = upload(&self.probe, self.fork(state, time), &code, &declaration)?;
         let activation =
             Command::ActivateCode { id: code.id, limits: code.limits, expected_version: deployment.version };
         // The upload has compiled the code, as replicas do before the pause.
@@ -234,14 +194,15 @@ impl Rehearsal {
     }
 
     /// Runs the backfills until each has ended or failed. With `retries`, those that were failing get another try.
-    /// Otherwise the clock hardly moves, so no other timer becomes due.
+    /// Otherwise the clock hardly moves, so few other timers become due. Returns the calls of those.
     fn finish_backfills(
         &self,
         sandbox: &mut Sandbox,
         time: LogTime,
         retries: bool,
         upgrade: &mut Upgraded,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Call>, Error> {
+        let mut others = Vec::new();
         let running = |sandbox: &Sandbox, failures: &[Call]| -> Vec<Backfill> {
             let has_failed =
                 |name: &String| failures.iter().any(|it| matches!(&it.kind, CallKind::Backfill(own, _) if own == name));
@@ -261,12 +222,13 @@ impl Rehearsal {
                 match (&call.kind, &call.result) {
                     (CallKind::Backfill(_, Some(_)), Ok(_)) => upgrade.backfilled += 1,
                     (CallKind::Backfill(..), Err(_)) => upgrade.backfill_failures.push(call),
-                    _ => {}
+                    (CallKind::Backfill(..), Ok(_)) => {}
+                    _ => others.push(call),
                 }
             }
         }
         upgrade.unfinished =
             running(sandbox, &upgrade.backfill_failures).into_iter().map(|backfill| backfill.name).collect();
-        Ok(())
+        Ok(others)
     }
 }

@@ -6,13 +6,16 @@ use bytes::Bytes;
 use lockstep_types::inspect::{Guard, Repair, Timer};
 use lockstep_types::{CallerRole, CodeLimits, Failure, FailureCode, LogTime};
 
-use super::rehearsal::{Changed, Rehearsed, Traffic, Upgraded};
+use super::differences::{Changed, Differences};
+use super::pending::Pending;
+use super::rehearsal::{Rehearsed, Traffic, Upgraded};
 use super::{Findings, Span, route_of};
 use crate::CallKind;
 use crate::probe::Call;
 use crate::text::{Shown, count, message_text, mismatch, stack};
 
 const LABELS: [&str; 2] = ["recorded:", "new code:"];
+const PENDING_LABELS: [&str; 2] = ["old code:", "new code:"];
 /// The number of changed keys that a list shows for each call.
 const LISTED_KEYS: usize = 3;
 /// The number of bytes of a value in a list.
@@ -182,7 +185,12 @@ fn rehearsal(f: &mut Formatter<'_>, rehearsed: &Rehearsed) -> fmt::Result {
     writeln!(f, "Code:      {}", rehearsed.code)?;
     upgrade(f, &rehearsed.upgrade)?;
     traffic(f, &rehearsed.traffic)?;
-    match (rehearsed.passed(), rehearsed.traffic.failures) {
+    pending(f, &rehearsed.pending)?;
+    match (rehearsed.passed(), rehearsed.failures()) {
+        (true, _) if rehearsed.pending.untried > 0 => {
+            let untried = count(rehearsed.pending.untried, "pending timer or message", "pending timers or messages");
+            writeln!(f, "\nPASSED IN PART: the upgrade succeeds, but the rehearsal did not reach {untried}.")
+        }
         (true, _) => match rehearsed.traffic.exercised {
             0 => writeln!(f, "\nPASSED IN PART: the upgrade succeeds, but no call was compared."),
             calls => {
@@ -231,17 +239,42 @@ fn traffic(f: &mut Formatter<'_>, traffic: &Traffic) -> fmt::Result {
         return writeln!(f, "Traffic:   the replay has no call to the active code in the selected time");
     }
     writeln!(f, "Traffic:   {}", span(traffic.compared))?;
-    match traffic.differing {
-        0 => writeln!(f, "\nNo reply, event or message would differ.")?,
-        calls => writeln!(f, "\nThe replies, events or messages of {} would differ:", count(calls, "call", "calls"))?,
+    let Differences { differing, changes, .. } = &traffic.differences;
+    match count(*differing, "call", "calls") {
+        _ if *differing == 0 => writeln!(f, "\nNo reply, event, message or timer would differ.")?,
+        calls => writeln!(f, "\nThe replies, events, messages or timers of {calls} would differ:")?,
     }
-    traffic.changes.iter().try_for_each(|changed| change(f, changed))?;
-    rest(f, traffic.differing, traffic.changes.len())?;
+    changes.iter().try_for_each(|changed| change(f, changed))?;
+    rest(f, *differing, changes.len())?;
     if traffic.differing_keys > 0 {
         writeln!(f, "\nIn the end, {} would differ:", count(traffic.differing_keys, "key", "keys"))?;
     }
     traffic.keys.iter().try_for_each(|key| mismatch(f, key, LABELS))?;
     rest(f, traffic.differing_keys, traffic.keys.len())
+}
+
+fn pending(f: &mut Formatter<'_>, pending: &Pending) -> fmt::Result {
+    let Differences { differing, changes, .. } = &pending.differences;
+    if pending.timers > 0 || !pending.messages.is_empty() || *differing > 0 {
+        writeln!(f, "\nPending:   {}, which the rehearsal fires", count(pending.timers, "timer", "timers"))?;
+    }
+    for (destination, messages) in &pending.messages {
+        let messages = count(*messages, "unanswered message", "unanswered messages");
+        writeln!(f, "           {messages} to {destination}, for which it tries only a failed delivery")?;
+    }
+    if *differing > 0 {
+        writeln!(f, "\nOf the pending work, {} would differ:", count(*differing, "call", "calls"))?;
+    }
+    for changed in changes {
+        let place = match (&changed.recorded, &changed.rehearsed) {
+            (None, _) => ", only with the new code",
+            (_, None) => ", not with the new code",
+            _ => "",
+        };
+        writeln!(f, "  {}{place}", handler(changed.call()))?;
+        mismatches(f, changed, PENDING_LABELS)?;
+    }
+    rest(f, *differing, changes.len())
 }
 
 fn change(f: &mut Formatter<'_>, changed: &Changed) -> fmt::Result {
@@ -252,7 +285,11 @@ fn change(f: &mut Formatter<'_>, changed: &Changed) -> fmt::Result {
         _ => write!(f, "  call {}: {}", call.context.sequence, handler(call))?,
     }
     writeln!(f, "{}", input(call).map(|input| format!(" {}", Shown::new(&input))).unwrap_or_default())?;
-    changed.mismatches.iter().try_for_each(|found| mismatch(f, found, LABELS))?;
+    mismatches(f, changed, LABELS)
+}
+
+fn mismatches(f: &mut Formatter<'_>, changed: &Changed, labels: [&str; 2]) -> fmt::Result {
+    changed.mismatches.iter().try_for_each(|found| mismatch(f, found, labels))?;
     changed.rehearsed.iter().try_for_each(|call| stack(f, &call.logged.stack))
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockstep_guests::{application, failing_migration, migrating_probe, probe};
+use lockstep_guests::{application, component, failing_migration, migrating_probe, probe};
 use lockstep_machine::{Code, Sandbox};
 use lockstep_tester::Log;
 use lockstep_tester::replay::{Candidate, Filter, Replay};
@@ -186,4 +186,93 @@ fn copy_follows_the_admins_and_one_call_selects_only_what_is_listed() {
         [5, 0, 0],
         "{text}"
     );
+}
+
+/// Returns code that replies `ok` and does nothing else, and whose handler of timers has this result.
+fn idle(timer_fails: bool) -> Vec<u8> {
+    let export = |name, input, result| {
+        format!(r#"(func (export "{name}") (param i64 i64 i64 i64 {input}) (result i32) (i32.const {result}))"#)
+    };
+    let exports = [
+        export("apply", "i32 i32", 16),
+        export("query", "i32 i32", 16),
+        export("on-timer", "i32 i32", if timer_fails { 32 } else { 16 }),
+        export("migrate", "", 16),
+    ];
+    component(&format!(
+        r#"(module (memory (export "memory") 1) {}
+            (func (export "cabi_realloc") (param i32 i32 i32 i32) (result i32) (i32.const 1024))
+            (data (i32.const 0) "okno")
+            (data (i32.const 16) "\00\00\00\00\00\00\00\00\02") (data (i32.const 32) "\01\00\00\00\02\00\00\00\02"))"#,
+        exports.concat()
+    ))
+}
+
+fn with_timers(candidate: &[u8], requests: &[&str]) -> (Value, String) {
+    let mut watched = Watched::new(Some(candidate));
+    watched.deploy(&probe(1));
+    watched.calls(requests);
+    watched.block(|service| service.advance(1));
+    let (mut found, text) = watched.finish();
+    (found["rehearsal"].take(), text)
+}
+
+#[test]
+fn timer_that_a_call_no_longer_sets_is_a_difference() {
+    let (rehearsal, text) = with_timers(&idle(false), &["timer hold 600000"]);
+    let mismatch = &rehearsal["changes"][0]["mismatches"][0];
+    assert_eq!((&mismatch["subject"], &mismatch["timer"]), (&json!("timer"), &json!("hold")), "{text}");
+    assert!(rehearsal["passed"] == true && text.contains("Of the pending work, 1 call would differ"), "{text}");
+    assert_eq!(rehearsal["pending"]["changes"][0]["mismatches"][0]["subject"], "event");
+}
+
+#[test]
+fn code_that_fails_the_pending_timers_fails_the_rehearsal() {
+    // One of them fails already, and the others are due in a second, an hour, two days and a year.
+    let timers = ["timer fail 1", "timer a 1000", "timer b 3600000", "timer c 172800000", "timer d 31536000000"];
+    let (rehearsal, text) = with_timers(&idle(true), &timers);
+    let pending = &rehearsal["pending"];
+    assert_eq!([&pending["timers"], &pending["newFailures"], &pending["untried"]], [5, 4, 0], "{text}");
+    assert!(rehearsal["passed"] == false && text.contains("FAILED: the new code would fail 4 calls"), "{text}");
+
+    let (rehearsal, text) = with_timers(&probe(2), &timers);
+    assert!(rehearsal["pending"]["differingCalls"] == 0 && text.contains("\nPASSED: "), "{text}");
+}
+
+#[test]
+fn more_timers_than_fit_into_a_block_all_fire() {
+    let timers = Vec::from_iter((0..1500).map(|number| format!("timer t{number} 5000")));
+    let mut watched = Watched::new(Some(&idle(true)));
+    watched.deploy(&probe(1));
+    watched.block(Sandbox::allow_applications);
+    timers.chunks(500).for_each(|timers| watched.calls(&Vec::from_iter(timers.iter().map(String::as_str))));
+    assert_eq!(watched.finish().0["rehearsal"]["pending"]["newFailures"], 1500);
+}
+
+#[test]
+fn timer_that_is_never_due_is_reported_as_untried() {
+    let (rehearsal, text) = with_timers(&probe(2), &["timer never 9000000000000000"]);
+    assert!(rehearsal["pending"]["untried"] == 1 && text.contains("PASSED IN PART"), "{text}");
+}
+
+#[test]
+fn code_without_a_handler_for_the_pending_messages_fails_the_rehearsal() {
+    for (candidate, failures) in [(application(), 0), (probe(1), 2)] {
+        let mut watched = Watched::new(Some(&candidate));
+        let declaration = Declaration::new(vec![Destination::new("pay", false)], Vec::new());
+        watched.block(|service| service.control(&Control::Declare(declaration))).unwrap();
+        watched.deploy(&application());
+        watched.calls(&["send pay - - a", "send pay - k b", "send pay - k c"]);
+        let (found, text) = watched.finish();
+        let pending = &found["rehearsal"]["pending"];
+        assert_eq!(pending["messages"], json!({ "pay": 3 }));
+        assert!(text.contains("3 unanswered messages to pay"), "{text}");
+        // The third answer may wait for the second.
+        assert!(pending["newFailures"].as_u64() >= Some(failures), "{text}");
+        assert_eq!(
+            [found["rehearsal"]["passed"] == true, pending["differingCalls"] == 0],
+            [failures == 0; 2],
+            "{text}"
+        );
+    }
 }

@@ -1,0 +1,178 @@
+//! Runs the work that the last state has left for later, with the active code and with the new one.
+//!
+//! No recorded call shows whether new code understands the timers and messages that it inherits. So the timers fire on
+//! one copy of each service, and the deliveries fail on another. A failure is the only answer that needs no invented
+//! response. A copy has only one of the two, because an answer often cancels a timer, and a timer an order.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use bytes::Bytes;
+use lockstep_machine::{Executor, Sandbox, Unavailable};
+use lockstep_types::codec::Reader;
+use lockstep_types::control::{Control, Cursor, Inquiry, Page};
+use lockstep_types::inspect::{self, Inspection, Listing, Range, Timer};
+use lockstep_types::outbox::Message;
+use lockstep_types::{FeatureLevel, LogTime};
+
+use super::differences::{Differences, Selection};
+use crate::probe::{Call, Probe};
+use crate::{CallKind, Mismatch, Subject, Value, compare};
+
+const DAY_MS: u64 = 86_400_000;
+/// A timer with a delay of more than 100 years stands for "never", and its handler would see an absurd date.
+const DELAY_MS_MAX: u64 = 3_153_600_000_000;
+/// The clock jumps to the last deadline within each of these delays. A jump for every deadline would fire each periodic
+/// timer as often as there are others.
+const HORIZONS_MS: [u64; 5] = [60_000, 3_600_000, DAY_MS, 30 * DAY_MS, DELAY_MS_MAX];
+/// The failure that the handler gets for each message.
+const REASON: &str = "a rehearsal delivers no message";
+
+/// How the new code would do the pending work.
+#[derive(Debug, Default)]
+pub(super) struct Pending {
+    /// The number of the machine's timers in the last state.
+    pub timers: u64,
+    /// The number of messages without an answer, by destination.
+    pub messages: BTreeMap<String, u64>,
+    /// The number of timers and messages whose handler the new code did not get to.
+    pub untried: u64,
+    pub differences: Differences,
+}
+
+/// Returns the selected timers, including those of backfills and answers.
+pub(super) fn timers(state: &Executor, selection: inspect::Selection) -> Vec<Timer> {
+    let (view, mut range, mut all) = (state.view(), Range::new("", u32::MAX), Vec::new());
+    while let Ok(reply) = view.inspect(&Inspection::Timers(range.clone(), selection), state.store())
+        && let Ok(page) = Reader::decode(reply, |reader| Listing::read(reader, Timer::read))
+        && let Some(last) = page.items.last()
+    {
+        range = range.after(&last.name);
+        all.extend(page.items);
+    }
+    all
+}
+
+fn own_timers(state: &Executor) -> HashMap<Bytes, u64> {
+    let own = timers(state, inspect::Selection::All).into_iter().filter(|timer| timer.job().is_none());
+    own.map(|timer| (timer.name, timer.due_in_ms)).collect()
+}
+
+fn unanswered(state: &Executor) -> Vec<Message> {
+    let (view, mut all) = (state.view(), Vec::new());
+    for backlog in view.outbox_status().backlogs {
+        let mut cursor = Cursor::new(backlog.destination, 0, u32::MAX);
+        while let Ok(reply) = view.inquire(&Inquiry::List(cursor.clone()))
+            && let Ok(page) = Reader::decode(reply, Page::read)
+            && let Some((last, _)) = page.messages.last()
+        {
+            cursor.after = last.key.id;
+            all.extend(page.messages.into_iter().filter(|(_, state)| state.answer().is_none()).map(|it| it.0));
+        }
+    }
+    all.sort_by_key(|message| message.key.id);
+    all
+}
+
+/// The calls of one copy, and the number of timers or messages that have had none.
+type Tried = (Vec<Call>, u64);
+
+impl Pending {
+    /// `active` is the last state, and `upgraded` is the same after the activation of the new code. `fired` has the
+    /// calls that were due while that was being prepared.
+    pub fn rehearse(
+        probe: &Probe,
+        shown: &Selection,
+        [active, upgraded]: [&Sandbox; 2],
+        fired: Vec<Call>,
+        time: LogTime,
+    ) -> Result<Self, Unavailable> {
+        let inherited = own_timers(active.executor());
+        let mut pending = Pending { timers: inherited.len() as u64, ..Pending::default() };
+        for message in unanswered(active.executor()) {
+            *pending.messages.entry(message.destination).or_default() += 1;
+        }
+        let kept = own_timers(upgraded.executor());
+        let cancelled = |call: &Call| match &call.kind {
+            CallKind::Timer(name) if !kept.contains_key(name) => {
+                Some(Mismatch::new(Subject::Timer(name.clone()), Value::Delay(*inherited.get(name)?), Value::Cancelled))
+            }
+            _ => None,
+        };
+        let runs: [(fn(&Probe, Sandbox, LogTime) -> Result<Tried, Unavailable>, _); 2] =
+            [(fire_timers, fired), (fail_deliveries, Vec::new())];
+        for (run, earlier) in runs {
+            let old = first_of_each_kind(run(probe, active.clone(), time)?.0);
+            // With the same numbers and seeds, a call differs only if the code does.
+            probe.expect(old.iter().map(|call| (call.kind.clone(), call.context)).collect());
+            let (new, untried) = run(probe, upgraded.clone(), time)?;
+            probe.expect(Vec::new());
+            pending.untried += untried;
+            let mut by_kind: HashMap<_, _> = old.iter().map(|call| (&call.kind, call)).collect();
+            for new in first_of_each_kind(earlier.into_iter().chain(new).collect()) {
+                let old = by_kind.remove(&new.kind);
+                let key =
+                    old.filter(|_| new.result.is_ok()).and_then(|old| compare::writes(&old.effects, &new.effects));
+                pending.differences.add(shown, old, Some(new), key);
+            }
+            for old in old.iter().filter(|call| by_kind.contains_key(&call.kind)) {
+                pending.differences.add(shown, Some(old), None, cancelled(old));
+            }
+        }
+        Ok(pending)
+    }
+}
+
+/// Leaves out retries, further rounds of a timer, and backfills, which the upgrade covers.
+fn first_of_each_kind(mut calls: Vec<Call>) -> Vec<Call> {
+    let mut seen = HashSet::new();
+    calls.retain(|call| !matches!(call.kind, CallKind::Backfill(..)) && seen.insert(call.kind.clone()));
+    calls
+}
+
+/// Lets time pass until each timer has fired, or another one's handler has set or cancelled it.
+fn fire_timers(probe: &Probe, mut sandbox: Sandbox, time: LogTime) -> Result<Tried, Unavailable> {
+    let (start, mut waiting, mut calls) = (sandbox.executor().context().clock, own_timers(sandbox.executor()), vec![]);
+    // This ends a wait behind timers that keep setting themselves.
+    let mut budget = (HORIZONS_MS.len() + 1) * (waiting.len() + 1024);
+    for horizon in HORIZONS_MS {
+        let Some(delay) = waiting.values().copied().filter(|delay| *delay <= horizon).max() else { continue };
+        // The delay was rounded.
+        let mut clock = sandbox.executor().context().clock.max(start + (delay + 1) * 1000);
+        let now = LogTime::from_millis(time.as_millis().saturating_add(delay + 1));
+        while budget > 0 && waiting.values().any(|own| *own <= delay) {
+            // Only a tick that moves the clock retries a handler that has failed before.
+            clock += 1000;
+            let tick = sandbox.tick_to(now, clock);
+            let (made, _) = probe.block(&mut sandbox, &[tick.encode()])?;
+            budget = budget.saturating_sub(made.len().max(1));
+            for call in &made {
+                let own = if let CallKind::Timer(name) = &call.kind { Some(name) } else { None };
+                own.into_iter().chain(call.effects.timers.keys()).for_each(|name| _ = waiting.remove(name));
+            }
+            calls.extend(made);
+        }
+    }
+    Ok((calls, waiting.len() as u64))
+}
+
+fn fail_deliveries(probe: &Probe, mut sandbox: Sandbox, _: LogTime) -> Result<Tried, Unavailable> {
+    let (messages, mut calls) = (unanswered(sandbox.executor()), Vec::new());
+    if !messages.is_empty() {
+        sandbox.raise_level(FeatureLevel::CLOCKS);
+    }
+    // A block has steps for at least one answer, and says which ones it has taken.
+    for batch in messages.chunks(64) {
+        let mut answers = Vec::from_iter(batch.iter().map(|message| message.answer(Err(REASON.to_owned()))));
+        while let Ok(taken) = sandbox.control(&Control::Answer(answers.clone())) {
+            calls.extend(probe.take_calls()?);
+            answers = answers.into_iter().zip(&taken).filter(|(_, is_taken)| **is_taken == 0).map(|it| it.0).collect();
+            if answers.is_empty() || !taken.contains(&1) {
+                break;
+            }
+        }
+    }
+    let handled = HashSet::<&CallKind>::from_iter(calls.iter().map(|call| &call.kind));
+    let untried = messages.iter().filter(|it| !handled.contains(&CallKind::Answer(it.destination.clone(), it.key.id)));
+    let untried = untried.count() as u64;
+    Ok((calls, untried))
+}
