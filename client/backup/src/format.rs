@@ -30,6 +30,8 @@ pub(crate) const HEADS: &str = "_heads";
 pub(crate) const LEASES: &str = "leases";
 /// The height that each restore of the newest state has chosen, under the id of the new service.
 pub(crate) const RESTORES: &str = "restores";
+/// An empty object for each service that was restored from this one, under its id.
+pub(crate) const SUCCESSORS: &str = "successors";
 
 const MAGIC: &[u8; 8] = b"LSBACKUP";
 /// The format of an object that every release can use.
@@ -37,8 +39,11 @@ pub(crate) const FIRST_VERSION: u16 = 1;
 /// The format of a segment whose Byzantine blocks have ticks. The encoding is the same, but release 0.1.1 would ignore
 /// the ticks and compute another state.
 pub(crate) const TICKS_VERSION: u16 = 2;
+/// The format of a segment with a Byzantine block that names a feature level, which release 0.1.2 would ignore too. A
+/// reader of this format refuses the levels that it lacks, so later ones need no new format.
+pub(crate) const LEVELS_VERSION: u16 = 3;
 /// The newest format of a store's objects.
-pub(crate) const VERSION: u16 = TICKS_VERSION;
+pub(crate) const VERSION: u16 = LEVELS_VERSION;
 
 /// Returns an object of the first format, with the body that `write` appends.
 pub(crate) fn seal(write: impl FnOnce(&mut Writer)) -> Bytes {

@@ -10,7 +10,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use lockstep_client::proof::Body;
-use lockstep_types::{Block, Configuration, FaultModel, Height, LogTime, ServiceId};
+use lockstep_types::{Block, Configuration, FaultModel, FeatureLevel, Height, LogTime, ServiceId};
 
 use crate::format::{self, ARCHIVE};
 use crate::store::Folder;
@@ -68,9 +68,13 @@ impl Segment {
     }
 
     pub fn encode(&self) -> Bytes {
-        let has_ticks = self.configuration.fault_model() == FaultModel::Byzantine
-            && self.blocks.iter().any(|block| Body::tick_of(block.body()).is_some());
-        format::seal_as(if has_ticks { format::TICKS_VERSION } else { format::FIRST_VERSION }, |out| {
+        let level = self.blocks.iter().map(|block| Body::level_of(block.body())).max();
+        let version = match level.filter(|_| self.configuration.fault_model() == FaultModel::Byzantine) {
+            Some(level) if level > FeatureLevel::CLOCKS => format::LEVELS_VERSION,
+            Some(FeatureLevel::CLOCKS) => format::TICKS_VERSION,
+            _ => format::FIRST_VERSION,
+        };
+        format::seal_as(version, |out| {
             out.u64(self.not_before.as_millis()).bytes(&self.configuration.encode()).list(&self.blocks, Block::write);
         })
     }

@@ -177,7 +177,7 @@ impl Replica {
             None => self.catch_up.due_at = None,
         }
         for (slot, peer) in self.peers.iter_mut().filter(|(_, peer)| now >= peer.blocks_at) {
-            if let Some(after) = peer.requested.take() {
+            if let Some(after) = peer.requested.take().filter(|_| !self.level.is_outdated(slot)) {
                 peer.blocks_at = now.plus(SERVE_PAUSE);
                 self.out.serve.push((slot, after));
             }

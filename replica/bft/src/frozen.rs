@@ -61,3 +61,10 @@ fn v7_level_note_decodes() {
     check(&frozen, "note", &Note::Level(lockstep_types::FeatureLevel::CLOCKS));
     frozen.finish();
 }
+
+#[test]
+fn v8_level_note_decodes() {
+    let frozen = Fixtures::of("v8", "level-note");
+    check(&frozen, "note", &Note::Level(lockstep_types::FeatureLevel::DEADLINES));
+    frozen.finish();
+}

@@ -5,8 +5,8 @@
 //! name, and the ballot leaves the replica once all of this is durable. A restart replays the journal, which restores
 //! the round and the lock. As a second defence, the replica never signs a step for which the journal has a ballot.
 //!
-//! The journal, the membership changes and the evidence are *notes* in the write-ahead log. Before the host compacts
-//! the log, the replica writes all of them again.
+//! The journal, the membership changes, the evidence and the feature level are *notes* in the write-ahead log. Before
+//! the host compacts the log, the replica writes all of them again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -46,7 +46,7 @@ pub(crate) enum Note {
     Entry(Height, u32, Entry),
     Epoch(EpochChange),
     Evidence(Evidence),
-    /// The feature level that the next decided block starts.
+    /// The feature level of the service. It is written before the decided block that starts it.
     Level(FeatureLevel),
 }
 
@@ -147,7 +147,7 @@ impl Recovered {
             }
             Note::Epoch(change) => drop(self.epochs.insert(change.header.epoch, change)),
             Note::Evidence(evidence) => self.evidence.push(evidence),
-            Note::Level(level) => self.level = level,
+            Note::Level(level) => self.level = self.level.max(level),
         }
         Ok(())
     }
@@ -284,11 +284,12 @@ impl Replica {
         self.repeat_journal();
     }
 
-    /// Writes the membership changes and the evidence again.
+    /// Writes the membership changes, the evidence and the feature level again.
     pub fn repeat_history(&mut self) {
         let epochs = self.history.changes_from(Epoch::FIRST).iter().cloned().map(Note::Epoch);
         let notes: Vec<Note> = epochs.chain(self.evidence.values().copied().map(Note::Evidence)).collect();
         notes.into_iter().for_each(|note| self.persist_note(note));
+        self.persist_level();
     }
 
     fn repeat_journal(&mut self) {

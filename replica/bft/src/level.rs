@@ -1,10 +1,11 @@
-//! Decides when a Byzantine service moves to feature level 5 (`docs/internals/protocol-byzantine.md#feature-level`).
+//! Decides when a Byzantine service moves to a higher feature level
+//! (`docs/internals/protocol-byzantine.md#feature-level`).
 //!
-//! The first block with a tick raises the level. An older release cannot decode that block, so the raise cuts off
-//! every member that still runs one. The voters therefore wait for all members, but not for ever, because a faulty
-//! member could claim an old release.
+//! The first block that [needs a level](lockstep_proof::Body::level_of) raises the service to it. An older release
+//! cannot decode that block, so the raise cuts off every member that still runs one. The voters therefore wait for all
+//! members, but not for ever, because a faulty member could claim an old release. Each level has its own wait.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use lockstep_consensus::Moment;
 use lockstep_types::{FeatureLevel, Slot};
@@ -17,78 +18,103 @@ const WAIT_FOR_ALL: u64 = 3_600_000_000;
 /// The further microseconds after which voters replace a leader that does not raise the level.
 const GRACE: u64 = 60_000_000;
 
-/// What this replica knows about the raise.
+/// What this replica knows about the level.
 #[derive(Debug, Default)]
 pub(crate) struct Level {
-    pub is_raised: bool,
+    /// The highest level that a decided block has needed.
+    current: FeatureLevel,
     /// This process has started the service, so no upgrade can be under way.
     is_founder: bool,
-    /// The time since which each peer has announced the level.
-    supporters: BTreeMap<Slot, Moment>,
-    /// The voters that have proposed to raise it.
-    pub proposers: BTreeSet<Slot>,
+    /// The levels that each peer supports, and the time since which it has announced each.
+    announced: BTreeMap<Slot, BTreeMap<FeatureLevel, Moment>>,
+    /// The highest level that each voter has proposed.
+    proposed: BTreeMap<Slot, FeatureLevel>,
 }
 
 impl Level {
-    pub fn new(is_raised: bool, is_founder: bool) -> Self {
-        Level { is_raised, is_founder, ..Level::default() }
+    pub fn new(current: FeatureLevel, is_founder: bool) -> Self {
+        Level { current, is_founder, ..Level::default() }
     }
+
+    pub fn has_ticks(&self) -> bool {
+        self.current >= FeatureLevel::CLOCKS
+    }
+
+    /// Returns true if a peer has announced a release without the service's level. Such a release takes a certified
+    /// block without decoding it, and would execute it by the old rules.
+    pub fn is_outdated(&self, peer: Slot) -> bool {
+        self.announced.get(&peer).is_some_and(|levels| !levels.contains_key(&self.current))
+    }
+
+    /// Iterates over the levels to which a block can raise the service, from the highest.
+    fn higher(&self) -> impl Iterator<Item = FeatureLevel> {
+        levels_up_to(FeatureLevel::LATEST).rev().filter(|level| *level >= FeatureLevel::CLOCKS && *level > self.current)
+    }
+}
+
+fn levels_up_to(last: FeatureLevel) -> impl DoubleEndedIterator<Item = FeatureLevel> {
+    (FeatureLevel::BASE.get()..=last.min(FeatureLevel::LATEST).get()).map(FeatureLevel::new)
 }
 
 impl Replica {
     /// Notes that a member has connected, and claims to support feature levels up to this one.
     pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
-        if supported >= FeatureLevel::CLOCKS {
-            self.level.supporters.entry(peer).or_insert(now);
-        } else {
-            self.level.supporters.remove(&peer);
-        }
+        let levels = self.level.announced.entry(peer).or_default();
+        *levels = levels_up_to(supported).map(|level| (level, levels.get(&level).copied().unwrap_or(now))).collect();
     }
 
-    /// Notes the feature level of the host's state, which may come from a snapshot.
+    /// Notes the feature level of a decided block, or of the host's state, which may come from a snapshot.
     pub fn on_level(&mut self, level: FeatureLevel) {
-        self.level.is_raised |= level >= FeatureLevel::CLOCKS;
-    }
-
-    /// Records the raise. An older release refuses to start on the note, and so cannot replay the block wrongly.
-    pub(crate) fn raise_level(&mut self) {
-        if !std::mem::replace(&mut self.level.is_raised, true) {
-            self.persist_note(Note::Level(FeatureLevel::CLOCKS));
+        if level > self.level.current && level >= FeatureLevel::CLOCKS {
+            self.level.current = level;
+            self.persist_level();
         }
     }
 
-    /// Returns true if this replica puts a tick into its blocks. It first gives the others time to learn what it knows.
-    /// Only round 0 attempts the raise, so the height is decided even if it needs the vote of an older release.
-    pub(crate) fn proposes_ticks(&self, round: u32) -> bool {
-        let margin = if self.level.is_founder { 0 } else { self.options.timeout.saturating_mul(4) };
-        self.level.is_raised || (round == 0 && self.may_raise(margin))
+    /// Records the level. An older release refuses to start on the note, and so cannot replay the log wrongly.
+    pub(crate) fn persist_level(&mut self) {
+        if self.level.has_ticks() {
+            self.persist_note(Note::Level(self.level.current));
+        }
     }
 
-    pub(crate) fn accepts_ticks(&self) -> bool {
-        self.level.is_founder || self.may_raise(0)
+    /// Returns the level to which this replica's block raises the service. It first gives the others time to learn what
+    /// it knows. Only round 0 attempts a raise, so the height is decided even if it needs the vote of an older release.
+    /// In a new service, each voter's first turn does, so that a slow start leaves no request to the old rules.
+    pub(crate) fn proposed_raise(&self, round: u32) -> Option<FeatureLevel> {
+        let (margin, rounds) = match self.level.is_founder {
+            true => (0, self.config().voters().len()),
+            false => (self.options.timeout.saturating_mul(4), 1),
+        };
+        self.level.higher().find(|level| (round as usize) < rounds && self.may_raise(*level, margin))
     }
 
-    pub(crate) fn demands_ticks(&self) -> bool {
-        self.level.is_raised || self.has_waited(GRACE)
+    /// Returns true if a new block that needs `level` neither raises the service too early nor omits an overdue raise.
+    pub(crate) fn judge_level(&mut self, proposer: Slot, level: FeatureLevel, may_omit: bool) -> bool {
+        let proposed = self.level.proposed.entry(proposer).or_default();
+        *proposed = level.max(*proposed);
+        let is_early = level > self.level.current && !self.level.is_founder && !self.may_raise(level, 0);
+        let is_late = !may_omit && self.level.higher().any(|due| due > level && self.has_waited(due, GRACE));
+        !is_early && !is_late
     }
 
-    /// Returns true if the level may be raised, and has been for `margin`.
-    fn may_raise(&self, margin: u64) -> bool {
+    /// Returns true if the service may be raised to `level`, and has been allowed to for `margin`.
+    fn may_raise(&self, level: FeatureLevel, margin: u64) -> bool {
         // One of f+1 proposers is correct. Following them ends a dispute that a member causes by telling two stories.
-        self.level.is_raised
-            || self.level.proposers.len() > self.config().liars_max()
-            || self.config().members().all(|(member, _)| self.has_supported(member, margin))
-            || self.has_waited(margin)
+        self.level.proposed.values().filter(|proposed| **proposed >= level).count() > self.config().liars_max()
+            || self.config().members().all(|(member, _)| self.has_supported(member, level, margin))
+            || self.has_waited(level, margin)
     }
 
-    /// Returns true if the patience of a live quorum ended `margin` ago.
-    fn has_waited(&self, margin: u64) -> bool {
+    /// Returns true if the patience of a live quorum that supports `level` ended `margin` ago.
+    fn has_waited(&self, level: FeatureLevel, margin: u64) -> bool {
         let wait = if self.level.is_founder { margin } else { WAIT_FOR_ALL.saturating_add(margin) };
         let live = self.config().voters().keys().filter(|voter| self.progress(**voter).is_some());
-        live.filter(|voter| self.has_supported(**voter, wait)).count() >= self.config().quorum()
+        live.filter(|voter| self.has_supported(**voter, level, wait)).count() >= self.config().quorum()
     }
 
-    fn has_supported(&self, member: Slot, duration: u64) -> bool {
-        member == self.me || self.level.supporters.get(&member).is_some_and(|since| self.now.since(*since) >= duration)
+    fn has_supported(&self, member: Slot, level: FeatureLevel, duration: u64) -> bool {
+        let since = self.level.announced.get(&member).and_then(|levels| levels.get(&level));
+        member == self.me || since.is_some_and(|since| self.now.since(*since) >= duration)
     }
 }

@@ -20,8 +20,8 @@ const FRAME_OVERHEAD: usize = 512;
 const REQUEST_OVERHEAD: usize = 32;
 /// The number of included frames that are remembered, so that a late relay does not add them again.
 const RECENT_MAX: usize = 16_384;
-/// The bytes of a body that are not frames: their count, the tick and the snapshot marker.
-const BODY_OVERHEAD: usize = 22;
+/// The bytes of a body that are not frames: their count, the tick, the feature level and the snapshot marker.
+const BODY_OVERHEAD: usize = 29;
 
 /// The number of blocks by which a replica may lag and still submit frames of its own.
 const LAG_MAX: u64 = 8;
@@ -211,8 +211,8 @@ impl Mempool {
         let (mut frames, mut bytes, mut requests) = (Vec::new(), BODY_OVERHEAD, 0);
         for Pending { frame, .. } in self.queue.values() {
             (bytes, requests) = (bytes + 4 + frame.as_bytes().len(), requests + frame.requests().len());
-            // Two entries are left for the tick and the snapshot marker.
-            if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || frames.len() + 2 == BLOCK_COMMANDS_MAX {
+            // Three entries are left for the tick, the feature level and the snapshot marker.
+            if bytes > block_bytes || requests > BLOCK_COMMANDS_MAX || frames.len() + 3 == BLOCK_COMMANDS_MAX {
                 break;
             }
             if stands_alone(frame) {

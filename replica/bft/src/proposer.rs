@@ -108,7 +108,10 @@ impl Replica {
         let frames = self.mempool.select(self.frame_budget(), |frame| self.change_in(frame).is_some());
         let change = frames.first().and_then(|frame| self.change_in(frame));
         let body = Body { frames, snapshot: snapshot && change.is_none() };
-        let (parent, (log_time, tick)) = (self.chain.head(), self.next_times(wall, round, change.is_some()));
+        // A block with a membership change has no other entry.
+        let raise = self.proposed_raise(round);
+        let has_tick = change.is_none() && (self.level.has_ticks() || raise.is_some());
+        let (parent, (log_time, tick)) = (self.chain.head(), self.next_times(wall, round, has_tick));
         let header = BlockHeader {
             service: self.service,
             epoch: self.chain.newest().epoch(),
@@ -119,7 +122,7 @@ impl Replica {
             log_time,
             change,
         };
-        let block = Block::new(header, body.to_bytes_with_tick(tick));
+        let block = Block::new(header, body.to_bytes_with_level(tick, raise.unwrap_or_default()));
         self.ticks.on_proposed(block.hash(), round);
         let ballot = Ballot::vote(header.height, round, Step::Propose, Some(block.hash()));
         self.add_candidate(block, body);
@@ -164,7 +167,14 @@ impl Replica {
     ) -> Result<(), Fault> {
         let header = block.header();
         let is_hasty = body.snapshot && !self.allows_snapshot(SNAPSHOT_PAUSE / 2);
-        if header.view.leader != proposer || is_hasty || !self.judge_times(proposer, round, block) {
+        // A correct proposer may not know of a raise yet, so later rounds do not insist on it or on a tick.
+        let may_omit = header.change.is_some() || round > 0;
+        let has_level = self.judge_level(proposer, Body::level_of(block.body()), may_omit);
+        if header.view.leader != proposer
+            || is_hasty
+            || !self.judge_times(proposer, round, block, may_omit)
+            || !has_level
+        {
             return Err(Fault::UnacceptableBlock);
         }
         let is_full = header.change.is_some() || self.mempool.is_full_block(block, body, self.options.block_bytes);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, Evidence, Frame, History, PublicKey, Signer, Verified};
 use lockstep_types::limits::BLOCK_BYTES_MAX;
-use lockstep_types::{FeatureLevel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
+use lockstep_types::{Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
 
 use crate::ballots::Ballots;
 use crate::barrier::Barrier;
@@ -134,7 +134,7 @@ impl Replica {
             clock: None,
             is_clock_disputed: false,
             ticks: Ticks::new(now),
-            level: Level::new(recovered.level >= FeatureLevel::CLOCKS, is_founder),
+            level: Level::new(recovered.level, is_founder),
             status_at: now,
             report_at: now,
             voting: Voting::new(now, head.next(), chain.newest(), me, proposer::proposer(&chain, 0)),

@@ -81,10 +81,10 @@ impl Ticks {
 }
 
 impl Replica {
-    /// Returns the timestamp and the tick for a new block. A block with a membership change has no other entry.
-    pub(crate) fn next_times(&self, wall: LogTime, round: u32, has_change: bool) -> (LogTime, Option<u64>) {
+    /// Returns the timestamp and the tick for a new block.
+    pub(crate) fn next_times(&self, wall: LogTime, round: u32, has_tick: bool) -> (LogTime, Option<u64>) {
         let is_leader = round == 0 && self.chain.head().view.leader == self.me;
-        let tick = (!has_change && self.proposes_ticks(round)).then(|| self.ticks.next(self.now, is_leader));
+        let tick = has_tick.then(|| self.ticks.next(self.now, is_leader));
         // Rounds also fail on a slow network, where the wall clock is still the better time.
         let blames_clocks = self.is_clock_disputed || self.voting.has_refused_timestamp;
         let continued = self.timestamp_without_clocks(round, tick).filter(|_| blames_clocks);
@@ -92,20 +92,18 @@ impl Replica {
     }
 
     /// Returns true if this voter accepts the timestamp and the tick of a new block.
-    pub(crate) fn judge_times(&mut self, proposer: Slot, round: u32, block: &Block) -> bool {
+    pub(crate) fn judge_times(&mut self, proposer: Slot, round: u32, block: &Block, may_omit_tick: bool) -> bool {
         let (header, tick) = (block.header(), Body::tick_of(block.body()));
         self.ticks.on_proposed(block.hash(), round);
         let is_tick_acceptable = match tick {
             Some(tick) => {
-                self.level.proposers.insert(proposer);
                 let is_leader = round == 0 && self.chain.head().view.leader == proposer;
                 // The block was built at some time within the network's delay.
                 let age = self.now.since(self.ticks.counted.plus(tick)).min(self.delay);
                 let built = Moment::from_micros(self.now.as_micros() - age);
-                self.accepts_ticks() && (self.ticks.accepts(built, tick, is_leader) || planted!("any-tick"))
+                self.ticks.accepts(built, tick, is_leader) || planted!("any-tick")
             }
-            // A correct proposer may not know of the raise yet, so later rounds do not insist.
-            None => header.change.is_some() || round > 0 || !self.demands_ticks(),
+            None => may_omit_tick || !self.level.has_ticks(),
         };
         let continues_parent = self.timestamp_without_clocks(round, tick) == Some(header.log_time);
         let is_timely = continues_parent || self.is_timely(header.log_time, round);
@@ -115,12 +113,9 @@ impl Replica {
 
     /// Counts the tick of a decided block that is not on the chain yet.
     pub(crate) fn count_tick(&mut self, block: &Block) {
-        let tick = Body::tick_of(block.body());
-        if tick.is_some() {
-            self.raise_level();
-        }
-        if self.level.is_raised {
-            self.ticks.on_decided(self.now, block.hash(), tick.unwrap_or(0), block.view() != self.chain.head().view);
+        if self.level.has_ticks() {
+            let tick = Body::tick_of(block.body()).unwrap_or(0);
+            self.ticks.on_decided(self.now, block.hash(), tick, block.view() != self.chain.head().view);
         } else {
             self.ticks = Ticks::new(self.now);
         }
@@ -131,7 +126,7 @@ impl Replica {
     fn timestamp_without_clocks(&self, round: u32, tick: Option<u64>) -> Option<LogTime> {
         let is_disputed = self.is_clock_disputed || round as usize > self.chain.newest().voters().len();
         let time = self.chain.log_time().as_millis().saturating_add(tick.unwrap_or(0) / 1_000);
-        (is_disputed && self.level.is_raised).then_some(LogTime::from_millis(time))
+        (is_disputed && self.level.has_ticks()).then_some(LogTime::from_millis(time))
     }
 
     fn is_timely(&self, log_time: LogTime, round: u32) -> bool {

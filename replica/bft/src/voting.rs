@@ -408,6 +408,7 @@ impl Replica {
             // A replica whose history is incomplete gets the change from a peer later.
             let _ = self.extend_history(&change);
         }
+        self.on_level(Body::level_of(decided.block.body()));
         self.count_tick(&decided.block);
         self.persist(Record::Commit(decided));
         if header.view != self.chain.head().view {

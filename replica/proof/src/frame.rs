@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_types::block::{FRAME_TAG, decode_body, encode_body};
 use lockstep_types::codec::{ByteString, Reader, Writer};
 use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
-use lockstep_types::{Change, Command, DecodeError, Digest, Epoch, Height, ServiceId, planted};
+use lockstep_types::{Change, Command, DecodeError, Digest, Epoch, FeatureLevel, Height, ServiceId, planted};
 
 use crate::signature::signed_digest;
 use crate::{Check, Encoding, PublicKey, Request, Signature, Signed, Signer};
@@ -169,7 +169,7 @@ impl Encoding for Frame {
     }
 }
 
-/// The body of a block in the Byzantine model, without its [tick](Self::tick_of).
+/// The body of a block in the Byzantine model, without its [tick](Self::tick_of) and its [level](Self::level_of).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Body {
@@ -187,8 +187,15 @@ impl Body {
 
     /// Like [`Self::to_bytes`], for a block that may have a [tick](Self::tick_of).
     pub fn to_bytes_with_tick(&self, tick: Option<u64>) -> Bytes {
-        let tick = tick.map(|elapsed| Command::Tick { elapsed }.encode());
-        let entries = tick.into_iter().chain(self.frames.iter().map(|frame| frame.bytes.clone()));
+        self.to_bytes_with_level(tick, FeatureLevel::BASE)
+    }
+
+    /// Like [`Self::to_bytes_with_tick`], for a block that raises the service to a [level](Self::level_of). A block
+    /// without a tick raises nothing.
+    pub fn to_bytes_with_level(&self, tick: Option<u64>, level: FeatureLevel) -> Bytes {
+        let raise = (tick.is_some() && level > FeatureLevel::CLOCKS).then_some(Command::SetFeatureLevel { level });
+        let commands = tick.map(|elapsed| Command::Tick { elapsed }).into_iter().chain(raise).map(|it| it.encode());
+        let entries = commands.chain(self.frames.iter().map(|frame| frame.bytes.clone()));
         encode_body(&entries.chain(self.snapshot.then(|| Command::Snapshot.encode())).collect::<Vec<_>>())
     }
 
@@ -202,15 +209,44 @@ impl Body {
         }
     }
 
+    /// Returns the feature level that an encoded body needs, and to which it raises a service that is below it. A tick
+    /// needs level 5. The block that starts a later level names it in the entry after its tick.
+    pub fn level_of(body: &[u8]) -> FeatureLevel {
+        let mut reader = Reader::new(body);
+        let count = reader.u32("command count").unwrap_or(0);
+        Self::level_of_entries((0..count).map_while(|_| reader.bytes("command").ok()))
+    }
+
+    /// Like [`Self::level_of`], for a body that has been split into its entries.
+    pub fn level_of_entries<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> FeatureLevel {
+        let mut commands = entries.into_iter().map(Command::decode);
+        if !matches!(commands.next(), Some(Ok(Command::Tick { .. }))) {
+            return FeatureLevel::BASE;
+        }
+        match commands.next() {
+            Some(Ok(Command::SetFeatureLevel { level })) => level.max(FeatureLevel::CLOCKS),
+            _ => FeatureLevel::CLOCKS,
+        }
+    }
+
     /// Decodes the body of a block.
     ///
     /// # Errors
-    /// An entry is not a frame, a frame is repeated, or there are too many requests.
+    /// An entry is not a frame, a frame is repeated, there are too many requests, or this release lacks the body's
+    /// feature level.
     pub fn from_bytes(body: &Bytes) -> Result<Self, DecodeError> {
         let mut entries = decode_body(body.clone())?;
         let snapshot = entries.pop_if(|last| Command::decode(&**last) == Ok(Command::Snapshot)).is_some();
-        let ticks = usize::from(Self::tick_of(body).is_some());
-        let frames = entries.into_iter().skip(ticks).map(Frame::from_bytes).collect::<Result<_, _>>()?;
+        let level = Self::level_of(body);
+        if level > FeatureLevel::LATEST {
+            return Err(DecodeError::NewerVersion {
+                what: "block",
+                found: level.get(),
+                known: FeatureLevel::LATEST.get(),
+            });
+        }
+        let commands = usize::from(level >= FeatureLevel::CLOCKS) + usize::from(level > FeatureLevel::CLOCKS);
+        let frames = entries.into_iter().skip(commands).map(Frame::from_bytes).collect::<Result<_, _>>()?;
         let body = Body { frames, snapshot };
         if body.frames.iter().map(Frame::id).collect::<BTreeSet<_>>().len() < body.frames.len() {
             return Err(DecodeError::OutOfRange { what: "repeated frame" });

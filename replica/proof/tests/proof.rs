@@ -165,6 +165,31 @@ fn body_refuses_repeated_frames_and_unsigned_commands() {
 }
 
 #[test]
+fn body_names_a_known_level_above_5_once_and_only_after_its_tick() {
+    use lockstep_types::FeatureLevel;
+    let body = Body { frames: vec![frame(1, 2)], snapshot: true };
+    for (tick, stated, needed) in [(None, 6, 1), (Some(7), 1, 5), (Some(7), 5, 5), (Some(7), 6, 6)] {
+        let bytes = body.to_bytes_with_level(tick, FeatureLevel::new(stated));
+        assert_eq!((Body::tick_of(&bytes), Body::level_of(&bytes).get()), (tick, needed));
+        assert_eq!(Body::from_bytes(&bytes).as_ref(), Ok(&body));
+    }
+    let (tick, signed) = (Command::Tick { elapsed: 1 }.encode(), frame(1, 1).as_bytes().clone());
+    let raise = |level| Command::SetFeatureLevel { level: FeatureLevel::new(level) }.encode();
+    for entries in [
+        vec![raise(6)],
+        vec![raise(6), tick.clone()],
+        vec![tick.clone(), raise(5)],
+        vec![tick.clone(), raise(6), raise(6)],
+        vec![tick.clone(), signed, raise(6)],
+    ] {
+        assert!(Body::from_bytes(&block::encode_body(&entries)).is_err(), "{entries:?}");
+    }
+    let (known, found) = (FeatureLevel::LATEST.get(), FeatureLevel::LATEST.get() + 1);
+    let newer = Body::from_bytes(&block::encode_body(&[tick, raise(found)]));
+    assert_eq!(newer, Err(lockstep_types::DecodeError::NewerVersion { what: "block", found, known }));
+}
+
+#[test]
 fn evidence_needs_two_different_ballots_of_one_signer_for_one_step() {
     let sign =
         |signer, round, block| Ballot::vote(Height::new(1), round, Step::Prevote, block).sign(service(), &key(signer));

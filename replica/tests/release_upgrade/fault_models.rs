@@ -59,36 +59,32 @@ async fn bootstrap_signed(service: &mut Service) -> Client {
     Client::connect_signed(options(service), credentials).expect("valid addresses")
 }
 
-#[tokio::test]
-async fn byzantine_service_of_0_1_2_rolls_forward_under_load() {
-    let (mut service, new) = start("0_1_2", 4, "byzantine");
-    let client = bootstrap_signed(&mut service).await;
-    under_load(&client, async |written| {
-        makes_progress(written).await;
-        for index in 0..4 {
-            restart(&mut service, index, &new).await;
-            makes_progress(written).await;
-        }
-    })
-    .await;
-    service.digests_agree().await;
-}
-
-#[tokio::test]
-async fn byzantine_service_raises_its_level_after_the_last_replica() {
-    let ((mut service, new), old) = (start("0_1_1", 4, "byzantine"), released("0_1_1"));
+/// Checks that the service keeps the level of `release` until its last replica is upgraded, and that the release then
+/// refuses the data with `refusal`.
+async fn roll_byzantine_service_forward(release: &str, old_level: FeatureLevel, refusal: &str) {
+    let ((mut service, new), old) = (start(release, 4, "byzantine"), released(release));
     let client = bootstrap_signed(&mut service).await;
     under_load(&client, async |written| {
         for (index, program) in [(0, &new), (1, &new), (2, &new), (2, &old), (2, &new), (3, &new)] {
             makes_progress(written).await;
-            assert_eq!(level(&service).await, Some(FeatureLevel::QUOTAS));
+            assert_eq!(level(&service).await, Some(old_level));
             restart(&mut service, index, program).await;
         }
-        eventually("the level rises", || async { level(&service).await.filter(|it| *it == FeatureLevel::CLOCKS) })
+        eventually("the level rises", || async { level(&service).await.filter(|it| *it == FeatureLevel::LATEST) })
             .await;
         makes_progress(written).await;
     })
     .await;
     service.digests_agree().await;
-    check_refusal(&mut service, 3, old, "note").await;
+    check_refusal(&mut service, 3, old, refusal).await;
+}
+
+#[tokio::test]
+async fn byzantine_service_of_0_1_1_raises_its_level_after_the_last_replica() {
+    roll_byzantine_service_forward("0_1_1", FeatureLevel::QUOTAS, "note").await;
+}
+
+#[tokio::test]
+async fn byzantine_service_of_0_1_2_raises_its_level_after_the_last_replica() {
+    roll_byzantine_service_forward("0_1_2", FeatureLevel::CLOCKS, "version 6").await;
 }

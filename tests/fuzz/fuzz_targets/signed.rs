@@ -24,7 +24,7 @@ fuzz_target!(|data: &[u8]| {
     assert_rejected_or_canonical(
         data,
         |bytes| Body::from_bytes(&bytes),
-        |body| body.to_bytes_with_tick(Body::tick_of(data)).into(),
+        |body| body.to_bytes_with_level(Body::tick_of(data), Body::level_of(data)).into(),
     );
     assert_rejected_or_canonical(data, Request::decode, |request| request.encode().into());
     // The type of a note is private. This call compares the two encodings itself if debug assertions are enabled.

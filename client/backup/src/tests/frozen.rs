@@ -73,3 +73,21 @@ async fn only_a_segment_with_byzantine_ticks_needs_the_second_version() {
     store.folder(SERVICE, ARCHIVE).put(&name.to_string(), from_hex(&frozen).unwrap().into()).await.unwrap();
     assert_eq!(Segment::read(&store, SERVICE, name).await.unwrap().blocks, [block(Some(9))]);
 }
+
+#[tokio::test]
+async fn segment_that_raises_a_byzantine_service_above_level_5_needs_the_third_version() {
+    let header = *certificates::block(Digest::ZERO, 1).header();
+    let block =
+        Block::new(header, Body::default().to_bytes_with_level(Some(9), lockstep_types::FeatureLevel::DEADLINES));
+    let written = [genesis(), certificates::byzantine_genesis()].map(|genesis| {
+        Segment { not_before: header.log_time, configuration: genesis.configuration(), blocks: vec![block.clone()] }
+            .encode()
+    });
+    assert_eq!(written.each_ref().map(|object| object[b"LSBACKUP".len()]), [1, 3]);
+
+    let (_directory, store) = directory();
+    let frozen = Fixtures::of("v8", "level-segment").read_or_write("segment.hex", || to_hex(&written[1]));
+    let name = SegmentName { after: Height::ZERO, last: header.height, until: header.log_time };
+    store.folder(SERVICE, ARCHIVE).put(&name.to_string(), from_hex(&frozen).unwrap().into()).await.unwrap();
+    assert_eq!(Segment::read(&store, SERVICE, name).await.unwrap().blocks, [block]);
+}

@@ -2,13 +2,15 @@
 //!
 //! | Command | Effect |
 //! |---|---|
-//! | `start rX [tick=none]` | Starts X above the block `first`, which r1 has built. Without a tick, the level is 4. |
+//! | `start rX [tick=none]` | Starts X above the block `first`, which r1 has built. The level is 5, or 3 without a tick. |
 //! | `propose rX BLOCK [round=R] [valid=R]` | X proposes a block. `valid` adds the polka of that round. |
 //! | `decide rX BLOCK` | X sends a block with its certificate. |
 //! | `prevote BLOCK rX … [round=R]`, `precommit …` | These voters vote for a block, or for `nil`. |
 //! | `submit FRAME …` | A client sends frames. `add` and `forged-add` add a member, and `big…` fills most of a block. |
 //! | `time MS` | Advances the clock. The peers keep sending their status. |
-//! | `peer rX STATE` | X is `silent`, `closed` or `upgraded`, or its status says `declines` or `recovers`. |
+//! | `peer rX STATE` | X is `silent` or `closed`, or its status says `declines` or `recovers`. |
+//! | `announce LEVEL rX …` | These peers connect, and support the feature levels up to this one. |
+//! | `fetch rX` | X asks for the last block. |
 //! | `pause WHAT`, `resume WHAT` | Holds back the `disk` or the `execution`. |
 //! | `restart` | Cuts the power, and starts the replica again. |
 //! | `damage WHAT` | Restarts without the `journal`, one `entry`, the whole `log`, or an `old` block. |
@@ -20,7 +22,7 @@
 //! | `status` | Prints the height, the round and the leader. |
 //!
 //! A new block name builds a correct block on the head, unless these options change it: `frame=FRAME`, `snapshot=true`,
-//! `change=true`, `builder=rX`, `view=ROUND`, `orphan=true`, `skew=MS` and `tick=MS` or `tick=none`.
+//! `change=true`, `builder=rX`, `view=ROUND`, `orphan=true`, `skew=MS`, `level=LEVEL` and `tick=MS` or `tick=none`.
 
 use std::error::Error;
 use std::str::FromStr;
@@ -126,6 +128,11 @@ impl Host {
             }
             ("time", [milliseconds]) => self.wait(milliseconds.parse()?),
             ("peer", [peer, state]) => self.set_peer(slot(peer), state),
+            ("announce", [level, peers @ ..]) => {
+                let level = FeatureLevel::new(level.parse()?);
+                peers.iter().for_each(|peer| self.replica.on_connected(self.now, slot(peer), level));
+            }
+            ("fetch", [from]) => self.receive(slot(from), &Message::Fetch(height.prev().prev())),
             ("pause" | "resume", ["disk"]) => self.is_disk_paused = command == "pause",
             ("pause" | "resume", ["execution"]) => self.is_execution_paused = command == "pause",
             ("restart", []) => self.restart(Recovered::default()),
@@ -171,7 +178,6 @@ impl Host {
             }
             "declines" => self.peers.entry(peer).or_default().declines = true,
             "recovers" => self.peers.entry(peer).or_default().wants_block = true,
-            "upgraded" => self.replica.on_connected(self.now, peer, FeatureLevel::LATEST),
             _ => panic!("unknown state {state}"),
         }
         self.hear_peers();
@@ -243,10 +249,9 @@ impl Host {
             None => header.change.is_none().then(|| if round == 0 { self.now.since(self.decided_at) } else { 0 }),
         };
         let frames = std::iter::from_fn(|| named.take::<String>("frame")).map(|name| self.frame(&name)).collect();
-        let block = Block::new(
-            header,
-            Body { frames, snapshot: named.take("snapshot") == Some(true) }.to_bytes_with_tick(tick),
-        );
+        let body = Body { frames, snapshot: named.take("snapshot") == Some(true) };
+        let level = named.take("level").map(FeatureLevel::new).unwrap_or_default();
+        let block = Block::new(header, body.to_bytes_with_level(tick, level));
         self.blocks.entry(name.to_owned()).or_insert(block).clone()
     }
 

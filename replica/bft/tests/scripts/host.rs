@@ -6,7 +6,7 @@ use std::sync::Arc;
 use lockstep_bft::{Effects, Message, Options, Record, Recovered, Replica, Status, verify_messages};
 use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, Ballot, Body, Ed25519, Encoding, Frame, SecretKey, Signer};
-use lockstep_types::{Block, Digest, FaultModel, Genesis, LogTime, ServiceId, Slot};
+use lockstep_types::{Block, Digest, FaultModel, FeatureLevel, Genesis, LogTime, ServiceId, Slot};
 
 /// The admin's key has the number of no voter.
 pub const ADMIN: Slot = Slot::new(100);
@@ -116,8 +116,9 @@ impl Host {
                 self.replica.on_applied(self.replica.chain().head().height);
             }
             self.replica.poll(self.now, self.wall());
-            let Effects { send, persist, faults, .. } = self.replica.take_effects();
+            let Effects { send, persist, faults, serve, .. } = self.replica.take_effects();
             self.out.extend(faults.iter().map(|(peer, fault)| format!("blames {peer}: {}", fault.name())));
+            self.out.extend(serve.iter().map(|(peer, _)| format!("serves {peer}")));
             send.iter().for_each(|(to, message)| self.print_message(to, message));
             persist.iter().for_each(|(_, record)| self.print_record(record));
             self.unsynced.extend(persist);
@@ -137,6 +138,8 @@ impl Host {
                 let mut line =
                     format!("builds {name} view={} frames=[{}]", header.view, self.frame_names(&body.frames));
                 line.extend(Body::tick_of(block.body()).map(|tick| format!(" tick={}", tick / 1_000)));
+                let level = Body::level_of(block.body());
+                line.extend((level > FeatureLevel::CLOCKS).then(|| format!(" level={level}")));
                 line.extend(skew.filter(|skew| *skew != 0).map(|skew| format!(" skew={skew}")));
                 line.extend(body.snapshot.then_some(" snapshot").into_iter().chain(header.change.map(|_| " change")));
                 self.out.push(line);

@@ -1,7 +1,7 @@
 //! The time that machines see, and timers and idempotency keys under wrong wall clocks, in both fault models.
 
 use bytes::Bytes;
-use lockstep_engine::{Answer, EngineOptions, Operation};
+use lockstep_engine::{Answer, EngineOptions, Event, Operation};
 use lockstep_proof::Request;
 use lockstep_types::{Command, FeatureLevel, Outcome};
 
@@ -31,7 +31,7 @@ fn old_byzantine_service() -> Group {
 pub fn byzantine_service() -> Group {
     let mut group = old_byzantine_service();
     group.announce_latest_level(1..=4);
-    assert_eq!(level_after_a_block(&mut group), FeatureLevel::CLOCKS);
+    assert_eq!(level_after_a_block(&mut group), FeatureLevel::LATEST);
     group
 }
 
@@ -189,9 +189,26 @@ fn upgraded_byzantine_service_waits_for_its_last_member_but_not_for_ever() {
         assert_eq!(level_after_a_block(&mut group), FeatureLevel::QUOTAS);
         group.announce_latest_level(is_upgraded.then_some(4));
         skip(&mut group, if is_upgraded { HOUR / 1_000 } else { HOUR / 2 });
-        assert_eq!(level_after_a_block(&mut group), FeatureLevel::CLOCKS);
+        assert_eq!(level_after_a_block(&mut group), FeatureLevel::LATEST);
         assert_eq!(group.byzantine.faults, []);
     }
+}
+
+#[test]
+fn member_of_the_previous_release_holds_back_only_the_newest_level_and_only_for_an_hour() {
+    let mut group = old_byzantine_service();
+    restart_all(&mut group, 4, 0);
+    group.announce_latest_level(1..=3);
+    (1..=3).for_each(|at| group.deliver(at, Event::PeerConnected(slot(4), FeatureLevel::CLOCKS)));
+    group.down(4);
+    for level in [FeatureLevel::CLOCKS, FeatureLevel::LATEST] {
+        skip(&mut group, HOUR / 2 + HOUR / 1_000);
+        assert_eq!(level_after_a_block(&mut group), level);
+    }
+    restart_all(&mut group, 3, 0);
+    group.until_ready(&[1, 2, 3]);
+    assert_eq!(level_after_a_block(&mut group), FeatureLevel::LATEST);
+    assert_eq!(group.byzantine.faults, []);
 }
 
 #[test]

@@ -18,4 +18,5 @@ mod renumbering;
 mod repairs;
 mod replays;
 mod script;
+mod signed_levels;
 mod timers;
