@@ -5,7 +5,7 @@ use lockstep_bft::Fault;
 use lockstep_consensus::{Envelope, Moment, Reject};
 use lockstep_machine::{FailedTimer, MachineView};
 use lockstep_proof::{Encoding, Receipt};
-use lockstep_types::{BlockRef, Digest, Epoch, Height, SessionId, Slot, SnapshotRef};
+use lockstep_types::{BlockRef, Digest, Epoch, Height, LogTime, SessionId, Slot, SnapshotRef};
 use lockstep_wal::{Compaction, Prepared};
 
 use crate::client::{Answer, FrameRefusal, Token};
@@ -102,6 +102,8 @@ pub struct RejectedMessage {
 pub struct AppliedBlock {
     /// The block.
     pub block: BlockRef,
+    /// Its timestamp.
+    pub log_time: LogTime,
     /// The encoded commands of the block.
     pub body: Bytes,
     /// The rolling execution digest after the block.

@@ -188,6 +188,7 @@ impl<D: Disk> Engine<D> {
         let reference = block.reference();
         self.outbox.report_applied(AppliedBlock {
             block: reference,
+            log_time: block.header().log_time,
             body: block.body().clone(),
             digest,
             executed: applied.executed,
