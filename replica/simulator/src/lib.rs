@@ -65,7 +65,8 @@
 //!   simulated time, no timer fires early and no idempotency key is forgotten early. The feature level rises only if
 //!   every member supports it, and slow execution alone causes no election.
 //! - **Applications.** The code sees the true caller. A message keeps its key and its order, has one effect at a
-//!   Lockstep destination, and stays until its answer is handled. The outbox drains.
+//!   Lockstep destination, and stays until its answer is handled. The answer agrees with the provider's books, and no
+//!   attempt begins after a stop. The outbox drains.
 //! - **Bounded queues.** The output that a replica holds back for a hung disk does not grow over time.
 //! - **Liveness.** Phases 3 and 4 finish before their deadlines, and every timer fires.
 //!

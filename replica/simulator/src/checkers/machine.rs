@@ -78,7 +78,7 @@ impl MachineChecker {
         let is_tick_only = matches!(&*commands, [only] if matches!(Command::decode(&**only), Ok(Command::Tick { .. })));
         counters.add_many(Kind::IdleTick, is_tick_only.into());
         let BlockResult { outcomes, failures, failed_timers, waits, counters: counted, violation } =
-            self.model.apply(commands, &applied.executed);
+            self.model.apply(commands, applied.log_time, &applied.executed);
         violation.map_or(Ok(()), Err)?;
         counters.merge(&counted);
         for (command, outcome) in outcomes {
@@ -96,11 +96,16 @@ impl MachineChecker {
 
     /// Checks that enough time has passed for what happens in the block at `height`, which was proposed by time `at`.
     fn check_wait(&self, Wait { property, since, micros }: Wait, height: Height, at: Micros) -> Result<(), Violation> {
-        let Some(began) = self.proposed_at.get(&since).filter(|_| since > self.stale_head) else { return Ok(()) };
+        let Some(began) = self.proposed_at.get(&since).filter(|_| self.is_timed(since)) else { return Ok(()) };
         // Each tick can gain a microsecond from the rounding of clock readings.
         let longest = (at - began) * self.clock_rate / 1_000 + height.above(since);
         require!(longest >= micros, property, "{micros} µs must pass from {since} to {height}, but only {longest} did");
         Ok(())
+    }
+
+    /// Returns whether the service clock has run no faster than the leaders' clocks since this height.
+    pub fn is_timed(&self, since: Height) -> bool {
+        since > self.stale_head
     }
 
     /// Returns the newest status.

@@ -6,6 +6,7 @@
 //! | Module | Checks |
 //! |---|---|
 //! | this one | messages, applied blocks and the progress that replicas report |
+//! | `books` | the provider's effects against the machine's answers, in runs with applications |
 //! | `disks` | the contents of logs and snapshots |
 //! | `clients`, `model` | request outcomes and linearizability |
 //! | `divergence` | execution digests, and replicas with a corrupted state |
@@ -16,6 +17,7 @@
 //! | `quorums` | the quorum behind each new view, commit and read |
 //! | `signed` | the ballots and the blocks of the Byzantine model |
 
+mod books;
 mod clients;
 mod disks;
 mod divergence;
@@ -41,6 +43,7 @@ use lockstep_wal::WalId;
 use crate::Micros;
 use crate::counters::{Counters, Kind};
 use crate::disk::{Contents, SimDisk};
+pub(crate) use books::{Books, Permit};
 use clients::{Execution, Sequence};
 use disks::Decoded;
 pub use disks::{DurableLog, Obligation};
@@ -363,7 +366,7 @@ impl Checkers {
         counters: &mut Counters,
     ) -> Result<(), Violation> {
         let me = slot(replica);
-        let AppliedBlock { block, digest, executed, answered_from_table, body: _, failed_timers: _ } = applied;
+        let AppliedBlock { block, digest, executed, answered_from_table, .. } = applied;
         let history = &mut self.replicas[replica];
         require!(
             block.height == history.applied.next(),

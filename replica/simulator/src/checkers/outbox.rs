@@ -6,10 +6,11 @@ use lockstep_machine::{MachineView, Outgoing};
 use lockstep_types::Height;
 use lockstep_types::codec::Reader;
 use lockstep_types::control::{Cursor, Inquiry, Page};
-use lockstep_types::outbox::{DeliveryKey, HttpResponse, MessageState};
+use lockstep_types::outbox::{DeliveryKey, MessageState};
 
+use super::machine_model::Delivery;
 use super::{Violation, require};
-use crate::machine::application::{ITSELF, PROVIDER};
+use crate::machine::application::{ITSELF, PROVIDER, Verdict};
 
 const ONCE: &str = "each answer is handled exactly once";
 
@@ -18,17 +19,35 @@ const ONCE: &str = "each answer is handled exactly once";
 pub(super) struct Sent {
     pub message: Outgoing,
     pub sent_in: Height,
-    /// The block with its first answer, and the response unless the delivery was given up.
-    pub answer: Option<(Height, Option<HttpResponse>)>,
+    /// Whether its handler waits for those of the earlier messages with its order key.
+    pub takes_turns: bool,
+    pub delivery: Delivery,
+    pub ending: Option<Ending>,
     /// The block in which its handler succeeded, or an admin discarded it.
     pub removed_in: Option<Height>,
     /// The key with which a replica first showed it.
     pub key: Option<DeliveryKey>,
 }
 
+/// The end of a delivery.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ending {
+    pub height: Height,
+    pub verdict: Verdict,
+    /// The block in which the handler first got the answer. It is held until then.
+    pub kept_in: Option<Height>,
+}
+
 impl Sent {
     pub fn awaits_answer(&self) -> bool {
-        self.answer.is_none() && self.removed_in.is_none()
+        self.ending.is_none() && self.removed_in.is_none()
+    }
+
+    pub fn takes_turns_with(&self, other: &Sent) -> bool {
+        let (this, that) = (&self.message, &other.message);
+        self.takes_turns
+            && other.takes_turns
+            && (&this.destination, &this.order_key) == (&that.destination, &that.order_key)
     }
 
     fn exists_at(&self, height: Height) -> bool {
@@ -48,17 +67,23 @@ pub(super) fn check(history: &mut [Sent], view: &MachineView, height: Height) ->
 
         // The order keys and the lanes of the earlier messages that have no answer.
         let (mut order_keys, mut lanes) = (Vec::new(), Vec::new());
+        // The order keys of the earlier messages whose handlers have to go first.
+        let mut turns = Vec::new();
         for ((message, state), sent) in shown.iter().zip(expected) {
             let (key, order_key) = (message.key, &sent.message.order_key);
             let is_same = key == *sent.key.get_or_insert(key) && message.request == sent.message.request;
             require!(is_same, "a message and its key never change", "{message:?} was sent as {:?}", sent.key);
-            let is_answered = sent.answer.as_ref().is_some_and(|(answered_in, _)| *answered_in <= height);
-            let shows_answer = matches!(state, MessageState::Answered(_));
-            require!(shows_answer == is_answered, ONCE, "{key} is {state:?} at {height}");
-            if is_answered {
+            let ending = sent.ending.filter(|ending| ending.height <= height);
+            let is_kept = ending.and_then(|ending| ending.kept_in).is_some_and(|kept_in| kept_in <= height);
+            require!(matches!(state, MessageState::Answered(_)) == is_kept, ONCE, "{key} is {state:?} at {height}");
+            let lacks_turn = turns.contains(&order_key);
+            turns.extend(sent.takes_turns.then_some(order_key));
+            if ending.is_some() {
+                require!(!matches!(state, MessageState::Ready(_)), ONCE, "{key} is {state:?} at {height}");
                 continue;
             }
-            let must_wait = order_keys.contains(&order_key) || key.lane.is_some_and(|lane| lanes.contains(&lane));
+            let must_wait =
+                order_keys.contains(&order_key) || key.lane.map_or(lacks_turn, |lane| lanes.contains(&lane));
             let property = if must_wait { "messages keep their order" } else { "the outbox drains" };
             require!(must_wait == (*state == MessageState::Waiting), property, "{key} is {state:?} at {height}");
             order_keys.extend(Some(order_key).filter(|key| !key.is_empty()));

@@ -20,7 +20,7 @@ use lockstep_machine::{
 use lockstep_types::outbox::Answer;
 use lockstep_types::{Caller, CodeId, Failure, FeatureLevel};
 
-use application::{BACKFILL, BACKFILL_PREFIX, Errand, caller_mark, message};
+use application::{BACKFILL, BACKFILL_PREFIX, Errand, Note, Notebook, Verdict, caller_mark, message};
 pub use plan::MachinePlan;
 pub(crate) use script::{Effects, Program, Query, Reading, Script, TimerName, extend_ledger, topic};
 
@@ -40,11 +40,18 @@ pub(crate) struct TestMachine {
     compile_time: Micros,
     /// The time at which each code is compiled. Compiling starts when the code is first needed.
     compiled_at: Mutex<BTreeMap<CodeId, Micros>>,
+    notebook: Arc<Mutex<Notebook>>,
 }
 
 impl TestMachine {
-    pub fn new(plan: MachinePlan, key_value: Arc<KeyValueWithFaults>, now: Arc<AtomicU64>, compile: Micros) -> Self {
-        TestMachine { plan, key_value, now, compile_time: compile, compiled_at: Mutex::default() }
+    pub fn new(
+        plan: MachinePlan,
+        key_value: Arc<KeyValueWithFaults>,
+        now: Arc<AtomicU64>,
+        compile: Micros,
+        notebook: Arc<Mutex<Notebook>>,
+    ) -> Self {
+        TestMachine { plan, key_value, now, compile_time: compile, compiled_at: Mutex::default(), notebook }
     }
 
     fn compile(&self, code: &Code) -> Result<Program, Unavailable> {
@@ -66,6 +73,8 @@ impl StateMachine for TestMachine {
             caller: Caller::ANONYMOUS,
             key_value: self.key_value.instantiate(None)?,
             steps: 0,
+            notebook: self.plan.has_applications.then(|| Arc::clone(&self.notebook)),
+            answer: None,
         }))
     }
 
@@ -97,6 +106,9 @@ struct TestInstance {
     caller: Caller,
     key_value: Box<dyn Instance>,
     steps: u64,
+    notebook: Option<Arc<Mutex<Notebook>>>,
+    /// The answer that the current call handles.
+    answer: Option<Answer>,
 }
 
 impl TestInstance {
@@ -106,6 +118,8 @@ impl TestInstance {
         let entry = [effects.label, self.program.tag.into(), sequence, clock, version];
         let ledger = extend_ledger(read_ledger(transaction.store()), entry).to_le_bytes().to_vec();
         self.steps += effects.steps;
+        let mut notes = vec![Note::Called { clock }];
+        notes.extend(self.answer.take().map(Note::Handled));
         transaction.put(LEDGER, ledger.clone())?;
         for index in 0..effects.events {
             transaction.emit(topic(index), ledger.clone())?;
@@ -116,13 +130,28 @@ impl TestInstance {
             None => {}
         }
         match effects.errand.filter(|_| self.is_application) {
-            Some(Errand::Send(to, order_key)) => {
-                _ = transaction.send(message(to, order_key, read_ledger(transaction.store())))?
+            Some(Errand::Send(destination, order_key, stop)) => {
+                let id = transaction.send(message(destination, order_key, read_ledger(transaction.store())))?;
+                let is_recorded = context.level >= FeatureLevel::DEADLINES;
+                notes.push(Note::Sent { id, destination, order_key, is_recorded });
+                if let Some((id, delay_ms)) = stop.of(id).filter(|_| is_recorded) {
+                    match delay_ms {
+                        Some(delay_ms) => transaction.set_deadline(id, delay_ms)?,
+                        None => transaction.cancel_message(id)?,
+                    }
+                    notes.push(Note::Stopped { id, delay_ms: delay_ms.unwrap_or(0) });
+                }
             }
             Some(Errand::Backfill) => transaction.start_backfill(BACKFILL.into(), BACKFILL_PREFIX.into())?,
             None => {}
         }
-        if effects.fails { Err(Failure::rejected(ledger)) } else { Ok(ledger.into()) }
+        if effects.fails {
+            return Err(Failure::rejected(ledger));
+        }
+        if let Some(notebook) = &self.notebook {
+            notebook.lock().expect("a panic ends the run").write(sequence, notes);
+        }
+        Ok(ledger.into())
     }
 
     /// Handles an answer or a key of the backfill, at which only an application can succeed.
@@ -176,7 +205,8 @@ impl Instance for TestInstance {
         tag: &[u8],
         transaction: &mut Transaction,
     ) -> Result<(), Failure> {
-        let effects = Effects::of_answer(answer.key.id, tag, answer.result.as_ref().ok(), context.sequence);
+        let effects = Effects::of_answer(answer.key.id, tag, Verdict::of(answer), context.sequence);
+        self.answer = Some(answer.clone());
         self.run_job(effects, context, transaction)
     }
 

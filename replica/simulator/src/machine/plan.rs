@@ -51,17 +51,38 @@ pub struct MachinePlan {
     pub is_cramped: bool,
     /// Whether requests have callers, and all programs but the first are applications.
     pub has_applications: bool,
+    /// The highest feature level of an old release.
+    pub old_level: FeatureLevel,
+    /// Whether the replicas with an old release are ever upgraded.
+    pub upgrades: bool,
+    /// The workers and the provider of the applications.
+    pub delivery: DeliveryPlan,
+}
+
+/// The parameters of the delivery workers and the provider.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DeliveryPlan {
+    /// The time until which the worker is of a release that records no attempts.
+    pub old_worker_until: Micros,
+    /// The number of attempts that a worker runs at once for each destination.
+    pub concurrency: usize,
+    /// The number of attempts after which a worker gives up.
+    pub max_attempts: Option<u32>,
+    /// Whether the workers add credentials, and therefore retry a 401.
+    pub has_credentials: bool,
+    /// Whether the provider marks the results that it replays.
+    pub marks_replays: bool,
+    /// The time for which the provider promises to remember a key.
+    pub key_lifetime: Micros,
+    /// Whether it then forgets the key. All wall clocks are right in such a run, because the service clock stands still
+    /// in an outage, and nothing else could tell the age of an attempt.
+    pub forgets_keys: bool,
 }
 
 impl MachinePlan {
     /// Returns the feature level of a new service.
     pub fn initial_level(&self) -> FeatureLevel {
         if self.runs_code { FeatureLevel::MACHINES } else { FeatureLevel::BASE }
-    }
-
-    /// Returns the highest feature level of an old release.
-    pub fn old_level(&self) -> FeatureLevel {
-        if self.has_applications { FeatureLevel::IMPORTS } else { FeatureLevel::BASE }
     }
 
     pub(crate) fn is_application(&self, program: Program) -> bool {
@@ -99,6 +120,9 @@ impl Plan {
             key_age: random.pick(&[(100 * MILLISECOND, 500 * MILLISECOND), (500 * MILLISECOND, 60_000 * MILLISECOND)]),
             is_cramped: random.percent(35),
             has_applications: false,
+            old_level: FeatureLevel::BASE,
+            upgrades: true,
+            delivery: DeliveryPlan::default(),
         });
         self
     }
@@ -111,6 +135,25 @@ impl Plan {
         self.faults.outages().into_iter().flatten().for_each(|mean| *mean *= spacing);
         // The outbox makes snapshots larger.
         (self.snapshots.serve_bytes_per_second, self.micros_per_kib) = (None, self.micros_per_kib.min(100));
+        // The service is new, or is upgraded from level 4 or 5 during the run, or stays at level 5.
+        let (old_releases, old_level, upgrades) = random.pick(&[
+            (0, FeatureLevel::LATEST, true),
+            (0, FeatureLevel::LATEST, true),
+            (50, FeatureLevel::IMPORTS, true),
+            (100, FeatureLevel::CLOCKS, true),
+            (100, FeatureLevel::CLOCKS, true),
+            (100, FeatureLevel::CLOCKS, false),
+        ]);
+        let has_old_worker = old_releases > 0 && random.percent(60);
+        let delivery = DeliveryPlan {
+            old_worker_until: if has_old_worker { random.between(self.chaos / 3, self.chaos) } else { 0 },
+            concurrency: random.pick(&[2, 8]),
+            max_attempts: random.pick(&[None, None, Some(3)]),
+            has_credentials: random.percent(50),
+            marks_replays: random.percent(50),
+            key_lifetime: 2_500 * MILLISECOND,
+            forgets_keys: random.percent(60),
+        };
         self.machine = Some(MachinePlan {
             runs_code: true,
             is_calm: false,
@@ -119,12 +162,15 @@ impl Plan {
             compile: random.pick(&[0, self.second / 5, self.second]),
             call: self.second / 8,
             deploy: random.pick(&[SECOND / 2, 2 * SECOND]),
-            old_releases: random.pick(&[0, 0, 50]),
+            old_releases,
             events: 3,
             keys: 30,
             key_age: (100 * MILLISECOND, 500 * MILLISECOND),
             is_cramped: false,
             has_applications: true,
+            old_level,
+            upgrades,
+            delivery,
         });
         self
     }
@@ -155,7 +201,9 @@ impl fmt::Display for MachinePlan {
             false => write!(f, "built-in machine, {old_releases} % old releases")?,
         }
         if self.has_applications {
-            write!(f, ", applications, {old_releases} % old releases")?;
+            let stay = if self.upgrades { "" } else { " that stay" };
+            write!(f, ", applications, {old_releases} % releases of level {}{stay}", self.old_level)?;
+            write!(f, ", {:?}", self.delivery)?;
         }
         f.write_str(if self.is_cramped { ", quotas and low disks" } else { "" })?;
         write!(f, ", {events} events, {keys} idempotency keys{}", if self.is_calm { ", calm" } else { "" })

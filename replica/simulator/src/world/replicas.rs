@@ -48,9 +48,8 @@ impl World {
     /// Polls a replica's engine, runs the checkers on its output, and carries out that output as the real host would.
     pub(super) fn poll(&mut self, replica: usize) -> Result<(), Violation> {
         self.check_repairs(replica)?;
-        let now = self.local(replica);
+        let (now, wall) = (self.local(replica), self.wall_time(replica));
         let host = &mut self.hosts[replica];
-        let wall = LogTime::from_millis(host.wall_ms + self.now / 1_000);
         let State::Up { engine, .. } = &mut host.state else { return Ok(()) };
         let mut output = match engine.poll(now, wall) {
             Ok(output) => output,

@@ -1,11 +1,13 @@
-//! The model of callers, messages, their answers and the backfill.
+//! The model of callers, messages, control requests and the backfill.
 
 use lockstep_types::CallerRole;
-use lockstep_types::outbox::{Declaration, HttpResponse};
+use lockstep_types::attempt::Reply;
+use lockstep_types::codec::Writer;
+use lockstep_types::outbox::Declaration;
 
 use super::*;
 use crate::checkers::outbox::Sent;
-use crate::machine::application::{BACKFILL_BATCH, BACKFILL_PREFIX, Errand, caller_mark, message};
+use crate::machine::application::{BACKFILL_BATCH, BACKFILL_PREFIX, Errand, Verdict, caller_mark, message};
 
 /// The state that only applications use.
 #[derive(Debug, Default)]
@@ -13,6 +15,8 @@ pub(in crate::checkers) struct Application {
     pub declaration: Option<Declaration>,
     pub is_paused: bool,
     pub messages: Vec<Sent>,
+    /// Whether the last worker that was heard records no attempts.
+    pub(super) has_unrecorded_worker: bool,
     /// The outcome of every message that the service has executed as the receiver, by lane and id.
     received: BTreeMap<(Option<u8>, u64), Outcome>,
     /// The last key that the backfill has converted.
@@ -49,7 +53,7 @@ impl MachineModel {
 
     pub(super) fn check_errand(&self, errand: Errand) -> Result<(), Failure> {
         match (errand, &self.application.declaration) {
-            (Errand::Send(to, _), None) => Err(Failure {
+            (Errand::Send(to, ..), None) => Err(Failure {
                 code: FailureCode::Trapped,
                 detail: format!("cannot send: unknown destination {to:?}").into(),
             }),
@@ -58,7 +62,7 @@ impl MachineModel {
     }
 
     pub(super) fn start_errand(&mut self, errand: Errand) {
-        let Errand::Send(to, order_key) = errand else {
+        let Errand::Send(to, order_key, stop) = errand else {
             self.application.converted = None;
             return self.set_timer(Alarm::Backfill, 0);
         };
@@ -68,19 +72,31 @@ impl MachineModel {
             self.count(Kind::MessageWaited);
         }
         self.count(Kind::MessageSent);
-        self.application.messages.push(Sent { message, sent_in, answer: None, removed_in: None, key: None });
+        let is_recorded = self.level >= FeatureLevel::DEADLINES;
+        let delivery = Delivery::new(self.log_time.as_millis(), is_recorded && !self.application.has_unrecorded_worker);
+        let takes_turns = is_recorded && !order_key.is_empty();
+        let sent = Sent { message, sent_in, takes_turns, delivery, ending: None, removed_in: None, key: None };
+        self.application.messages.push(sent);
+        if let Some((id, delay_ms)) = stop.of(self.application.messages.len() as u64).filter(|_| is_recorded) {
+            self.stop(id, delay_ms.unwrap_or(0));
+        }
     }
 
     pub(super) fn control(&mut self, control: Control) -> Result<Bytes, Failure> {
         let mut workers = self.application.declaration.iter().flat_map(|declaration| &declaration.workers);
-        let is_worker = matches!(control, Control::Answer(_)) && workers.any(|name| name == self.caller.name());
+        let is_worker = matches!(control, Control::Answer(_) | Control::Report(_))
+            && workers.any(|name| name == self.caller.name());
         if !is_worker && self.caller.role() != CallerRole::Admin {
             return self.refuse(Kind::ControlDenied, FailureCode::NotAuthorized);
         }
         let reply = |is_done: bool| Ok(vec![u8::from(is_done)].into());
         match control {
             Control::Answer(answers) => {
-                return Ok(answers.into_iter().map(|it| u8::from(self.answer(it.key.id, it.result.ok()))).collect());
+                return Ok(answers.iter().map(|it| u8::from(self.take_answer(it.key.id, Verdict::of(it)))).collect());
+            }
+            Control::Report(reports) => {
+                let replies: Vec<Reply> = reports.iter().map(|report| self.take_report(report)).collect();
+                return Ok(Writer::encode(|out| out.list(&replies, Reply::write)));
             }
             Control::Declare(declaration) => self.application.declaration = Some(declaration),
             Control::SetSalt(_) => {}
@@ -89,15 +105,14 @@ impl MachineModel {
                 self.application.is_paused = is_paused;
             }
             Control::Cancel(_, id) if !self.sent(id).awaits_answer() => return reply(false),
-            Control::Cancel(_, id) => match self.answer(id, None) {
+            Control::Cancel(_, id) => match self.cancel(id) {
                 true => self.count(Kind::MessageCancelled),
                 false => return Err(FailureCode::Busy.into()),
             },
             Control::Discard(_, id) if self.sent(id).removed_in.is_some() => return reply(false),
-            Control::Discard(destination, id) => {
+            Control::Discard(_, id) => {
                 self.count(Kind::MessageDiscarded);
-                self.timers.remove(&Alarm::answer(&destination, id));
-                self.sent(id).removed_in = Some(self.height());
+                self.remove(id);
             }
             Control::CancelBackfill(_) => return reply(self.timers.remove(&Alarm::Backfill).is_some()),
             Control::ForgetSender(_) | Control::AssignSender(..) => unreachable!("the only sender is alive"),
@@ -106,36 +121,8 @@ impl MachineModel {
         reply(true)
     }
 
-    fn sent(&mut self, id: u64) -> &mut Sent {
+    pub(super) fn sent(&mut self, id: u64) -> &mut Sent {
         &mut self.application.messages[id as usize - 1]
-    }
-
-    /// Returns false if the answer must be reported again.
-    fn answer(&mut self, id: u64, response: Option<HttpResponse>) -> bool {
-        if !self.sent(id).awaits_answer() {
-            self.count(Kind::AnswerRepeated);
-        } else if self.steps >= BLOCK_STEPS_MAX / 2 {
-            self.count(Kind::AnswerPostponed);
-            return false;
-        } else {
-            self.sent(id).answer = Some((self.height(), response));
-            if self.handle_answer(id).is_err() {
-                self.count(Kind::AnswerKept);
-                let alarm = Alarm::answer(&self.sent(id).message.destination, id);
-                self.retry(alarm, 0);
-            }
-        }
-        true
-    }
-
-    pub(super) fn handle_answer(&mut self, id: u64) -> Result<(), Failure> {
-        let (sequence, sent) = (self.sequence + 1, self.sent(id));
-        let (_, response) = sent.answer.as_ref().expect("the message has an answer");
-        let effects = Effects::of_answer(id, &sent.message.tag, response.as_ref(), sequence);
-        self.call_job(effects)?;
-        self.count(Kind::AnswerHandled);
-        self.sent(id).removed_in = Some(self.height());
-        Ok(())
     }
 
     pub(super) fn run_backfill(&mut self) -> Result<(), Failure> {
@@ -156,7 +143,7 @@ impl MachineModel {
         Ok(())
     }
 
-    fn call_job(&mut self, effects: Effects) -> Result<(), Failure> {
+    pub(super) fn call_job(&mut self, effects: Effects) -> Result<(), Failure> {
         let effects = Effects { fails: effects.fails || !self.runs_application(), ..effects };
         let program = self.state.program.expect("only code leaves jobs");
         self.call(program, self.state.status.deployment.version, effects, u64::MAX).map(drop)

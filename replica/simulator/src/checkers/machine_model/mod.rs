@@ -5,6 +5,7 @@
 //! applied to it, so it needs no rollback.
 
 mod application;
+mod deliveries;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +19,7 @@ use lockstep_types::outbox::DeliveryKey;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{
     Caller, CodeId, CodeLimits, CodeUpload, Command, Digest, FailedMigration, Failure, FailureCode, FeatureLevel,
-    Height, Invalid, MachineEvent, MachineStatus, Outcome, Quota, SessionId, StagedCode, caller,
+    Height, Invalid, LogTime, MachineEvent, MachineStatus, Outcome, Quota, SessionId, StagedCode, caller,
 };
 
 use super::Violation;
@@ -27,6 +28,7 @@ use crate::Micros;
 use crate::counters::{Counters, Kind};
 use crate::machine::{Effects, LEDGER, MachinePlan, Program, Script, TimerName, extend_ledger, topic};
 use application::Application;
+pub(super) use deliveries::Delivery;
 
 /// The steps that failing timers may take for each microsecond of a tick.
 const FAILED_STEPS_PER_MICRO: u64 = 500;
@@ -64,8 +66,10 @@ pub(super) struct MachineModel {
     /// The key-value requests that have succeeded, for their size.
     key_values: Model,
     pub quota: Quota,
-    /// Whether the current block runs at feature level 5. A raise applies to the tick before it too.
-    has_level_5: bool,
+    /// The feature level at which the current block runs. A raise applies to the tick before it too.
+    level: FeatureLevel,
+    /// The timestamp of the current block.
+    log_time: LogTime,
     /// The steps of the current block.
     steps: u64,
     /// The caller of the current command.
@@ -145,7 +149,8 @@ impl MachineModel {
             sessions: BTreeMap::new(),
             key_values: Model::default(),
             quota: Quota::default(),
-            has_level_5: false,
+            level: plan.initial_level(),
+            log_time: LogTime::default(),
             steps: 0,
             caller: Caller::ANONYMOUS,
             application: Application::default(),
@@ -154,9 +159,13 @@ impl MachineModel {
     }
 
     /// Executes the next block. `executed` lists the requests that passed the session table, which has its own checks.
-    pub fn apply(&mut self, commands: Vec<Bytes>, mut executed: &[(SessionId, u64)]) -> BlockResult {
-        self.steps = 0;
-        self.has_level_5 |= commands.contains(&Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }.encode());
+    pub fn apply(&mut self, commands: Vec<Bytes>, log_time: LogTime, mut executed: &[(SessionId, u64)]) -> BlockResult {
+        (self.steps, self.log_time) = (0, log_time);
+        for command in &commands {
+            if let Ok(Command::SetFeatureLevel { level }) = Command::decode(&**command) {
+                self.level = self.level.max(level);
+            }
+        }
         for encoded in commands {
             let (name, role, command) = caller::split(&encoded);
             self.caller = Caller::new(name, role);
@@ -346,7 +355,7 @@ impl MachineModel {
 
     /// Sets a timer again after its handler has failed.
     fn retry(&mut self, name: Alarm, doublings: u8) {
-        let retry = self.has_level_5.then_some((self.state.status.deployment.version, doublings));
+        let retry = (self.level >= FeatureLevel::CLOCKS).then_some((self.state.status.deployment.version, doublings));
         self.result.failed_timers += 1;
         self.set_timer(name.clone(), TIMER_RETRY_MS << doublings);
         self.timers.entry(name).and_modify(|it| it.retry = retry);
@@ -384,7 +393,7 @@ impl MachineModel {
             let program = self.state.program.expect("only code sets timers");
             let result = match name {
                 Alarm::Timer(name) => self.call(program, version, name.effects(self.sequence + 1), before).map(drop),
-                Alarm::Answer { id, .. } => self.handle_answer(id),
+                Alarm::Answer { id, .. } => self.continue_delivery(id),
                 Alarm::Backfill => self.run_backfill(),
             };
             if result.is_err() {
@@ -442,7 +451,7 @@ impl MachineModel {
     }
 
     fn keys_may_grow(&self) -> bool {
-        self.has_level_5 && self.quota.capacity.is_some()
+        self.level >= FeatureLevel::CLOCKS && self.quota.capacity.is_some()
     }
 
     /// Forgets the oldest key and returns true, if it has reached this age.
@@ -485,7 +494,7 @@ impl MachineModel {
         };
         self.check_budget()?;
         let program = Program::ALL.into_iter().find(|program| program.id() == id).expect("the code was uploaded");
-        if self.plan.is_application(program) && !self.has_level_5 {
+        if self.plan.is_application(program) && self.level < FeatureLevel::CLOCKS {
             return self.refuse(Kind::ActivationEarly, FailureCode::Busy);
         }
         if !is_active {

@@ -8,7 +8,7 @@ use std::fmt;
 
 use lockstep_machine::BLOCK_STEPS_MAX;
 use lockstep_types::outbox::DeliveryKey;
-use lockstep_types::{CodeId, CodeLimits};
+use lockstep_types::{CodeId, CodeLimits, FeatureLevel};
 
 use super::*;
 use crate::machine::application::Errand;
@@ -29,10 +29,10 @@ pub(in crate::world) enum Call {
     Query(Caller, Query),
     /// The barrier with which this watcher starts on a replica.
     Barrier(usize),
-    /// The barrier after which this worker reads messages from the replica's view.
-    Fetch(usize),
-    /// A call whose outcome goes to this worker.
-    OfWorker(usize, Box<Call>),
+    /// The barrier after which a worker reads messages from the replica's view.
+    Fetch,
+    /// A call whose answer goes to a worker.
+    OfWorker(ReplyTo, Box<Call>),
 }
 
 impl From<Command> for Call {
@@ -48,7 +48,7 @@ impl Call {
             Call::Control(caller, control) => Operation::Command(caller.wrap(control.encode())),
             Call::Query(caller, query) if *caller == Caller::ANONYMOUS => Operation::Read(query.encode()),
             Call::Query(caller, query) => Operation::ReadAs(Box::new((caller.clone(), query.encode()))),
-            Call::Barrier(_) | Call::Fetch(_) => Operation::Barrier,
+            Call::Barrier(_) | Call::Fetch => Operation::Barrier,
             Call::OfWorker(_, call) => call.operation(),
         }
     }
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// Passes a call to a replica's engine. An old release does not have these calls.
+    /// Passes a call to a replica's engine. A release below feature level 5 does not have these calls.
     pub(super) fn deliver_call(&mut self, target: usize, call: Call) -> Result<(), Violation> {
         let may_be_late = match &call {
             Call::Command(_, Command::SetQuota { bytes }) => bytes.is_none(),
@@ -157,7 +157,7 @@ impl World {
         };
         let is_late = self.phase != Phase::Chaos && !may_be_late;
         let is_up = matches!(self.hosts[target].state, State::Up { .. });
-        if is_late || !is_up || self.workload.old_releases.contains(&target) {
+        if is_late || !is_up || self.supported_level(target) < FeatureLevel::CLOCKS {
             return Ok(());
         }
         self.trace.line(self.now, format_args!("caller→{} {call}", slot(target)));
@@ -188,14 +188,15 @@ impl World {
             }
             (Call::Control(caller, control), Answer::Outcome(outcome)) => {
                 self.machine_checker().check_control(caller, control, outcome, floor)?;
+                if let (Control::Cancel(_, id), LogOutcome::Replied { .. }) = (control, outcome) {
+                    self.workload.books.on_stop(*id, 0);
+                }
             }
-            (Call::OfWorker(worker, call), Answer::Outcome(outcome)) => {
+            (Call::OfWorker(to, call), _) => {
                 self.take_answer(replica, call, answer, floor)?;
-                self.workload.workers[*worker].on_outcome(call, outcome);
+                self.answer_worker(*to, replica, answer)?;
             }
-            (Call::Fetch(worker), Answer::Read(_)) => {
-                self.workload.workers[*worker].fetch(&self.hosts[replica].runtime.view)
-            }
+            (Call::Fetch, Answer::Read(_)) => {}
             (Call::Query(caller, _), Answer::Read(reply)) => {
                 self.counters.add(Kind::Queried);
                 self.machine_checker().check_reading(caller, reply, floor)?;
@@ -239,9 +240,13 @@ impl fmt::Display for Call {
             Call::Control(_, Control::Answer(answers)) => {
                 write!(f, "answers to {:?}", Vec::from_iter(answers.iter().map(|it| it.key.id)))
             }
+            Call::Control(_, Control::Report(reports)) => {
+                f.write_str("reports")?;
+                reports.iter().try_for_each(|it| write!(f, " {}#{} {:?}", it.key.id, it.attempt.number, it.event))
+            }
             Call::Control(_, control) => write!(f, "{control:?}"),
-            Call::Fetch(worker) => write!(f, "fetch of worker {worker}"),
-            Call::OfWorker(worker, call) => write!(f, "{call} of worker {worker}"),
+            Call::Fetch => f.write_str("fetch"),
+            Call::OfWorker(to, call) => write!(f, "{call} of worker {}", to.worker),
             Call::Query(..) => f.write_str("query"),
             Call::Barrier(watcher) => write!(f, "barrier of w{watcher}"),
         }

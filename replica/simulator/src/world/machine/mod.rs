@@ -9,16 +9,20 @@
 //! | `watchers` | clients that follow the events |
 //! | `callers` | the identities of clients, in runs with applications |
 //! | `admin` | their administrator, who declares destinations and interferes with delivery |
-//! | `workers` | their delivery workers and destinations |
+//! | `workers`, `old_worker` | their delivery workers, of this release and of an earlier one |
+//! | `provider` | their HTTP destination |
 
 mod admin;
 mod callers;
 mod calls;
+mod old_worker;
+mod provider;
 mod runtime;
 mod space;
 mod watchers;
 mod workers;
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use lockstep_engine::{Outgoing, Task};
@@ -26,11 +30,14 @@ use lockstep_types::control::Control;
 use lockstep_types::{Caller, CallerRole};
 
 use super::*;
+use crate::checkers::Books;
+use crate::machine::application::Notebook;
 use crate::machine::{MachinePlan, Program};
 use calls::Call;
+use provider::{Exchange, Provider, Sight};
 pub(super) use runtime::Runtime;
 use watchers::{WATCHERS, Watcher};
-use workers::{WORKERS, Worker};
+use workers::{ReplyTo, WORKERS, Worker};
 
 /// The state of the workload.
 #[derive(Default)]
@@ -41,6 +48,12 @@ pub(super) struct Workload {
     keys: usize,
     watchers: [Watcher; WATCHERS],
     workers: [Worker; WORKERS],
+    /// The number of calls and requests that the workers have made.
+    worker_calls: u64,
+    provider: Provider,
+    /// What the machine has done since the books were last updated.
+    notebook: Arc<Mutex<Notebook>>,
+    books: Books,
     /// The replicas whose next process still runs the old release.
     old_releases: Vec<usize>,
     /// In a calm run, the view in which the first code was activated.
@@ -69,6 +82,12 @@ pub(super) enum WorkloadEvent {
     Watch { watcher: usize },
     /// A delivery worker takes its next step.
     Work { worker: usize },
+    /// A worker sees the result of a request, or stops waiting for it.
+    Seen(ReplyTo, Sight),
+    /// A request reaches the provider.
+    Receive(Exchange),
+    /// The provider acts on a request.
+    Execute(Exchange),
     /// The administrator of an application takes the next step.
     Administer,
     /// A replica is restarted with the new release.
@@ -90,6 +109,9 @@ impl WorkloadEvent {
             WorkloadEvent::Call
             | WorkloadEvent::Deploy
             | WorkloadEvent::Work { .. }
+            | WorkloadEvent::Seen(..)
+            | WorkloadEvent::Receive(_)
+            | WorkloadEvent::Execute(_)
             | WorkloadEvent::Administer
             | WorkloadEvent::Squeeze
             | WorkloadEvent::MeasureAll
@@ -118,7 +140,9 @@ impl World {
             if self.random.percent(plan.old_releases) {
                 self.workload.old_releases.push(replica);
                 let delay = self.random.below(self.plan.chaos * 2 / 3);
-                self.schedule(delay, WorkloadEvent::Upgrade { replica });
+                if plan.upgrades {
+                    self.schedule(delay, WorkloadEvent::Upgrade { replica });
+                }
             }
         }
     }
@@ -132,7 +156,10 @@ impl World {
             WorkloadEvent::Upgrade { replica } => return self.upgrade(replica),
             WorkloadEvent::Measure { replica } => return self.measure(replica),
             WorkloadEvent::MeasureAll => self.measure_all(),
-            WorkloadEvent::Work { worker } => self.work(worker),
+            WorkloadEvent::Work { worker } => return self.work(worker),
+            WorkloadEvent::Seen(to, sight) => return self.show_worker(to, sight),
+            WorkloadEvent::Receive(exchange) => self.receive_request(exchange),
+            WorkloadEvent::Execute(exchange) => return self.execute_request(exchange),
             WorkloadEvent::Administer => self.administer(),
             // The liveness checks need code, and a service that is otherwise idle.
             WorkloadEvent::Deploy if self.lacks_code() => {

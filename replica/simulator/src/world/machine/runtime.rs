@@ -28,7 +28,25 @@ impl World {
         let key_value = Arc::clone(&self.hosts[replica].machine);
         let Some(plan) = self.plan.machine else { return key_value };
         let compile_time = self.random.below(plan.compile);
-        Arc::new(TestMachine::new(plan, key_value, Arc::clone(&self.workload.clock), compile_time))
+        Arc::new(TestMachine::new(
+            plan,
+            key_value,
+            Arc::clone(&self.workload.clock),
+            compile_time,
+            Arc::clone(&self.workload.notebook),
+        ))
+    }
+
+    /// Returns the time on a replica's wall clock.
+    pub(in crate::world) fn wall_time(&self, replica: usize) -> LogTime {
+        match self.plan.machine.is_some_and(|plan| plan.delivery.forgets_keys) {
+            true => self.true_time(),
+            false => LogTime::from_millis(self.hosts[replica].wall_ms + self.now / 1_000),
+        }
+    }
+
+    pub(super) fn true_time(&self) -> LogTime {
+        LogTime::from_millis(1_800_000_000_000 + self.now / 1_000)
     }
 
     /// Returns whether tasks run in the background.
@@ -148,6 +166,8 @@ impl World {
         self.counters.add_many(Kind::InstalledAfterTask, engine.progress().snapshots.installed - installed);
         host.runtime.task_runs[thread] = false;
         host.runtime.trusts_task |= engine.divergence().is_none_or(|found| found.state == StateDoubt::Over);
+        let notes = std::mem::take(&mut self.workload.notebook.lock().expect("a panic ends the run").notes);
+        notes.into_iter().try_for_each(|note| self.workload.books.on_note(note))?;
         self.poll_soon(replica)
     }
 
@@ -164,11 +184,7 @@ impl World {
 
     /// Returns the highest feature level that a replica's release supports.
     pub(in crate::world) fn supported_level(&self, replica: usize) -> FeatureLevel {
-        if self.workload.old_releases.contains(&replica) {
-            self.machine_plan().old_level()
-        } else {
-            FeatureLevel::LATEST
-        }
+        if self.workload.old_releases.contains(&replica) { self.machine_plan().old_level } else { FeatureLevel::LATEST }
     }
 
     /// Ends a replica's process, so that the next one runs the new release.

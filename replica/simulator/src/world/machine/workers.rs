@@ -1,113 +1,351 @@
-//! Delivery workers, and the destinations that they reach.
+//! The delivery workers, which run the production [`Queue`] for each destination.
 //!
-//! The workers deliver the same messages without knowing of each other. They crash and give up, and copies of their
-//! requests arrive late. Like the real worker, each fetches a ticket only once, so a missing one stalls the outbox.
+//! Workers crash, and copies of their calls arrive late. Once the service records attempts, two of them deliver the same
+//! messages without knowing of each other. Some runs begin with a worker of an [earlier release](super::old_worker).
+//!
+//! A worker's clock runs at [`SPEED`], so that the queue's fixed times fit into a run. The times that a worker exchanges
+//! with the service are converted.
 
-use lockstep_machine::MachineView;
-use lockstep_types::FailureCode;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime};
+
+use lockstep_delivery_queue::{Attempt, Batch, Fetch, Next, Outcome, Policy, Queue, Replies, Setback, Verdict};
+use lockstep_types::attempt::{self, AttemptId, Reply};
+use lockstep_types::codec::Reader;
 use lockstep_types::control::Cursor;
-use lockstep_types::outbox::{DeliveryKey, HttpResponse, Message, MessageState};
+use lockstep_types::outbox::{HttpResponse, Message, MessageState};
+use lockstep_types::{FailureCode, FeatureLevel};
 
+use super::old_worker::OldWorker;
+use super::provider::Sight;
 use super::*;
+use crate::checkers::Permit;
 use crate::machine::application::{ITSELF, PROVIDER};
 
 /// The number of workers.
 pub(super) const WORKERS: usize = 2;
 /// The identity that they share.
 pub(super) const WORKER_NAME: &str = "worker";
-/// The most messages to one destination in a page.
-const PAGE_MESSAGES: u32 = 4;
+pub(super) const DESTINATIONS: [&str; 2] = [PROVIDER, ITSELF];
+/// The time that an attempt may take.
+pub(super) const TIMEOUT: Micros = 400_000;
+const SPEED: u64 = 5;
+
+/// The start of every run on the workers' clocks. Only differences from it matter.
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Identifies something that a worker waits for. No later process of the worker uses the number again.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::world) struct ReplyTo {
+    pub(super) worker: usize,
+    number: u64,
+}
+
+/// What a worker waits for. Each `usize` is the index of a destination.
+pub(super) enum Pending {
+    Page(Vec<(usize, Fetch)>),
+    Reports(usize, Batch),
+    /// The answers of a batch whose reports the service has rejected.
+    Answers(usize, Batch),
+    Attempt(usize, Attempt),
+    OldPage,
+    OldAttempt(u64),
+    OldAnswers(Vec<u64>),
+}
 
 /// The memory of a worker's process.
 #[derive(Default)]
 pub(super) struct Worker {
-    generation: u64,
-    /// The last ticket that it has fetched for each destination.
-    tickets: BTreeMap<String, u64>,
-    /// The messages whose answers are not settled, by id.
-    deliveries: BTreeMap<u64, Delivery>,
+    /// The queue of each destination. There are none before the first step, or in an earlier release.
+    queues: Vec<Queue>,
+    pub(super) old: Option<OldWorker>,
+    pub(super) generation: u64,
+    /// The replica that it calls, until a call fails.
+    target: Option<usize>,
+    pub(super) pending: BTreeMap<u64, Pending>,
+    /// The last attempt that it has asked for at each message.
+    permits: BTreeMap<u64, (AttemptId, Permit)>,
 }
 
-struct Delivery {
-    message: Message,
-    result: Option<Result<HttpResponse, String>>,
+fn duration(time: Micros) -> Duration {
+    Duration::from_micros(SPEED * time)
 }
 
-impl Worker {
-    pub(super) fn fetch(&mut self, view: &MachineView) {
-        let cursor = |name| Cursor::new(name, self.tickets.get(name).copied().unwrap_or(0), PAGE_MESSAGES);
-        let page = view.fetch(&[PROVIDER, ITSELF].map(cursor));
-        if page.generation > self.generation {
-            *self = Worker { generation: page.generation, ..Worker::default() };
-            return self.fetch(view);
-        }
-        for (message, state) in page.messages {
-            let MessageState::Ready(ticket) = state else { panic!("{} is fetched as {state:?}", message.key) };
-            self.tickets.insert(message.destination.clone(), ticket);
-            self.deliveries.insert(message.key.id, Delivery { message, result: None });
-        }
-    }
-
-    pub(super) fn on_outcome(&mut self, call: &Call, outcome: &LogOutcome) {
-        match (call, outcome) {
-            (Call::Control(_, Control::Answer(answers)), LogOutcome::Replied { reply }) => {
-                for (answer, _) in answers.iter().zip(reply).filter(|(_, is_settled)| **is_settled == 1) {
-                    self.deliveries.remove(&answer.key.id);
-                }
-            }
-            (Call::Command(_, Command::Idempotent { key, .. }), _) => {
-                if let Some(delivery) = DeliveryKey::parse(key).and_then(|key| self.deliveries.get_mut(&key.id)) {
-                    delivery.result = delivery.result.take().or_else(|| result_of(outcome));
-                }
-            }
-            _ => {}
-        }
-    }
+fn scaled(time: LogTime) -> LogTime {
+    LogTime::from_millis(SPEED * time.as_millis())
 }
 
-/// Returns the result of an attempt at a Lockstep destination, or `None` if the worker must try again.
-fn result_of(outcome: &LogOutcome) -> Option<Result<HttpResponse, String>> {
-    let response = |status, body: &Bytes| Some(Ok(HttpResponse::new(status, Vec::new(), body.clone())));
-    match outcome {
-        LogOutcome::Replied { reply } => response(200, reply),
-        LogOutcome::Failed { failure } if failure.code == FailureCode::Rejected => response(422, &failure.detail),
-        LogOutcome::Failed { failure } if failure.code == FailureCode::KeyReused => Some(Err("unknown".into())),
-        _ => None,
-    }
+/// Returns the response of a Lockstep destination.
+fn response_of(outcome: &LogOutcome) -> HttpResponse {
+    let (status, code) = match outcome {
+        LogOutcome::Replied { reply } => return HttpResponse::new(200, Vec::new(), reply.clone()),
+        LogOutcome::Failed { failure } if failure.code == FailureCode::Rejected => (422, failure.code.name()),
+        LogOutcome::Failed { failure } if failure.code == FailureCode::KeyReused => (409, failure.code.name()),
+        LogOutcome::Failed { failure } => (503, failure.code.name()),
+        _ => (500, "internal"),
+    };
+    HttpResponse::new(status, Vec::new(), format!(r#"{{"code":"{code}"}}"#))
 }
 
 impl World {
-    /// Makes one attempt for each of a worker's messages, reports the results, and asks for more messages.
-    pub(super) fn work(&mut self, worker: usize) {
-        let next = self.random.around(self.plan.second / 2);
+    /// Lets a worker look for messages, unless it crashes or has not started yet.
+    pub(super) fn work(&mut self, worker: usize) -> Result<(), Violation> {
+        let next = self.random.around(self.plan.second / 3);
         self.schedule(next, WorkloadEvent::Work { worker });
-        let has_faults = self.phase == Phase::Chaos;
-        if has_faults && self.random.percent(5) {
+        let is_old = self.now < self.machine_plan().delivery.old_worker_until;
+        // Without records, two workers cannot know of each other's attempts.
+        if worker > 0 && (is_old || self.machine_checker().status().feature_level < FeatureLevel::DEADLINES) {
+            return Ok(());
+        }
+        let is_replaced = self.workload.workers[worker].old.is_some() != is_old;
+        if is_replaced || (self.phase == Phase::Chaos && self.random.percent(7)) {
             self.trace.line(self.now, format_args!("worker {worker} crashes"));
-            let lost = std::mem::take(&mut self.workload.workers[worker]);
-            self.count_if(!lost.deliveries.is_empty(), Kind::WorkerCrash);
+            let next = Worker { old: is_old.then(OldWorker::default), ..Worker::default() };
+            let lost = std::mem::replace(&mut self.workload.workers[worker], next);
+            self.count_if(lost.queues.iter().any(Queue::is_busy), Kind::WorkerCrash);
         }
-        let (caller, mut calls, mut answers) = (Caller::new(WORKER_NAME, CallerRole::Write), Vec::new(), Vec::new());
-        for Delivery { message, result } in self.workload.workers[worker].deliveries.values_mut() {
-            match self.random.below(20) {
-                _ if result.is_some() => {}
-                0 if has_faults => *result = Some(Err("too many attempts".into())),
-                // The destination is down.
-                1..6 if has_faults => {}
-                _ if message.destination == ITSELF => {
-                    let (key, body) = (message.key.to_string().into(), message.request.body.clone());
-                    calls.push(Call::Command(caller.clone(), Command::Idempotent { key, body }));
+        if self.machine_checker().backlog().is_empty() {
+            return Ok(());
+        }
+        if is_old {
+            return self.work_as_old(worker);
+        }
+        if self.workload.workers[worker].queues.is_empty() {
+            let queues = DESTINATIONS.map(|it| Queue::new(self.policy(it), self.random.number(), self.worker_time()));
+            self.workload.workers[worker].queues = queues.into();
+        }
+        self.workload.workers[worker].queues.iter_mut().for_each(Queue::wake);
+        self.drive_queues(worker)
+    }
+
+    fn policy(&self, destination: &str) -> Policy {
+        let (plan, is_lockstep) = (self.machine_plan().delivery, destination == ITSELF);
+        Policy {
+            concurrency: plan.concurrency,
+            timeout: duration(TIMEOUT),
+            initial_delay: duration(40_000),
+            max_delay: duration(600_000),
+            max_attempts: plan.max_attempts,
+            key_lifetime: (!is_lockstep).then(|| duration(plan.key_lifetime)),
+            statuses: None,
+            is_lockstep,
+            has_credentials: plan.has_credentials,
+        }
+    }
+
+    fn worker_time(&self) -> Instant {
+        *START + duration(self.now)
+    }
+
+    fn queue(&mut self, worker: usize, index: usize) -> &mut Queue {
+        &mut self.workload.workers[worker].queues[index]
+    }
+
+    /// Carries out the decisions of a worker's queues.
+    fn drive_queues(&mut self, worker: usize) -> Result<(), Violation> {
+        let now = self.worker_time();
+        for index in 0..DESTINATIONS.len() {
+            while let Some(next) = self.queue(worker, index).next_attempt(now) {
+                match next {
+                    Next::Send(attempt) => {
+                        let (message, timeout) = (attempt.message.clone(), attempt.timeout.as_micros() as u64 / SPEED);
+                        let (_, permit) = self.workload.workers[worker].permits[&message.key.id];
+                        self.send_message(worker, Pending::Attempt(index, attempt), &message, permit, timeout)?;
+                    }
+                    Next::Skipped(_, verdict) => self.count_verdict(&verdict),
                 }
-                // Each attempt gets another response, so the ledger shows which one the handler has seen.
-                _ => *result = Some(Ok(HttpResponse::new(200, Vec::new(), self.random.bytes().to_vec()))),
             }
-            answers.extend(result.clone().map(|result| message.answer(result)));
+            let is_batch =
+                |it: &Pending| matches!(it, Pending::Reports(of, _) | Pending::Answers(of, _) if *of == index);
+            if !self.workload.workers[worker].pending.values().any(is_batch)
+                && let Some(batch) = self.queue(worker, index).next_batch(true, now)
+            {
+                self.send_reports(worker, index, batch);
+            }
+            self.queue(worker, index).check();
         }
-        calls.extend((!answers.is_empty()).then_some(Call::Control(caller, Control::Answer(answers))));
-        let target = self.victim();
-        calls.into_iter().for_each(|call| self.send_call(0, target, Call::OfWorker(worker, Box::new(call))));
-        if !self.machine_checker().backlog().is_empty() {
-            self.schedule(next / 2, WorkloadEvent::Arrive { target, call: Call::Fetch(worker) });
+        let Worker { queues, pending, .. } = &mut self.workload.workers[worker];
+        if !pending.values().any(|it| matches!(it, Pending::Page(_))) {
+            let fetches = queues.iter_mut().enumerate().filter_map(|(index, it)| Some((index, it.next_fetch(now)?)));
+            let fetches: Vec<_> = fetches.collect();
+            if !fetches.is_empty() {
+                self.call_service(worker, Pending::Page(fetches), Call::Fetch, self.plan.second);
+            }
         }
+        Ok(())
+    }
+
+    fn count_verdict(&mut self, verdict: &Verdict) {
+        self.count_if(matches!(verdict, Verdict::GivenUp(reason) if reason.contains("its key")), Kind::KeyOutlived);
+    }
+
+    fn send_reports(&mut self, worker: usize, index: usize, batch: Batch) {
+        let mut reports = batch.reports();
+        for report in &mut reports {
+            let attempt::Event::Begin(within_ms) = &mut report.event else { continue };
+            // The service clock of a run may be much faster than a real one.
+            *within_ms = (u64::from(*within_ms) * (1_000 + self.plan.drift)).div_ceil(1_000 * SPEED) as u32;
+            let (id, permits) = (report.key.id, &mut self.workload.workers[worker].permits);
+            if permits.get(&id).is_none_or(|(asked, permit)| *asked != report.attempt || *permit == Permit::Remembered)
+            {
+                let (asked_at, was_stopped) = (self.checkers.height(), self.workload.books.is_stopped(id));
+                permits.insert(id, (report.attempt, Permit::Granted { asked_at, was_stopped }));
+            }
+        }
+        self.report(worker, Pending::Reports(index, batch), Control::Report(reports));
+    }
+
+    pub(super) fn report(&mut self, worker: usize, pending: Pending, control: Control) {
+        let call = Call::Control(Caller::new(WORKER_NAME, CallerRole::Write), control);
+        self.call_service(worker, pending, call, 2 * self.plan.second);
+    }
+
+    pub(super) fn send_message(
+        &mut self,
+        worker: usize,
+        pending: Pending,
+        message: &Message,
+        permit: Permit,
+        timeout: Micros,
+    ) -> Result<(), Violation> {
+        if message.destination == PROVIDER {
+            let reply_to = self.await_reply(worker, pending);
+            return self.call_provider(reply_to, message.key, permit, timeout);
+        }
+        let command = Command::Idempotent { key: message.key.to_string().into(), body: message.request.body.clone() };
+        self.call_service(
+            worker,
+            pending,
+            Call::Command(Caller::new(WORKER_NAME, CallerRole::Write), command),
+            timeout,
+        );
+        self.workload.books.on_attempt(message.key.id, permit)
+    }
+
+    fn await_reply(&mut self, worker: usize, pending: Pending) -> ReplyTo {
+        self.workload.worker_calls += 1;
+        self.workload.workers[worker].pending.insert(self.workload.worker_calls, pending);
+        ReplyTo { worker, number: self.workload.worker_calls }
+    }
+
+    pub(super) fn call_service(&mut self, worker: usize, pending: Pending, call: Call, timeout: Micros) {
+        let known = self.workload.workers[worker].target;
+        let target =
+            known.filter(|it| matches!(self.hosts[*it].state, State::Up { .. })).unwrap_or_else(|| self.victim());
+        self.workload.workers[worker].target = Some(target);
+        let (reply_to, is_read) = (self.await_reply(worker, pending), matches!(call, Call::Fetch));
+        let call = Call::OfWorker(reply_to, Box::new(call));
+        match self.phase == Phase::Chaos && !is_read {
+            true => self.send_call(0, target, call),
+            false => self.schedule(0, WorkloadEvent::Arrive { target, call }),
+        }
+        self.schedule(timeout, WorkloadEvent::Seen(reply_to, Sight::Silence));
+    }
+
+    /// Takes a replica's answer to a worker's call. The first answer to any copy of the call counts.
+    pub(super) fn answer_worker(&mut self, to: ReplyTo, replica: usize, answer: &Answer) -> Result<(), Violation> {
+        let (worker, now) = (to.worker, self.worker_time());
+        if matches!(answer, Answer::Refused(_)) {
+            return Ok(());
+        }
+        let Some(pending) = self.workload.workers[worker].pending.remove(&to.number) else { return Ok(()) };
+        match (pending, answer) {
+            (Pending::Page(fetches), _) => self.take_page(worker, replica, fetches),
+            (Pending::OldPage, _) => self.take_old_page(worker, replica),
+            (Pending::OldAnswers(ids), Answer::Outcome(outcome)) => self.settle_old_answers(worker, &ids, outcome),
+            (Pending::Reports(index, batch), Answer::Outcome(LogOutcome::Replied { reply })) => {
+                let replies = Reader::decode(reply.clone(), |it| it.list(usize::MAX, "replies", Reply::read));
+                let mut replies = replies.expect("the reply matches the model's");
+                for reply in &mut replies {
+                    if let Reply::Granted { uncertain_for_ms: Some(age), .. } = reply {
+                        *age *= SPEED;
+                    }
+                }
+                self.queue(worker, index).reported(batch, Replies::Recorded(replies), now);
+            }
+            (Pending::Reports(index, batch), Answer::Outcome(LogOutcome::Invalid { .. })) => {
+                self.counters.add(Kind::ReportsRejected);
+                let answers = batch.answers();
+                if answers.is_empty() {
+                    self.go_by_memory(worker, index, batch, &[]);
+                } else {
+                    answers.iter().try_for_each(|answer| self.workload.books.on_remembered_answer(answer))?;
+                    self.report(worker, Pending::Answers(index, batch), Control::Answer(answers));
+                }
+            }
+            (Pending::Answers(index, batch), Answer::Outcome(LogOutcome::Replied { reply })) => {
+                self.go_by_memory(worker, index, batch, reply);
+            }
+            (pending @ (Pending::Attempt(..) | Pending::OldAttempt(_)), Answer::Outcome(outcome)) => {
+                self.end_wait(worker, pending, Sight::Response(response_of(outcome)));
+            }
+            (_, answer) => panic!("a worker's call gets {answer:?}"),
+        }
+        self.continue_work(worker)
+    }
+
+    fn go_by_memory(&mut self, worker: usize, index: usize, batch: Batch, settled: &[u8]) {
+        for report in batch.reports().iter().filter(|report| matches!(report.event, attempt::Event::Begin(_))) {
+            self.workload.workers[worker].permits.insert(report.key.id, (report.attempt, Permit::Remembered));
+        }
+        let (settled, now) = (settled.iter().map(|byte| *byte == 1).collect(), self.worker_time());
+        let replies = Replies::Unrecorded(settled, scaled(self.true_time()));
+        self.queue(worker, index).reported(batch, replies, now);
+    }
+
+    fn take_page(&mut self, worker: usize, replica: usize, fetches: Vec<(usize, Fetch)>) {
+        let cursor =
+            |(index, fetch): &(usize, Fetch)| Cursor::new(DESTINATIONS[*index], fetch.after, fetch.limit as u32);
+        let page = self.hosts[replica].runtime.view.fetch(&Vec::from_iter(fetches.iter().map(cursor)));
+        let (now, Worker { queues, generation, .. }) = (self.worker_time(), &mut self.workload.workers[worker]);
+        if std::mem::replace(generation, page.generation) != page.generation {
+            return queues.iter_mut().for_each(|queue| queue.rescan(now));
+        }
+        for (index, fetch) in fetches {
+            let own = page.messages.iter().filter(|(message, _)| message.destination == DESTINATIONS[index]);
+            let ready = own.cloned().map(|(mut message, state)| {
+                let MessageState::Ready(ticket) = state else { panic!("{} is fetched as {state:?}", message.key) };
+                message.sent_at = scaled(message.sent_at);
+                (ticket, message)
+            });
+            queues[index].fetched(fetch, ready.collect(), page.is_full, now);
+        }
+    }
+
+    /// Ends a worker's wait with what it sees of the provider, or with the silence of a replica.
+    pub(super) fn show_worker(&mut self, to: ReplyTo, sight: Sight) -> Result<(), Violation> {
+        let Some(pending) = self.workload.workers[to.worker].pending.remove(&to.number) else { return Ok(()) };
+        if matches!(sight, Sight::Silence) {
+            self.workload.workers[to.worker].target = None;
+        }
+        self.end_wait(to.worker, pending, sight);
+        self.continue_work(to.worker)
+    }
+
+    fn end_wait(&mut self, worker: usize, pending: Pending, sight: Sight) {
+        let now = self.worker_time();
+        match pending {
+            Pending::Page(_) => self.workload.workers[worker].queues.iter_mut().for_each(|queue| queue.rescan(now)),
+            Pending::Reports(index, batch) | Pending::Answers(index, batch) => {
+                self.queue(worker, index).reported(batch, Replies::Lost, now);
+            }
+            Pending::Attempt(index, attempt) => {
+                let outcome = match sight {
+                    Sight::Response(it) => Outcome::of(it, &self.policy(DESTINATIONS[index]), SystemTime::UNIX_EPOCH),
+                    Sight::Unreachable => Outcome::Retry(Setback::new("connection refused", false)),
+                    Sight::Silence => Outcome::Retry(Setback::new("no response", true)),
+                };
+                let (id, jitter) = (attempt.message.key.id, self.random.below(100) as f64 / 100.0);
+                let verdict = self.queue(worker, index).finish(attempt, outcome, now, jitter);
+                self.trace.line(self.now, format_args!("worker {worker} ends an attempt at {id}: {verdict:?}"));
+                self.count_verdict(&verdict);
+            }
+            Pending::OldAttempt(id) => self.end_old_attempt(worker, id, sight),
+            Pending::OldPage | Pending::OldAnswers(_) => {}
+        }
+    }
+
+    fn continue_work(&mut self, worker: usize) -> Result<(), Violation> {
+        if self.workload.workers[worker].old.is_some() { Ok(()) } else { self.drive_queues(worker) }
     }
 }
