@@ -15,15 +15,27 @@ pub struct World {
 
 impl World {
     pub const V0_1: World = World { host: "lockstep:machine/host@0.1.0", wit: lockstep_wasm::WIT_0_1 };
-    pub const V0_2: World = World { host: "lockstep:machine/host@0.2.0", wit: lockstep_wasm::WIT };
+    pub const V0_2: World = World { host: "lockstep:machine/host@0.2.0", wit: lockstep_wasm::WIT_0_2 };
+    pub const V0_3: World = World { host: "lockstep:machine/host@0.3.0", wit: lockstep_wasm::WIT };
 
-    /// Returns the world of a core module. The exports decide, because a module need not import anything.
+    /// Returns the world of a core module. The exports tell the first two apart, because a module need not import
+    /// anything.
     pub fn of_module(module: &[u8]) -> World {
-        let handles_answers = Parser::new(0).parse_all(module).any(|payload| match payload {
-            Ok(Payload::ExportSection(exports)) => exports.into_iter().flatten().any(|it| it.name == "on-answer"),
-            _ => false,
-        });
-        if handles_answers { World::V0_2 } else { World::V0_1 }
+        let mut world = World::V0_1;
+        for payload in Parser::new(0).parse_all(module).map_while(Result::ok) {
+            match payload {
+                Payload::ImportSection(all)
+                    if all.clone().into_imports().flatten().any(|it| it.module == Self::V0_3.host) =>
+                {
+                    return World::V0_3;
+                }
+                Payload::ExportSection(all) if all.clone().into_iter().flatten().any(|it| it.name == "on-answer") => {
+                    world = World::V0_2;
+                }
+                _ => {}
+            }
+        }
+        world
     }
 
     /// Returns the WIT for an SDK, given the path of its module for stacks. The export `stack` is optional, which WIT
@@ -33,10 +45,29 @@ impl World {
         self.wit.replace("import host;", &format!("import host;{export}"))
     }
 
-    /// Returns the world of an SDK, given the source of its exports and its language's name for `on-answer`. The
-    /// toolchain reports a missing file.
-    pub fn of_sdk(exports: &Path, on_answer: &str) -> World {
-        let is_old = fs::read_to_string(exports).is_ok_and(|text| !text.contains(on_answer));
-        if is_old { World::V0_1 } else { World::V0_2 }
+    /// Returns the world of an SDK, given the source of its exports and its language's names for `on-answer` and
+    /// `answer-details`. The toolchain reports a missing file.
+    pub fn of_sdk(exports: &Path, [on_answer, answer_details]: [&str; 2]) -> World {
+        match fs::read_to_string(exports) {
+            Ok(text) if !text.contains(on_answer) => World::V0_1,
+            Ok(text) if !text.contains(answer_details) => World::V0_2,
+            _ => World::V0_3,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_of_an_sdk_decides_the_world() {
+        let (file, names) = (tempfile::NamedTempFile::new().unwrap(), ["on_answer", "answer_details"]);
+        for (text, world) in [("", World::V0_1), ("on_answer", World::V0_2), ("on_answer answer_details", World::V0_3)]
+        {
+            fs::write(&file, text).unwrap();
+            assert_eq!(World::of_sdk(file.path(), names).host, world.host);
+            assert!(world.wit.contains(&world.host.replace("/host", "")));
+        }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lockstep_machine::MachineView;
 use lockstep_machine::operation::Operation;
 use lockstep_types::control::Control;
-use lockstep_types::{Caller, CodeId, CodeLimits, Command, Genesis, Height, Outcome, Slot};
+use lockstep_types::{Caller, CodeId, CodeLimits, Command, FeatureLevel, Genesis, Height, Outcome, Slot};
 use lockstep_wire::v1;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
@@ -50,14 +50,16 @@ impl<'a> Admin<'a> {
     pub async fn change_members(self, request: v1::ChangeMembersRequest) -> Result<v1::ChangeMembersResponse, Status> {
         // Before the start, the replica has a better error, which refers the caller to the leader.
         if self.0.running().is_some() {
-            self.0.for_admin()?;
+            self.0.check_running(None).map_err(status)?;
         }
         self.0.replica.change_members(request).await
     }
 
-    /// Makes the leader raise the feature level for an application, and returns whether it could.
-    pub async fn allow_applications(self, timeout: Duration) -> Result<bool, Status> {
-        let without_effect = Operation::Command(Caller::ADMIN.wrap(Control::Answer(Vec::new()).encode()));
+    /// Makes the leader raise the feature level to one that code needs, and returns whether it could.
+    pub async fn raise_level(self, level: FeatureLevel, timeout: Duration) -> Result<bool, Status> {
+        let empty =
+            if level > FeatureLevel::CLOCKS { Control::Report(Vec::new()) } else { Control::Answer(Vec::new()) };
+        let without_effect = Operation::Command(Caller::ADMIN.wrap(empty.encode()));
         let outcome = self.0.submit(&self.0.account, without_effect, timeout, None).await.map_err(status)?;
         Ok(!matches!(outcome, Outcome::Invalid { .. }))
     }
@@ -104,8 +106,8 @@ pub trait Operations: Send + Sync {
     /// Makes all members compile stored code, and returns their progress. Only the crash model does this.
     async fn compile_code(&self, id: CodeId, limits: CodeLimits) -> Result<Compilation, Status>;
 
-    /// Returns whether compiled code needs the feature level of applications.
-    fn is_application(&self, id: CodeId) -> bool;
+    /// Returns the feature level from which compiled code can be activated.
+    fn required_level(&self, id: CodeId) -> FeatureLevel;
 
     /// Pins the newest or the oldest agreed snapshot that is not below `least`.
     async fn pin_snapshot(&self, least: Height, is_oldest: bool) -> Result<Box<dyn PinnedSnapshot>, Status>;

@@ -23,9 +23,9 @@ use crate::replica::Stage;
 const AWAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The message for a service whose feature level cannot be raised.
-pub const LEVEL_TOO_LOW: &str = "this service cannot have destinations, repairs or code for version 0.2.0 of \
-    the world yet, because a member runs an older release or has not connected since the leader started; upgrade and \
-    start every member, then retry";
+pub const LEVEL_TOO_LOW: &str = "this service cannot have destinations, repairs or code from this SDK yet, because a \
+    member runs an older release or has not connected since the leader started; upgrade and start every member, then \
+    retry";
 
 impl Call<'_> {
     /// Returns what the active code says about its routes.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lockstep_types::inspect::Repair;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::outbox::Answer;
-use lockstep_types::{Caller, CodeId, CodeLimits, Digest, Failure, FeatureLevel, Height, LogTime};
+use lockstep_types::{Caller, CodeId, CodeLimits, Digest, Failure, FailureCode, FeatureLevel, Height, LogTime};
 use thiserror::Error;
 
 use crate::faults::KeyValueWithFaults;
@@ -158,10 +158,23 @@ pub trait Instance {
         Ok(())
     }
 
+    /// Checks that the code can start a call within its limits, without any effect on this instance.
+    ///
+    /// # Errors
+    /// The limit that every call would exceed.
+    fn check_limits(&mut self, _context: &Context) -> Result<(), FailureCode> {
+        Ok(())
+    }
+
     /// Returns whether the code can see its callers, send messages and run backfills. Such code needs feature level 5,
     /// and each of its stored replies belongs to one caller.
     fn is_application(&self) -> bool {
         false
+    }
+
+    /// Returns the feature level from which the code can be activated.
+    fn required_level(&self) -> FeatureLevel {
+        if self.is_application() { FeatureLevel::CLOCKS } else { FeatureLevel::BASE }
     }
 
     /// Names the caller of the requests and queries that follow. It is anonymous at first.

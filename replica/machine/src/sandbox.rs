@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lockstep_types::attempt::{AttemptId, Conclusion, Effect, Event, Reply, Report};
 use lockstep_types::block::encode_body;
-use lockstep_types::control::{Control, Cursor};
+use lockstep_types::codec::Reader;
+use lockstep_types::control::{self, Control, Cursor};
 use lockstep_types::limits::CODE_CHUNK_BYTES;
 use lockstep_types::outbox::{Message, MessageState};
 use lockstep_types::{
@@ -168,8 +170,29 @@ impl Sandbox {
     /// # Errors
     /// The request failed.
     pub fn control(&mut self, control: &Control) -> Result<Bytes, Failure> {
-        self.allow_applications();
+        self.raise_level(control::required_level(&control.encode()));
         self.encoded_command(Caller::ADMIN.wrap(control.encode()))
+    }
+
+    /// Reports an event of an attempt as a worker does, in a block of its own.
+    ///
+    /// # Panics
+    /// If the service runs a built-in machine, or is being restored.
+    pub fn report(&mut self, message: &Message, attempt: AttemptId, event: Event) -> Reply {
+        let report = Report { destination: message.destination.clone(), key: message.key, attempt, event };
+        let replies = self.control(&Control::Report(vec![report])).expect("the service has an outbox");
+        Reader::decode(replies, |it| it.list(1, "replies", Reply::read)).expect("a valid reply").remove(0)
+    }
+
+    /// Begins the next attempt at a message and ends it. Returns `None` if the service does not let it begin.
+    pub fn attempt(&mut self, message: &Message, effect: Effect, conclusion: Conclusion) -> Option<Reply> {
+        let mut attempt = AttemptId { number: 1, nonce: self.executor.applied().get() };
+        let mut reply = self.report(message, attempt, Event::Begin(0));
+        if let Reply::Pending { number, .. } = reply {
+            attempt.number = number + 1;
+            reply = self.report(message, attempt, Event::Begin(0));
+        }
+        matches!(reply, Reply::Granted { .. }).then(|| self.report(message, attempt, Event::End(effect, conclusion)))
     }
 
     /// Returns all messages that a worker may deliver, by id.
@@ -190,8 +213,13 @@ impl Sandbox {
 
     /// Raises the feature level to the one that applications need, unless the service has it.
     pub fn allow_applications(&mut self) {
-        if self.executor.feature_level() < FeatureLevel::CLOCKS {
-            self.block(&[Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }]);
+        self.raise_level(FeatureLevel::CLOCKS);
+    }
+
+    /// Raises the feature level, unless the service has this one.
+    pub fn raise_level(&mut self, level: FeatureLevel) {
+        if self.executor.feature_level() < level {
+            self.block(&[Command::SetFeatureLevel { level }]);
         }
     }
 
@@ -204,8 +232,8 @@ impl Sandbox {
             self.command(chunk)?;
         }
         let code = self.executor.view().code(id);
-        if self.executor.machine().instantiate(code.as_ref()).is_ok_and(|instance| instance.is_application()) {
-            self.allow_applications();
+        if let Ok(level) = self.executor.machine().instantiate(code.as_ref()).map(|it| it.required_level()) {
+            self.raise_level(level);
         }
         let expected_version = self.executor.machine_status().deployment.version;
         self.command(Command::ActivateCode { id, limits, expected_version }).map(drop)

@@ -47,13 +47,19 @@ pub(crate) struct Effects {
     /// Timer names, each with a delay in milliseconds, or `None` to cancel it.
     pub timers: Vec<(Vec<u8>, Option<u64>)>,
     pub messages: Vec<Outgoing>,
+    /// The ids of messages, each with the milliseconds until its deadline, or `None` to cancel it.
+    pub deadlines: Vec<(u64, Option<u64>)>,
     /// The names and prefixes of the backfills to start.
     pub backfills: Vec<(String, Vec<u8>)>,
 }
 
 impl Effects {
     pub fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.timers.is_empty() && self.messages.is_empty() && self.backfills.is_empty()
+        self.events.is_empty()
+            && self.timers.is_empty()
+            && self.messages.is_empty()
+            && self.deadlines.is_empty()
+            && self.backfills.is_empty()
     }
 }
 
@@ -147,6 +153,23 @@ impl Transaction {
         Ok(self.last_message + self.effects.messages.len() as u64)
     }
 
+    /// Lets no attempt at a message begin after this delay, unless it has an earlier deadline. The machine then gets a
+    /// failure, or the response to an attempt that was running. The id of a message that has an answer has no effect.
+    ///
+    /// # Errors
+    /// The total size of the call's writes exceeds its limit.
+    pub fn set_deadline(&mut self, id: u64, delay_ms: u64) -> Result<(), Failure> {
+        self.charge(0).map(|()| self.effects.deadlines.push((id, Some(delay_ms))))
+    }
+
+    /// Stops a message now, as its [deadline](Self::set_deadline) would.
+    ///
+    /// # Errors
+    /// The total size of the call's writes exceeds its limit.
+    pub fn cancel_message(&mut self, id: u64) -> Result<(), Failure> {
+        self.charge(0).map(|()| self.effects.deadlines.push((id, None)))
+    }
+
     /// Starts to pass each key with the prefix to [`Instance::backfill`](crate::Instance::backfill), in later blocks.
     ///
     /// # Errors
@@ -194,6 +217,11 @@ impl Transaction {
     /// Returns the call's messages so far, in order.
     pub fn messages(&self) -> &[Outgoing] {
         &self.effects.messages
+    }
+
+    /// Returns the call's deadlines so far, in order. Each item is the id of a message and a delay, or `None` to cancel.
+    pub fn deadlines(&self) -> &[(u64, Option<u64>)] {
+        &self.effects.deadlines
     }
 
     /// Returns the id of the call's first message.
@@ -270,6 +298,7 @@ impl Transaction {
             self.effects.events.clear();
             self.effects.timers.clear();
             self.effects.messages.clear();
+            self.effects.deadlines.clear();
             self.effects.backfills.clear();
         }
     }

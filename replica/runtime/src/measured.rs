@@ -8,7 +8,7 @@ use lockstep_machine::machine::Entry;
 use lockstep_machine::{Code, Context, Instance, StateMachine, Store, Transaction, Unavailable};
 use lockstep_types::inspect::Repair;
 use lockstep_types::outbox::Answer;
-use lockstep_types::{Caller, Failure};
+use lockstep_types::{Caller, Failure, FailureCode, FeatureLevel};
 use lockstep_wasm::WasmMachine;
 
 use crate::metrics::Metrics;
@@ -116,6 +116,14 @@ impl Instance for MeasuredInstance {
 
     fn describe(&mut self, context: &Context, store: &Store) -> Result<Bytes, Failure> {
         self.instance.describe(context, store)
+    }
+
+    fn check_limits(&mut self, context: &Context) -> Result<(), FailureCode> {
+        self.instance.check_limits(context)
+    }
+
+    fn required_level(&self) -> FeatureLevel {
+        self.instance.required_level()
     }
 
     fn is_application(&self) -> bool {

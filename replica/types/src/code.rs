@@ -134,6 +134,13 @@ impl CodeLimits {
     }
 }
 
+impl CodeLimits {
+    /// Returns whether code could fail to start within these limits, because one is below the default or the `active` one.
+    pub fn are_tight(&self, active: CodeLimits) -> bool {
+        [active, CodeLimits::default()].iter().any(|it| self.steps < it.steps || self.memory_bytes < it.memory_bytes)
+    }
+}
+
 impl Default for CodeLimits {
     fn default() -> Self {
         CodeLimits { steps: 10_000_000, memory_bytes: 64 << 20 }
@@ -228,8 +235,14 @@ pub struct FailedMigration {
 }
 
 impl FailedMigration {
+    /// The detail of the failure if the code cannot start within its limits. It must never change.
+    pub const CANNOT_START: &str = "even an empty query needs more";
+
     /// Returns the message for a migration that has failed in this way.
     pub fn explain(failure: &Failure) -> String {
+        if failure.detail == Self::CANNOT_START && failure.code != FailureCode::Rejected {
+            return format!("the code cannot start within its limits, so raise them: {failure}");
+        }
         let is_too_large = matches!(failure.code, FailureCode::OutOfSteps | FailureCode::WritesTooLarge);
         let advice = if is_too_large { "; convert a large state with a backfill, which runs in batches" } else { "" };
         format!("the migration failed and was rolled back: {failure}{advice}")

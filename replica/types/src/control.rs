@@ -8,8 +8,10 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::attempt::Report;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CONTROL, INQUIRY};
+use crate::feature::FeatureLevel;
 use crate::ids::Digest;
 use crate::inspect::{Inspection, Repair};
 use crate::limits::REQUEST_BYTES_MAX;
@@ -17,6 +19,23 @@ use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState
 
 /// The maximum number of answers, timers or messages in one request, and of items in one page of a reply.
 pub const BATCH_MAX: usize = 1024;
+
+const DECLARE: u8 = 2;
+const REPORT: u8 = 11;
+const HISTORY: u8 = 6;
+
+/// Returns the feature level that a service needs for an encoded change or inquiry.
+pub fn required_level(request: &[u8]) -> FeatureLevel {
+    match request {
+        [CONTROL, REPORT, ..] | [INQUIRY, HISTORY, ..] => FeatureLevel::DEADLINES,
+        _ => FeatureLevel::CLOCKS,
+    }
+}
+
+/// Returns whether an encoded request declares destinations.
+pub(crate) fn is_declaration(request: &[u8]) -> bool {
+    matches!(request, [CONTROL, DECLARE, ..])
+}
 
 /// Who may make a request. Each kind includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,8 +51,8 @@ pub enum Authority {
 /// A change. Each one is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// Passes answers to the machine. The reply has a byte for each: 1 if it is settled, and 0 if the block or the state
-    /// was full, so that the worker must report it again.
+    /// Passes answers to the machine, for a worker that records no attempts. The reply has a byte for each: 1 if it is
+    /// settled, and 0 if the block or the state was full, so that the worker must report it again.
     Answer(Vec<Answer>),
     /// Replaces the destinations and the workers. The messages to a removed destination stay.
     Declare(Declaration),
@@ -55,19 +74,21 @@ pub enum Control {
     SetSalt(Salt),
     /// Makes a repair, at most once for this random number.
     Repair([u8; 16], Repair),
+    /// Begins and ends attempts. The reply is a list with a [`Reply`](crate::attempt::Reply) for each.
+    Report(Vec<Report>),
 }
 
 impl Control {
     /// Returns who may make this request.
     pub fn authority(&self) -> Authority {
-        if matches!(self, Control::Answer(_)) { Authority::Worker } else { Authority::Admin }
+        if matches!(self, Control::Answer(_) | Control::Report(_)) { Authority::Worker } else { Authority::Admin }
     }
 
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
         Writer::encode(|out| match (out.u8(CONTROL), self) {
             (out, Control::Answer(answers)) => out.u8(1).list(answers, Answer::write),
-            (out, Control::Declare(declaration)) => declaration.write(out.u8(2)),
+            (out, Control::Declare(declaration)) => declaration.write(out.u8(DECLARE)),
             (out, Control::Pause(is_paused)) => out.u8(3).u8((*is_paused).into()),
             (out, Control::Cancel(destination, id)) => out.u8(4).bytes(destination.as_bytes()).u64(*id),
             (out, Control::Discard(destination, id)) => out.u8(5).bytes(destination.as_bytes()).u64(*id),
@@ -76,6 +97,7 @@ impl Control {
             (out, Control::AssignSender(stream, caller)) => out.u8(8).raw(stream.as_bytes()).raw(caller.as_bytes()),
             (out, Control::SetSalt(salt)) => out.u8(9).raw(salt),
             (out, Control::Repair(nonce, repair)) => repair.write(out.u8(10).raw(nonce)),
+            (out, Control::Report(reports)) => out.u8(REPORT).list(reports, Report::write),
         })
     }
 
@@ -83,7 +105,7 @@ impl Control {
     pub fn decode(request: &[u8]) -> Result<Self, DecodeError> {
         Reader::decode(fields(CONTROL, request)?, |reader| match reader.u8("control request")? {
             1 => reader.list(BATCH_MAX, "the number of answers", Answer::read).map(Control::Answer),
-            2 => Declaration::read(reader).map(Control::Declare),
+            DECLARE => Declaration::read(reader).map(Control::Declare),
             3 => reader.flag("pause").map(Control::Pause),
             4 => Ok(Control::Cancel(read_name(reader)?, reader.u64("message id")?)),
             5 => Ok(Control::Discard(read_name(reader)?, reader.u64("message id")?)),
@@ -92,6 +114,7 @@ impl Control {
             8 => Ok(Control::AssignSender(Stream::from_bytes(reader.array("stream")?), reader.digest("caller")?)),
             9 => reader.array("salt").map(Control::SetSalt),
             10 => Ok(Control::Repair(reader.array("nonce")?, Repair::read(reader)?)),
+            REPORT => reader.list(BATCH_MAX, "the number of reports", Report::read).map(Control::Report),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }
@@ -111,6 +134,8 @@ pub enum Inquiry {
     List(Cursor),
     /// Reads the machine's keys or timers.
     Inspect(Inspection),
+    /// The reply is a list with the [`History`](crate::attempt::History) of each of these messages to a destination.
+    History(String, Vec<u64>),
 }
 
 impl Inquiry {
@@ -125,7 +150,7 @@ impl Inquiry {
         match self {
             Inquiry::Description | Inquiry::Status => Authority::Client,
             Inquiry::Fetch(_) => Authority::Worker,
-            Inquiry::List(_) | Inquiry::Inspect(_) => Authority::Admin,
+            Inquiry::List(_) | Inquiry::Inspect(_) | Inquiry::History(..) => Authority::Admin,
         }
     }
 
@@ -137,6 +162,9 @@ impl Inquiry {
             (out, Inquiry::Fetch(cursors)) => out.u8(3).list(cursors, Cursor::write),
             (out, Inquiry::List(cursor)) => cursor.write(out.u8(4)),
             (out, Inquiry::Inspect(inspection)) => inspection.write(out.u8(5)),
+            (out, Inquiry::History(destination, ids)) => {
+                out.u8(HISTORY).bytes(destination.as_bytes()).list(ids, |id, out| out.u64(*id))
+            }
         })
     }
 
@@ -148,6 +176,10 @@ impl Inquiry {
             3 => reader.list(DESTINATIONS_MAX, "the number of cursors", Cursor::read).map(Inquiry::Fetch),
             4 => Cursor::read(reader).map(Inquiry::List),
             5 => Inspection::read(reader).map(Inquiry::Inspect),
+            HISTORY => Ok(Inquiry::History(
+                read_name(reader)?,
+                reader.list(BATCH_MAX, "the number of messages", |it| it.u64("message id"))?,
+            )),
             tag => Err(DecodeError::UnknownTag { what: "inquiry", tag }),
         })
     }

@@ -24,8 +24,11 @@ impl FeatureLevel {
     /// replayed frames cannot use up. For a user's machine, it adds callers, the outbox and backfills. For etcd's API,
     /// it adds users and roles, larger transactions, and the restart of TTLs after an election.
     pub const CLOCKS: FeatureLevel = FeatureLevel(5);
+    /// Adds snapshot format 6 and code for version 0.3.0 of the world. For the outbox, it adds recorded attempts,
+    /// deadlines, the order of answers, and a share of the quota for each destination.
+    pub const DEADLINES: FeatureLevel = FeatureLevel(6);
     /// The highest level that this release supports.
-    pub const LATEST: FeatureLevel = FeatureLevel::CLOCKS;
+    pub const LATEST: FeatureLevel = FeatureLevel::DEADLINES;
 
     /// Returns the level with this number.
     pub const fn new(level: u16) -> Self {

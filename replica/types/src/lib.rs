@@ -15,6 +15,7 @@
 //! | [`code`], [`machine`] | The code of a user's state machine, and a machine's events and status |
 //! | [`caller`] | [`Caller`], the verified sender of a request |
 //! | [`outbox`], [`control`] | A machine's messages to the outside, and the requests that deliver and manage them |
+//! | [`attempt`] | What a delivery worker and a service tell each other about each attempt |
 //! | [`inspect`] | The requests with which an admin reads and repairs a machine's state |
 //! | [`route`] | The name of the route in a request |
 //! | [`quota`] | [`Quota`] and [`Capacity`], which bound the size of the state |
@@ -27,6 +28,7 @@
 
 extern crate alloc;
 
+pub mod attempt;
 pub mod block;
 pub mod caller;
 pub mod code;

@@ -137,6 +137,13 @@ pub const BUGS: &[Bug] = &[
     // Messages.
     outbox_bug("order-key-ignored", "messages with one order key are ready at the same time", "rule: outbox"),
     outbox_bug("queue-not-released", "an answer does not make the next message of its queue ready", "rule: outbox"),
+    outbox_bug("answer-overtakes", "the handler gets the answers of one order key in any order", "rule: attempts"),
+    outbox_bug("refusal-hides-attempt", "a refusal is the answer after an attempt that may have acted", "rule: attempts"),
+    outbox_bug("lost-attempt-forgotten", "the attempt of a killed worker counts as harmless", "rule: attempts"),
+    outbox_bug("untracked-message-certain", "a message without recorded attempts counts as unsent", "rule: attempts"),
+    outbox_bug("stopped-message-sent", "an attempt begins after a cancellation or a deadline", "rule: attempts"),
+    outbox_bug("stop-overtakes-attempt", "a cancelled message fails while an attempt is running", "rule: attempts"),
+    outbox_bug("expired-key-repeated", "a worker repeats an uncertain attempt after its key expired", "rule: attempts"),
     outbox_bug("late-message-executed", "a receiver executes a late copy of an earlier message", "rule: lanes"),
     outbox_bug("failed-answer-dropped", "an answer is lost if its handler fails", "rule: outbox"),
     outbox_bug("answered-message-kept", "a message stays after its answer was handled", "rule: outbox"),

@@ -45,7 +45,7 @@ pub enum CodeError {
     Invalid(String),
     /// The component was built for another version of the world.
     #[error(
-        "the component was built for version {0} of the world lockstep:machine; this release supports 0.1.0 and {VERSION}"
+        "the component was built for version {0} of the world lockstep:machine; this release supports 0.1.0 to {VERSION}"
     )]
     WrongWorldVersion(String),
     /// The component imports something that the host does not provide.

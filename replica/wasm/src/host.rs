@@ -44,6 +44,8 @@ pub(crate) struct Host {
     pub caller: Caller,
     /// Whether the current call is one of those.
     pub has_client: bool,
+    /// What `answer-details` returns in the current call.
+    pub answer_details: (u32, bool, u16),
     /// The steps that the host has charged in the current call. The guest's own are added when the call returns.
     pub steps: u64,
     pub steps_max: u64,
@@ -61,6 +63,7 @@ impl Host {
             sequence: 0,
             caller: Caller::ANONYMOUS,
             has_client: false,
+            answer_details: (0, false, 0),
             steps: 0,
             steps_max: 0,
             memory_left: memory_bytes,
@@ -160,6 +163,9 @@ pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     host.func_wrap("caller", caller)?;
     host.func_wrap("send", send)?;
     host.func_wrap("start-backfill", start_backfill)?;
+    host.func_wrap("set-deadline", set_deadline)?;
+    host.func_wrap("cancel-message", cancel_message)?;
+    host.func_wrap("answer-details", answer_details)?;
     Ok(linker)
 }
 
@@ -233,6 +239,19 @@ fn send(mut guest: Guest<'_>, (destination, method, path, pairs, body, order_key
     };
     let bytes = message.request.body.len() + message.order_key.len() + message.tag.len();
     Ok((guest.data_mut().change(bytes)?.send(message)?,))
+}
+
+fn set_deadline(mut guest: Guest<'_>, (id, delay_ms): (u64, u64)) -> Result<()> {
+    Ok(guest.data_mut().change(0)?.set_deadline(id, delay_ms)?)
+}
+
+fn cancel_message(mut guest: Guest<'_>, (id,): (u64,)) -> Result<()> {
+    Ok(guest.data_mut().change(0)?.cancel_message(id)?)
+}
+
+fn answer_details(mut guest: Guest<'_>, (): ()) -> Result<((u32, bool, u16),)> {
+    guest.data_mut().charge(CALL_STEPS, 0)?;
+    Ok((guest.data().answer_details,))
 }
 
 fn start_backfill(mut guest: Guest<'_>, (name, prefix): (WasmStr, List)) -> Result<()> {

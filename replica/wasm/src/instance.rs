@@ -7,7 +7,7 @@ use bytes::Bytes;
 use lockstep_machine::machine::{Entry, NO_HANDLER};
 use lockstep_machine::{Context, Instance, Transaction};
 use lockstep_types::outbox::Answer;
-use lockstep_types::{Caller, CodeLimits, Failure, FailureCode, route};
+use lockstep_types::{Caller, CodeLimits, Failure, FailureCode, FeatureLevel, route};
 use thiserror::Error;
 use wasmtime::component::{Component, ComponentExportIndex, ComponentType, InstancePre, Lower, TypedFunc};
 use wasmtime::{OutOfMemory, Store, Trap, WasmBacktrace};
@@ -16,7 +16,8 @@ use crate::host::{self, Access, Host};
 use crate::log::{Admission, Escaped, Log, LogKind, LogLine};
 use crate::meter::{counters, trapped};
 use crate::rules::{CALL_STEPS, START_STEPS};
-use crate::{stack, world};
+use crate::stack;
+use crate::world::World;
 
 /// The size to which a name in the description of a handler is cut.
 const HANDLER_NAME_BYTES_MAX: usize = 128;
@@ -32,7 +33,7 @@ pub(crate) struct Program {
     /// The functions of [`Exports`], in order.
     exports: [ComponentExportIndex; 5],
     instantiation_steps: u64,
-    pub is_application: bool,
+    pub world: &'static World,
     stack_sources: stack::Sources,
 }
 
@@ -42,12 +43,13 @@ impl Program {
         component.initialize_copy_on_write_image()?;
         let find =
             |name| component.get_export_index(None, name).ok_or_else(|| wasmtime::format_err!("no export {name}"));
-        let is_application =
-            component.component_type().imports(component.engine()).any(|(name, _)| name == world::LATEST.host);
-        let world = if is_application { &world::LATEST } else { &world::FIRST };
+        let component_type = component.component_type();
+        let imports: Vec<&str> = component_type.imports(component.engine()).map(|(name, _)| name).collect();
+        let world = World::of(&imports);
+        let has_export = world.is_application() && find(stack::EXPORT).is_ok();
         Ok(Program {
-            is_application,
-            stack_sources: stack::Sources { has_export: is_application && find(stack::EXPORT).is_ok(), source_map },
+            world,
+            stack_sources: stack::Sources { has_export, source_map },
             linked: host::linker(component.engine(), world)?.instantiate_pre(component)?,
             exports: [
                 find("apply")?,
@@ -126,6 +128,8 @@ struct Guest {
     exports: Exports,
     /// The value of the guest's step counter between calls.
     budget: u64,
+    /// Whether a failure comes with the headers and the body of its last response.
+    sees_last_response: bool,
 }
 
 impl Guest {
@@ -153,7 +157,8 @@ impl Guest {
         match instantiate(&mut store) {
             Ok((exports, steps)) => {
                 let steps = steps + store.data().steps;
-                Ok((Guest { store, exports, budget: limits.steps }, steps))
+                let sees_last_response = program.world.level >= FeatureLevel::DEADLINES;
+                Ok((Guest { store, exports, budget: limits.steps, sees_last_response }, steps))
             }
             Err(error) if error.is::<Failure>() || error.is::<Trap>() || error.is::<WasmBacktrace>() => {
                 Err(explain(&mut store, program, call, &error))
@@ -172,6 +177,14 @@ impl Guest {
         let host = store.data_mut();
         (host.sequence, host.steps, host.steps_max) = (context.sequence, 0, budget);
         host.has_client = matches!(call, Call::Apply(_) | Call::Query(_));
+        host.answer_details = match call {
+            Call::Answer(answer, _) => (
+                answer.details.as_ref().map_or(0, |it| it.attempts),
+                answer.is_uncertain(),
+                answer.last_response().map_or(0, |it| it.status),
+            ),
+            _ => (0, false, 0),
+        };
         let (sequence, version) = (context.sequence, context.version);
         let context = GuestContext { sequence, time_ms: context.log_time.as_millis(), seed: context.seed(), version };
         let no_reply = |(result,): Returned<()>| result.map(|()| Vec::new());
@@ -181,10 +194,10 @@ impl Guest {
             Call::Timer(name) => (no_reply(exports.on_timer.call(&mut *store, (context, name.to_vec()))?), name.len()),
             Call::Migrate => (no_reply(exports.migrate.call(&mut *store, (context,))?), 0),
             Call::Answer(answer, tag) => {
-                let (status, headers, body, failure) = match &answer.result {
-                    Ok(response) => (response.status, &response.headers[..], &response.body[..], ""),
-                    Err(reason) => (0, &[][..], &[][..], &**reason),
-                };
+                let (status, failure) =
+                    answer.result.as_ref().map_or_else(|reason| (0, &**reason), |it| (it.status, ""));
+                let response = answer.last_response().filter(|_| status != 0 || self.sees_last_response);
+                let (headers, body) = response.map_or((&[][..], &[][..]), |it| (&it.headers[..], &it.body[..]));
                 let arguments = (context, answer.key.id, &*answer.destination, tag, status, headers, body, failure);
                 let function = exports.instance.get_typed_func(&mut *store, "on-answer")?;
                 (no_reply(function.call(&mut *store, arguments)?), answer.bytes() + tag.len())
@@ -266,7 +279,7 @@ impl WasmInstance {
 
     fn try_call(&mut self, context: &Context, call: Call<'_>, mut state: State<'_>) -> Result<Bytes, Stop> {
         let budget = match call {
-            Call::Answer(..) | Call::Backfill(..) | Call::Describe if !self.program.is_application => {
+            Call::Answer(..) | Call::Backfill(..) | Call::Describe if !self.is_application() => {
                 return Err(Stop::Failed(Failure::rejected(NO_HANDLER)));
             }
             Call::Migrate | Call::Describe => CodeLimits::MIGRATION_STEPS,
@@ -342,8 +355,23 @@ impl Instance for WasmInstance {
         self.execute(context, Call::Migrate, State::Write(transaction)).map(drop)
     }
 
+    /// Runs an empty query on an empty store in another guest. How the machine answers it does not matter.
+    fn check_limits(&mut self, context: &Context) -> Result<(), FailureCode> {
+        let mut trial = WasmInstance::new(Arc::clone(&self.program), self.limits, Arc::new(Log::Off));
+        let result = trial.execute(context, Call::Query(&[]), State::Read(&lockstep_machine::Store::default()));
+        self.steps += trial.steps;
+        match result {
+            Err(Failure { code: code @ (FailureCode::OutOfSteps | FailureCode::OutOfMemory), .. }) => Err(code),
+            _ => Ok(()),
+        }
+    }
+
     fn is_application(&self) -> bool {
-        self.program.is_application
+        self.program.world.is_application()
+    }
+
+    fn required_level(&self) -> FeatureLevel {
+        self.program.world.level
     }
 
     fn set_caller(&mut self, caller: &Caller) {

@@ -63,3 +63,6 @@ pub const WIT: &str = include_str!("../../../sdk/wit/machine.wit");
 
 /// Version 0.1.0 of that interface, for projects with an older copy of an SDK.
 pub const WIT_0_1: &str = include_str!("../../../sdk/wit/0.1.0/machine.wit");
+
+/// Version 0.2.0 of the world.
+pub const WIT_0_2: &str = include_str!("../../../sdk/wit/0.2.0/machine.wit");

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Instant;
 
 use lockstep_machine::{Code, Instance, StateMachine, Unavailable};
-use lockstep_types::CodeId;
+use lockstep_types::{CodeId, FeatureLevel};
 
 use crate::cache::{Cache, Entry};
 use crate::compiler::{self, Compiler, Files, Program};
@@ -133,9 +133,12 @@ impl WasmMachine {
         Ok(())
     }
 
-    /// Returns whether compiled code is an [application](Instance::is_application).
-    pub fn is_application(&self, id: CodeId) -> bool {
-        matches!(self.lock().cache.get(id), Some(Entry::Ready(program)) if program.is_application)
+    /// Returns the feature level from which compiled code can be activated.
+    pub fn required_level(&self, id: CodeId) -> FeatureLevel {
+        match self.lock().cache.get(id) {
+            Some(Entry::Ready(program)) => program.world.level,
+            _ => FeatureLevel::BASE,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,5 +1,6 @@
 //! Checks a component's imports and exports against the world, without compiling it.
 
+use lockstep_types::FeatureLevel;
 use wasmparser::component_types::{
     ComponentAnyTypeId, ComponentDefinedType, ComponentEntityType, ComponentFuncType, ComponentValType,
 };
@@ -12,17 +13,34 @@ pub(crate) struct World {
     version: &'static str,
     /// The name of the one interface that a component may import.
     pub host: &'static str,
+    /// The feature level from which its code can be activated.
+    pub level: FeatureLevel,
     /// How many of [`HOST_FUNCTIONS`] and of [`EXPORTS`] it has.
     sizes: (usize, usize),
 }
 
 /// The newest version.
-pub(crate) const VERSION: &str = "0.2.0";
-pub(crate) const FIRST: World = World { version: "0.1.0", host: "lockstep:machine/host@0.1.0", sizes: (9, 4) };
-/// The world of an [application](lockstep_machine::Instance::is_application).
-pub(crate) const LATEST: World = World { version: VERSION, host: "lockstep:machine/host@0.2.0", sizes: (12, 7) };
+pub(crate) const VERSION: &str = "0.3.0";
+const WORLDS: [World; 3] = [
+    World { version: "0.1.0", host: "lockstep:machine/host@0.1.0", level: FeatureLevel::BASE, sizes: (9, 4) },
+    World { version: "0.2.0", host: "lockstep:machine/host@0.2.0", level: FeatureLevel::CLOCKS, sizes: (12, 7) },
+    World { version: VERSION, host: "lockstep:machine/host@0.3.0", level: FeatureLevel::DEADLINES, sizes: (15, 7) },
+];
 
-const HOST_FUNCTIONS: [(&str, &str); 12] = [
+impl World {
+    /// Returns the world of a component with these imports. Only they tell the version, because a component of the
+    /// first may export anything.
+    pub fn of(imports: &[&str]) -> &'static World {
+        WORLDS.iter().rfind(|world| imports.contains(&world.host)).unwrap_or(&WORLDS[0])
+    }
+
+    /// Returns whether its components are [applications](lockstep_machine::Instance::is_application).
+    pub fn is_application(&self) -> bool {
+        self.level >= FeatureLevel::CLOCKS
+    }
+}
+
+const HOST_FUNCTIONS: [(&str, &str); 15] = [
     ("get", "func(list<u8>) -> option<list<u8>>"),
     ("put", "func(list<u8>, list<u8>)"),
     ("delete", "func(list<u8>)"),
@@ -35,6 +53,9 @@ const HOST_FUNCTIONS: [(&str, &str); 12] = [
     ("caller", "func() -> tuple<string, string>"),
     ("send", "func(string, string, string, list<tuple<string, string>>, list<u8>, list<u8>, list<u8>) -> u64"),
     ("start-backfill", "func(string, list<u8>)"),
+    ("set-deadline", "func(u64, u64)"),
+    ("cancel-message", "func(u64)"),
+    ("answer-details", "func() -> tuple<u32, bool, u16>"),
 ];
 
 const EXPORTS: [(&str, &str); 7] = [
@@ -60,8 +81,7 @@ const DESCRIPTION_BYTES_MAX: usize = 400;
 pub(crate) fn check(types: TypesRef<'_>, imports: &[&str]) -> Result<(), CodeError> {
     // Another version of the world explains all other differences, so it is reported first.
     imports.iter().try_for_each(|name| check_version(name))?;
-    // Only the import tells the version, because a component of the first may export anything.
-    let world = if imports.contains(&LATEST.host) { &LATEST } else { &FIRST };
+    let world = World::of(imports);
     imports.iter().try_for_each(|name| check_import(types, name, world))?;
     EXPORTS.into_iter().take(world.sizes.1).try_for_each(|(name, expected)| {
         let item = types.component_item_for_export(name).ok_or(CodeError::MissingExport(name))?;
@@ -72,7 +92,7 @@ pub(crate) fn check(types: TypesRef<'_>, imports: &[&str]) -> Result<(), CodeErr
 fn check_version(import: &str) -> Result<(), CodeError> {
     match import.strip_prefix("lockstep:machine/").map(|rest| rest.split_once('@')) {
         None => Ok(()),
-        Some(Some((_, version))) if [FIRST.version, LATEST.version].contains(&version) => Ok(()),
+        Some(Some((_, version))) if WORLDS.iter().any(|world| world.version == version) => Ok(()),
         Some(Some((_, version))) => Err(CodeError::WrongWorldVersion(printable(version))),
         Some(None) => Err(CodeError::WrongWorldVersion("(none)".into())),
     }

@@ -43,7 +43,9 @@ use wit_component::{ComponentEncoder, StringEncoding};
 use wit_parser::Resolve;
 
 const WIT: &str = include_str!("../../../sdk/wit/0.1.0/machine.wit");
-const APPLICATION_WIT: &str = include_str!("../../../sdk/wit/machine.wit");
+const APPLICATION_WIT: &str = include_str!("../../../sdk/wit/0.2.0/machine.wit");
+const DEADLINES_WIT: &str = include_str!("../../../sdk/wit/machine.wit");
+const APPLICATION: &str = include_str!("application.wat");
 const PROBE: &str = include_str!("probe.wat");
 
 /// Returns the probe. Variants differ only in their hash and in their reply to `variant`. The migration does nothing.
@@ -82,6 +84,31 @@ pub fn application() -> Vec<u8> {
     component_of_world(APPLICATION_WIT, &application_text(""))
 }
 
+/// Returns an [`application`] whose answers first emit `HEADERS BODY`, with the number of headers.
+pub fn application_with_responses() -> Vec<u8> {
+    component_of_world(APPLICATION_WIT, &extended_text(&showing_responses(""), &["application"]))
+}
+
+/// Returns [`application_with_responses`] for version 0.3.0 of the world. It appends `ATTEMPTS UNCERTAIN LAST-STATUS`
+/// to that event, and has these further requests:
+///
+/// | Request | Effect | Reply |
+/// |---|---|---|
+/// | `deadline ID MS` | Sets the deadline of a message | `ok` |
+/// | `stop ID` | Cancels a message | `ok` |
+/// | `details` | | `ok ATTEMPTS UNCERTAIN LAST-STATUS` |
+pub fn application_with_deadlines() -> Vec<u8> {
+    let items = include_str!("deadlines.wat").replace("{application}", &showing_responses("(call $details)"));
+    component_of_world(DEADLINES_WIT, &extended_text(&items, &["application", "deadlines"]).replace("@0.2.0", "@0.3.0"))
+}
+
+/// `amend` takes the payload of the event from the stack, and leaves another one.
+fn showing_responses(amend: &str) -> String {
+    let (start, headers) = ("(drop (call $increment))", "(call $format (i64.extend_i32_u (local.get 11)))");
+    let payload = format!("(call $join {headers} (local.get $body) (local.get $body-size)) {amend}");
+    APPLICATION.replace(start, &format!("{start} (i32.const 164) (i32.const 6) {payload} (call $emit)"))
+}
+
 /// Returns an [`application`] with the optional export `stack`, whose core function has this body.
 pub fn application_with_stack(body: &str) -> Vec<u8> {
     let wit = APPLICATION_WIT.replace("import host;", "import host; export stack: func() -> list<u8>;");
@@ -89,11 +116,17 @@ pub fn application_with_stack(body: &str) -> Vec<u8> {
 }
 
 fn application_text(items: &str) -> String {
+    extended_text(&[APPLICATION, items].concat(), &["application"])
+}
+
+/// Adds items to the probe, among them functions with these names that serve further verbs.
+fn extended_text(items: &str, servers: &[&str]) -> String {
     let (memory, verb) = ("(memory (export", "(if `echo`");
+    let serve = |name| format!("(if (call ${name} (local.get $verb)) (then (return (i32.const 0))))");
     let text = PROBE
         .replace("@0.1.0", "@0.2.0")
-        .replace(memory, &[include_str!("application.wat"), items, memory].concat())
-        .replace(verb, &["(if (call $application (local.get $verb)) (then (return (i32.const 0))))", verb].concat());
+        .replace(memory, &[items, memory].concat())
+        .replace(verb, &(servers.iter().map(serve).collect::<String>() + verb));
     fill_in(&text, 0, "", false)
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use lockstep_types::caller::without_caller;
-use lockstep_types::command::{COMMAND_BYTES_MAX, is_leader_only, wanted_level};
+use lockstep_types::command::{COMMAND_BYTES_MAX, is_leader_only, preferred_level, wanted_level};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
 use lockstep_types::{BlockRef, FailureCode, FeatureLevel, Height, Invalid, Outcome, Slot, View, block, planted};
 
@@ -90,7 +90,10 @@ impl Commands {
 
     /// Iterates over the feature levels that the commands for the next block need.
     pub fn required_levels(&self) -> impl Iterator<Item = FeatureLevel> {
-        self.queue.iter().take(BLOCK_COMMANDS_MAX).map(|(_, command)| wanted_level(command))
+        self.queue
+            .iter()
+            .take(BLOCK_COMMANDS_MAX)
+            .flat_map(|(_, command)| [wanted_level(command)].into_iter().chain(preferred_level(command)))
     }
 
     pub fn has_callers(&self) -> bool {

@@ -4,18 +4,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use lockstep_types::control::Control;
-use lockstep_types::outbox::{Answer, MessageState};
-use lockstep_types::{Failure, FailureCode, planted};
+use lockstep_types::{Failure, FailureCode};
 
 use super::run::Run;
-use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer};
-use crate::system::{Job, Progress, Record};
+use crate::system::{Job, Progress};
 use crate::transaction::Transaction;
-
-/// The failure that the machine gets for a cancelled message. It must never change.
-const CANCELLED: &str = "an administrator cancelled the message";
-/// The size up to which an answer is kept even on a full service.
-const SMALL_ANSWER_BYTES: u64 = 256;
 
 /// The steps after which a backfill ends its batch. The block's requests wait that long, which is about 10 ms.
 const BATCH_STEPS: u64 = 1_000_000;
@@ -47,9 +40,8 @@ impl Run<'_> {
             return Err(FailureCode::NotAuthorized.into());
         }
         let is_done = match control {
-            Control::Answer(answers) => {
-                return Ok(answers.iter().map(|answer| u8::from(self.answer(answer))).collect());
-            }
+            Control::Answer(answers) => return Ok(self.take_untracked(answers)),
+            Control::Report(reports) => return Ok(self.take_reports(reports)),
             Control::Repair(nonce, repair) => return self.repair(nonce, repair),
             Control::Declare(declaration) => {
                 self.system.declare(declaration.clone());
@@ -64,16 +56,7 @@ impl Run<'_> {
                 self.system.pause(*is_paused);
                 true
             }
-            Control::Cancel(destination, id) => match self.system.message(destination, *id) {
-                None | Some((_, MessageState::Answered(_))) => false,
-                Some((record, _)) => {
-                    if !self.answer(&record.message.answer(Err(CANCELLED.to_owned()))) {
-                        return Err(FailureCode::Busy.into());
-                    }
-                    self.system.next_generation();
-                    true
-                }
-            },
+            Control::Cancel(destination, id) => self.cancel(destination, *id)?,
             Control::Discard(destination, id) => self.system.message(destination, *id).is_some_and(|(record, _)| {
                 self.system.remove_message(&record);
                 self.system.next_generation();
@@ -94,62 +77,10 @@ impl Run<'_> {
         self.transaction.set_outbox(self.system.declaration().cloned(), self.system.last_message());
     }
 
-    /// Records the first answer to a message, and ignores any other. Returns false if it must be reported again.
-    fn answer(&mut self, answer: &Answer) -> bool {
-        let record = match self.system.message(&answer.destination, answer.key.id) {
-            None | Some((_, MessageState::Answered(_))) => return true,
-            Some((record, _)) if record.message.key != answer.key => return true,
-            Some(_) if !self.has_budget_for_answers() => return false,
-            Some((record, _)) => record,
-        };
-        let (steps, bytes) = (self.tally.steps, self.tally.bytes);
-        let handled = self.handle_answer(&record, answer, self.state_bytes());
-        self.tally.answer_steps += self.tally.steps - steps;
-        self.tally.answer_bytes += self.tally.bytes - bytes;
-        let Err(failure) = handled else { return true };
-        self.tally.failed_timers.push(FailedTimer { name: record.job().to_string().into(), key: None, failure });
-        let fits = answer.bytes() as u64 <= self.room_for_answers();
-        if planted!("failed-answer-dropped") {
-            self.system.remove_message(&record);
-        } else if fits {
-            self.system.keep_answer(&record, answer);
-        }
-        fits
-    }
-
-    /// Answers have a quarter of a block to themselves. Timers could otherwise expire orders whose payment is waiting.
-    fn has_budget_for_answers(&self) -> bool {
-        self.tally.answer_steps < BLOCK_STEPS_MAX / 4
-            && self.tally.answer_bytes < BLOCK_OUTPUT_BYTES_MAX / 4
-            && !self.is_full()
-    }
-
-    /// An answer that is not kept exists only in the worker's memory, so answers may exceed the quota by a sixteenth.
-    fn room_for_answers(&self) -> u64 {
-        let limit = self.system.registers.quota.bytes().map_or(u64::MAX, |quota| quota.saturating_add(quota / 16));
-        limit.saturating_sub(self.state_bytes()).max(SMALL_ANSWER_BYTES)
-    }
-
-    /// The handler may use the space of the message, so that a backlog which has filled the quota can drain.
-    fn handle_answer(&mut self, record: &Record, answer: &Answer, allowed_size: u64) -> Result<(), Failure> {
-        self.call(Transaction::WRITE_BYTES_MAX, allowed_size + record.bytes(), |instance, context, transaction| {
-            instance.on_answer(context, answer, &record.tag, transaction).map(|()| Bytes::new())
-        })?;
-        if !planted!("answered-message-kept") {
-            self.system.remove_message(record);
-        }
-        Ok(())
-    }
-
     /// Runs a job whose timer has fired.
     pub(super) fn run_job(&mut self, job: Job<'_>) -> Result<(), JobFailure> {
         match job {
-            Job::Answer(destination, id) => match self.system.message(destination, id) {
-                Some((record, MessageState::Answered(answer))) => {
-                    Ok(self.handle_answer(&record, &answer, self.state_bytes() + answer.bytes() as u64)?)
-                }
-                _ => Ok(()),
-            },
+            Job::Answer(destination, id) => Ok(self.continue_answer(destination, id)?),
             Job::Backfill(name) => self.system.backfill(name).map_or(Ok(()), |progress| self.run_batch(name, progress)),
         }
     }

@@ -1,5 +1,6 @@
 //! The executor, which applies committed blocks to the state machine, the store, the sessions and the execution digest.
 
+mod answers;
 mod callers;
 mod control;
 mod digest;
@@ -135,6 +136,17 @@ pub struct Stats {
     pub key_bytes: u64,
     /// The approximate size of a snapshot.
     pub snapshot_bytes: u64,
+}
+
+/// Checks that this release can execute the blocks of a feature level.
+fn check_level(level: FeatureLevel) -> Result<(), Unavailable> {
+    let latest = FeatureLevel::LATEST;
+    if level > latest {
+        return Err(Unavailable(format!(
+            "the service uses feature level {level}, but this release supports only {latest}; upgrade it"
+        )));
+    }
+    Ok(())
 }
 
 impl Executor {
@@ -303,12 +315,7 @@ impl Executor {
         let mut instances = Instances { active: self.active_instance()?, incoming: Vec::new() };
         for command in commands.iter().map(AsRef::as_ref).filter(|command| changes_execution(command)) {
             match Command::decode(command) {
-                Ok(Command::SetFeatureLevel { level }) if level > FeatureLevel::LATEST => {
-                    let latest = FeatureLevel::LATEST;
-                    return Err(Unavailable(format!(
-                        "the service uses feature level {level}, but this release supports only {latest}; upgrade it"
-                    )));
-                }
+                Ok(Command::SetFeatureLevel { level }) => check_level(level)?,
                 Ok(Command::ActivateCode { id, limits, expected_version }) => {
                     // An outdated activation never runs, so it must not wait for its code.
                     if (expected_version >= self.system.registers.deployment.version || planted!("stale-activation"))

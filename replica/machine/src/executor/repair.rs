@@ -62,7 +62,9 @@ impl Run<'_> {
             Repair::RetryTimers(names) => Repair::RetryTimers(timers(names, &|_, failures| failures > 0)),
             Repair::RetryMessages(destination, ids) => {
                 let may_go = |id: &u64| {
-                    self.system.message(destination, *id).is_some_and(|(_, state)| state != MessageState::Waiting)
+                    self.system
+                        .message(destination, *id)
+                        .is_some_and(|(_, state)| matches!(state, MessageState::Ready(_) | MessageState::Answered(_)))
                 };
                 let ids: BTreeSet<u64> = ids.iter().copied().filter(may_go).collect();
                 Repair::RetryMessages(destination.clone(), ids.into_iter().collect())

@@ -1,12 +1,13 @@
 //! Runs the work of one block: requests, timers and changes of code, each as an atomic call.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use lockstep_types::control::Control;
 use lockstep_types::{
-    Caller, Capacity, CodeId, CodeLimits, CodeUpload, Digest, Failure, FailureCode, Height, ImportStep, Outcome,
-    ServiceId, planted,
+    Caller, Capacity, CodeId, CodeLimits, CodeUpload, Digest, FailedMigration, Failure, FailureCode, FeatureLevel,
+    Height, ImportStep, Outcome, ServiceId, planted,
 };
 use smallvec::SmallVec;
 
@@ -15,7 +16,7 @@ use super::ordered_reads::{Read, Reads};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
 use crate::machine::{Context, Instance, StateMachine};
 use crate::store::Store;
-use crate::system::System;
+use crate::system::{Stamp, Stop, System, message_bytes};
 use crate::transaction::Transaction;
 
 /// The size by which a migration may take the state above its quota. Code that can delete data must be deployable on a
@@ -262,11 +263,21 @@ impl Run<'_> {
         let (Some(prepared), Some(code)) = (prepared, deployment.stored(id)) else {
             return Err(FailureCode::NoCode.into());
         };
-        let is_too_new = self.instances.incoming[prepared].1.is_application() && !self.system.runs_applications();
+        let is_too_new = self.instances.incoming[prepared].1.required_level() > self.system.level();
         if self.is_full() || is_too_new {
             return Err(FailureCode::Busy.into());
         }
+        let are_tight = self.system.level() >= FeatureLevel::DEADLINES && limits.are_tight(deployment.limits);
         let (_, mut incoming) = self.instances.incoming.swap_remove(prepared);
+        if are_tight {
+            let checked = incoming.check_limits(&self.context);
+            self.tally.steps = self.tally.steps.saturating_add(incoming.steps());
+            if let Err(code) = checked {
+                let failure = Failure { code, detail: FailedMigration::CANNOT_START.into() };
+                self.system.record_failed_migration(id, limits, &failure);
+                return Err(failure);
+            }
+        }
         incoming.set_caller(&self.caller);
         let outgoing = self.instances.active.replace(incoming);
         self.context.version += 1;
@@ -320,9 +331,9 @@ impl Run<'_> {
         self.tally.bytes += self.transaction.bytes() + output.len();
 
         if result.is_ok()
-            && let Err(code) = self.check_quota(allowed_size)
+            && let Err(failure) = self.check_quota(allowed_size)
         {
-            result = Err(code.into());
+            result = Err(failure);
         }
         if result.is_ok()
             && !self.transaction.effects().is_empty()
@@ -346,6 +357,12 @@ impl Run<'_> {
         for message in self.transaction.messages() {
             self.system.enqueue(self.service, self.context.log_time, message);
         }
+        for &(id, delay_ms) in self.transaction.deadlines() {
+            if let Some((record, _)) = self.system.find_message(id).filter(|(_, state)| state.answer().is_none()) {
+                let stop = if delay_ms.is_some() { Stop::Deadline } else { Stop::ByMachine };
+                self.system.stop(&record, stop, delay_ms.unwrap_or(0), Stamp::of(&self.context));
+            }
+        }
         Ok(())
     }
 
@@ -361,7 +378,7 @@ impl Run<'_> {
 
     /// Checks the size that the state will have if the current call commits.
     #[inline]
-    fn check_quota(&self, allowed_size: u64) -> Result<(), FailureCode> {
+    fn check_quota(&self, allowed_size: u64) -> Result<(), Failure> {
         let quota = &self.system.registers.quota;
         let Some(quota_bytes) = quota.bytes() else { return Ok(()) };
         let size = match self.transaction.effects() {
@@ -371,12 +388,31 @@ impl Run<'_> {
         if (size <= allowed_size || self.transaction.is_exempt_from_quota()) && !planted!("shrinking-refused") {
             Ok(())
         } else if size > quota_bytes {
-            Err(FailureCode::QuotaExceeded)
+            Err(FailureCode::QuotaExceeded.into())
         } else if quota.is_disk_low() {
-            Err(FailureCode::DiskFull)
-        } else {
+            Err(FailureCode::DiskFull.into())
+        } else if self.transaction.messages().is_empty() || !self.system.tracks_attempts() {
             Ok(())
+        } else {
+            self.check_backlogs(quota_bytes - size)
         }
+    }
+
+    /// Lets the backlog of a destination grow only while it is smaller than the free space. One destination that is
+    /// down thus takes half of that space, two take two thirds, and some is always left for other calls. Switches
+    /// share their buffers by this rule.
+    fn check_backlogs(&self, free_bytes: u64) -> Result<(), Failure> {
+        let mut backlogs = BTreeMap::new();
+        for message in self.transaction.messages() {
+            let destination = &*message.destination;
+            let bytes = backlogs.entry(destination).or_insert_with(|| self.system.backlog_bytes(destination));
+            *bytes += message_bytes(&message.request, &message.tag);
+            if *bytes > free_bytes {
+                let detail = format!("the backlog of the destination {destination} has reached its share of the quota");
+                return Err(Failure { code: FailureCode::QuotaExceeded, detail: detail.into() });
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether timers must leave the rest of the block's budget to its requests.

@@ -1,8 +1,8 @@
 //! Applies the blocks of the Byzantine model, whose requests come in signed frames.
 //!
 //! Consensus has verified the signatures. Whether a key may make a request depends on the replicated state, so it is
-//! decided here. A proposer may be faulty, so nothing in a block but its timestamp, its tick and its snapshot
-//! marker has an effect without an authorized signature.
+//! decided here. A proposer may be faulty, so nothing in a block but its timestamp, its tick, its feature level and
+//! its snapshot marker has an effect without an authorized signature.
 //!
 //! Frames never expire, so a faulty replica can fill a block with old reads and retries. From feature level 5 on, those
 //! have budgets apart from that of new writes. If one runs out, the *fresher* frames are served: those whose client had
@@ -12,7 +12,7 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
-use lockstep_proof::{AdminPin, Frame, FrameParts, PublicKey, Request};
+use lockstep_proof::{AdminPin, Body, Frame, FrameParts, PublicKey, Request};
 use lockstep_types::control::{self, Control, Inquiry};
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::{
@@ -23,7 +23,7 @@ use lockstep_types::{
 use super::filter::{Batch, MALFORMED};
 use super::ordered_reads::Read;
 use super::run::{Work, outcome_bytes};
-use super::{Applied, Executor};
+use super::{Applied, Executor, check_level};
 use crate::machine::Unavailable;
 use crate::sessions::{Position, Verdict};
 
@@ -80,11 +80,13 @@ impl Executor {
         let requests = of_admin.flat_map(|frame| frame.requests.iter().copied());
         let activations: Vec<&[u8]> =
             requests.filter(|request| matches!(Command::decode(*request), Ok(Command::ActivateCode { .. }))).collect();
+        let level = Body::level_of_entries(entries.iter().map(AsRef::as_ref));
+        check_level(level)?;
         let instances = self.instances_for(&activations)?;
         self.system.store.begin();
 
         let mut batch = Batch::new(self.first_index(), 0);
-        let elapsed = self.start_signed_block(header, entries.first().map(AsRef::as_ref));
+        let elapsed = self.start_signed_block(header, level, entries.first().map(AsRef::as_ref));
         let mut verdicts = vec![batch.push(Work::Tick { elapsed }, None)];
         if let Some(change) = &header.change {
             self.system.change_members(first, change);
@@ -109,7 +111,7 @@ impl Executor {
                         decided(is_member.then_some(()).ok_or(FailureCode::NotAuthorized))
                     }
                     Ok(request) => self.filter_signed(at, request, &authority, freshness, header, &mut batch),
-                    Err(_) if self.system.runs_applications() => {
+                    Err(_) if self.system.level() >= control::required_level(request) => {
                         filter_control(request, &authority, freshness, &mut batch)
                     }
                     Err(_) => MALFORMED,
@@ -141,11 +143,11 @@ impl Executor {
         Ok(applied)
     }
 
-    /// Returns the microseconds by which a block advances the service clock. The first block with a tick raises the
-    /// feature level. Before it, the clock follows the timestamps.
-    fn start_signed_block(&mut self, header: &BlockHeader, first_entry: Option<&[u8]>) -> u64 {
+    /// Raises the service to the level that a block needs, and returns the microseconds by which the block advances the
+    /// service clock. Before the first tick, the clock follows the timestamps.
+    fn start_signed_block(&mut self, header: &BlockHeader, level: FeatureLevel, first_entry: Option<&[u8]>) -> u64 {
+        self.system.registers.level = self.system.level().max(level);
         if let Some(Ok(Command::Tick { elapsed })) = first_entry.map(Command::decode) {
-            self.system.registers.level = self.system.level().max(FeatureLevel::CLOCKS);
             return elapsed;
         }
         match self.system.registers.log_time.as_millis() {

@@ -45,7 +45,7 @@ use crate::sessions::{Answer, Session, Sessions};
 use crate::store::{FrozenStore, Store};
 
 /// The newest version of the chunk format.
-const FORMAT: u16 = 5;
+const FORMAT: u16 = 6;
 
 const HEAD: u8 = 1;
 const SESSIONS: u8 = 2;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, Deployment, Digest, FeatureLevel, ImportProgress};
 
-use super::{System, code, events, idempotency, inbox, jobs, outbox, retries, timers};
+use super::{System, code, deliveries, events, idempotency, inbox, jobs, outbox, retries, timers};
 use crate::export::RECORD_BYTES_MAX;
 use crate::snapshot::CHUNK_BYTES_MAX;
 
@@ -36,7 +36,8 @@ pub(crate) fn is_exported(key: &[u8]) -> bool {
     use {code::CHUNKS, events::EVENTS, retries::RETRIES};
     let tables =
         [CHUNKS, EVENTS, idempotency::BY_KEY, idempotency::BY_AGE, timers::BY_NAME, timers::BY_DEADLINE, RETRIES];
-    let of_applications = [code::DESCRIPTION, inbox::RESULTS, jobs::BACKFILLS];
+    let of_applications =
+        [code::DESCRIPTION, inbox::RESULTS, jobs::BACKFILLS, deliveries::DELIVERIES, deliveries::TURNS];
     key.first()
         .is_some_and(|table| [&tables[..], &of_applications, &outbox::EXPORTED].iter().any(|it| it.contains(table)))
 }

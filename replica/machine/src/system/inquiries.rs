@@ -7,9 +7,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::control::{Authority, BATCH_MAX, Cursor, Inquiry, Page};
-use lockstep_types::outbox::{Backfill, Backlog, Message, MessageState, OutboxStatus, Sender, Stream};
+use lockstep_types::outbox::{Backfill, Backlog, History, Message, MessageState, OutboxStatus, Sender, Stream};
 use lockstep_types::{Caller, CallerRole, DecodeError, Failure, FailureCode, ImportState, Outcome};
 
+use super::deliveries::{DELIVERIES, Delivery};
 use super::jobs::{BACKFILLS, Job, Progress};
 use super::outbox::{MESSAGES, Outbox, Record, STATES, TICKETS, numbered};
 use super::{MachineView, System, code, inbox, key, retries, split_number, timers};
@@ -69,6 +70,9 @@ impl MachineView {
             Inquiry::Inspect(_) => return Err(FailureCode::Unsupported.into()),
             Inquiry::Status => Writer::encode(|out| self.outbox_status().write(out)),
             Inquiry::Fetch(cursors) => Writer::encode(|out| self.fetch(cursors).write(out)),
+            Inquiry::History(destination, ids) => {
+                Writer::encode(|out| out.list(ids, |id, out| self.history(destination, *id).write(out)))
+            }
             Inquiry::List(Cursor { destination, after, limit, .. }) => {
                 let ids = self.entries(MESSAGES, destination, *after).filter_map(|it| it.key().last_chunk().copied());
                 let ids = ids.take(*limit as usize).map(|id| (&**destination, u64::from_be_bytes(id)));
@@ -122,17 +126,32 @@ impl MachineView {
                 break;
             }
             let Some(record) = self.decoded(&numbered(MESSAGES, destination, id), Record::read) else { continue };
-            let state = self.decoded(&numbered(STATES, destination, id), MessageState::read);
-            bytes += record.bytes() + if let Some(MessageState::Answered(it)) = &state { it.bytes() as u64 } else { 0 };
-            page.messages.push((record.message, state.unwrap_or(MessageState::Waiting)));
+            // Released clients read these pages too.
+            let state = match self.decoded(&numbered(STATES, destination, id), MessageState::read) {
+                None | Some(MessageState::Held(_)) => MessageState::Waiting,
+                Some(MessageState::Answered(mut answer)) => {
+                    answer.details = None;
+                    MessageState::Answered(answer)
+                }
+                Some(state) => state,
+            };
+            bytes += record.bytes() + state.answer().map_or(0, |answer| answer.bytes() as u64);
+            page.messages.push((record.message, state));
         }
         page
     }
 
-    /// The original of a restored service may be alive, or may have delivered the same messages long ago.
+    /// Returns what is known about the attempts at a message. It is the default if there is no such message.
+    pub fn history(&self, destination: &str, id: u64) -> History {
+        let Some(record) = self.decoded(&numbered(MESSAGES, destination, id), Record::read) else {
+            return History::default();
+        };
+        let delivery = self.decoded(&record.key(DELIVERIES), Delivery::read).unwrap_or_default();
+        delivery.history(&record.message, self.outbox.untracked.unwrap_or(u64::MAX))
+    }
+
     fn is_paused(&self) -> bool {
-        let is_restored = matches!(self.import, ImportState::Begun(_)) && self.status.deployment.active.is_some();
-        self.outbox.settings.is_paused || (is_restored && !self.outbox.settings.has_resumed_restore)
+        self.outbox.settings.pauses(matches!(self.import, ImportState::Begun(_)), &self.status.deployment)
     }
 
     fn backlog(&self, destination: &str, sums: &Backlog) -> Backlog {

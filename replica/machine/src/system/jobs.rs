@@ -1,4 +1,5 @@
-//! The calls that Lockstep owes a machine: the batches of a backfill, and the answers on which its handler has failed.
+//! The calls that Lockstep owes a machine: the batches of a backfill, and the answers that its handler could not get
+//! at once.
 //!
 //! Each job has a timer, so it gets the timers' share of a block, their backoff and their reports of failures.
 
@@ -11,6 +12,7 @@ use lockstep_types::inspect::JOB_TIMER_PREFIX;
 use lockstep_types::outbox::is_name;
 use lockstep_types::{DecodeError, Failure};
 
+use super::deliveries::DELIVERIES;
 use super::outbox::{STATES, numbered};
 use super::registers::count;
 use super::{System, key};
@@ -70,7 +72,9 @@ impl System {
             ("answer", message) => {
                 let (destination, id) = message.split_once('/')?;
                 let id = id.parse().ok()?;
-                (Job::Answer(destination, id), numbered(STATES, destination, id))
+                // A message that waits has no state, but it may have a deadline.
+                let has_entry = self.store.get(&numbered(DELIVERIES, destination, id)).is_some();
+                (Job::Answer(destination, id), numbered(if has_entry { DELIVERIES } else { STATES }, destination, id))
             }
             ("backfill", name) => (Job::Backfill(name), entry_of(name)),
             _ => return None,
@@ -78,8 +82,10 @@ impl System {
         self.store.get(&entry).map(|_| job)
     }
 
+    /// Returns an upper bound for the number of timers that belong to jobs.
     pub(super) fn job_count(&self) -> u64 {
-        self.totals.backfills + self.outbox.backlogs.values().map(|backlog| backlog.unhandled).sum::<u64>()
+        let unhandled: u64 = self.outbox.backlogs.values().map(|backlog| backlog.unhandled).sum();
+        self.totals.backfills + self.totals.deliveries + unhandled
     }
 
     pub fn backfill(&self, name: &str) -> Option<Progress> {

@@ -12,6 +12,9 @@
 //! | `client_keys` | `b` | The last admin sequence number, and the last key number |
 //! | `code` | `c`, code id, offset | A chunk of packed code |
 //! | `code` | `g` | The outcome of the active code's `describe` |
+//! | `deliveries` | `A`, destination, 0, id | Attempts, deadline and order key of a message |
+//! | `deliveries` | `O`, order key, id | Empty |
+//! | `deliveries` | `T` | The id of the last untracked message |
 //! | `events` | `e`, sequence number | Topic and payload |
 //! | `idempotency` | `k`, key | Digest of the request, and its outcome |
 //! | `idempotency` | `l`, number | Clock at the first use, and key |
@@ -37,6 +40,7 @@
 mod capacity;
 mod client_keys;
 mod code;
+mod deliveries;
 mod events;
 mod idempotency;
 mod import;
@@ -59,21 +63,22 @@ use lockstep_types::outbox::Stream;
 use lockstep_types::{DecodeError, Failure, FeatureLevel, ImportProgress, ImportState, MachineEvent, MachineStatus};
 
 pub use client_keys::CLIENT_KEYS_MAX;
+pub(crate) use deliveries::{Ended, Progressed, Stamp, Stop};
 pub use idempotency::KEY_GROWTH_MAX;
 pub(crate) use idempotency::Recall;
 pub(crate) use import::{ImportField, is_exported};
 pub(crate) use inbox::Arrival;
 pub use jobs::BACKFILLS_MAX;
 pub(crate) use jobs::{Job, Progress};
-pub(crate) use outbox::Record;
-use outbox::{Outbox, message_bytes};
+use outbox::Outbox;
+pub(crate) use outbox::{Record, message_bytes};
 pub(crate) use registers::Registers;
 pub use retries::{RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, TIMER_RETRY_MS};
 pub use timers::{TICK_MAX, TIMERS_MAX};
 
 use crate::machine::Code;
 use crate::store::{FrozenStore, Store, Value};
-use crate::transaction::Effects;
+use crate::transaction::{Effects, misuse};
 
 /// How long events and idempotency keys are kept. All replicas must use the same values, in every release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +128,7 @@ struct Totals {
     /// The size of the outbox and the inbox.
     message_bytes: u64,
     backfills: u64,
+    deliveries: u64,
     owners: u64,
 }
 
@@ -165,12 +171,15 @@ impl System {
         self.timer_bytes_after(&effects.timers) + self.totals.message_bytes + sent
     }
 
-    /// Applies the effects of a call, apart from its messages.
+    /// Applies the effects of a call, apart from its messages and their deadlines.
     ///
     /// # Errors
     /// There would be too many timers or backfills. Nothing has changed.
     pub fn commit(&mut self, effects: &Effects) -> Result<(), Failure> {
         assert!(self.level() >= FeatureLevel::MACHINES, "a machine used events or timers at the base feature level");
+        if !effects.deadlines.is_empty() && !self.tracks_attempts() {
+            return Err(misuse("cannot stop a message", "it needs feature level 6"));
+        }
         self.check_backfills(&effects.backfills)?;
         self.change_timers(&effects.timers)?;
         for (name, prefix) in &effects.backfills {
@@ -211,6 +220,11 @@ impl System {
             Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
             Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {
                 self.restore_outbox(key, value)?;
+            }
+            Some((&(deliveries::DELIVERIES | deliveries::TURNS | deliveries::UNTRACKED), _))
+                if self.tracks_attempts() =>
+            {
+                self.restore_delivery(key, value)?;
             }
             _ => return Err("unknown system table"),
         }

@@ -2,7 +2,8 @@
 //!
 //! Messages that must not overtake each other share a *queue*, of which only the first is *ready*. A ready message has a
 //! *ticket*, by which workers page through a destination. The order is thus replicated state: it survives the worker,
-//! and a long queue costs the worker no memory and hides no other message.
+//! and a long queue costs the worker no memory and hides no other message. From feature level 6 on, a message also waits
+//! for its [turn](super::deliveries).
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::outbox::{
     Answer, Backlog, Declaration, DeliveryKey, HttpRequest, Message, MessageState, Salt, Stream, is_name,
 };
-use lockstep_types::{DecodeError, Digest, LogTime, ServiceId, planted};
+use lockstep_types::{DecodeError, Deployment, Digest, LogTime, ServiceId, planted};
 
 use super::registers::count;
 use super::{Job, System, key, split_number};
@@ -30,7 +31,7 @@ pub(super) const EXPORTED: [u8; 5] = [COUNTERS, MESSAGES, QUEUES, TICKETS, STATE
 /// The approximate memory that a message's entries need in addition to its content.
 const MESSAGE_OVERHEAD: u64 = 1024;
 
-type Queue = [u8; 16];
+pub(super) type Queue = [u8; 16];
 
 /// A copy of the small entries, and sums over the others. A clone takes constant time.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +39,8 @@ pub(super) struct Outbox {
     pub settings: Settings,
     pub last_id: u64,
     pub last_ticket: u64,
+    /// The id of the last [untracked](super::deliveries) message. `None` and the maximum stand for all of them.
+    pub untracked: Option<u64>,
     /// The sums for each destination that has messages.
     pub backlogs: OrdMap<String, Backlog>,
 }
@@ -78,7 +81,7 @@ impl Record {
         Ok(Record { message, tag, queue: reader.option(|reader| reader.array("queue"))? })
     }
 
-    fn key(&self, table: u8) -> Vec<u8> {
+    pub(super) fn key(&self, table: u8) -> Vec<u8> {
         numbered(table, &self.message.destination, self.message.key.id)
     }
 
@@ -89,7 +92,7 @@ impl Record {
 }
 
 /// Returns the size of a message as the quota counts it.
-pub(super) fn message_bytes(request: &HttpRequest, tag: &[u8]) -> u64 {
+pub(crate) fn message_bytes(request: &HttpRequest, tag: &[u8]) -> u64 {
     MESSAGE_OVERHEAD + (request.bytes() + tag.len()) as u64
 }
 
@@ -98,7 +101,38 @@ pub(super) fn numbered(table: u8, destination: &str, number: u64) -> Vec<u8> {
     key(table, &[destination.as_bytes(), &[0], &number.to_be_bytes()])
 }
 
+/// Returns whether the rest of a key, after its table, is such a name and number.
+pub(super) fn is_numbered(rest: &[u8]) -> bool {
+    rest.split_last_chunk::<9>().and_then(|(name, _)| str::from_utf8(name).ok()).is_some_and(is_name)
+}
+
+/// What a backlog counts.
+#[derive(Clone, Copy)]
+enum Item<'a> {
+    Message(&'a Record),
+    State(&'a MessageState),
+}
+
+impl Settings {
+    /// Returns whether workers get no messages. The original of a restored service may be alive, or may have delivered
+    /// the same messages long ago.
+    pub fn pauses(&self, has_import: bool, deployment: &Deployment) -> bool {
+        self.is_paused || (has_import && deployment.active.is_some() && !self.has_resumed_restore)
+    }
+}
+
 impl System {
+    /// Returns whether workers may deliver to a destination.
+    pub(super) fn offers(&self, destination: &str) -> bool {
+        !self.outbox.settings.pauses(self.import.is_some(), &self.registers.deployment)
+            && self.declaration().is_some_and(|all| all.destination(destination).is_some())
+    }
+
+    /// Returns the size of a destination's messages and kept answers.
+    pub fn backlog_bytes(&self, destination: &str) -> u64 {
+        self.outbox.backlogs.get(destination).map_or(0, |backlog| backlog.bytes)
+    }
+
     pub fn declaration(&self) -> Option<&Arc<Declaration>> {
         self.outbox.settings.declaration.as_ref()
     }
@@ -144,6 +178,9 @@ impl System {
     /// Adds a message that a transaction has accepted.
     pub fn enqueue(&mut self, service: ServiceId, time: LogTime, outgoing: &Outgoing) {
         let Outgoing { destination, request, order_key, tag } = outgoing;
+        if self.tracks_attempts() {
+            self.start_tracking();
+        }
         self.outbox.last_id += 1;
         let id = self.outbox.last_id;
         let queue_of = |kind: u8, name: &[u8]| -> Queue {
@@ -170,12 +207,15 @@ impl System {
         let value =
             Writer::encode(|out| record.message.write(out).bytes(tag).option(record.queue, |it, out| out.raw(&it)));
         self.store.put(&record.key(MESSAGES), &value);
-        self.count_backlog(destination, |it| &mut it.messages, 1, record.bytes());
+        self.count_backlog(Item::Message(&record), 1);
+        if let Some(queue) = ordered.filter(|_| self.tracks_attempts()) {
+            self.take_turn(&record, queue);
+        }
         let is_first = record.queue_keys().is_none_or(|(queue, place)| {
             self.store.put(&place, &[]);
             self.first_in_queue(&queue) == Some(id)
         });
-        if is_first { self.make_ready(destination, id) } else { self.save_counters() }
+        if is_first && self.may_go(&record) { self.make_ready(destination, id) } else { self.save_counters() }
     }
 
     pub fn message(&self, destination: &str, id: u64) -> Option<(Record, MessageState)> {
@@ -186,17 +226,23 @@ impl System {
 
     /// Ends the delivery of a message, and keeps its answer for a retry of the handler.
     pub fn keep_answer(&mut self, record: &Record, answer: &Answer) {
-        self.end_delivery(record);
-        self.store.put(&record.key(STATES), &Writer::encode(|out| MessageState::Answered(answer.clone()).write(out)));
-        self.count_backlog(&answer.destination, |it| &mut it.unhandled, 1, answer.bytes() as u64);
+        self.set_answer(record, &MessageState::Answered(answer.clone()));
         self.retry_timer(&record.job().timer(), 0);
+    }
+
+    /// Ends the delivery of a message with a state that has its answer.
+    pub(super) fn set_answer(&mut self, record: &Record, state: &MessageState) {
+        self.end_delivery(record);
+        self.store.put(&record.key(STATES), &Writer::encode(|out| state.write(out)));
+        self.count_backlog(Item::State(state), 1);
     }
 
     /// Ends the backoff of messages. A worker keeps its delays by ticket, so it sends a message with a new one at once.
     pub fn retry_messages(&mut self, destination: &str, ids: &[u64]) {
         for id in ids {
             match self.message(destination, *id) {
-                Some((_, MessageState::Ready(ticket))) => {
+                Some((record, MessageState::Ready(ticket))) => {
+                    self.reset_attempts(&record);
                     self.store.delete(&numbered(TICKETS, destination, ticket));
                     self.make_ready(destination, *id);
                 }
@@ -211,7 +257,8 @@ impl System {
     pub fn remove_message(&mut self, record: &Record) {
         self.end_delivery(record);
         self.store.delete(&record.key(MESSAGES));
-        self.count_backlog(&record.message.destination, |it| &mut it.messages, -1, record.bytes());
+        self.count_backlog(Item::Message(record), -1);
+        self.forget_delivery(record);
     }
 
     /// Drops the state of a message, and lets the next one in its queue go.
@@ -219,8 +266,8 @@ impl System {
         let destination = &record.message.destination;
         match self.decoded(&record.key(STATES), MessageState::read) {
             Some(MessageState::Ready(ticket)) => _ = self.store.delete(&numbered(TICKETS, destination, ticket)),
-            Some(MessageState::Answered(answer)) => {
-                self.count_backlog(destination, |it| &mut it.unhandled, -1, answer.bytes() as u64);
+            Some(state) if state.answer().is_some() => {
+                self.count_backlog(Item::State(&state), -1);
                 self.cancel_timer(&record.job().timer());
             }
             _ => {}
@@ -229,14 +276,28 @@ impl System {
         if let Some((queue, place)) = record.queue_keys()
             && self.store.delete(&place)
             && let Some(next) = self.first_in_queue(&queue)
-            && self.store.get(&numbered(STATES, destination, next)).is_none()
+            && let Some((next, MessageState::Waiting)) = self.message(destination, next)
             && !planted!("queue-not-released")
         {
-            self.make_ready(destination, next);
+            self.release(&next);
         }
     }
 
-    fn first_in_queue(&self, queue: &[u8]) -> Option<u64> {
+    /// Makes a waiting message ready, unless it still has to wait.
+    pub(super) fn release(&mut self, record: &Record) {
+        let id = record.message.key.id;
+        if record.queue_keys().is_none_or(|(queue, _)| self.first_in_queue(&queue) == Some(id)) && self.may_go(record) {
+            self.make_ready(&record.message.destination, id);
+        }
+    }
+
+    /// A message waits for the handlers of the earlier ones, which may cancel it. In a lane, that would also hold up
+    /// the messages with other order keys, so only its answer waits there.
+    fn may_go(&self, Record { message, .. }: &Record) -> bool {
+        message.key.lane.is_some() || self.has_turn(&message.destination, message.key.id)
+    }
+
+    pub(super) fn first_in_queue(&self, queue: &[u8]) -> Option<u64> {
         split_number(self.under(queue).next()?.0).map(|(id, _)| id)
     }
 
@@ -254,10 +315,18 @@ impl System {
     }
 
     /// Adds a message or a kept answer to the sums, or subtracts it if `sign` is -1.
-    fn count_backlog(&mut self, destination: &str, number: fn(&mut Backlog) -> &mut u64, sign: i64, bytes: u64) {
+    fn count_backlog(&mut self, item: Item<'_>, sign: i64) {
+        let (destination, bytes) = match item {
+            Item::Message(record) => (&record.message.destination, record.bytes()),
+            Item::State(state) => {
+                let Some(answer) = state.answer() else { return };
+                (&answer.destination, answer.bytes() as u64)
+            }
+        };
         let add = |sum: &mut u64, amount: u64| *sum = sum.saturating_add_signed(sign * amount.cast_signed());
         let backlog = self.outbox.backlogs.entry(destination.to_owned()).or_default();
-        add(number(backlog), 1);
+        add(&mut backlog.messages, matches!(item, Item::Message(_)).into());
+        add(&mut backlog.unhandled, matches!(item, Item::State(MessageState::Answered(_))).into());
         add(&mut backlog.bytes, bytes);
         add(&mut self.totals.message_bytes, bytes);
         if backlog.bytes == 0 {
@@ -267,10 +336,6 @@ impl System {
 
     /// Validates an entry of one of this module's tables, and adds it to the sums.
     pub(super) fn restore_outbox(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
-        let is_numbered = |rest: &[u8]| {
-            let name = rest.split_last_chunk::<9>().and_then(|(name, _)| str::from_utf8(name).ok());
-            name.is_some_and(is_name)
-        };
         let is_valid = Reader::decode(value.clone(), |reader| match key {
             [SETTINGS] => {
                 self.outbox.settings = Settings {
@@ -288,15 +353,12 @@ impl System {
                 Ok(true)
             }
             [MESSAGES, ..] => Record::read(reader).map(|record| {
-                self.count_backlog(&record.message.destination, |it| &mut it.messages, 1, record.bytes());
+                self.count_backlog(Item::Message(&record), 1);
                 key == record.key(MESSAGES)
             }),
-            [STATES, rest @ ..] => MessageState::read(reader).map(|state| match state {
-                MessageState::Answered(answer) => {
-                    self.count_backlog(&answer.destination, |it| &mut it.unhandled, 1, answer.bytes() as u64);
-                    key == numbered(STATES, &answer.destination, answer.key.id)
-                }
-                _ => is_numbered(rest),
+            [STATES, rest @ ..] => MessageState::read(reader).map(|state| {
+                self.count_backlog(Item::State(&state), 1);
+                state.answer().map_or(is_numbered(rest), |it| key == numbered(STATES, &it.destination, it.key.id))
             }),
             [TICKETS, rest @ ..] => reader.u64("id").map(|_| is_numbered(rest)),
             [QUEUES, rest @ ..] => Ok(rest.len() == size_of::<(Queue, u64)>()),

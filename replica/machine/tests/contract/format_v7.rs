@@ -114,7 +114,7 @@ fn v7_control_requests_decode_and_get_the_frozen_replies() {
     frozen.finish();
 }
 
-fn check_list<T: std::fmt::Debug + PartialEq>(
+pub fn check_list<T: std::fmt::Debug + PartialEq>(
     frozen: &Fixtures,
     name: &str,
     items: Vec<T>,

@@ -1,5 +1,6 @@
 //! Tests of the machine contract: rollback, limits, events, timers, idempotency keys, code, quotas and feature levels.
 
+mod attempts;
 mod backfills;
 mod callers;
 mod calls;
@@ -9,6 +10,7 @@ mod format_v3;
 mod format_v4;
 mod format_v5;
 mod format_v7;
+mod format_v8;
 mod idempotency;
 mod import;
 mod inbox;

@@ -9,7 +9,7 @@ use crate::import::{source, step, target};
 pub fn restore(state: &Sandbox, after_ms: u64) -> Sandbox {
     let mut service = target();
     service.skip(after_ms);
-    service.block(&[Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }]);
+    service.block(&[Command::SetFeatureLevel { level: FeatureLevel::CLOCKS.max(state.executor().feature_level()) }]);
     let replies: Vec<_> = Export::renumbered(state.executor()).steps().map(|it| step(&mut service, it)).collect();
     assert_eq!(replies.last(), Some(&ImportReply::Finished));
     service

@@ -68,7 +68,8 @@ impl Interpreter {
                 "after" => transaction.set_timer(second.replace('&', "+").into(), number(first) as u64)?,
                 "cancel" => transaction.cancel_timer(rest.replace('&', "+").into())?,
                 "require" if transaction.store().get(first.as_bytes()).is_some() => {}
-                "require" | "fail" => return Err(Failure::rejected(rest.to_owned())),
+                "require-not" if transaction.store().get(first.as_bytes()).is_none() => {}
+                "require" | "require-not" | "fail" => return Err(Failure::rejected(rest.to_owned())),
                 "work" => self.steps += number(first) as u64,
                 "reply" => reply = vec![b'x'; number(first)],
                 "version" => reply = [format!("v{} ", context.version).as_bytes(), &self.code].concat(),
@@ -80,6 +81,17 @@ impl Interpreter {
                         Outgoing { destination: first.into(), request, order_key: second.into(), tag: "tag".into() };
                     reply = transaction.send(message)?.to_string().into();
                 }
+                "fetch" => {
+                    let request = HttpRequest::new("GET", "/", Vec::new(), "");
+                    transaction.send(Outgoing {
+                        destination: first.into(),
+                        request,
+                        order_key: Vec::new(),
+                        tag: "tag".into(),
+                    })?;
+                }
+                "deadline" => transaction.set_deadline(number(first) as u64, number(second) as u64)?,
+                "stop" => transaction.cancel_message(number(first) as u64)?,
                 "backfill" => transaction.start_backfill(first.into(), second.into())?,
                 "nothing" | "application" => {}
                 _ => panic!("unknown operation {operation:?}"),
@@ -125,7 +137,14 @@ impl Instance for Interpreter {
         transaction: &mut Transaction,
     ) -> Result<(), Failure> {
         assert_eq!(tag, b"tag");
-        let script = answer.result.as_ref().map_or(&b"emit failure"[..], |response| &response.body);
+        let failure = match &answer.details {
+            None => "emit failure".to_owned(),
+            Some(details) => {
+                let kind = if details.is_uncertain { "uncertain" } else { "unsent" };
+                format!("emit {kind}-{}-after-{};require-not broken", answer.key.id, details.attempts)
+            }
+        };
+        let script = answer.result.as_ref().map_or(failure.as_bytes(), |response| &response.body);
         self.run(context, script, transaction).map(drop)
     }
 

@@ -8,7 +8,7 @@ use lockstep_engine::{BackupRefusal, IdentityError, SnapshotPin};
 use lockstep_proof::{Encoding, endorse};
 use lockstep_replica_ingress::admin::{CheckedCode, Compilation, Operations, PinnedSnapshot};
 use lockstep_replica_net::threads::blocking;
-use lockstep_types::{CodeId, CodeLimits, Digest, Genesis, Height, Slot};
+use lockstep_types::{CodeId, CodeLimits, Digest, FeatureLevel, Genesis, Height, Slot};
 use lockstep_wasm::Compiler;
 use lockstep_wire::v1;
 use tokio::sync::OwnedSemaphorePermit;
@@ -62,8 +62,9 @@ impl Operations for Host {
         Ok(Compilation { own, voters, quorum: config.quorum() })
     }
 
-    fn is_application(&self, id: CodeId) -> bool {
-        self.process.running().and_then(|it| it.wasm.as_ref()).is_some_and(|machine| machine.is_application(id))
+    fn required_level(&self, id: CodeId) -> FeatureLevel {
+        let machine = self.process.running().and_then(|it| it.wasm.as_ref());
+        machine.map(|machine| machine.required_level(id)).unwrap_or_default()
     }
 
     async fn pin_snapshot(&self, least: Height, is_oldest: bool) -> Result<Box<dyn PinnedSnapshot>, Status> {

@@ -62,6 +62,11 @@ impl HttpRequest {
         self.method.len() + self.path.len() + encoded_bytes(&self.headers) + self.body.len()
     }
 
+    /// Returns whether the method only reads, so that no attempt leaves an effect to be uncertain about.
+    pub fn is_safe(&self) -> bool {
+        matches!(&*self.method, "GET" | "HEAD")
+    }
+
     /// Checks the request. The error becomes the failure of a call, so no release may change these rules or texts.
     pub fn check(&self) -> Result<(), &'static str> {
         require(METHODS.contains(&&*self.method), "the method must be GET, HEAD, POST, PUT, PATCH or DELETE")?;
@@ -112,11 +117,11 @@ impl HttpResponse {
         require(self.body.len() <= BODY_BYTES_MAX, "the answer is larger than 256 KiB")
     }
 
-    pub(super) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+    pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         write_headers(&self.headers, out.u16(self.status)).bytes(&self.body)
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         let response = HttpResponse::new(reader.u16("status")?, read_headers(reader)?, reader.bytes("body")?);
         response.check().map(|()| response).map_err(|_| DecodeError::OutOfRange { what: "response" })
     }

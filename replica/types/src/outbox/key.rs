@@ -83,11 +83,11 @@ impl DeliveryKey {
         (key.to_string().as_bytes() == text).then_some(key)
     }
 
-    pub(super) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+    pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         out.raw(&self.stream.0).u64(self.id).option(self.lane, |lane, out| out.u8(lane))
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         let (stream, id) = (Stream(reader.array("stream")?), reader.u64("message id")?);
         Ok(DeliveryKey { stream, id, lane: reader.option(|reader| reader.u8("lane"))? })
     }

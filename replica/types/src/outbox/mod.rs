@@ -11,6 +11,7 @@ pub use http::{HEADER_BYTES_MAX, HEADERS_MAX, Headers, HttpRequest, HttpResponse
 pub use key::{DeliveryKey, LANES, Salt, Stream};
 pub use status::{Backfill, Backlog, MessageState, OutboxStatus, Sender};
 
+pub use crate::attempt::History;
 use crate::caller::Caller;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::LogTime;
@@ -122,7 +123,7 @@ impl Message {
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
             reason
         };
-        Answer { destination: self.destination.clone(), key: self.key, result: result.map_err(shorten) }
+        Answer { destination: self.destination.clone(), key: self.key, result: result.map_err(shorten), details: None }
     }
 
     /// Appends the canonical encoding.
@@ -147,15 +148,46 @@ pub struct Answer {
     pub key: DeliveryKey,
     /// The response, or the reason why the delivery was given up.
     pub result: Result<HttpResponse, String>,
+    /// What the service knows about the attempts. It is `None` if the worker has not recorded them.
+    pub details: Option<Details>,
+}
+
+/// How a delivery has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Details {
+    /// The number of attempts.
+    pub attempts: u32,
+    /// Whether the destination may have acted, although the delivery has failed.
+    pub is_uncertain: bool,
+    /// The response with which a failed delivery has ended.
+    pub last_response: Option<HttpResponse>,
+}
+
+impl Details {
+    /// Returns the details.
+    pub fn new(attempts: u32, is_uncertain: bool, last_response: Option<HttpResponse>) -> Self {
+        Details { attempts, is_uncertain, last_response }
+    }
 }
 
 impl Answer {
-    /// Returns an upper bound for the size of the encoding.
-    pub fn bytes(&self) -> usize {
-        128 + self.result.as_ref().map_or_else(String::len, HttpResponse::bytes)
+    /// Returns whether the delivery has failed, and the destination may have acted all the same.
+    pub fn is_uncertain(&self) -> bool {
+        self.details.as_ref().map_or(self.result.is_err(), |details| details.is_uncertain)
     }
 
-    /// Appends the canonical encoding.
+    /// Returns the response, or the one with which a failed delivery has ended.
+    pub fn last_response(&self) -> Option<&HttpResponse> {
+        self.result.as_ref().ok().or_else(|| self.details.as_ref()?.last_response.as_ref())
+    }
+
+    /// Returns an upper bound for the size of the encoding.
+    pub fn bytes(&self) -> usize {
+        128 + self.result.as_ref().err().map_or(0, String::len) + self.last_response().map_or(0, HttpResponse::bytes)
+    }
+
+    /// Appends the canonical encoding, which leaves out the details.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         self.key.write(out.bytes(self.destination.as_bytes()));
         match &self.result {
@@ -171,6 +203,21 @@ impl Answer {
             true => Ok(HttpResponse::read(reader)?),
             false => Err(reader.text(REASON_BYTES_MAX, "reason")?),
         };
-        Ok(Answer { destination, key, result })
+        Ok(Answer { destination, key, result, details: None })
+    }
+
+    fn write_with_details<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        self.write(out).option(self.details.as_ref(), |details, out| {
+            out.u32(details.attempts).u8(details.is_uncertain.into());
+            out.option(details.last_response.as_ref(), |response, out| response.write(out))
+        })
+    }
+
+    fn read_with_details(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let answer = Answer::read(reader)?;
+        let details = reader.option(|it| {
+            Ok(Details::new(it.u32("attempts")?, it.flag("uncertainty")?, it.option(HttpResponse::read)?))
+        })?;
+        Ok(Answer { details, ..answer })
     }
 }

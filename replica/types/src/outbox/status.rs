@@ -11,21 +11,34 @@ use crate::ids::LogTime;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MessageState {
-    /// It waits for the answer to an earlier message with its order key or in its lane.
+    /// It waits for an earlier message with its order key or in its lane.
     Waiting,
     /// A worker may deliver it. Messages get increasing tickets as they become ready.
     Ready(u64),
     /// The machine's handler has failed on this answer, and will get it again.
     Answered(Answer),
+    /// The handler gets this answer after that of an earlier message with the order key, and after every attempt that
+    /// may still be running. A [`Page`](crate::control::Page) shows such a message as waiting.
+    Held(Answer),
 }
 
 impl MessageState {
+    /// Returns the answer, if the delivery has ended.
+    pub fn answer(&self) -> Option<&Answer> {
+        match self {
+            MessageState::Answered(answer) | MessageState::Held(answer) => Some(answer),
+            MessageState::Waiting | MessageState::Ready(_) => None,
+        }
+    }
+
     /// Appends the canonical encoding.
     pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         match self {
             MessageState::Waiting => out.u8(0),
             MessageState::Ready(ticket) => out.u8(1).u64(*ticket),
-            MessageState::Answered(answer) => answer.write(out.u8(2)),
+            MessageState::Answered(answer) if answer.details.is_none() => answer.write(out.u8(2)),
+            MessageState::Answered(answer) => answer.write_with_details(out.u8(3)),
+            MessageState::Held(answer) => answer.write_with_details(out.u8(4)),
         }
     }
 
@@ -35,6 +48,11 @@ impl MessageState {
             0 => Ok(MessageState::Waiting),
             1 => reader.u64("ticket").map(MessageState::Ready),
             2 => Answer::read(reader).map(MessageState::Answered),
+            3 => {
+                let answer = Some(Answer::read_with_details(reader)?).filter(|answer| answer.details.is_some());
+                answer.map(MessageState::Answered).ok_or(DecodeError::OutOfRange { what: "details of an answer" })
+            }
+            4 => Answer::read_with_details(reader).map(MessageState::Held),
             tag => Err(DecodeError::UnknownTag { what: "state of a message", tag }),
         }
     }

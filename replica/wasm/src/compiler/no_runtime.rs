@@ -9,9 +9,10 @@ use lockstep_types::CodeLimits;
 use super::NO_RUNTIME;
 use crate::log::Log;
 use crate::meter::Metered;
+use crate::world::World;
 
 pub(crate) struct Program {
-    pub is_application: bool,
+    pub world: &'static World,
     impossible: Infallible,
 }
 

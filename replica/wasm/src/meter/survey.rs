@@ -249,7 +249,7 @@ impl<'a> Surveyor<'a> {
             None => {
                 world::check(types, &self.imports)?;
                 self.survey.instantiation_steps = cost.steps;
-                self.survey.may_give_stack = self.imports.contains(&world::LATEST.host);
+                self.survey.may_give_stack = world::World::of(&self.imports).is_application();
                 // The host needs counters even if there is no code.
                 role = if role == Role::Stub { Role::Metered } else { role };
             }

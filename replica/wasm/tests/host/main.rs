@@ -3,7 +3,9 @@
 mod application;
 mod calls;
 mod compilation;
+mod deadlines;
 mod files;
+mod limits;
 mod metering;
 mod stacks;
 mod support;

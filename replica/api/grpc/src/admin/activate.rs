@@ -41,11 +41,13 @@ pub(super) async fn activate(
         return Ok(obstacle);
     }
 
-    if view.status().feature_level < FeatureLevel::CLOCKS
-        && admin.operations().is_application(id)
-        && !admin.allow_applications(READ_TIMEOUT).await?
-    {
+    let level = admin.operations().required_level(id);
+    if view.status().feature_level < level && !admin.raise_level(level, READ_TIMEOUT).await? {
         return Ok(response(State::Compiling, LEVEL_TOO_LOW.to_owned()));
+    }
+    if view.status().feature_level < FeatureLevel::DEADLINES && limits.are_tight(deployment.limits) {
+        // That level checks whether the code can start. Without it, the activation proceeds as in earlier releases.
+        admin.raise_level(FeatureLevel::DEADLINES, READ_TIMEOUT).await?;
     }
     let command = Command::ActivateCode { id, limits, expected_version: deployment.version };
     let outcome = admin.commit(&command, COMMIT_TIMEOUT).await?;

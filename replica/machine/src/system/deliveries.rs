@@ -1,0 +1,398 @@
+//! What the service knows about the delivery of each message: its attempts, its deadline and its turn at the handler
+//! (`docs/internals/protocol.md#attempts`).
+//!
+//! The invariant is that a failure is *certain* only if no attempt can have acted. A worker begins each attempt here
+//! before it sends, so an attempt counts as uncertain from then until that worker reports otherwise. Messages that a
+//! worker may have sent without such a record are *untracked*, and always uncertain: those from before the feature
+//! level or a restore, and all that exist while a worker of an earlier release reports answers.
+//!
+//! Each message has at most one timer, that of its [job](super::Job::Answer). [`System::schedule`] sets it.
+
+use bytes::Bytes;
+use lockstep_types::attempt::{AttemptId, CAUSE_BYTES_MAX, Conclusion, Effect, Event, History, Reply, Report};
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::outbox::{Answer, Details, Message, MessageState};
+use lockstep_types::{DecodeError, FeatureLevel, LogTime, planted};
+
+use super::outbox::{MESSAGES, Queue, Record, is_numbered, numbered};
+use super::{System, key};
+use crate::machine::Context;
+
+pub(super) const DELIVERIES: u8 = b'A';
+pub(super) const TURNS: u8 = b'O';
+pub(super) const UNTRACKED: u8 = b'T';
+
+/// The longest time until a deadline, which is about 30 years.
+const DEADLINE_MS_MAX: u64 = 1_000_000_000_000;
+
+/// A time on both clocks. The time of day can stand still after a clock was wrong, and the service clock does so in an
+/// outage. Whichever has advanced further counts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    time: LogTime,
+    clock: u64,
+}
+
+impl Stamp {
+    pub fn of(context: &Context) -> Self {
+        Stamp { time: context.log_time, clock: context.clock }
+    }
+
+    fn after(self, ms: u64) -> Self {
+        let time = LogTime::from_millis(self.time.as_millis().saturating_add(ms));
+        Stamp { time, clock: self.clock.saturating_add(ms * 1000) }
+    }
+
+    fn age_ms(self, now: Stamp) -> u64 {
+        now.time.as_millis().saturating_sub(self.time.as_millis()).max(now.clock.saturating_sub(self.clock) / 1000)
+    }
+
+    fn has_come(self, now: Stamp) -> bool {
+        now.time >= self.time || now.clock >= self.clock
+    }
+
+    fn write(self, out: &mut Writer) -> &mut Writer {
+        out.u64(self.time.as_millis()).u64(self.clock)
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Stamp { time: reader.log_time("time")?, clock: reader.u64("clock")? })
+    }
+}
+
+/// Why no further attempt begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Deadline = 0,
+    ByMachine = 1,
+    ByAdmin = 2,
+}
+
+impl Stop {
+    /// Returns the failure that the machine gets. It must never change.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Stop::Deadline => "the deadline of the message has passed",
+            Stop::ByMachine => "the machine cancelled the message",
+            Stop::ByAdmin => "an administrator cancelled the message",
+        }
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let (what, stops) = ("cause of a stop", [Stop::Deadline, Stop::ByMachine, Stop::ByAdmin]);
+        let tag = reader.u8(what)?;
+        stops.get(usize::from(tag)).copied().ok_or(DecodeError::UnknownTag { what, tag })
+    }
+}
+
+/// The entry of one message. A message without an entry has the default.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Delivery {
+    /// The queue of its order key, in which it stays until its handler has succeeded.
+    turn: Option<Queue>,
+    /// The last attempt, and the number of those that count.
+    last: AttemptId,
+    count: u32,
+    /// When the last attempt began, and by which service clock it will be over, unless it has ended.
+    running: Option<(Stamp, u64)>,
+    /// The service clock by which the attempts are over that a later one has overtaken.
+    overtaken_until: u64,
+    /// When the first attempt began that may have acted, apart from a running one.
+    uncertain_since: Option<Stamp>,
+    last_error: Option<(LogTime, String)>,
+    stop: Option<(Stamp, Stop)>,
+}
+
+impl Delivery {
+    /// Returns the service clock from which no attempt is on its way.
+    fn quiet_at(&self) -> u64 {
+        self.running.map_or(0, |(_, until)| until).max(self.overtaken_until)
+    }
+
+    fn is_stopped(&self, now: Stamp) -> bool {
+        self.stop.is_some_and(|(at, _)| at.has_come(now))
+    }
+
+    fn pending(&self, is_busy: bool) -> Reply {
+        Reply::Pending { number: self.last.number, is_busy }
+    }
+
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        self.last.write(out.option(self.turn, |queue, out| out.raw(&queue))).u32(self.count);
+        out.option(self.running, |(began, until), out| began.write(out).u64(until)).u64(self.overtaken_until);
+        out.option(self.uncertain_since, Stamp::write);
+        out.option(self.last_error.as_ref(), |(time, cause), out| out.u64(time.as_millis()).bytes(cause.as_bytes()));
+        out.option(self.stop, |(at, stop), out| at.write(out).u8(stop as u8))
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Delivery {
+            turn: reader.option(|it| it.array("order key"))?,
+            last: AttemptId::read(reader)?,
+            count: reader.u32("attempts")?,
+            running: reader.option(|it| Ok((Stamp::read(it)?, it.u64("end of an attempt")?)))?,
+            overtaken_until: reader.u64("end of an attempt")?,
+            uncertain_since: reader.option(Stamp::read)?,
+            last_error: reader.option(|it| Ok((it.log_time("time")?, it.text(CAUSE_BYTES_MAX, "cause")?)))?,
+            stop: reader.option(|it| Ok((Stamp::read(it)?, Stop::read(it)?)))?,
+        })
+    }
+
+    /// Returns when the destination may first have acted, apart from a running attempt. `untracked` is the id of the
+    /// last untracked message.
+    fn uncertain_since(&self, message: &Message, untracked: u64) -> Option<Stamp> {
+        let since = match message.key.id <= untracked && !planted!("untracked-message-certain") {
+            true => Some(Stamp { time: message.sent_at, clock: self.uncertain_since.map_or(u64::MAX, |it| it.clock) }),
+            false => self.uncertain_since,
+        };
+        since.filter(|_| !message.request.is_safe())
+    }
+
+    pub(super) fn history(&self, message: &Message, untracked: u64) -> History {
+        let mut history = History::default();
+        (history.attempts, history.is_running) = (self.count, self.running.is_some());
+        history.is_uncertain = self.uncertain_since(message, untracked).is_some();
+        history.last_error = self.last_error.clone();
+        history.deadline = self.stop.filter(|(_, stop)| *stop == Stop::Deadline).map(|(at, _)| at.time);
+        history.is_cancelled = self.stop.is_some_and(|(_, stop)| stop != Stop::Deadline);
+        history
+    }
+}
+
+/// What a [`Report`] leads to.
+pub(crate) enum Progressed {
+    Reply(Reply),
+    /// The delivery has ended, but nothing is stored yet. If the answer cannot be taken, the attempt thus stays
+    /// uncertain.
+    Answer(Box<Ended>),
+}
+
+/// An answer on its way to the handler.
+pub(crate) struct Ended {
+    pub answer: Answer,
+    /// The service clock until which the handler must wait for attempts that may still be running.
+    pub quiet_at: u64,
+}
+
+impl System {
+    /// Returns whether the feature level has this module's tables.
+    pub fn tracks_attempts(&self) -> bool {
+        self.level() >= FeatureLevel::DEADLINES
+    }
+
+    /// Tracks the messages from now on, unless the service does so already.
+    pub fn start_tracking(&mut self) {
+        if self.outbox.untracked.is_none() {
+            self.outbox.untracked = Some(self.outbox.last_id);
+            self.store.put(&[UNTRACKED], &self.outbox.last_id.to_le_bytes());
+        }
+    }
+
+    /// Notes that a worker delivers without recording its attempts.
+    pub fn stop_tracking(&mut self) {
+        if self.tracks_attempts() && self.outbox.untracked != Some(u64::MAX) {
+            self.outbox.untracked = Some(u64::MAX);
+            self.store.put(&[UNTRACKED], &u64::MAX.to_le_bytes());
+        }
+    }
+
+    /// Notes that a worker records its attempts.
+    pub fn resume_tracking(&mut self) {
+        self.outbox.untracked.take_if(|last| *last == u64::MAX);
+        self.start_tracking();
+    }
+
+    fn untracked(&self) -> u64 {
+        self.outbox.untracked.unwrap_or(u64::MAX)
+    }
+
+    fn delivery(&self, record: &Record) -> Delivery {
+        self.decoded(&record.key(DELIVERIES), Delivery::read).unwrap_or_default()
+    }
+
+    fn save(&mut self, record: &Record, delivery: &Delivery) {
+        let key = record.key(DELIVERIES);
+        self.totals.deliveries += u64::from(self.store.get(&key).is_none());
+        self.store.put(&key, &Writer::encode(|out| delivery.write(out)));
+    }
+
+    /// Puts a new message into the queue of its order key.
+    pub(super) fn take_turn(&mut self, record: &Record, queue: Queue) {
+        self.store.put(&key(TURNS, &[&queue, &record.message.key.id.to_be_bytes()]), &[]);
+        self.save(record, &Delivery { turn: Some(queue), ..Delivery::default() });
+    }
+
+    /// Returns whether the handler has succeeded for all earlier messages with the order key of this one.
+    pub(super) fn has_turn(&self, destination: &str, id: u64) -> bool {
+        let turn = self.decoded(&numbered(DELIVERIES, destination, id), Delivery::read).and_then(|it| it.turn);
+        turn.and_then(|queue| self.first_in_queue(&key(TURNS, &[&queue]))).is_none_or(|first| first == id)
+            || planted!("answer-overtakes")
+    }
+
+    /// Drops the entry of a removed message, and passes its turn on.
+    pub(super) fn forget_delivery(&mut self, record: &Record) {
+        let Some(delivery) = self.decoded(&record.key(DELIVERIES), Delivery::read) else { return };
+        self.store.delete(&record.key(DELIVERIES));
+        self.totals.deliveries -= 1;
+        self.cancel_timer(&record.job().timer());
+        let Some(queue) = delivery.turn else { return };
+        self.store.delete(&key(TURNS, &[&queue, &record.message.key.id.to_be_bytes()]));
+        let next = self.first_in_queue(&key(TURNS, &[&queue]));
+        match next.and_then(|id| self.message(&record.message.destination, id)) {
+            Some((next, MessageState::Held(_))) => self.schedule(&next, self.delivery(&next).quiet_at()),
+            Some((next, MessageState::Waiting)) => self.release(&next),
+            _ => {}
+        }
+    }
+
+    /// Restarts the count of a message's attempts.
+    pub(super) fn reset_attempts(&mut self, record: &Record) {
+        let delivery = self.delivery(record);
+        if delivery.count > 0 {
+            self.save(record, &Delivery { count: delivery.running.is_some().into(), ..delivery });
+        }
+    }
+
+    /// Records a worker's report about a message that is ready.
+    pub fn progress(&mut self, record: &Record, report: &Report, now: Stamp) -> Progressed {
+        let mut delivery = self.delivery(record);
+        let (effect, conclusion) = match &report.event {
+            Event::Begin(within_ms) => {
+                return Progressed::Reply(self.begin(record, delivery, report.attempt, *within_ms, now));
+            }
+            Event::End(effect, conclusion) => (*effect, conclusion),
+        };
+        let is_result = matches!(conclusion, Conclusion::Result(_));
+        if delivery.last != report.attempt && !is_result {
+            // Another attempt has overtaken this one, and has already counted it as uncertain.
+            return Progressed::Reply(delivery.pending(true));
+        }
+        let began = delivery.running.take().map(|(began, _)| began);
+        delivery.count = delivery.count.saturating_sub((began.is_some() && effect == Effect::Skipped).into());
+        let is_uncertain = delivery.uncertain_since(&record.message, self.untracked()).is_some();
+        if let Some(mut answer) = report.answer(delivery.count, is_uncertain && !planted!("refusal-hides-attempt")) {
+            if let Some(details) = &mut answer.details {
+                details.is_uncertain &= !record.message.request.is_safe();
+            }
+            let quiet_at = if answer.result.is_ok() { 0 } else { delivery.quiet_at() };
+            return Progressed::Answer(Box::new(Ended { answer, quiet_at }));
+        }
+        if let (Some(began), Conclusion::Retry(cause)) = (began, conclusion) {
+            delivery.uncertain_since = delivery.uncertain_since.or((effect == Effect::Possible).then_some(began));
+            if effect != Effect::Skipped {
+                delivery.last_error = Some((now.time, cause.clone()));
+            }
+            self.save(record, &delivery);
+        }
+        Progressed::Reply(self.unless_stopped(record, &delivery, now).unwrap_or(delivery.pending(false)))
+    }
+
+    fn begin(&mut self, record: &Record, mut delivery: Delivery, id: AttemptId, within_ms: u32, now: Stamp) -> Reply {
+        // A repeated request may be a late copy, so its attempt may be on its way even if the message was stopped since.
+        if delivery.last != id || delivery.running.is_none() {
+            if let Some(reply) = self.unless_stopped(record, &delivery, now) {
+                return reply;
+            }
+            let is_held_back = !self.offers(&record.message.destination);
+            if is_held_back || delivery.last.number.checked_add(1) != Some(id.number) {
+                return delivery.pending(is_held_back || delivery.running.is_some());
+            }
+            if let Some((began, until)) = delivery.running.filter(|_| !planted!("lost-attempt-forgotten")) {
+                delivery.uncertain_since.get_or_insert(began);
+                delivery.overtaken_until = delivery.overtaken_until.max(until);
+            }
+            delivery.running = Some((now, now.after(within_ms.into()).clock));
+            (delivery.last, delivery.count) = (id, delivery.count.saturating_add(1));
+            self.save(record, &delivery);
+        }
+        let uncertain_since = delivery.uncertain_since(&record.message, self.untracked());
+        Reply::Granted { count: delivery.count, uncertain_for_ms: uncertain_since.map(|since| since.age_ms(now)) }
+    }
+
+    /// Leaves a stopped message to its timer.
+    fn unless_stopped(&mut self, record: &Record, delivery: &Delivery, now: Stamp) -> Option<Reply> {
+        (delivery.is_stopped(now) && !planted!("stopped-message-sent")).then(|| {
+            self.schedule(record, delivery.quiet_at());
+            Reply::Done
+        })
+    }
+
+    /// Returns the message with this id, whatever its destination is.
+    pub fn find_message(&self, id: u64) -> Option<(Record, MessageState)> {
+        let has = |destination: &&String| self.store.get(&numbered(MESSAGES, destination, id)).is_some();
+        self.message(self.outbox.backlogs.keys().find(has)?, id)
+    }
+
+    /// Lets no attempt begin after a delay. The earliest stop counts. The message must not have an answer.
+    pub fn stop(&mut self, record: &Record, stop: Stop, delay_ms: u64, now: Stamp) {
+        let (mut delivery, at) = (self.delivery(record), now.after(delay_ms.min(DEADLINE_MS_MAX)));
+        if !delivery.is_stopped(now) && delivery.stop.is_none_or(|(earlier, _)| at.clock < earlier.clock) {
+            delivery.stop = Some((at, stop));
+            self.save(record, &delivery);
+            self.schedule(record, at.clock);
+        }
+    }
+
+    /// Returns the failure of a message without an answer, once it is stopped and no attempt is on its way. A running
+    /// attempt gets its time, because it may bring the real answer. Until then, this sets the timer again.
+    pub fn failure_of_stopped(&mut self, record: &Record, now: Stamp) -> Option<Ended> {
+        let delivery = self.delivery(record);
+        let (at, stop) = delivery.stop?;
+        let quiet_at = if planted!("stop-overtakes-attempt") { 0 } else { delivery.quiet_at() };
+        if !at.has_come(now) || now.clock < quiet_at {
+            self.schedule(record, if at.has_come(now) { quiet_at } else { at.clock });
+            return None;
+        }
+        if record.message.key.id <= self.untracked() {
+            // A worker that does not ask before it sends may hold the message.
+            self.next_generation();
+        }
+        let is_uncertain = delivery.uncertain_since(&record.message, self.untracked()).is_some()
+            || (delivery.running.is_some() && !record.message.request.is_safe());
+        let mut answer = record.message.answer(Err(match &delivery.last_error {
+            Some((_, cause)) => format!("{}; the last error was: {cause}", stop.reason()),
+            None => stop.reason().to_owned(),
+        }));
+        answer.details = Some(Details::new(delivery.count, is_uncertain, None));
+        Some(Ended { answer, quiet_at: 0 })
+    }
+
+    /// Returns an answer that was held.
+    pub fn held(&self, record: &Record, answer: Answer) -> Ended {
+        Ended { answer, quiet_at: self.delivery(record).quiet_at() }
+    }
+
+    /// Returns whether the handler may get an answer now.
+    pub fn may_handle(&self, Ended { answer, quiet_at }: &Ended) -> bool {
+        self.registers.clock >= *quiet_at && self.has_turn(&answer.destination, answer.key.id)
+    }
+
+    /// Ends the delivery of a message, and keeps its answer until the handler may get it.
+    pub fn hold(&mut self, record: &Record, Ended { answer, quiet_at }: Ended) {
+        self.save(record, &Delivery { running: None, overtaken_until: quiet_at, ..self.delivery(record) });
+        self.set_answer(record, &MessageState::Held(answer));
+        match self.has_turn(&record.message.destination, record.message.key.id) {
+            true => self.schedule(record, quiet_at),
+            false => self.cancel_timer(&record.job().timer()),
+        }
+    }
+
+    /// Sets the timer of a message to this service clock.
+    fn schedule(&mut self, record: &Record, clock: u64) {
+        self.set_timer(&record.job().timer(), clock.saturating_sub(self.registers.clock).div_ceil(1000));
+    }
+
+    /// Validates an entry of one of this module's tables, and adds it to the sums.
+    pub(super) fn restore_delivery(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
+        let is_valid = Reader::decode(value.clone(), |reader| match key {
+            [UNTRACKED] => reader.array("id").map(|id| self.outbox.untracked.replace(u64::from_le_bytes(id)).is_none()),
+            [DELIVERIES, rest @ ..] => Delivery::read(reader).map(|_| {
+                self.totals.deliveries += 1;
+                is_numbered(rest)
+            }),
+            [TURNS, rest @ ..] => Ok(rest.len() == size_of::<(Queue, u64)>()),
+            _ => Ok(false),
+        });
+        if is_valid == Ok(true) { Ok(()) } else { Err("malformed entry of a delivery") }
+    }
+}

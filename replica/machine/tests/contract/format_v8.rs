@@ -1,0 +1,60 @@
+//! Checks the outbox of feature level 6 against its frozen fixtures.
+
+use bytes::Bytes;
+use lockstep_fixtures::Fixtures;
+use lockstep_machine::{Executor, Sandbox};
+use lockstep_types::attempt::{AttemptId, Conclusion, Effect, Event, Report};
+use lockstep_types::block::{decode_body, encode_body};
+use lockstep_types::control::{Control, Cursor, Inquiry};
+
+use crate::attempts::{application, begin, end, fail, response, succeed};
+use crate::format_v2::{check_damage, chunks, restore};
+use crate::format_v7::check_list;
+
+/// Returns a service with a message in each state.
+fn deliveries() -> Sandbox {
+    let mut service = application();
+    service.call("send pay a;send pay a;send pay;send pay;send pay;deadline 3 9000;stop 2").unwrap();
+    succeed(&mut service, 1, "fail");
+    fail(&mut service, 3, 1, Effect::Possible);
+    (1..=2).for_each(|number| _ = begin(&mut service, 4, number));
+    end(&mut service, 4, 2, Effect::None, Conclusion::Refusal(response(403, "body")));
+    begin(&mut service, 5, 1);
+    service.advance(1);
+    service
+}
+
+#[test]
+fn v8_deliveries_yield_the_frozen_state() {
+    let (frozen, service) = (Fixtures::of("v8", "deliveries"), deliveries());
+    let summary = |executor: &Executor| (executor.machine_status(), executor.digest());
+    frozen.check(
+        "snapshot",
+        &summary(service.executor()),
+        |_| encode_body(&chunks(service.executor())).to_vec(),
+        |bytes| summary(&restore(decode_body(Bytes::from(bytes)).unwrap()).unwrap()),
+    );
+
+    let (message, attempt) = (service.message("pay", 5).unwrap().0, AttemptId { number: 1, nonce: 1 });
+    let events = [
+        Event::Begin(30_000),
+        Event::End(Effect::Skipped, Conclusion::Retry("cause".into())),
+        Event::End(Effect::None, Conclusion::Refusal(response(403, "nothing"))),
+        Event::End(Effect::Possible, Conclusion::Result(response(200, "nothing"))),
+        Event::End(Effect::Possible, Conclusion::GiveUp("reason".into(), Some(response(500, "body")))),
+    ];
+    let report = |event| Control::Report(vec![Report { destination: "pay".into(), key: message.key, attempt, event }]);
+    let reports = events.map(report).to_vec();
+    let inquiries = vec![Inquiry::History("pay".into(), (1..=6).collect()), Inquiry::List(Cursor::new("pay", 0, 9))];
+    let mut replies: Vec<Bytes> = reports.iter().map(|report| service.clone().control(report).unwrap()).collect();
+    replies.extend(inquiries.iter().map(|inquiry| service.executor().view().inquire(inquiry).unwrap()));
+    check_list(&frozen, "reports", reports, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
+    check_list(&frozen, "replies", replies, Bytes::clone, |bytes| bytes);
+    frozen.finish();
+}
+
+#[test]
+fn damaged_deliveries_are_rejected_or_canonical() {
+    check_damage(&deliveries());
+}
