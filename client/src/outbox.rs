@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use lockstep_types::DecodeError;
+use lockstep_types::attempt::{Reply, Report};
 use lockstep_types::codec::Reader;
 pub use lockstep_types::control::{BATCH_MAX, Cursor, Page};
 use lockstep_types::control::{Control, Inquiry};
@@ -50,19 +51,38 @@ impl Outbox {
         self.inquire(Inquiry::List(cursor), Page::read).await
     }
 
+    /// Returns what the service knows about the attempts at up to [`BATCH_MAX`] messages, in the order of their ids. It
+    /// is `None` if a replica runs a release before 0.1.3.
+    pub async fn history(&self, destination: &str, ids: Vec<u64>) -> Result<Option<Vec<History>>, MachineError> {
+        let inquiry = Inquiry::History(destination.to_owned(), ids);
+        Inquiry::decode(&inquiry.encode()).map_err(|error| ClientError::Rejected { reason: error.to_string() })?;
+        unless_too_new(self.inquire(inquiry, |it| it.list(BATCH_MAX, "histories", History::read)).await)
+    }
+
+    /// Begins and ends attempts, and returns a reply to each report. It is `None` if the service cannot have feature
+    /// level 6 yet. This is the protocol of Lockstep's own worker, whose types any release may change.
+    #[doc(hidden)]
+    pub async fn report(&self, reports: Vec<Report>) -> Result<Option<Vec<Reply>>, MachineError> {
+        let control = Control::Report(reports);
+        Control::decode(&control.encode()).map_err(|error| ClientError::Rejected { reason: error.to_string() })?;
+        let reply = unless_too_new(control::change(&self.client, self.token.as_deref(), &control).await)?;
+        reply.map(|reply| decode(reply, |it| it.list(BATCH_MAX, "replies", Reply::read))).transpose()
+    }
+
     /// Waits until the outbox has probably passed the [revision](Page::revision) of a page, and five seconds at most.
     pub async fn changed(&self, revision: u64) {
         control::await_outbox(&self.client, revision).await;
     }
 
     /// Reports up to [`BATCH_MAX`] answers of 1 MiB in total. Returns for each whether it is settled. The others must be
-    /// reported again later.
+    /// reported again later. The service does not know the attempts of a worker that uses this call, so it takes every
+    /// failure for uncertain.
     pub async fn answer(&self, answers: Vec<Answer>) -> Result<Vec<bool>, MachineError> {
         let flags = control::change(&self.client, self.token.as_deref(), &Control::Answer(answers)).await?;
         Ok(flags.iter().map(|flag| *flag == 1).collect())
     }
 
-    /// Replaces the destinations and the workers. This raises the service to feature level 5.
+    /// Replaces the destinations and the workers. This raises the service to feature level 5, or to 6 if it can.
     pub async fn declare(&self, declaration: Declaration) -> Result<(), MachineError> {
         // Replicas cannot make a secret, and a machine can send as soon as it has a destination.
         self.change(Control::SetSalt(rand::random())).await?;
@@ -74,7 +94,8 @@ impl Outbox {
         self.change(Control::Pause(is_paused)).await.map(drop)
     }
 
-    /// Gives up a message, and passes that failure to the machine. Returns false if no such message lacks an answer.
+    /// Gives up a message, and passes that failure to the machine, unless a running attempt brings a response.
+    /// Returns false if no such message lacks an answer.
     pub async fn cancel(&self, destination: &str, id: u64) -> Result<bool, MachineError> {
         self.change(Control::Cancel(destination.to_owned(), id)).await
     }
@@ -115,8 +136,19 @@ impl Outbox {
         inquiry: Inquiry,
         read: fn(&mut Reader) -> Result<T, DecodeError>,
     ) -> Result<T, MachineError> {
-        let reply = control::inquire(&self.client, self.token.as_deref(), &inquiry).await?;
-        Reader::decode(reply, read).map_err(|error| ClientError::Reply { reason: error.to_string() }.into())
+        decode(control::inquire(&self.client, self.token.as_deref(), &inquiry).await?, read)
+    }
+}
+
+fn decode<T>(reply: bytes::Bytes, read: fn(&mut Reader) -> Result<T, DecodeError>) -> Result<T, MachineError> {
+    Reader::decode(reply, read).map_err(|error| ClientError::Reply { reason: error.to_string() }.into())
+}
+
+/// A service rejects a valid request only if its release or its feature level lacks it.
+fn unless_too_new<T>(result: Result<T, MachineError>) -> Result<Option<T>, MachineError> {
+    match result {
+        Err(MachineError::Client(ClientError::Rejected { .. })) => Ok(None),
+        result => result.map(Some),
     }
 }
 

@@ -1,24 +1,25 @@
 //! The delivery worker (`docs/reference/delivery.md`). It is an ordinary client of a service: it fetches the messages
 //! that are ready, sends each to its destination, and reports the answers. It stores nothing, so it can be killed at
-//! any time. The service keeps the order, because it offers a message only once its predecessor has an answer.
+//! any time. The service keeps the order and records every attempt. The worker's decisions are in
+//! [`lockstep_delivery_queue`], and this crate has its I/O.
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | `worker` | the loop that carries out the decisions |
-//! | `queue` | decides what to fetch, send and report for one destination, without I/O |
-//! | `policy` | a destination's limits and delays |
-//! | `outcome` | decides whether a response is the answer, without I/O |
 //! | `endpoint` | makes one attempt |
+//! | `request` | builds its HTTP request, with the idempotency key |
+//! | `connections` | keeps the connections to a destination, and makes an exchange |
+//! | `oauth` | gets access tokens |
 //! | `secrets` | reads a destination's Secrets |
 //! | `redact` | removes them from responses |
 //! | `metrics` | `/metrics` and `/healthz` |
 
+mod connections;
 mod endpoint;
 mod metrics;
-mod outcome;
-mod policy;
-mod queue;
+mod oauth;
 mod redact;
+mod request;
 mod secrets;
 mod worker;
 

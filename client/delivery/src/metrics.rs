@@ -4,14 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use lockstep_delivery_queue::Verdict;
 use lockstep_telemetry::Server;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-
-use crate::queue::Verdict;
 
 const PREFIX: &str = "lockstep_delivery";
 /// The limit of the server's connections, so that they cannot take the file descriptors that delivery needs.
@@ -80,8 +79,11 @@ impl Metrics {
 }
 
 impl Series {
-    pub fn count(&self, verdict: &Verdict, took: Duration) {
-        self.duration.observe(took.as_secs_f64());
+    /// Counts the end of an attempt. One that was not made has no duration.
+    pub fn count(&self, verdict: &Verdict, took: Option<Duration>) {
+        if let Some(took) = took {
+            self.duration.observe(took.as_secs_f64());
+        }
         match verdict {
             Verdict::Answered => self.answered.inc(),
             Verdict::Retried(_) => self.retried.inc(),

@@ -1,12 +1,20 @@
 //! Removes the values of secret headers from what a destination returns. Error pages often quote a request.
+//!
+//! A short value can also occur by chance, and removing it would corrupt an answer. It therefore counts only as a word of
+//! its own, and never as a number in JSON.
 
 use std::cmp::Reverse;
+use std::ops::Range;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use regex::bytes::Regex;
+use serde::de::IgnoredAny;
 
 /// The length of the shortest value that is removed. A shorter one, such as a version, would match unrelated text.
 const SECRET_BYTES_MIN: usize = 6;
+
+/// The length from which a value is removed wherever it occurs.
+const UNIQUE_BYTES_MIN: usize = 16;
 
 pub struct Redactor(Option<Regex>);
 
@@ -25,11 +33,55 @@ impl Redactor {
     }
 
     pub fn bytes(&self, bytes: &[u8]) -> Vec<u8> {
-        self.0.as_ref().map_or(bytes.into(), |pattern| pattern.replace_all(bytes, b"[redacted]")).into_owned()
+        let (mut redacted, mut copied, mut json) = (Vec::new(), 0, None);
+        for found in self.0.iter().flat_map(|pattern| pattern.find_iter(bytes)) {
+            let is_number = found.as_bytes().iter().all(|byte| byte.is_ascii_digit() || b".-".contains(byte));
+            let is_chance = (found.len() < UNIQUE_BYTES_MIN && is_in_word(bytes, found.range()))
+                || (is_number && json.get_or_insert_with(|| Json::new(bytes)).is_outside_strings(found.start()));
+            if !is_chance {
+                redacted.extend_from_slice(&bytes[copied..found.start()]);
+                redacted.extend_from_slice(b"[redacted]");
+                copied = found.end();
+            }
+        }
+        redacted.extend_from_slice(&bytes[copied..]);
+        redacted
     }
 
     pub fn text(&self, bytes: impl AsRef<[u8]>) -> String {
         String::from_utf8_lossy(&self.bytes(bytes.as_ref())).into_owned()
+    }
+}
+
+/// Returns whether a letter or a digit adjoins a range, other than the end of an escape such as `%20` or `\n`.
+fn is_in_word(bytes: &[u8], range: Range<usize>) -> bool {
+    let before = &bytes[..range.start];
+    let is_after_escape = matches!(before, [.., b'\\', _] | [.., b'%', _, _] | [.., b'\\', b'u', _, _, _, _]);
+    before.last().filter(|_| !is_after_escape).into_iter().chain(bytes.get(range.end)).any(u8::is_ascii_alphanumeric)
+}
+
+/// Walks forward through a body that may be JSON.
+struct Json<'a> {
+    /// The body, if it is a JSON object or array.
+    bytes: Option<&'a [u8]>,
+    position: usize,
+    is_in_string: bool,
+}
+
+impl<'a> Json<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        let is_json = matches!(bytes.trim_ascii_start(), [b'{' | b'[', ..])
+            && serde_json::from_slice::<IgnoredAny>(bytes).is_ok();
+        Json { bytes: is_json.then_some(bytes), position: 0, is_in_string: false }
+    }
+
+    fn is_outside_strings(&mut self, position: usize) -> bool {
+        let Some(bytes) = self.bytes else { return false };
+        while self.position < position {
+            self.is_in_string ^= bytes[self.position] == b'"';
+            self.position += if bytes[self.position] == b'\\' { 2 } else { 1 };
+        }
+        !self.is_in_string
     }
 }
 
@@ -57,6 +109,16 @@ fn spellings(byte: u8) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_value_does_not_corrupt_an_unrelated_one() {
+        let redactor = Redactor::new(["123456", "sk_0123456789abcdef"].into_iter()).unwrap();
+        let unrelated = r#"{"a":91234567,"b\"":123456,"c":[0.123456],"id":"x123456"}"#;
+        assert_eq!(redactor.text(unrelated), unrelated);
+        for echo in [r#"{"error":"bad key\n123456"}"#, "123456", "key%3D123456", "xsk_0123456789abcdef0"] {
+            assert!(!redactor.text(echo).contains("123456"), "{echo}");
+        }
+    }
 
     #[test]
     fn secrets_are_found_in_their_usual_spellings() {

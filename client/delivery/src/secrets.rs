@@ -20,15 +20,20 @@ pub type Secret = BTreeMap<String, String>;
 pub struct Secrets {
     pub headers: Secret,
     pub tls: Secret,
+    pub oauth: Secret,
 }
 
 impl Secrets {
     pub fn read(directory: &Path, destination: &Destination) -> Result<Self, String> {
-        let read = |name: &Option<String>| {
-            let Some(path) = name.as_ref().map(|name| directory.join(name)) else { return Ok(Secret::new()) };
+        let read = |name: Option<&String>| {
+            let Some(path) = name.map(|name| directory.join(name)) else { return Ok(Secret::new()) };
             read_secret(&path).map_err(|error| format!("cannot read the Secret in {}: {error}", path.display()))
         };
-        Ok(Secrets { headers: read(&destination.headers_secret)?, tls: read(&destination.tls_secret)? })
+        Ok(Secrets {
+            headers: read(destination.headers_secret.as_ref())?,
+            tls: read(destination.tls_secret.as_ref())?,
+            oauth: read(destination.oauth.as_ref().map(|oauth| &oauth.secret))?,
+        })
     }
 }
 

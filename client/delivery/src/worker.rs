@@ -5,28 +5,25 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use lockstep_api::resource::Destination;
 use lockstep_client::MachineError;
 use lockstep_client::outbox::Outbox;
+use lockstep_delivery_queue::{Attempt, Batch, Fetch, Next, Outcome, Queue, Replies, Verdict};
+use lockstep_types::LogTime;
 use lockstep_types::control::{Cursor, Page};
-use lockstep_types::outbox::{Answer, MessageState};
+use lockstep_types::outbox::MessageState;
 use rand::seq::SliceRandom;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, sleep_until, timeout};
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, policy};
 use crate::metrics::{Metrics, Series};
-use crate::outcome::Outcome;
-use crate::policy::Policy;
-use crate::queue::{Attempt, Fetch, Queue, Ticket, Verdict};
 use crate::secrets::Secrets;
 
-/// The pause after the service has failed a request, or has taken none of the answers.
+/// The pause after the service has failed a request.
 const SERVICE_PAUSE: Duration = Duration::from_millis(250);
-/// The longest pause between reports of which the service takes nothing.
-const REPORT_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// The pause after a long poll that brought nothing. A faulty replica can end every poll at once.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// The interval at which the Secrets are read.
@@ -60,8 +57,6 @@ struct Route {
     /// `None` while a Secret is unusable. The messages then wait, and use up no attempts.
     endpoint: Option<Arc<Endpoint>>,
     is_reporting: bool,
-    /// The pause if the service takes none of the next answers. It grows, because each report runs their handlers.
-    report_pause: Duration,
     series: Series,
 }
 
@@ -70,7 +65,7 @@ enum Event {
     Polled,
     Fetched(Vec<(usize, Fetch)>, Result<Page, MachineError>),
     Attempted(usize, Attempt, Outcome, Duration),
-    Reported(usize, Vec<(Ticket, Answer)>, Result<Vec<bool>, MachineError>),
+    Reported(usize, Batch, Result<Replies, MachineError>),
     Loaded(usize, Result<Secrets, String>, Result<Arc<Endpoint>, String>),
 }
 
@@ -84,15 +79,8 @@ impl Worker {
         let metrics = Metrics::new();
         let route = |destination: &Destination| {
             let (queue, series) =
-                (Queue::new(Policy::of(destination)?, Instant::now()), metrics.series(&destination.name));
-            Ok(Route {
-                destination: destination.clone(),
-                queue,
-                endpoint: None,
-                is_reporting: false,
-                report_pause: SERVICE_PAUSE,
-                series,
-            })
+                (Queue::new(policy(destination)?, rand::random(), Instant::now()), metrics.series(&destination.name));
+            Ok(Route { destination: destination.clone(), queue, endpoint: None, is_reporting: false, series })
         };
         Ok(Worker {
             outbox,
@@ -121,22 +109,22 @@ impl Worker {
         let mut stop = pin!(stop);
         loop {
             let now = Instant::now();
-            self.report();
             self.attempt(now);
+            self.report(true, now);
             self.fetch(now);
             self.poll();
-            let deadline = self.routes.iter().filter_map(|route| route.queue.deadline(now)).min();
             tokio::select! {
                 _ = &mut stop => break,
-                () = self.handle_events() => {}
-                () = sleep_until(deadline.unwrap_or(now).into()), if deadline.is_some() => {}
+                () = self.wait(now) => {}
             }
         }
         (self.log)("stopping");
         let drained = async {
-            while self.routes.iter().any(|route| route.is_reporting || route.queue.running() > 0) {
-                self.handle_events().await;
-                self.report();
+            while self.routes.iter().any(|route| route.is_reporting || route.queue.is_busy()) {
+                let now = Instant::now();
+                self.attempt(now);
+                self.report(false, now);
+                self.wait(now).await;
             }
         };
         if timeout(grace, drained).await.is_err() {
@@ -210,40 +198,43 @@ impl Worker {
     }
 
     fn attempt(&mut self, now: Instant) {
-        for (index, route) in self.routes.iter_mut().enumerate() {
-            while let Some(endpoint) = route.endpoint.clone()
-                && let Some(attempt) = route.queue.next_attempt(now)
+        for index in 0..self.routes.len() {
+            while let Some(endpoint) = self.routes[index].endpoint.clone()
+                && let Some(next) = self.routes[index].queue.next_attempt(now)
             {
-                self.tasks.spawn(async move {
-                    let outcome = endpoint.attempt(&attempt.message).await;
-                    Event::Attempted(index, attempt, outcome, now.elapsed())
-                });
+                match next {
+                    Next::Skipped(id, verdict) => self.note(index, id, verdict, None, now),
+                    Next::Send(attempt) => drop(self.tasks.spawn(async move {
+                        let outcome = endpoint.attempt(&attempt.message, now, attempt.timeout).await;
+                        Event::Attempted(index, attempt, outcome, now.elapsed())
+                    })),
+                }
             }
         }
     }
 
-    /// Answers collect while a report is running, so batches grow with the load and need no timer.
-    fn report(&mut self) {
+    fn report(&mut self, may_begin: bool, now: Instant) {
         for (index, route) in self.routes.iter_mut().enumerate().filter(|(_, route)| !route.is_reporting) {
-            let Some(report) = route.queue.next_report() else { continue };
+            let Some(batch) = route.queue.next_batch(may_begin && route.endpoint.is_some(), now) else { continue };
             route.is_reporting = true;
-            let pause = route.report_pause;
-            let (outbox, answers) = (self.outbox.clone(), report.iter().map(|(_, answer)| answer.clone()).collect());
+            let outbox = self.outbox.clone();
             self.tasks.spawn(async move {
-                let settled = outbox.answer(answers).await;
-                match &settled {
-                    Ok(settled) if settled.contains(&true) => {}
-                    Ok(_) => sleep(pause).await,
-                    Err(_) => sleep(SERVICE_PAUSE).await,
+                let replies = submit(&outbox, &batch).await;
+                if replies.is_err() {
+                    sleep(SERVICE_PAUSE).await;
                 }
-                Event::Reported(index, report, settled)
+                Event::Reported(index, batch, replies)
             });
         }
     }
 
-    /// Waits for an event, and handles all that have arrived. It is cancel-safe.
-    async fn handle_events(&mut self) {
-        let mut next = self.tasks.join_next().await;
+    /// Waits for an event or a queue's deadline, and handles all events that have arrived. It is cancel-safe.
+    async fn wait(&mut self, now: Instant) {
+        let deadline = self.routes.iter().filter_map(|route| route.queue.deadline(now)).min();
+        let mut next = tokio::select! {
+            event = self.tasks.join_next() => event,
+            () = sleep_until(deadline.unwrap_or(now).into()), if deadline.is_some() => None,
+        };
         while let Some(event) = next {
             self.handle(event.expect("a task of the worker has panicked"), Instant::now());
             next = self.tasks.try_join_next();
@@ -265,33 +256,19 @@ impl Worker {
                 self.warn("cannot fetch messages".to_owned(), &error.to_string(), now);
             }
             Event::Attempted(index, attempt, outcome, took) => {
-                let (route, id) = (&mut self.routes[index], attempt.message.key.id);
-                let verdict = route.queue.finish(attempt, outcome, now, rand::random());
-                route.series.count(&verdict, took);
-                let (subject, cause) = match verdict {
-                    Verdict::Answered => return,
-                    Verdict::Retried(cause) => (format!("will retry a message to {}", route.destination.name), cause),
-                    Verdict::GivenUp(cause) => (format!("a message to {} has failed", route.destination.name), cause),
-                };
-                self.warn(subject, &format!("id {id}: {cause}"), now);
+                let id = attempt.message.key.id;
+                let verdict = self.routes[index].queue.finish(attempt, outcome, now, rand::random());
+                self.note(index, id, verdict, Some(took), now);
             }
-            Event::Reported(index, report, settled) => {
-                let route = &mut self.routes[index];
+            Event::Reported(index, batch, replies) => {
+                let (route, error) = (&mut self.routes[index], replies.as_ref().err().map(MachineError::to_string));
                 route.is_reporting = false;
-                route.queue.reported(report, settled.as_deref().unwrap_or_default());
-                let cause = match settled {
-                    Ok(settled) if settled.contains(&true) => {
-                        route.report_pause = SERVICE_PAUSE;
-                        return;
-                    }
-                    Ok(_) => {
-                        route.report_pause = REPORT_PAUSE_MAX.min(2 * route.report_pause);
-                        "the service is busy or above its quota".to_owned()
-                    }
-                    Err(error) => error.to_string(),
-                };
-                self.metrics.service_errors.inc();
-                self.warn("cannot report answers".to_owned(), &cause, now);
+                let has_room = route.queue.reported(batch, replies.unwrap_or(Replies::Lost), now);
+                if error.is_some() || !has_room {
+                    self.metrics.service_errors.inc();
+                    let cause = error.as_deref().unwrap_or("the service is busy or above its quota");
+                    self.warn("cannot report answers".to_owned(), cause, now);
+                }
             }
             Event::Loaded(index, secrets, endpoint) => {
                 let route = &mut self.routes[index];
@@ -309,6 +286,18 @@ impl Worker {
                 self.load(index, Some(secrets));
             }
         }
+    }
+
+    /// Counts and logs the end of an attempt.
+    fn note(&mut self, index: usize, id: u64, verdict: Verdict, took: Option<Duration>, now: Instant) {
+        let Route { series, destination, .. } = &self.routes[index];
+        series.count(&verdict, took);
+        let (subject, cause) = match verdict {
+            Verdict::Answered => return,
+            Verdict::Retried(cause) => (format!("will retry a message to {}", destination.name), cause),
+            Verdict::GivenUp(cause) => (format!("a message to {} has failed", destination.name), cause),
+        };
+        self.warn(subject, &format!("id {id}: {cause}"), now);
     }
 
     /// Gives each queue its part of a page.
@@ -341,4 +330,15 @@ impl Worker {
             self.logged_at.insert(subject, now);
         }
     }
+}
+
+/// Sends a batch in the form that the service takes.
+async fn submit(outbox: &Outbox, batch: &Batch) -> Result<Replies, MachineError> {
+    if let Some(replies) = outbox.report(batch.reports()).await? {
+        return Ok(Replies::Recorded(replies));
+    }
+    let answers = batch.answers();
+    let settled = if answers.is_empty() { Vec::new() } else { outbox.answer(answers).await? };
+    let time = UNIX_EPOCH.elapsed().map_or(u64::MAX, |time| time.as_millis() as u64);
+    Ok(Replies::Unrecorded(settled, LogTime::from_millis(time)))
 }

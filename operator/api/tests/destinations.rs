@@ -40,6 +40,15 @@ fn delays_span_their_range() {
 }
 
 #[test]
+fn only_an_http_destination_forgets_keys() {
+    let lifetime = |fields: &str| parse(&format!("{{name: a, {fields}}}")).map(|parsed| parsed[0].key_lifetime());
+    assert_eq!(lifetime("url: 'http://a'"), Ok(Ok(Some(Duration::from_secs(6 * 3600)))));
+    assert_eq!(lifetime("url: 'http://a', idempotency: {lifetime: 0s}"), Ok(Ok(Some(Duration::ZERO))));
+    assert_eq!(lifetime("url: 'http://a/v1/call'"), Ok(Ok(None)));
+    assert!(lifetime("url: 'http://a/v1/call', idempotency: {lifetime: 1h}").is_err());
+}
+
+#[test]
 fn type_follows_the_path_unless_it_is_set() {
     for (fields, is_lockstep) in [
         ("url: 'http://a:7400/v1/call'", true),
@@ -73,6 +82,17 @@ fn malformed_setting_is_rejected() {
         ("retry: {initialDelay: soon}", "[0].retry.initialDelay", destination::DELAY),
         ("retry: {maxDelay: 25h}", "[0].retry.maxDelay", destination::DELAY),
         ("retry: {initialDelay: 6m}", "[0].retry", destination::DELAYS_ORDERED),
+        ("retry: {statuses: [503, 200]}", "[0].retry.statuses", destination::STATUSES),
+        ("oauth: {secret: a, tokenUrl: 'http://a?b'}", "[0].oauth.tokenUrl", destination::TOKEN_URL),
+        (
+            "oauth: {secret: a, tokenUrl: 'http://a', parameters: {client_id: b}}",
+            "[0].oauth.parameters",
+            destination::PARAMETERS,
+        ),
+        ("idempotency: {header: 'a b'}", "[0].idempotency.header", destination::KEY_HEADER),
+        ("idempotency: {field: a.b}", "[0].idempotency.field", destination::KEY_FIELD),
+        ("idempotency: {lifetime: 1d}", "[0].idempotency.lifetime", destination::LIFETIME),
+        ("type: Lockstep, idempotency: {}", "[0]", destination::ONLY_HTTP),
         ("retry: {maxAttempts: 0}", "[0].retry.maxAttempts", destination::ATTEMPTS),
     ] {
         assert_eq!(parse(&format!("{{name: a, url: 'http://a', {field}}}")), violates(path, rule), "{field}");

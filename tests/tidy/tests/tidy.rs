@@ -145,6 +145,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "lockstep-bft",
             "lockstep-consensus",
+            "lockstep-delivery-queue",
             "lockstep-engine",
             "lockstep-etcd",
             "lockstep-faulty",
@@ -175,7 +176,18 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lockstep-operator",
         &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-tls", "lockstep-types", "lockstep-wasm"],
     ),
-    ("lockstep-delivery", &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-tls", "lockstep-types"]),
+    ("lockstep-delivery-queue", &["lockstep-types"]),
+    (
+        "lockstep-delivery",
+        &[
+            "lockstep-api",
+            "lockstep-client",
+            "lockstep-delivery-queue",
+            "lockstep-telemetry",
+            "lockstep-tls",
+            "lockstep-types",
+        ],
+    ),
     (
         "lockstep",
         &[

@@ -1,5 +1,6 @@
 //! `spec.stateMachine.wasm.destinations`. The doc comments become the field descriptions in the CRD.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kube::KubeSchema;
@@ -15,10 +16,13 @@ pub const DELIVERY_OF_LABEL: &str = "lockstep.dev/delivery-of";
 /// The label by which a Secret lets destinations use it. Its value names the service.
 pub const DELIVERY_FOR_LABEL: &str = "lockstep.dev/delivery-for";
 
+/// The default of `idempotency.lifetime`. PayPal keeps the keys of orders for that long, and Stripe for a day.
+const KEY_LIFETIME: &str = "6h";
+
 /// An HTTP API to which the machine may send messages.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = destination::TLS)]
+#[x_kube(validation = destination::TLS, validation = destination::ONLY_HTTP)]
 #[non_exhaustive]
 pub struct Destination {
     /// The name that the machine passes to send.
@@ -51,6 +55,14 @@ pub struct Destination {
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub tls_secret: Option<String>,
 
+    /// Makes the worker get access tokens with OAuth client credentials, and send them as Authorization.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oauth: Option<OAuth>,
+
+    /// Where the destination expects the idempotency key, and how long it remembers one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idempotency: Option<Idempotency>,
+
     /// The time that one attempt may take, from 1ms to 1h.
     #[serde(default = "Destination::timeout_default")]
     #[schemars(length(max = 16))]
@@ -76,6 +88,8 @@ impl Destination {
             type_: None,
             headers_secret: None,
             tls_secret: None,
+            oauth: None,
+            idempotency: None,
             timeout: Self::timeout_default(),
             concurrency: Self::concurrency_default(),
             retry: Retry::default(),
@@ -90,7 +104,11 @@ impl Destination {
 
     /// Returns the names of the Secrets.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
-        self.headers_secret.iter().chain(&self.tls_secret).map(String::as_str)
+        self.headers_secret
+            .iter()
+            .chain(&self.tls_secret)
+            .chain(self.oauth.iter().map(|oauth| &oauth.secret))
+            .map(String::as_str)
     }
 
     /// Returns `timeout` as a duration.
@@ -99,6 +117,15 @@ impl Destination {
     /// The validation message, if the field is malformed.
     pub fn timeout(&self) -> Result<Duration, String> {
         duration(&self.timeout, destination::TIMEOUT)
+    }
+
+    /// Returns the time for which the destination remembers a key. A Lockstep service never forgets one.
+    ///
+    /// # Errors
+    /// The validation message, if the field is malformed.
+    pub fn key_lifetime(&self) -> Result<Option<Duration>, String> {
+        let lifetime = self.idempotency.as_ref().and_then(|idempotency| idempotency.lifetime.as_deref());
+        (!self.is_lockstep()).then(|| duration(lifetime.unwrap_or(KEY_LIFETIME), destination::LIFETIME)).transpose()
     }
 
     fn timeout_default() -> String {
@@ -121,6 +148,87 @@ pub enum DestinationType {
     Lockstep,
 }
 
+/// The OAuth 2.0 client credentials grant.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct OAuth {
+    /// The token endpoint, such as `https://api.example.com/v1/oauth2/token`. tlsSecret applies to it too.
+    #[schemars(length(max = 1024))]
+    #[x_kube(validation = destination::TOKEN_URL)]
+    pub token_url: String,
+
+    /// A Secret in this namespace with the keys client-id and client-secret. It needs the same label as headersSecret.
+    #[schemars(length(max = 253))]
+    #[x_kube(validation = rules::OBJECT_NAME)]
+    pub secret: String,
+
+    /// Further parameters of the token request, such as scope or audience.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[x_kube(validation = destination::PARAMETERS)]
+    pub parameters: BTreeMap<String, String>,
+
+    /// How the token request carries the credentials. Basic: in Authorization, which is the default. Form: as the
+    /// parameters client_id and client_secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "ClientAuthentication")]
+    pub authentication: Option<ClientAuthentication>,
+}
+
+/// How a token request carries the client's credentials.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub enum ClientAuthentication {
+    /// In the header Authorization.
+    Basic,
+    /// In the body.
+    Form,
+}
+
+/// How a destination recognizes a repeated request.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Idempotency {
+    /// The header for the key, such as PayPal-Request-Id. Defaults to Idempotency-Key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    #[x_kube(validation = destination::KEY_HEADER)]
+    pub header: Option<String>,
+
+    /// A field that the worker also adds to a JSON object or a form in the body, such as idempotency_key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    #[x_kube(validation = destination::KEY_FIELD)]
+    pub field: Option<String>,
+
+    /// The form of the key. Plain: such as ls1-0a1b…-17, which is the default. Quoted: the same, with double quotes in
+    /// the header. UUID: one that derives from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "KeyFormat")]
+    pub format: Option<KeyFormat>,
+
+    /// The time for which the destination remembers a key. After that, the worker does not repeat an attempt that may
+    /// have acted, and the machine gets a failure. Use 0s for a destination that ignores keys. Defaults to 6h.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16))]
+    #[x_kube(validation = destination::LIFETIME)]
+    pub lifetime: Option<String>,
+}
+
+/// The form of an idempotency key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub enum KeyFormat {
+    /// The key as Lockstep shows it.
+    Plain,
+    /// A string of an HTTP structured field.
+    Quoted,
+    /// A UUID.
+    #[serde(rename = "UUID")]
+    Uuid,
+}
+
 /// When the worker repeats a failed attempt.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -139,10 +247,16 @@ pub struct Retry {
     #[x_kube(validation = destination::DELAY)]
     pub max_delay: String,
 
-    /// The number of attempts after which the worker gives up and tells the machine. By default it never gives up.
+    /// The number of attempts after which the worker gives up and tells the machine. By default there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = destination::ATTEMPTS)]
     pub max_attempts: Option<i32>,
+
+    /// The statuses to retry, in place of 408, 425, 429 and all from 500.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 200))]
+    #[x_kube(validation = destination::STATUSES)]
+    pub statuses: Option<Vec<i32>>,
 }
 
 impl Retry {
@@ -173,7 +287,12 @@ impl Retry {
 
 impl Default for Retry {
     fn default() -> Self {
-        Retry { initial_delay: Self::initial_delay_default(), max_delay: Self::max_delay_default(), max_attempts: None }
+        Retry {
+            initial_delay: Self::initial_delay_default(),
+            max_delay: Self::max_delay_default(),
+            max_attempts: None,
+            statuses: None,
+        }
     }
 }
 

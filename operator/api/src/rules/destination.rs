@@ -11,6 +11,13 @@ macro_rules! is_duration {
     };
 }
 
+/// The condition that a field is a URL without a query or credentials.
+const IS_URL: &str = concat!(
+    r"self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:.]+\\])",
+    "(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?",
+    "(/[-._~%!$&()*+,;=:@/a-zA-Z0-9]*)?$')",
+);
+
 /// Limits the number of destinations. Only the API server checks the same limit in the schema.
 pub const COUNT: Rule = ("self.size() <= 32", "a service can have at most 32 destinations");
 /// Requires the names to differ.
@@ -23,11 +30,7 @@ pub const NAME: Rule =
     ("self.matches('^[-._a-zA-Z0-9]+$')", "name must consist of letters, digits, '-', '_' and '.', such as payments");
 /// Checks the URL. A message's path is appended to it, so it has no query.
 pub const URL: Rule = (
-    concat!(
-        r"self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:.]+\\])",
-        "(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?",
-        "(/[-._~%!$&()*+,;=:@/a-zA-Z0-9]*)?$')",
-    ),
+    IS_URL,
     "url must be http:// or https:// with a host and optionally a port and a path, such as \
      https://api.example.com/v1; it can have no query, and credentials belong in headersSecret",
 );
@@ -58,3 +61,39 @@ pub const DELAYS_ORDERED: Rule = (
 );
 /// Requires `retry.maxAttempts` to be positive.
 pub const ATTEMPTS: Rule = ("self >= 1", "maxAttempts must be at least 1; omit it to retry without a limit");
+/// Checks `retry.statuses`.
+pub const STATUSES: Rule =
+    ("self.size() <= 200 && self.all(s, s >= 400 && s <= 599)", "statuses must be from 400 to 599");
+/// Checks `oauth.tokenUrl`.
+pub const TOKEN_URL: Rule = (
+    IS_URL,
+    "tokenUrl must be http:// or https:// with a host and optionally a port and a path; a query belongs in parameters",
+);
+/// Keeps the credentials and the grant out of `oauth.parameters`.
+pub const PARAMETERS: Rule = (
+    "!('grant_type' in self) && !('client_id' in self) && !('client_secret' in self)",
+    "the worker sets grant_type, and takes client_id and client_secret from the Secret: remove them from parameters",
+);
+/// Checks `idempotency.header`.
+pub const KEY_HEADER: Rule = (
+    "self.matches('^[-_a-zA-Z0-9]+$')",
+    "header must consist of letters, digits, '-' and '_', such as PayPal-Request-Id",
+);
+/// Checks `idempotency.field`.
+pub const KEY_FIELD: Rule = (
+    "self.matches('^[-_a-zA-Z0-9]+$')",
+    "field must be a top-level name of letters, digits, '-' and '_', such as idempotency_key",
+);
+/// Checks `idempotency.lifetime`.
+pub const LIFETIME: Rule = (
+    concat!("self == '0s' || ", is_duration!("self")),
+    "lifetime must be 0s, or a whole number of up to six digits with the unit ms, s, m or h; the default is 6h",
+);
+/// Allows the settings for keys and statuses only where they have an effect.
+pub const ONLY_HTTP: Rule = (
+    concat!(
+        "!(has(self.idempotency) || has(self.retry) && has(self.retry.statuses)) || ",
+        "(has(self.type) ? self.type == 'HTTP' : !self.url.matches('^https?://[^/]*/v1/call(/|$)'))",
+    ),
+    "a Lockstep service has its own rules for keys and statuses: remove idempotency and retry.statuses",
+);

@@ -38,7 +38,7 @@ enum OutboxCommand {
     /// Show the backlog of each destination. This is the default.
     #[command(after_help = "Example:\n  lockstep outbox status --output json")]
     Status,
-    /// List the messages to a destination, oldest first.
+    /// List the messages to a destination, oldest first, with their attempts and last errors.
     ///
     /// JSON and YAML also have their headers and bodies.
     #[command(after_help = "Example:\n  lockstep outbox list payments --limit 10")]
@@ -80,7 +80,7 @@ enum OutboxCommand {
     },
     /// Give up a message, and pass that failure to the state machine.
     ///
-    /// The destination may already have acted on it.
+    /// The destination may already have acted on it. A running attempt can still bring its response.
     #[command(after_help = "Example:\n  lockstep outbox cancel payments 17")]
     Cancel(MessageArgs),
     /// Remove a message or its unhandled answer, without telling the state machine.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lockstep_backup::format_time;
 use lockstep_client::outbox::Outbox;
 use lockstep_types::control::{BATCH_MAX, Cursor};
-use lockstep_types::outbox::{Message, MessageState, OutboxStatus};
+use lockstep_types::outbox::{History, Message, MessageState, OutboxStatus};
 use serde_json::{Value, json};
 
 use super::Printed;
@@ -66,23 +66,24 @@ pub async fn list(outbox: &Outbox, destination: &str, mut after: u64, limit: u64
         if page.messages.is_empty() {
             break None;
         }
-        for (found, state) in &page.messages {
+        let histories = outbox.history(destination, page.messages.iter().map(|(it, _)| it.key.id).collect()).await?;
+        for (index, (found, state)) in page.messages.iter().enumerate() {
             if messages.len() as u64 == limit {
                 break 'pages Some(after);
             }
             after = found.key.id;
-            messages.push(message(found, state));
+            messages.push(message(found, state, histories.as_ref().and_then(|all| all.get(index))));
         }
     };
     if messages.is_empty() {
         check_exists(outbox, destination).await?;
     }
-    let mut text = table(["id", "state", "sent", "method", "path", "key"], &messages);
+    let mut text = table(["id", "state", "sent", "method", "path", "key", "attempts", "error"], &messages);
     text.extend(next.map(|id| format!("more follow with --after {id}")));
     Ok((text, json!({"messages": messages, "next": next})))
 }
 
-fn message(Message { key, sent_at, request, .. }: &Message, state: &MessageState) -> Value {
+fn message(Message { key, sent_at, request, .. }: &Message, state: &MessageState, history: Option<&History>) -> Value {
     let (state, result) = match state {
         MessageState::Ready(_) => ("ready", None),
         MessageState::Answered(answer) => ("unhandled", Some(&answer.result)),
@@ -92,6 +93,7 @@ fn message(Message { key, sent_at, request, .. }: &Message, state: &MessageState
         Ok(response) => with_body(json!({"status": response.status, "headers": response.headers}), &response.body),
         Err(reason) => json!({"failure": reason}),
     });
+    let error = history.and_then(|history| history.last_error.as_ref());
     let value = json!({
         "id": key.id,
         "state": state,
@@ -101,6 +103,13 @@ fn message(Message { key, sent_at, request, .. }: &Message, state: &MessageState
         "path": request.path,
         "headers": request.headers,
         "answer": answer,
+        "attempts": history.map(|history| history.attempts),
+        "running": history.map(|history| history.is_running && result.is_none()),
+        "uncertain": history.map(|history| history.is_uncertain),
+        "error": error.map(|(_, cause)| cause),
+        "failed": error.map(|(time, _)| format_time(*time)),
+        "deadline": history.and_then(|history| history.deadline).map(format_time),
+        "cancelled": history.map(|history| history.is_cancelled),
     });
     with_body(value, &request.body)
 }

@@ -39,7 +39,7 @@ fn undelivered(backlog: &Backlog, status: &OutboxStatus, now: LogTime, context: 
         let next = "add it to spec.stateMachine.wasm.destinations, or end its messages with `outbox cancel`";
         (Reason::DestinationUndeclared, format!("has a backlog of {count}, but is not declared"), next)
     } else if minutes >= LATE_MINUTES && !status.is_paused {
-        let next = "check that the delivery worker runs; its log says why attempts fail";
+        let next = "`outbox list` shows why attempts fail; without attempts, check that the delivery worker runs";
         (
             Reason::DeliveryLate,
             format!("has a backlog of {count}, and its oldest message is {minutes} minutes old"),

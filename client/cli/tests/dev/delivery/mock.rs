@@ -1,7 +1,8 @@
 //! A destination on loopback that records its requests.
 
+use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -40,6 +41,9 @@ pub fn response(status: u16, headers: &[&str], body: &str) -> String {
     format!("HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: {}\r\n{headers}\r\n{body}", body.len())
 }
 
+/// In place of a response, this closes the connection.
+pub const HANG_UP: &str = "HTTP/1.1";
+
 pub struct Mock {
     pub url: String,
     requests: Arc<Mutex<Vec<Request>>>,
@@ -50,15 +54,19 @@ impl Mock {
     pub fn new(respond: impl Fn(&Request) -> String + Clone + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mock = Mock { url: format!("http://{}", listener.local_addr().unwrap()), requests: Arc::default() };
-        let requests = mock.requests.clone();
+        let (requests, attempts) = (mock.requests.clone(), Arc::new(Mutex::new(HashMap::new())));
         let serve = move |mut stream: TcpStream| {
             let Some(mut request) = Request::read(&stream) else { return };
-            let (mut all, key) = (requests.lock().unwrap(), request.header("idempotency-key"));
-            request.attempt += all.iter().filter(|earlier| earlier.header("idempotency-key") == key).count();
-            all.push(request.clone());
-            drop(all);
+            let key = request.header("idempotency-key");
+            request.attempt = *attempts.lock().unwrap().entry(key).and_modify(|count| *count += 1).or_insert(1);
+            requests.lock().unwrap().push(request.clone());
             // The worker hangs up on a response that is too large or too late.
-            let _ = stream.write_all(respond(&request).as_bytes()).and_then(|()| stream.read_to_end(&mut Vec::new()));
+            let response = respond(&request);
+            if stream.write_all(response.as_bytes()).is_ok()
+                && (response.is_empty() || stream.shutdown(Shutdown::Write).is_ok())
+            {
+                let _ = stream.read_to_end(&mut Vec::new());
+            }
         };
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {

@@ -1,6 +1,8 @@
 //! Tests of the delivery worker and of the commands for the outbox, callers and backfills.
 
 pub mod mock;
+mod payments;
+mod provider;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -21,6 +23,9 @@ fn keeps_keys_and_order_through_restarts(spec: Value) {
     let dev = app.start();
     assert_eq!(["a", "b"].map(|body| app.call(&format!("send pay /charges?x=1 key {body}"))), ["1", "2"]);
     let first = down.requests(3).remove(0);
+    let listed = &app.json("outbox list pay")["messages"];
+    assert!(listed[0]["attempts"].as_u64() >= Some(2) && listed[1]["attempts"] == 0, "{listed}");
+    assert_eq!((&listed[0]["error"], &listed[0]["uncertain"]), (&json!("status 503"), &json!(true)));
     stop(dev);
     assert!(down.bodies().iter().all(|body| body == "a"));
 

@@ -17,13 +17,17 @@ const age = (time) => (time ? duration(Math.max(1, Math.floor((Date.now() - Date
 
 /** @param {Message} message */
 function describe(message) {
-  const { method, path, key, sent, headers, answer } = message;
+  const { method, path, key, sent, headers, answer, attempts, running, uncertain, error, deadline } = message;
   const lines = (pairs = headers) =>
     pairs.length > 0 && pairs.map((pair) => h("div", "", inline(pair.join(": "), 5000)));
   return [
     facts({
       Request: inline(`${method} ${path}`.trim(), 5000),
       Sent: sent,
+      Deadline: message.cancelled ? "cancelled" : deadline,
+      Attempts: attempts !== null && `${attempts}${running ? ", of which one is running" : ""}`,
+      "Last error": error && inline(error, 5000),
+      Effect: uncertain && "The destination may have acted.",
       "Idempotency key": inline(key),
       Headers: lines(),
     }),
@@ -67,7 +71,9 @@ export function outbox(reload) {
       reload();
     };
     const mark = badge(state === "unhandled" ? "down" : "", state);
-    const cells = [id, mark, inline(`${message.method} ${message.path}`.trim()), age(message.sent), actions];
+    const request = inline(`${message.method} ${message.path}`.trim());
+    const attempts = h("span", { title: message.error ?? "" }, `${message.attempts ?? "–"}`);
+    const cells = [id, mark, request, attempts, age(message.sent), actions];
     return { key, cells, selected: key === selected, select };
   }
 
@@ -98,7 +104,7 @@ export function outbox(reload) {
     patch(title, heading(["Messages to ", inline(chosen)]));
     const { messages, next } = await call("outbox/list", { destination: chosen, after: pages.after() ?? 0 }, signal);
     const lines = messages.map((message) => row(chosen, message));
-    const titles = { Id: "fit", State: "fit", Request: "wide", Age: extra, Actions: "buttons" };
+    const titles = { Id: "fit", State: "fit", Request: "wide", Attempts: extra, Age: extra, Actions: "buttons" };
     patch(rows, lines.length ? table(titles, lines) : empty("No messages are waiting"));
     pages.show(next?.toString());
   }

@@ -65,6 +65,12 @@ export interface Message {
   path: string;
   headers: [string, string][];
   answer: { failure?: string; status?: number; headers?: [string, string][] } | null;
+  attempts: number | null;
+  running: boolean | null;
+  uncertain: boolean | null;
+  error: string | null;
+  deadline: string | null;
+  cancelled: boolean | null;
 }
 
 export interface Schema {

@@ -1,0 +1,290 @@
+//! Decides what a response says about its message. The rules follow what providers document:
+//!
+//! - Stripe stores the result of a key, even a 500, and marks its repeats with `Idempotent-Replayed`. It advises on
+//!   retries with `Stripe-Should-Retry`. It refuses some requests before it looks up the key, as any gateway does.
+//! - Stripe and PayPal answer 409 while they still work on a request with the same key.
+//! - GitHub signals a rate limit with 403 or 429. `Retry-After` or `X-RateLimit-Reset` says when it ends. Without them,
+//!   only the body names a secondary limit, and a client waits for a minute.
+
+use std::time::{Duration, SystemTime};
+
+use lockstep_types::FailureCode;
+use lockstep_types::outbox::HttpResponse;
+use serde_json::Value;
+
+use crate::policy::Policy;
+
+/// The wait after a rate limit that does not say when it ends.
+const RATE_LIMIT_WAIT: Duration = Duration::from_secs(60);
+
+/// The result of one attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The response tells the outcome of all attempts with the key.
+    Result(HttpResponse),
+    /// The destination has turned this attempt away. That says nothing about an earlier one.
+    Refusal(HttpResponse),
+    /// A refusal with status 409, which could mean that an earlier attempt with the key is still running.
+    Conflict(HttpResponse),
+    /// There is no answer, and another attempt would bring none.
+    Failure(Setback),
+    /// Another attempt may bring an answer.
+    Retry(Setback),
+}
+
+/// An attempt that brought no answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Setback {
+    /// What went wrong.
+    pub cause: String,
+    /// Whether the destination may have acted on the request, or may still do so.
+    pub may_have_acted: bool,
+    /// The wait that the destination has asked for.
+    pub retry_after: Option<Duration>,
+    /// Whether that wait applies to all messages.
+    pub holds_all: bool,
+    /// The response, within the limits of an answer.
+    pub response: Option<HttpResponse>,
+}
+
+impl Setback {
+    /// Returns a setback without a response.
+    pub fn new(cause: impl Into<String>, may_have_acted: bool) -> Self {
+        Setback { cause: cause.into(), may_have_acted, ..Setback::default() }
+    }
+
+    pub(crate) fn of(response: HttpResponse, cause: String, may_have_acted: bool) -> Self {
+        let bare = HttpResponse::new(response.status, Vec::new(), "");
+        Setback {
+            response: [response, bare].into_iter().find(|it| it.check().is_ok()),
+            ..Setback::new(cause, may_have_acted)
+        }
+    }
+}
+
+impl Outcome {
+    /// Judges a response, which may exceed the limits of an answer.
+    pub fn of(response: HttpResponse, policy: &Policy, now: SystemTime) -> Self {
+        let (status, fits) = (response.status, response.check());
+        let outcome = match status {
+            200..300 => Outcome::Result(response),
+            _ if policy.is_lockstep => Outcome::of_lockstep(response, now),
+            _ => Outcome::of_http(response, policy, now),
+        };
+        match (outcome, fits) {
+            (Outcome::Result(response) | Outcome::Refusal(response) | Outcome::Conflict(response), Err(problem)) => {
+                let may_have_acted = !(400..500).contains(&status);
+                Outcome::Failure(Setback::of(response, format!("status {status}, but {problem}"), may_have_acted))
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    fn of_http(response: HttpResponse, policy: &Policy, now: SystemTime) -> Self {
+        let (status, mut retry_after) = (response.status, retry_after(&response, now));
+        let is_replayed = flag(&response, "idempotent-replayed") == Some(true);
+        let advice = flag(&response, "stripe-should-retry").or(flag(&response, "x-should-retry"));
+        let rate_limit = rate_limit(&response, now).filter(|_| !is_replayed);
+        let is_listed = match &policy.statuses {
+            Some(statuses) => statuses.contains(&status),
+            None => matches!(status, 408 | 425 | 429 | 500..600),
+        };
+        let is_temporary = match status {
+            _ if status < 400 || (is_replayed && advice != Some(true)) => false,
+            // The Secret may be about to change.
+            401 if policy.has_credentials => true,
+            403 | 429 if rate_limit.is_some() => true,
+            // A client library has no time to wait for the end of throttling, but the worker has.
+            429 if is_listed => true,
+            _ => advice.unwrap_or(is_listed || (matches!(status, 403 | 409) && retry_after.is_some())),
+        };
+        let cause = format!("status {status}{}", if rate_limit.is_some() { " (rate limit)" } else { "" });
+        match status {
+            _ if is_temporary => {
+                retry_after = retry_after.or(rate_limit);
+                let holds_all = rate_limit.is_some() && policy.has_credentials;
+                Outcome::Retry(Setback {
+                    retry_after,
+                    holds_all,
+                    ..Setback::of(response, cause, matches!(status, 409 | 500..))
+                })
+            }
+            500.. => Outcome::Failure(Setback::of(response, format!("{cause}, which a retry would not change"), true)),
+            _ if is_replayed => Outcome::Result(response),
+            409 => Outcome::Conflict(response),
+            _ => Outcome::Refusal(response),
+        }
+    }
+
+    fn of_lockstep(response: HttpResponse, now: SystemTime) -> Self {
+        use FailureCode::{Busy, DiskFull, KeyReused, NoCode, NotAuthorized, PermissionDenied, QuotaExceeded};
+        let (status, name) = (response.status, error_code(&response));
+        let may_have_acted = match (name.as_deref().and_then(FailureCode::from_name), name.as_deref()) {
+            (Some(Busy | DiskFull | NoCode | NotAuthorized | PermissionDenied | QuotaExceeded), _) => false,
+            (Some(KeyReused), _) => {
+                let cause = "key_reused: the message was executed or given up earlier, and its result is not available";
+                return Outcome::Failure(Setback::of(response, cause.to_owned(), true));
+            }
+            (Some(_), _) => return Outcome::Result(response),
+            (_, Some("invalid_request" | "not_found" | "method_not_allowed" | "request_too_large")) => {
+                return Outcome::Refusal(response);
+            }
+            // This is a machine's long error that was cut off.
+            (_, None) if matches!(status, 422 | 500) && response.check().is_err() => return Outcome::Result(response),
+            _ => matches!(status, 409 | 500..),
+        };
+        let cause = format!("status {status}{}", name.map(|name| format!(" ({name:.40})")).unwrap_or_default());
+        Outcome::Retry(Setback {
+            retry_after: retry_after(&response, now),
+            ..Setback::of(response, cause, may_have_acted)
+        })
+    }
+}
+
+fn error_code(response: &HttpResponse) -> Option<String> {
+    Some(serde_json::from_slice::<Value>(&response.body).ok()?["code"].as_str()?.to_owned())
+}
+
+fn header<'a>(response: &'a HttpResponse, name: &str) -> Option<&'a str> {
+    response.headers.iter().find(|(it, _)| it == name).map(|(_, value)| value.trim())
+}
+
+fn flag(response: &HttpResponse, name: &str) -> Option<bool> {
+    header(response, name)?.to_ascii_lowercase().parse().ok()
+}
+
+fn retry_after(response: &HttpResponse, now: SystemTime) -> Option<Duration> {
+    let value = header(response, "retry-after")?;
+    let until_date = || Some(until(httpdate::parse_http_date(value).ok()?, response, now));
+    value.parse().ok().map(Duration::from_secs).or_else(until_date)
+}
+
+/// Returns the wait for a limit on all requests of a client, if the response reports one.
+fn rate_limit(response: &HttpResponse, now: SystemTime) -> Option<Duration> {
+    /// Smaller values of `X-RateLimit-Reset` are delays. Larger ones are times since 1970.
+    const EPOCH_MIN: u64 = 1_000_000_000;
+    const SECONDARY: &[u8] = b"secondary rate limit";
+    if !matches!(response.status, 403 | 429) {
+        return None;
+    }
+    if header(response, "x-ratelimit-remaining") != Some("0") {
+        return response.body.windows(SECONDARY.len()).any(|it| it == SECONDARY).then_some(RATE_LIMIT_WAIT);
+    }
+    let reset =
+        header(response, "x-ratelimit-reset").and_then(|value| Duration::try_from_secs_f64(value.parse().ok()?).ok());
+    Some(match reset {
+        Some(delay) if delay.as_secs() < EPOCH_MIN => delay,
+        Some(seconds) if seconds.as_secs() < 1000 * EPOCH_MIN => until(SystemTime::UNIX_EPOCH + seconds, response, now),
+        Some(milliseconds) => until(SystemTime::UNIX_EPOCH + milliseconds / 1000, response, now),
+        None => RATE_LIMIT_WAIT,
+    })
+}
+
+/// Returns the wait until a time on the destination's clock.
+fn until(time: SystemTime, response: &HttpResponse, now: SystemTime) -> Duration {
+    let sent = header(response, "date").and_then(|date| httpdate::parse_http_date(date).ok());
+    time.duration_since(sent.unwrap_or(now)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_types::outbox::BODY_BYTES_MAX;
+
+    use super::*;
+
+    /// The time of every response, in seconds since 1970.
+    const NOW: u64 = 1_800_000_000;
+
+    /// Describes the outcome of a response, whose headers are separated by `;`.
+    fn judge(policy: &Policy, status: u16, headers: &str, body: &str) -> String {
+        let headers = headers.split(';').filter_map(|it| it.split_once(": ")).map(|(a, b)| (a.into(), b.into()));
+        let response = HttpResponse::new(status, headers.collect(), body.to_owned());
+        let (kind, setback) = match Outcome::of(response, policy, SystemTime::UNIX_EPOCH + Duration::from_secs(NOW)) {
+            Outcome::Result(_) => ("result", Setback::default()),
+            Outcome::Refusal(_) => ("refusal", Setback::default()),
+            Outcome::Conflict(_) => ("conflict", Setback::default()),
+            Outcome::Failure(setback) => ("failure", setback),
+            Outcome::Retry(setback) => ("retry", setback),
+        };
+        assert!(setback.response.is_none_or(|response| response.check().is_ok()));
+        let words = [(setback.may_have_acted, " uncertain"), (setback.holds_all, " all")];
+        let wait = setback.retry_after.map(|wait| format!(" {}s", wait.as_secs())).unwrap_or_default();
+        format!("{kind}{}{wait}", words.into_iter().filter(|(is, _)| *is).map(|(_, word)| word).collect::<String>())
+    }
+
+    fn with_credentials() -> Policy {
+        Policy { has_credentials: true, ..Policy::default() }
+    }
+
+    #[test]
+    fn status_decides_for_an_http_destination() {
+        let of = |status| judge(&Policy::default(), status, "", "");
+        assert_eq!([200, 307, 401, 403, 409].map(of), ["result", "refusal", "refusal", "refusal", "conflict"]);
+        assert_eq!([401, 408, 425, 429].map(|status| judge(&with_credentials(), status, "", "")), ["retry"; 4]);
+        assert_eq!([500, 599].map(of), ["retry uncertain"; 2]);
+        let large = |status| judge(&Policy::default(), status, "", &"x".repeat(BODY_BYTES_MAX + 1));
+        assert_eq!([200, 409, 503].map(large), ["failure uncertain", "failure", "retry uncertain"]);
+    }
+
+    #[test]
+    fn destination_can_name_the_statuses_to_retry() {
+        let policy = Policy { statuses: Some(vec![423, 503]), ..Policy::default() };
+        let outcomes = [423, 503, 429, 500].map(|status| judge(&policy, status, "", ""));
+        assert_eq!(outcomes, ["retry", "retry uncertain", "refusal", "failure uncertain"]);
+    }
+
+    #[test]
+    fn stored_result_is_not_retried() {
+        for (status, headers, expected) in [
+            (500, "idempotent-replayed: true", "failure uncertain"),
+            (500, "stripe-should-retry: false", "failure uncertain"),
+            (402, "idempotent-replayed: true;stripe-should-retry: false", "result"),
+            (409, "idempotent-replayed: True", "result"),
+            (409, "stripe-should-retry: true", "retry uncertain"),
+            (400, "x-should-retry: true", "retry"),
+            (429, "stripe-should-retry: false", "retry"),
+            (401, "stripe-should-retry: false", "retry"),
+            (200, "stripe-should-retry: true", "result"),
+        ] {
+            assert_eq!(judge(&with_credentials(), status, headers, ""), expected, "{status} {headers}");
+        }
+    }
+
+    #[test]
+    fn rate_limit_is_not_a_refusal() {
+        let secondary = r#"{"message":"You have exceeded a secondary rate limit."}"#;
+        for (status, headers, body, expected) in [
+            (403, "x-ratelimit-remaining: 0;x-ratelimit-reset: 1800000090", "", "retry all 90s"),
+            (429, "x-ratelimit-remaining: 0;x-ratelimit-reset: 1800000090000", "", "retry all 90s"),
+            (429, "x-ratelimit-remaining: 0;x-ratelimit-reset: 7.5", "", "retry all 7s"),
+            (429, "x-ratelimit-remaining: 0;x-ratelimit-reset: 1e300", "", "retry all 60s"),
+            (403, "x-ratelimit-remaining: 9", secondary, "retry all 60s"),
+            (403, "retry-after: 3", secondary, "retry all 3s"),
+            (403, "retry-after: 3", "", "retry 3s"),
+            (403, "x-ratelimit-remaining: 9;x-ratelimit-reset: 1800000090", "", "refusal"),
+            (404, "x-ratelimit-remaining: 0", "", "refusal"),
+        ] {
+            assert_eq!(judge(&with_credentials(), status, headers, body), expected, "{status} {headers}");
+        }
+        // Each message may then have the token of another user.
+        assert_eq!(judge(&Policy::default(), 403, "", secondary), "retry 60s");
+    }
+
+    #[test]
+    fn only_recorded_results_of_a_lockstep_destination_speak_for_all_attempts() {
+        let service = Policy { is_lockstep: true, ..Policy::default() };
+        let of = |(status, code)| judge(&service, status, "", &format!(r#"{{"code":"{code}"}}"#));
+        assert_eq!([(200, "busy"), (422, "rejected"), (500, "trapped")].map(of), ["result"; 3]);
+        assert_eq!([(503, "no_code"), (507, "quota_exceeded"), (403, "tls_required")].map(of), ["retry"; 3]);
+        let others = [(500, "internal"), (404, "not_found"), (409, "key_reused")];
+        assert_eq!(others.map(of), ["retry uncertain", "refusal", "failure uncertain"]);
+        assert_eq!(judge(&service, 404, "", "no backend"), "retry");
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date_on_the_clock_of_the_destination() {
+        let date = "retry-after: Thu, 01 Jan 1970 00:01:00 GMT;date: Thu, 01 Jan 1970 00:00:10 GMT";
+        let waits = ["retry-after: 7", date, "retry-after: -1"].map(|it| judge(&Policy::default(), 429, it, ""));
+        assert_eq!(waits, ["retry 7s", "retry 50s", "retry"]);
+    }
+}

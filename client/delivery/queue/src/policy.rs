@@ -1,0 +1,92 @@
+//! The limits and delays of one destination.
+
+use std::time::Duration;
+
+/// The longest `Retry-After` that is obeyed.
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// The longest time between two attempts at a failing destination that has messages due.
+const SPACING_MAX: Duration = Duration::from_secs(1);
+
+/// The settings of a destination. The default is that of the resource.
+#[derive(Clone, Debug)]
+pub struct Policy {
+    /// The number of attempts that may be running. It is at least 1.
+    pub concurrency: usize,
+    /// The time that one attempt may take.
+    pub timeout: Duration,
+    /// The delay after the first attempt.
+    pub initial_delay: Duration,
+    /// The longest delay.
+    pub max_delay: Duration,
+    /// The number of attempts after which a delivery fails.
+    pub max_attempts: Option<u32>,
+    /// The time for which the destination remembers a key, or `None` for ever.
+    pub key_lifetime: Option<Duration>,
+    /// The statuses to retry in place of the usual ones.
+    pub statuses: Option<Vec<u16>>,
+    /// Whether the destination is a Lockstep service.
+    pub is_lockstep: bool,
+    /// Whether the worker adds credentials, which all messages then share.
+    pub has_credentials: bool,
+}
+
+impl Default for Policy {
+    fn default() -> Self {
+        Policy {
+            concurrency: 64,
+            timeout: Duration::from_secs(30),
+            initial_delay: Duration::from_secs(1),
+            max_delay: Duration::from_secs(300),
+            max_attempts: None,
+            key_lifetime: Some(Duration::from_secs(6 * 3600)),
+            statuses: None,
+            is_lockstep: false,
+            has_credentials: false,
+        }
+    }
+}
+
+impl Policy {
+    /// Returns the wait after this many attempts. `jitter` is from 0 to 1, and takes off up to a quarter.
+    pub(crate) fn delay(&self, attempts: u32, retry_after: Option<Duration>, jitter: f64) -> Duration {
+        let backoff = self.initial_delay.saturating_mul(2_u32.saturating_pow(attempts.saturating_sub(1)));
+        backoff
+            .min(self.max_delay)
+            .mul_f64(1.0 - jitter / 4.0)
+            .max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
+    }
+
+    /// Returns the time between attempts while all of them fail. It stays short, because the fault may lie with the
+    /// messages so far, and the next one may succeed.
+    pub(crate) fn spacing(&self, retry_after: Option<Duration>) -> Duration {
+        (self.initial_delay / self.concurrency as u32).max(retry_after.unwrap_or_default()).min(SPACING_MAX)
+    }
+
+    /// Returns the time that an attempt may take if the first one that may have acted is this old, or `None` if none may
+    /// start. The last tenth of a key's lifetime is a margin for a request that is slow to arrive.
+    pub(crate) fn timeout_at(&self, uncertain_for: Option<Duration>) -> Option<Duration> {
+        let (Some(lifetime), Some(age)) = (self.key_lifetime, uncertain_for) else { return Some(self.timeout) };
+        (age < lifetime - lifetime / 10).then(|| self.timeout.min(lifetime - age))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_doubles_up_to_its_limit_unless_the_destination_asks_for_more() {
+        let policy = Policy::default();
+        assert_eq!([1, 2, 9, 10, u32::MAX].map(|it| policy.delay(it, None, 0.0).as_secs()), [1, 2, 256, 300, 300]);
+        assert_eq!(policy.delay(3, None, 1.0).as_secs(), 3);
+        let asked = |seconds| policy.delay(3, Some(Duration::from_secs(seconds)), 1.0).as_secs();
+        assert_eq!([0, 400, u64::MAX].map(asked), [3, 400, 3600]);
+    }
+
+    #[test]
+    fn repeat_ends_within_the_lifetime_of_its_key() {
+        let policy = Policy { key_lifetime: Some(Duration::from_secs(100)), ..Policy::default() };
+        let timeout = |age: Option<u64>| policy.timeout_at(age.map(Duration::from_secs)).map(|it| it.as_secs());
+        assert_eq!([None, Some(0), Some(89), Some(90)].map(timeout), [Some(30), Some(30), Some(11), None]);
+    }
+}

@@ -1,0 +1,231 @@
+//! Takes a message through one attempt: it asks the service, lets the host send, and reports what came of it.
+
+use std::time::{Duration, Instant};
+
+use lockstep_types::attempt::{AttemptId, CAUSE_BYTES_MAX, Conclusion, Effect, Event, Reply, Report};
+use lockstep_types::outbox::REASON_BYTES_MAX;
+use lockstep_types::{LogTime, planted};
+
+use super::{Attempt, Kind, Next, Queue, Stage, Verdict};
+use crate::outcome::{Outcome, Setback};
+use crate::policy::RETRY_AFTER_MAX;
+use crate::reports::{Batch, Item, Purpose, Replies};
+
+/// The time within which an attempt must start after the queue has asked for it. The service holds back a failure for
+/// this time and the timeout, so that no compensation overtakes the attempt of a worker that has died.
+const GRANT_VALIDITY: Duration = Duration::from_secs(10);
+/// The number of failures in a row from which attempts are spaced.
+const FAILURES_BEFORE_SPACING: u32 = 8;
+/// How often a message is retried after a 409 that an earlier attempt may have caused.
+const CONFLICT_RETRIES: u8 = 6;
+const KEY_EXPIRED: &str =
+    "an attempt may have acted, and the destination may forget its key before another one arrives";
+
+impl Queue {
+    /// Returns the reports for one request. The host must pass them to [`Self::reported`]. Unless `may_begin`, they only
+    /// end attempts.
+    pub fn next_batch(&mut self, may_begin: bool, now: Instant) -> Option<Batch> {
+        if may_begin && !self.reports.is_full() {
+            while self.begin(now).is_some() {}
+        }
+        self.reports.next_batch(now)
+    }
+
+    fn begin(&mut self, now: Instant) -> Option<()> {
+        if self.active.iter().sum::<usize>() >= self.policy.concurrency || now < self.next_start() {
+            return None;
+        }
+        // Retries get half of the connections at most, because they may all hang until their timeout.
+        let may_retry = self.active[Kind::Retry as usize] < self.policy.concurrency.div_ceil(2);
+        let can_start = |kind: &Kind| !self.unsent[*kind as usize].is_empty() && (*kind == Kind::First || may_retry);
+        let kind = self.last_started.successors().into_iter().find(can_start)?;
+        let (ticket, message) = self.unsent[kind as usize].pop_front()?;
+        (self.last_started, self.started_at) = (kind, now);
+        self.active[kind as usize] += 1;
+        // After an admin's retry, this queue may have one message under two tickets.
+        let nonce = self.nonce.wrapping_add(ticket);
+        let id = AttemptId { number: self.advance(ticket, Stage::Asking).number.saturating_add(1), nonce };
+        let attempt = Attempt { message, timeout: self.policy.timeout, ticket, kind, id, asked_at: now };
+        let within_ms = (GRANT_VALIDITY + attempt.timeout).as_millis().try_into().unwrap_or(u32::MAX);
+        let report = attempt.report(Event::Begin(within_ms));
+        self.reports.push(Item { ticket, kind, report, purpose: Purpose::Begin(Box::new(attempt)) });
+        Some(())
+    }
+
+    /// Takes the result of a batch. Returns false if the service had no room for any of its answers.
+    pub fn reported(&mut self, Batch(items): Batch, replies: Replies, now: Instant) -> bool {
+        let is_recorded = matches!(replies, Replies::Recorded(_));
+        let replies = match replies {
+            Replies::Recorded(replies) if replies.len() == items.len() => replies,
+            Replies::Unrecorded(settled, time) => self.replies_from_memory(&items, settled, time, now),
+            _ => {
+                items.into_iter().for_each(|item| self.reports.push(item));
+                return true;
+            }
+        };
+        let (mut refused, mut took_answers) = (Vec::new(), false);
+        for (item, reply) in items.into_iter().zip(replies) {
+            if reply == Reply::Again {
+                refused.push(item);
+            } else {
+                took_answers |= matches!(item.purpose, Purpose::Conclude(_));
+                self.take_reply(item, reply, is_recorded, now);
+            }
+        }
+        let has_room = took_answers || refused.is_empty();
+        self.reports.refuse(refused, took_answers, now);
+        has_room
+    }
+
+    /// Stands in for a service that records no attempts. Any message from before the scan may have had some.
+    fn replies_from_memory(&self, items: &[Item], settled: Vec<bool>, time: LogTime, now: Instant) -> Vec<Reply> {
+        let mut settled = settled.into_iter();
+        let reply = |item: &Item| {
+            let record = &self.records[&item.ticket];
+            match &item.purpose {
+                Purpose::Begin(attempt) => {
+                    let since_sent = time.as_millis().saturating_sub(attempt.message.sent_at.as_millis());
+                    let own = record.uncertain_for(now).map(|age| age.as_millis() as u64);
+                    let uncertain_for_ms = record.is_inherited.then_some(since_sent).max(own);
+                    let uncertain_for_ms = uncertain_for_ms.filter(|_| !attempt.message.request.is_safe());
+                    Reply::Granted { count: record.count.saturating_add(1), uncertain_for_ms }
+                }
+                Purpose::Retry(_) => Reply::Pending { number: 0, is_busy: false },
+                Purpose::Conclude(_) if settled.next() == Some(true) => Reply::Done,
+                Purpose::Conclude(_) => Reply::Again,
+            }
+        };
+        items.iter().map(reply).collect()
+    }
+
+    fn take_reply(&mut self, Item { ticket, kind, purpose, .. }: Item, reply: Reply, is_recorded: bool, now: Instant) {
+        if let Purpose::Begin(_) = purpose {
+            self.active[kind as usize] -= usize::from(!matches!(reply, Reply::Granted { .. }));
+        }
+        if let (Reply::Pending { number, .. }, Some(record)) = (reply, self.records.get_mut(&ticket)) {
+            record.number = number;
+        }
+        match (purpose, reply) {
+            (_, Reply::Done) => self.settle(ticket),
+            (Purpose::Begin(attempt), Reply::Granted { count, uncertain_for_ms }) => {
+                let record = self.advance(ticket, Stage::Granted);
+                // The service may have measured the age as soon as the queue had asked.
+                let measured_at = if is_recorded { attempt.asked_at } else { now };
+                record.uncertain = uncertain_for_ms.map(|age| (Duration::from_millis(age), measured_at));
+                (record.count, record.is_recorded) = (count, is_recorded);
+                self.granted.push_back(*attempt);
+            }
+            // An earlier worker has made attempts, and the queue now knows their number.
+            (Purpose::Begin(attempt), Reply::Pending { is_busy: false, .. }) => {
+                self.advance(ticket, Stage::Fetched);
+                self.unsent[kind as usize].push_front((ticket, attempt.message));
+            }
+            (Purpose::Retry(due), _) => self.postpone(ticket, kind, due, now),
+            // If the other worker is alive, it has probably finished by then.
+            _ => self.postpone(ticket, kind, now + self.policy.initial_delay, now),
+        }
+    }
+
+    /// Returns an attempt that the service has granted.
+    pub fn next_attempt(&mut self, now: Instant) -> Option<Next> {
+        let mut attempt = self.granted.pop_front()?;
+        let record = self.advance(attempt.ticket, Stage::Running);
+        let (count, uncertain_for) = (record.count, record.uncertain_for(now));
+        let timeout = self.policy.timeout_at(uncertain_for.filter(|_| !planted!("expired-key-repeated")));
+        let conclusion = match timeout {
+            _ if now > attempt.asked_at + GRANT_VALIDITY => {
+                Conclusion::Retry("the service was too slow to record the attempt".to_owned())
+            }
+            // The end of the last attempt was never reported.
+            _ if self.policy.max_attempts.is_some_and(|max| count > max) => {
+                Conclusion::GiveUp(format!("gave up after attempt {}", count - 1), None)
+            }
+            None => Conclusion::GiveUp(format!("gave up: {KEY_EXPIRED}"), None),
+            Some(timeout) => {
+                attempt.timeout = timeout;
+                return Some(Next::Send(attempt));
+            }
+        };
+        Some(Next::Skipped(attempt.message.key.id, self.end(attempt, Effect::Skipped, conclusion, now)))
+    }
+
+    /// Takes the outcome of an attempt. `jitter` is a random number from 0 to 1.
+    pub fn finish(&mut self, attempt: Attempt, outcome: Outcome, now: Instant, jitter: f64) -> Verdict {
+        self.pace(&outcome, now);
+        let record = self.records.get_mut(&attempt.ticket).expect("a running attempt has a record");
+        let is_final = matches!(outcome, Outcome::Failure(_));
+        let setback = match outcome {
+            // Without records, another worker may have sent the message at the same time.
+            Outcome::Conflict(response) if record.uncertain.is_some() || !record.is_recorded => {
+                record.conflicts += 1;
+                Setback::of(response, "status 409, perhaps because of an earlier attempt".to_owned(), true)
+            }
+            Outcome::Conflict(response) | Outcome::Refusal(response) => {
+                return self.end(attempt, Effect::None, Conclusion::Refusal(response), now);
+            }
+            Outcome::Result(response) => return self.end(attempt, Effect::Possible, Conclusion::Result(response), now),
+            Outcome::Failure(setback) | Outcome::Retry(setback) => setback,
+        };
+        let Setback { cause, may_have_acted, retry_after, response, .. } = setback;
+        let effect = if may_have_acted && !attempt.message.request.is_safe() { Effect::Possible } else { Effect::None };
+        if effect == Effect::Possible {
+            record.uncertain.get_or_insert((Duration::ZERO, attempt.asked_at));
+        }
+        let (count, due) = (record.count, now + self.policy.delay(record.count, retry_after, jitter));
+        let uncertain_for = record.uncertain_for(due).filter(|_| !planted!("expired-key-repeated"));
+        let reason = if is_final {
+            cause
+        } else if self.policy.max_attempts.is_some_and(|max| count >= max) || record.conflicts > CONFLICT_RETRIES {
+            format!("gave up after attempt {count}: {cause}")
+        } else if self.policy.timeout_at(uncertain_for).is_none() {
+            format!("gave up after attempt {count}: {cause}; {KEY_EXPIRED}")
+        } else {
+            return self.end(attempt, effect, Conclusion::Retry(shortened(cause, CAUSE_BYTES_MAX)), due);
+        };
+        self.end(attempt, effect, Conclusion::GiveUp(shortened(reason, REASON_BYTES_MAX), response), now)
+    }
+
+    /// Reports the end of an attempt. `due` is the time of the next one, if there is any.
+    fn end(&mut self, attempt: Attempt, effect: Effect, conclusion: Conclusion, due: Instant) -> Verdict {
+        let Attempt { ticket, kind, .. } = attempt;
+        self.active[kind as usize] -= 1;
+        let record = self.advance(ticket, Stage::Reporting);
+        record.count = record.count.saturating_sub((effect == Effect::Skipped).into());
+        let cause = if let Conclusion::Retry(cause) = &conclusion { cause.clone() } else { String::new() };
+        let report = attempt.report(Event::End(effect, conclusion));
+        let (verdict, purpose) = match report.answer(record.count, record.uncertain.is_some()) {
+            None => (Verdict::Retried(cause), Purpose::Retry(due)),
+            Some(answer) => (
+                answer.result.as_ref().err().cloned().map_or(Verdict::Answered, Verdict::GivenUp),
+                Purpose::Conclude(answer),
+            ),
+        };
+        self.reports.push(Item { ticket, kind, report, purpose });
+        verdict
+    }
+
+    fn pace(&mut self, outcome: &Outcome, now: Instant) {
+        if let Outcome::Retry(setback) = outcome {
+            self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+            if self.failures_in_a_row >= FAILURES_BEFORE_SPACING {
+                self.spacing = self.policy.spacing(setback.retry_after);
+            }
+            if let Some(wait) = setback.retry_after.filter(|_| setback.holds_all) {
+                self.held_until = self.held_until.max(now + wait.min(RETRY_AFTER_MAX));
+            }
+        } else {
+            (self.failures_in_a_row, self.spacing) = (0, Duration::ZERO);
+        }
+    }
+}
+
+impl Attempt {
+    fn report(&self, event: Event) -> Report {
+        Report { destination: self.message.destination.clone(), key: self.message.key, attempt: self.id, event }
+    }
+}
+
+fn shortened(mut text: String, bytes: usize) -> String {
+    text.truncate(text.floor_char_boundary(bytes));
+    text
+}

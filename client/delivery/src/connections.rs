@@ -1,0 +1,215 @@
+//! The connections to one destination.
+//!
+//! A client resolves a name only for a new connection, and keeps a busy one for ever. After a DNS failover, it would go
+//! on using an old address that still answers. The pool is therefore replaced regularly, and sooner after a failure.
+
+use std::error::Error;
+use std::iter::successors;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use lockstep_delivery_queue::Setback;
+use lockstep_tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, ServerTrust};
+use lockstep_types::outbox::{BODY_BYTES_MAX, HttpResponse};
+use reqwest::{Client, ClientBuilder, Request, redirect};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout_at;
+
+use crate::secrets::Secret;
+
+/// The time after which new attempts use new connections.
+const POOL_AGE_MAX: Duration = Duration::from_secs(60);
+/// The same time if an attempt has failed.
+const FAILED_POOL_AGE_MAX: Duration = Duration::from_secs(5);
+
+pub struct Connections {
+    /// The `tlsSecret`, or `None` if no URL needs TLS.
+    tls: Arc<Option<Secret>>,
+    connect_timeout: Duration,
+    pool: Mutex<Pool>,
+}
+
+struct Pool {
+    client: Client,
+    created: Instant,
+    has_failed: bool,
+}
+
+/// The reason why an exchange brought no response.
+pub enum Broken {
+    /// Another attempt may bring one.
+    Temporarily(Setback),
+    ForGood(Setback),
+}
+
+impl Connections {
+    /// Blocks while it reads the system's CAs. `timeout` is that of an attempt.
+    pub fn new(tls: Option<Secret>, timeout: Duration) -> Result<Self, String> {
+        // An attempt that times out counts as uncertain, so a connection that never opens must fail before that.
+        let connect_timeout = timeout / 2;
+        let pool = Pool { client: client(tls.as_ref(), connect_timeout)?, created: Instant::now(), has_failed: false };
+        Ok(Connections { tls: Arc::new(tls), connect_timeout, pool: Mutex::new(pool) })
+    }
+
+    /// Notes that the present connections may lead to the wrong address.
+    pub async fn suspect(&self) {
+        self.pool.lock().await.has_failed = true;
+    }
+
+    async fn client(&self) -> Client {
+        let mut pool = self.pool.lock().await;
+        if pool.created.elapsed() >= if pool.has_failed { FAILED_POOL_AGE_MAX } else { POOL_AGE_MAX } {
+            let (tls, connect_timeout) = (Arc::clone(&self.tls), self.connect_timeout);
+            let fresh =
+                spawn_blocking(move || client(tls.as_ref().as_ref(), connect_timeout)).await.ok().and_then(Result::ok);
+            *pool = Pool { client: fresh.unwrap_or(pool.client.clone()), created: Instant::now(), has_failed: false };
+        }
+        pool.client.clone()
+    }
+
+    /// Sends a request, unless the deadline has passed. A body that is too large is cut off somewhere above the limit.
+    pub async fn exchange(&self, request: Request, deadline: Instant) -> Result<HttpResponse, Broken> {
+        let client = self.client().await;
+        let Some(time) = deadline.checked_duration_since(Instant::now()) else {
+            return Err(Broken::Temporarily(Setback::new("no time was left for the request", false)));
+        };
+        let exchange = async {
+            let (mut response, mut body) = (client.execute(request).await?, Vec::new());
+            while body.len() <= BODY_BYTES_MAX
+                && let Some(chunk) = response.chunk().await?
+            {
+                body.extend_from_slice(&chunk);
+            }
+            let headers = response.headers().iter();
+            let headers =
+                headers.map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()));
+            Ok(HttpResponse::new(response.status().as_u16(), headers.collect(), body))
+        };
+        match timeout_at(deadline.into(), exchange).await {
+            Ok(result) => result.map_err(|error: reqwest::Error| judge(&error.without_url())),
+            Err(_) => {
+                let cause = format!(
+                    "no answer within {:?}",
+                    Duration::from_millis((time.as_millis() as u64).div_ceil(100) * 100)
+                );
+                Err(Broken::Temporarily(Setback::new(cause, true)))
+            }
+        }
+    }
+}
+
+fn client(tls: Option<&Secret>, connect_timeout: Duration) -> Result<Client, String> {
+    // An error means that the process already has a provider.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let builder = Client::builder()
+        .no_proxy()
+        .redirect(redirect::Policy::none())
+        .http1_only()
+        .connect_timeout(connect_timeout)
+        .user_agent(concat!("lockstep/", env!("CARGO_PKG_VERSION")));
+    let builder = match tls {
+        None => builder.tls_certs_only([]),
+        Some(secret) if secret.is_empty() => builder,
+        Some(secret) => with_tls(builder, secret).map_err(|problem| format!("cannot use the tlsSecret: {problem}"))?,
+    };
+    builder.build().map_err(|error| format!("cannot set up TLS: {}", root_cause(&error)))
+}
+
+fn judge(error: &reqwest::Error) -> Broken {
+    let detail = root_cause(error);
+    if error.is_builder() {
+        Broken::ForGood(Setback::new(format!("the request is invalid: {detail}"), false))
+    } else if causes(error).filter_map(|cause| cause.downcast_ref()).any(hyper::Error::is_parse_too_large) {
+        Broken::ForGood(Setback::new("the headers of the answer are too large to read", true))
+    } else if error.is_connect() {
+        Broken::Temporarily(Setback::new(format!("cannot connect: {detail}"), false))
+    } else {
+        Broken::Temporarily(Setback::new(format!("the connection failed: {detail}"), true))
+    }
+}
+
+/// The errors are fixed texts, because those of a PEM parser can quote a key.
+fn with_tls(builder: ClientBuilder, secret: &Secret) -> Result<ClientBuilder, &'static str> {
+    let trust = secret.get(CA_FILE).and_then(|pem| ServerTrust::from_pem(CA_FILE, pem.as_bytes()).ok());
+    let config = trust.ok_or("it has no certificate in ca.crt")?.into_builder();
+    let config = match (secret.get(CERTIFICATE_FILE), secret.get(KEY_FILE)) {
+        (None, None) => config.with_no_client_auth(),
+        (Some(certificate), Some(key)) => {
+            let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<_, _>>().ok();
+            let holder = chain.zip(PrivateKeyDer::from_pem_slice(key.as_bytes()).ok());
+            let config = holder.and_then(|(chain, key)| config.with_client_auth_cert(chain, key).ok());
+            config.ok_or("tls.crt and tls.key are not a certificate and its key in PEM")?
+        }
+        _ => return Err("it has only one of tls.crt and tls.key"),
+    };
+    Ok(builder.tls_backend_preconfigured(config))
+}
+
+fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    successors(error.source(), |cause| (*cause).source())
+}
+
+fn root_cause(error: &reqwest::Error) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn busy_connection_is_replaced_and_sooner_after_a_failure() {
+        // Each response has the number of its connection as the status.
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url: reqwest::Url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+        tokio::spawn(async move {
+            for status in 501.. {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0).lines();
+                tokio::spawn(async move {
+                    while let Ok(Some(line)) = stream.next_line().await {
+                        let response = format!("HTTP/1.1 {status} \r\ncontent-length: 0\r\n\r\n");
+                        stream
+                            .get_mut()
+                            .write_all(if line.is_empty() { response.as_bytes() } else { b"" })
+                            .await
+                            .unwrap();
+                    }
+                });
+            }
+        });
+        let connections = Connections::new(None, Duration::from_secs(60)).unwrap();
+        let status_after = async |age| {
+            connections.pool.lock().await.created -= age;
+            let (request, deadline) = (Request::new(reqwest::Method::GET, url.clone()), Instant::now() + POOL_AGE_MAX);
+            connections.exchange(request, deadline).await.ok().unwrap().status
+        };
+        assert_eq!(status_after(Duration::ZERO).await, 501);
+        assert_eq!(status_after(POOL_AGE_MAX).await, 502);
+        connections.suspect().await;
+        assert_eq!(status_after(FAILED_POOL_AGE_MAX).await, 503);
+    }
+
+    #[tokio::test]
+    async fn destination_may_present_the_trusted_certificate_itself() {
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let server = rustls::ServerConfig::builder().with_no_client_auth();
+        let server = server.with_single_cert(vec![certificate.der().clone()], key).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+
+        let builder = with_tls(Client::builder().no_proxy(), &Secret::from([(CA_FILE.into(), certificate.pem())]));
+        let request = builder.unwrap().build().unwrap().get(format!("https://{}", listener.local_addr().unwrap()));
+        tokio::spawn(request.send());
+        let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(server));
+        acceptor.accept(listener.accept().await.unwrap().0).await.expect("the handshake succeeds");
+    }
+}

@@ -1,0 +1,137 @@
+//! Gets access tokens with the client credentials grant of OAuth 2.0 (RFC 6749, section 4.4).
+//!
+//! The token belongs to the worker and not to a message, so a renewal never changes an idempotency key. The grant is one
+//! request, which must use the destination's connections and keep secrets out of its errors. That leaves nothing for an
+//! OAuth library to do.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use lockstep_api::resource::{ClientAuthentication, OAuth};
+use lockstep_delivery_queue::{Outcome, Policy, Setback};
+use lockstep_types::outbox::HttpResponse;
+use reqwest::header::{ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use reqwest::{Method, Request, Url};
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+use crate::connections::{Broken, Connections};
+use crate::redact::Redactor;
+use crate::request::FORM;
+use crate::secrets::Secret;
+
+/// The least time between two token requests, unless a token expires sooner.
+const TOKEN_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The longest time for which a token is used, and for which the token endpoint can ask the worker to wait.
+const TOKEN_AGE_MAX: Duration = Duration::from_secs(3600);
+const ID_KEY: &str = "client-id";
+const SECRET_KEY: &str = "client-secret";
+
+pub struct Token {
+    pub authorization: HeaderValue,
+    pub redactor: Redactor,
+}
+
+/// The tokens of one destination. All attempts share one request for a new one.
+pub struct Tokens {
+    request: Request,
+    redactor: Redactor,
+    last: Mutex<Option<Fetched>>,
+}
+
+struct Fetched {
+    result: Result<Arc<Token>, Setback>,
+    at: Instant,
+    lasts: Duration,
+}
+
+impl Tokens {
+    pub fn new(oauth: &OAuth, secret: &Secret) -> Result<Self, String> {
+        let value = |key| {
+            let value = secret.get(key).filter(|value| !value.is_empty());
+            value.ok_or_else(|| format!("cannot use oauth.secret: it needs the key {key}"))
+        };
+        let (id, password) = (value(ID_KEY)?, value(SECRET_KEY)?);
+        let url = Url::parse(&oauth.token_url).map_err(|error| format!("oauth.tokenUrl is invalid: {error}"))?;
+        let (mut request, mut form) =
+            (Request::new(Method::POST, url), form_urlencoded::Serializer::new(String::new()));
+        form.append_pair("grant_type", "client_credentials").extend_pairs(&oauth.parameters);
+        if oauth.authentication == Some(ClientAuthentication::Form) {
+            form.append_pair("client_id", id).append_pair("client_secret", password);
+        } else {
+            let pair = [id, password].map(|text| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>());
+            let basic = format!("Basic {}", BASE64_STANDARD.encode(pair.join(":")));
+            request.headers_mut().insert(AUTHORIZATION, sensitive(&basic).expect("Base64 is valid in a header"));
+        }
+        let fixed = [(CONTENT_TYPE, FORM), (ACCEPT, "application/json"), (ACCEPT_ENCODING, "identity")];
+        request.headers_mut().extend(fixed.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        *request.body_mut() = Some(form.finish().into());
+        Ok(Tokens { request, redactor: Redactor::new([password.as_str()].into_iter())?, last: Mutex::new(None) })
+    }
+
+    /// Returns a token. If the destination has just `refused` one, the result is a later token where that is possible.
+    pub async fn get(
+        &self,
+        connections: &Connections,
+        refused: Option<&Arc<Token>>,
+        deadline: Instant,
+    ) -> Result<Arc<Token>, Setback> {
+        let waited = tokio::time::timeout_at(deadline.into(), self.last.lock()).await;
+        let mut last = waited.map_err(|_| failure("the token endpoint has not answered in time"))?;
+        if let Some(Fetched { result, at, lasts }) = &*last {
+            let is_refused =
+                result.as_ref().ok().zip(refused).is_some_and(|(token, refused)| Arc::ptr_eq(token, refused));
+            if at.elapsed() < if is_refused { TOKEN_INTERVAL_MIN.min(*lasts) } else { *lasts } {
+                return result.clone();
+            }
+        }
+        let (at, request) = (Instant::now(), self.request.try_clone().expect("the body is in memory"));
+        let fetched = match connections.exchange(request, deadline).await {
+            Ok(response) => self.read(response),
+            Err(Broken::Temporarily(setback) | Broken::ForGood(setback)) => Err(failure(&setback.cause)),
+        };
+        let fetched = match fetched {
+            Ok((token, lasts)) => Fetched { result: Ok(Arc::new(token)), at, lasts },
+            Err(setback) => {
+                let lasts = setback.retry_after.unwrap_or_default().clamp(TOKEN_INTERVAL_MIN, TOKEN_AGE_MAX);
+                Fetched { result: Err(setback), at: Instant::now(), lasts }
+            }
+        };
+        last.insert(fetched).result.clone()
+    }
+
+    /// Returns the token in a response, and the time for which to use it. That ends before the token does.
+    fn read(&self, response: HttpResponse) -> Result<(Token, Duration), Setback> {
+        let (status, json) = (response.status, serde_json::from_slice::<Value>(&response.body).unwrap_or_default());
+        let Some(token) =
+            json["access_token"].as_str().filter(|token| (200..300).contains(&status) && !token.is_empty())
+        else {
+            let error = json["error"].as_str().map_or("no access_token".to_owned(), |error| self.redactor.text(error));
+            let retry_after = match Outcome::of(response, &Policy::default(), SystemTime::now()) {
+                Outcome::Retry(setback) => setback.retry_after,
+                _ => None,
+            };
+            return Err(Setback { retry_after, ..failure(&format!("status {status} ({error:.60})")) });
+        };
+        let bearer = format!("Bearer {token}");
+        let (Some(authorization), Ok(redactor)) = (sensitive(&bearer), Redactor::new([token].into_iter())) else {
+            return Err(failure("the access_token does not fit into a header"));
+        };
+        // Some providers send the number as a string.
+        let seconds = json["expires_in"].as_f64().or_else(|| json["expires_in"].as_str()?.parse().ok());
+        let lasts =
+            seconds.and_then(|seconds| Duration::try_from_secs_f64(0.9 * seconds).ok()).filter(|it| !it.is_zero());
+        Ok((Token { authorization, redactor }, lasts.unwrap_or(TOKEN_AGE_MAX).min(TOKEN_AGE_MAX)))
+    }
+}
+
+fn sensitive(text: &str) -> Option<HeaderValue> {
+    let mut value = HeaderValue::from_str(text).ok()?;
+    value.set_sensitive(true);
+    Some(value)
+}
+
+fn failure(cause: &str) -> Setback {
+    Setback::new(format!("cannot get an OAuth token: {cause}"), false)
+}
