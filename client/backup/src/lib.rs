@@ -9,6 +9,7 @@
 //! | `store`, `s3` | Buckets and directories |
 //! | `format`, `record`, `segment`, `head`, `choice` | The layout of a store, and its objects |
 //! | `catalog` | What a store holds of a service, and how to reach a height or a time from it |
+//! | `lineage` | Which services were restored from which |
 //! | `service`, `snapshot`, `tail` | Reading snapshots and blocks from the replicas |
 //! | `create`, `upload`, `archive` | Writing backups and the archive |
 //! | `base` | Checking that a backup still leads to the end of the archive |
@@ -32,6 +33,7 @@ mod format;
 mod head;
 mod history;
 mod lease;
+mod lineage;
 mod load;
 mod progress;
 mod prune;
@@ -56,6 +58,7 @@ pub use create::{Created, create};
 pub use error::BackupError;
 pub use format::format_time;
 pub use history::{History, Visitor};
+pub use lineage::Lineage;
 pub use load::{Loaded, load, machine_of, on_large_stack, wasm_machine};
 pub use progress::Progress;
 pub use prune::{Pruned, Removal, Retention, preview, prune};
