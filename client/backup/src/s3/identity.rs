@@ -20,6 +20,11 @@ use super::settings::is_word;
 
 /// The timeout of a call. Requests to the store wait for it, so it is well below the validity of a lease.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of calls with a token that the service calls invalid. It also does that while it cannot fetch the key of
+/// the token's issuer.
+const INVALID_TOKEN_ATTEMPTS: u32 = 3;
+/// The pause after the first of those calls. It grows by this much with each further one.
+const INVALID_TOKEN_PAUSE: Duration = Duration::from_millis(500);
 /// The time after which a failed renewal is repeated.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
 /// The size limit of the token's file.
@@ -93,9 +98,17 @@ impl Identity {
         let failed = |cause: &str| {
             format!("failed to assume the role {} at {}: {}", self.role, self.endpoint, cause.replace(&token, "TOKEN"))
         };
-        let response = tokio::time::timeout(EXCHANGE_TIMEOUT, self.call(client, &token)).await;
-        let response = response.unwrap_or_else(|_| Err(format!("no response within {EXCHANGE_TIMEOUT:?}")));
-        let (status, body) = response.map_err(|cause| Failure::Transient(failed(&cause)))?;
+        let mut attempt = 1;
+        let (status, body) = loop {
+            let response = tokio::time::timeout(EXCHANGE_TIMEOUT, self.call(client, &token)).await;
+            let response = response.unwrap_or_else(|_| Err(format!("no response within {EXCHANGE_TIMEOUT:?}")));
+            let (status, body) = response.map_err(|cause| Failure::Transient(failed(&cause)))?;
+            if attempt == INVALID_TOKEN_ATTEMPTS || element(&body, "Code").as_deref() != Some("InvalidIdentityToken") {
+                break (status, body);
+            }
+            tokio::time::sleep(INVALID_TOKEN_PAUSE * attempt).await;
+            attempt += 1;
+        };
         if status.is_success() {
             return Session::parse(&body).map_err(|cause| Failure::Final(failed(&cause)));
         }

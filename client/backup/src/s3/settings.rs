@@ -13,6 +13,16 @@ use super::identity::Identity;
 /// The variable that names the file with further trusted certificates.
 pub(super) const CA_FILE: &str = "LOCKSTEP_S3_CA_FILE";
 
+/// The partitions of AWS that have a domain of their own, by the prefix of their regions.
+const DOMAINS: [(&str, &str); 6] = [
+    ("cn-", "amazonaws.com.cn"),
+    ("eusc-", "amazonaws.eu"),
+    ("us-iso-", "c2s.ic.gov"),
+    ("us-isob-", "sc2s.sgov.gov"),
+    ("us-isof-", "csp.hci.ic.gov"),
+    ("eu-isoe-", "cloud.adc-e.uk"),
+];
+
 /// Returns the value of an environment variable.
 pub type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
@@ -176,7 +186,8 @@ fn bucket_url(mut endpoint: Url, bucket: &str, is_virtual_hosted: bool) -> Resul
 }
 
 fn amazon(service: &str, region: &str) -> Result<Url, String> {
-    Url::parse(&format!("https://{service}.{region}.amazonaws.com")).map_err(|_| not_a_region(region))
+    let domain = DOMAINS.iter().find(|(prefix, _)| region.starts_with(prefix)).map_or("amazonaws.com", |it| it.1);
+    Url::parse(&format!("https://{service}.{region}.{domain}")).map_err(|_| not_a_region(region))
 }
 
 fn not_a_region(text: &str) -> String {
@@ -195,6 +206,19 @@ pub(super) fn is_word(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn default_endpoint_has_the_domain_of_its_partition() {
+        for (service, region, host) in [
+            ("s3", "cn-north-1", "s3.cn-north-1.amazonaws.com.cn"),
+            ("sts", "cn-northwest-1", "sts.cn-northwest-1.amazonaws.com.cn"),
+            ("s3", "eusc-de-east-1", "s3.eusc-de-east-1.amazonaws.eu"),
+            ("sts", "us-isob-east-1", "sts.us-isob-east-1.sc2s.sgov.gov"),
+            ("sts", "us-gov-west-1", "sts.us-gov-west-1.amazonaws.com"),
+        ] {
+            assert_eq!(amazon(service, region).unwrap().host_str(), Some(host));
+        }
+    }
 
     #[test]
     fn bucket_is_in_the_path_or_in_the_host() {
