@@ -1,5 +1,6 @@
 # A key-value store with hourly backups and continuous archiving. Create the bucket and the Secret first:
 #   kubectl create secret generic s3 --from-literal AWS_ACCESS_KEY_ID=… --from-literal AWS_SECRET_ACCESS_KEY=…
+#   kubectl label secret s3 allow.lockstep.dev/kv=true
 apiVersion: lockstep.dev/v1alpha1
 kind: ReplicatedService
 metadata:

@@ -31,6 +31,15 @@ serviceAccount:
 rbac:
   # Creates the roles and bindings. If you disable this, see templates/rbac.yaml for the required permissions.
   create: true
+  # Lets the built-in roles view, edit and admin read services and backups. It needs a ClusterRole, so it has no effect
+  # with watchNamespace.
+  aggregateToView: true
+  # Also lets edit and admin create, change and delete them.
+  aggregateToEdit: false
+
+# The only registries or repositories from which the operator pulls code, such as ghcr.io/acme. If empty, any is
+# allowed.
+allowedRegistries: []
 
 logLevel: info
 logFormat: json

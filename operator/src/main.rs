@@ -114,6 +114,7 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let context = Context {
         recorder: Recorder::new(client.clone(), reporter),
         defaults: Defaults { image: args.image.clone(), assigned_ids: args.assigned_ids },
+        allowed_registries: args.allowed_registries.clone(),
         poll: args.poll,
         metrics: metrics.clone(),
         no_retry: client_of(config)?,

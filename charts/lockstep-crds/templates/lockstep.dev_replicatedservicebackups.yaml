@@ -67,7 +67,9 @@ spec:
                 - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
                   rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
               store:
-                description: The place that holds the backup. Defaults to the service's spec.backup.store.
+                description: |-
+                  The place that holds the backup. Defaults to the service's spec.backup.store. A bucket must be that one, or
+                  be in the service's spec.backupBuckets.
                 nullable: true
                 properties:
                   s3:
@@ -108,7 +110,8 @@ spec:
                       credentialsSecret:
                         description: |-
                           The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                          AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
+                          AWS_SESSION_TOKEN, and the label allow.lockstep.dev/SERVICE=true with the name of the service. Set either this
+                          or workloadIdentity. No other credentials are used.
                         maxLength: 253
                         type: string
                         x-kubernetes-validations:
@@ -237,7 +240,9 @@ spec:
                     nullable: true
                     properties:
                       claimName:
-                        description: The name of a PersistentVolumeClaim in this namespace.
+                        description: |-
+                          The name of a PersistentVolumeClaim in this namespace. It needs the label allow.lockstep.dev/SERVICE=true with
+                          the name of the service.
                         maxLength: 253
                         type: string
                         x-kubernetes-validations:
@@ -262,6 +267,8 @@ spec:
             - service
             type: object
           status:
+            default:
+              observedGeneration: -1
             description: The progress and the result of the backup.
             nullable: true
             properties:
@@ -279,6 +286,57 @@ spec:
                 format: date-time
                 nullable: true
                 type: string
+              conditions:
+                description: "Ready: the backup has completed. Stalled, present only if true: it has failed."
+                items:
+                  description: >-
+                    Condition contains details for one aspect of the current state of this API
+                    Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: >-
+                        lastTransitionTime is the last time the condition transitioned from one status
+                        to another. This should be when the underlying condition changed.  If that is not
+                        known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: >-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: >-
+                        observedGeneration represents the .metadata.generation that the condition was
+                        set based upon. For instance, if .metadata.generation is currently 12, but the
+                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
+                        respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: >-
+                        reason contains a programmatic identifier indicating the reason for the
+                        condition's last transition. Producers of specific condition types may define expected
+                        values and meanings for this field, and whether the values are considered a
+                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
               digest:
                 description: The digest of the snapshot on which the replicas agreed.
                 nullable: true
@@ -292,6 +350,13 @@ spec:
                 description: What the backup waits for, or why a step failed.
                 nullable: true
                 type: string
+              observedGeneration:
+                description: >-
+                  The generation of the spec that this status reflects, or -1 until the operator
+                  has seen the resource.
+                format: int64
+                nullable: true
+                type: integer
               phase:
                 default: Pending
                 description: >-
@@ -387,7 +452,8 @@ spec:
                       credentialsSecret:
                         description: |-
                           The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                          AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
+                          AWS_SESSION_TOKEN, and the label allow.lockstep.dev/SERVICE=true with the name of the service. Set either this
+                          or workloadIdentity. No other credentials are used.
                         maxLength: 253
                         type: string
                         x-kubernetes-validations:
@@ -516,7 +582,9 @@ spec:
                     nullable: true
                     properties:
                       claimName:
-                        description: The name of a PersistentVolumeClaim in this namespace.
+                        description: |-
+                          The name of a PersistentVolumeClaim in this namespace. It needs the label allow.lockstep.dev/SERVICE=true with
+                          the name of the service.
                         maxLength: 253
                         type: string
                         x-kubernetes-validations:

@@ -107,7 +107,8 @@ spec:
                   schedule:
                     description: |-
                       A schedule as in a CronJob, in UTC, such as "0 3 * * *", "@daily" or "@every 6h". The first backup starts as
-                      soon as the service is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
+                      soon as the service is available, and so does one after a change of the store. Without a schedule, only a
+                      ReplicatedServiceBackup starts a backup.
                     maxLength: 128
                     nullable: true
                     type: string
@@ -161,7 +162,8 @@ spec:
                           credentialsSecret:
                             description: |-
                               The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                              AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
+                              AWS_SESSION_TOKEN, and the label allow.lockstep.dev/SERVICE=true with the name of the service. Set either this
+                              or workloadIdentity. No other credentials are used.
                             maxLength: 253
                             type: string
                             x-kubernetes-validations:
@@ -290,7 +292,9 @@ spec:
                         nullable: true
                         properties:
                           claimName:
-                            description: The name of a PersistentVolumeClaim in this namespace.
+                            description: |-
+                              The name of a PersistentVolumeClaim in this namespace. It needs the label allow.lockstep.dev/SERVICE=true with
+                              the name of the service.
                             maxLength: 253
                             type: string
                             x-kubernetes-validations:
@@ -321,6 +325,172 @@ spec:
                   rule: >-
                     has(self.schedule) || (!has(self.keep) && !has(self.keepFor) &&
                     (!has(self.archive) || !self.archive))
+              backupBuckets:
+                description: |-
+                  The buckets, besides that of spec.backup, to which a ReplicatedServiceBackup may write. Its store must equal an
+                  entry in everything but the prefix.
+                items:
+                  description: A bucket in S3-compatible storage.
+                  properties:
+                    bucket:
+                      description: The name of the bucket, which must exist.
+                      maxLength: 63
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
+                        rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
+                    caConfigMap:
+                      description: |-
+                        A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority, or with
+                        its self-signed certificate.
+                      nullable: true
+                      properties:
+                        key:
+                          description: The key in the ConfigMap's binaryData or data.
+                          maxLength: 253
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'"
+                            rule: self.matches('^[-._a-zA-Z0-9]+$')
+                        name:
+                          description: The name of the ConfigMap.
+                          maxLength: 253
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                            rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                      required:
+                      - key
+                      - name
+                      type: object
+                    credentialsSecret:
+                      description: |-
+                        The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
+                        AWS_SESSION_TOKEN, and the label allow.lockstep.dev/SERVICE=true with the name of the service. Set either this
+                        or workloadIdentity. No other credentials are used.
+                      maxLength: 253
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                        rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                    encryption:
+                      description: >-
+                        The server-side encryption that each upload asks for. Without it, the bucket's
+                        default applies.
+                      nullable: true
+                      properties:
+                        algorithm:
+                          description: "`AES256` for keys that the storage manages (SSE-S3), or `aws:kms` for a key management service (SSE-KMS)."
+                          maxLength: 16
+                          type: string
+                          x-kubernetes-validations:
+                          - message: algorithm must be AES256 or aws:kms
+                            rule: self in ['AES256', 'aws:kms']
+                        bucketKey:
+                          description: >-
+                            Whether `aws:kms` uses an S3 Bucket Key, which saves calls to the key service.
+                            Defaults to the bucket's setting.
+                          nullable: true
+                          type: boolean
+                        kmsKeyId:
+                          description: >-
+                            The id, alias or ARN of the key for `aws:kms`. Defaults to the provider's own
+                            key.
+                          maxLength: 2048
+                          nullable: true
+                          type: string
+                          x-kubernetes-validations:
+                          - message: kmsKeyId must be the id, alias or ARN of a key
+                            rule: self.matches('^[-.:/_a-zA-Z0-9]+$')
+                      required:
+                      - algorithm
+                      type: object
+                      x-kubernetes-validations:
+                      - message: kmsKeyId and bucketKey need the algorithm aws:kms
+                        rule: self.algorithm == 'aws:kms' || !(has(self.kmsKeyId) || has(self.bucketKey))
+                    endpoint:
+                      description: |-
+                        The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
+                        sent unencrypted.
+                      maxLength: 256
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                        rule: >-
+                          self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                    prefix:
+                      description: The path within the bucket, such as team/kv. Defaults to the bucket's root.
+                      maxLength: 256
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: "the path must be relative, such as team/kv: use letters, digits, '-', '_' and '.', and start no part with '.'"
+                        rule: self.matches('^[-_a-zA-Z0-9][-._a-zA-Z0-9]*(/[-_a-zA-Z0-9][-._a-zA-Z0-9]*)*/?$')
+                    region:
+                      description: The bucket's region. Defaults to us-east-1.
+                      maxLength: 63
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: region must be a name such as eu-west-1
+                        rule: self.matches('^[-_a-zA-Z0-9]+$')
+                    virtualHosted:
+                      description: >-
+                        Put the bucket's name into the host name, as in `backups.s3.example.com`, and
+                        not into the path.
+                      type: boolean
+                    workloadIdentity:
+                      description: >-
+                        Get temporary credentials in exchange for a token of the ServiceAccount that
+                        has the service's name.
+                      nullable: true
+                      properties:
+                        audience:
+                          description: The audience of the token. Defaults to sts.amazonaws.com.
+                          maxLength: 256
+                          nullable: true
+                          type: string
+                          x-kubernetes-validations:
+                          - message: audience must be a name or a URL, such as sts.amazonaws.com
+                            rule: self.matches('^[-.@:/_a-zA-Z0-9]+$')
+                        roleArn:
+                          description: |-
+                            The role, such as `arn:aws:iam::123456789012:role/backups`. It must trust the subject
+                            `system:serviceaccount:NAMESPACE:SERVICE`.
+                          maxLength: 2048
+                          type: string
+                          x-kubernetes-validations:
+                          - message: roleArn must be an ARN such as arn:aws:iam::123456789012:role/backups
+                            rule: self.matches('^arn:[-+=,.@:/_a-zA-Z0-9]+$')
+                        stsEndpoint:
+                          description: |-
+                            The URL of the security token service. It is required if the store has an endpoint, and otherwise defaults to
+                            that of AWS in the bucket's region.
+                          maxLength: 256
+                          nullable: true
+                          type: string
+                          x-kubernetes-validations:
+                          - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                            rule: >-
+                              self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                      required:
+                      - roleArn
+                      type: object
+                  required:
+                  - bucket
+                  type: object
+                  x-kubernetes-validations:
+                  - message: an S3 store needs exactly one of credentialsSecret and workloadIdentity
+                    rule: has(self.credentialsSecret) != has(self.workloadIdentity)
+                  - message: >-
+                      a store with an endpoint also needs workloadIdentity.stsEndpoint, which is
+                      often the same URL
+                    rule: "!has(self.endpoint) || !has(self.workloadIdentity) || has(self.workloadIdentity.stsEndpoint)"
+                  - message: virtualHosted needs an endpoint with a host name, not an IP address
+                    rule: "!has(self.virtualHosted) || !self.virtualHosted || !has(self.endpoint) || self.endpoint.matches('^https?://[.0-9]*[-_a-zA-Z]')"
+                maxItems: 8
+                type: array
               clientLimits:
                 description: |-
                   Limits on what the clients of each replica can use. Unset limits scale with the pod's memory limit. A change
@@ -485,6 +655,15 @@ spec:
                 - IfNotPresent
                 - Never
                 type: string
+              labels:
+                additionalProperties:
+                  type: string
+                description: |-
+                  Additional labels for every object of the service, including its pods, claims, Secrets and Jobs. The labels in
+                  spec.pod and spec.service take precedence. A change restarts the pods one at a time.
+                maxProperties: 32
+                nullable: true
+                type: object
               logLevel:
                 description: |-
                   The replicas' log filter: error, warn, info, debug, trace or "off" (YAML needs the quotes), or a list with
@@ -1891,10 +2070,8 @@ spec:
                     type: array
                 type: object
                 x-kubernetes-validations:
-                - message: >-
-                    pod.labels must not use the reserved prefixes app.kubernetes.io/ and
-                    lockstep.dev/
-                  rule: "!has(self.labels) || self.labels.all(key, !key.startsWith('app.kubernetes.io/') && !key.contains('lockstep.dev/'))"
+                - message: "pod.labels must not use the operator's keys: app.kubernetes.io/name, instance, component and managed-by, and those of lockstep.dev"
+                  rule: "!has(self.labels) || self.labels.all(key, !key.contains('lockstep.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by']))"
                 - message: pod.annotations must not use the reserved prefix lockstep.dev/
                   rule: "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))"
               quota:
@@ -1920,9 +2097,10 @@ spec:
               restore:
                 description: |-
                   The state with which a new service starts: a backup, a surviving volume, or one that you import yourself. The
-                  service gets a new id, and refuses clients until the restore has completed. The field can be set only when the
-                  resource is created. It can be corrected while the restore is pending or has failed, and removed once it has
-                  completed.
+                  service gets a new id, and refuses clients until the restore has completed. It never replaces the data of an
+                  existing service. You can correct the field while the restore is pending or has failed, and remove it once it
+                  has completed. If it names only the store of spec.backup, it can stay, and applies whenever the resource is
+                  created without its volumes.
                 nullable: true
                 properties:
                   allowIncomplete:
@@ -1956,9 +2134,9 @@ spec:
                     - message: raiseVersions must be 1 to 1000000000000
                       rule: self >= 1 && self <= 1000000000000
                   serviceId:
-                    description: >-
-                      The id of the service that was backed up. It is needed if the store holds
-                      several services.
+                    description: |-
+                      The id of the service that was backed up. It is needed if the store holds unrelated services. If the newest
+                      state is restored from the store of spec.backup, a service that was restored from this one takes its place.
                     maxLength: 64
                     nullable: true
                     type: string
@@ -2007,7 +2185,8 @@ spec:
                           credentialsSecret:
                             description: |-
                               The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-                              AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
+                              AWS_SESSION_TOKEN, and the label allow.lockstep.dev/SERVICE=true with the name of the service. Set either this
+                              or workloadIdentity. No other credentials are used.
                             maxLength: 253
                             type: string
                             x-kubernetes-validations:
@@ -2136,7 +2315,9 @@ spec:
                         nullable: true
                         properties:
                           claimName:
-                            description: The name of a PersistentVolumeClaim in this namespace.
+                            description: |-
+                              The name of a PersistentVolumeClaim in this namespace. It needs the label allow.lockstep.dev/SERVICE=true with
+                              the name of the service.
                             maxLength: 253
                             type: string
                             x-kubernetes-validations:
@@ -2190,7 +2371,9 @@ spec:
                         - message: "block must be 64 lower-case hexadecimal digits: let kubectl lockstep recover create the resource"
                           rule: self.matches('^[0-9a-f]{64}$')
                       claimName:
-                        description: The name of a PersistentVolumeClaim in this namespace. It is mounted read-only.
+                        description: |-
+                          The name of a PersistentVolumeClaim in this namespace. It is mounted read-only, and needs the label
+                          allow.lockstep.dev/SERVICE=true with the name of this service.
                         maxLength: 253
                         type: string
                         x-kubernetes-validations:
@@ -2291,10 +2474,8 @@ spec:
                       rule: self in ['ClusterIP', 'NodePort', 'LoadBalancer']
                 type: object
                 x-kubernetes-validations:
-                - message: >-
-                    service.labels must not use the reserved prefixes app.kubernetes.io/ and
-                    lockstep.dev/
-                  rule: "!has(self.labels) || self.labels.all(key, !key.startsWith('app.kubernetes.io/') && !key.contains('lockstep.dev/'))"
+                - message: "service.labels must not use the operator's keys: app.kubernetes.io/name, instance, component and managed-by, and those of lockstep.dev"
+                  rule: "!has(self.labels) || self.labels.all(key, !key.contains('lockstep.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by']))"
                 - message: service.annotations must not use the reserved prefix lockstep.dev/
                   rule: "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))"
                 - message: "nodePort and externalTrafficPolicy need the type NodePort or LoadBalancer: set it, or remove them"
@@ -2308,7 +2489,7 @@ spec:
               serviceId:
                 description: |-
                   The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
-                  new service.
+                  new service. If spec.restore is set too, it applies when no volume holds a service.
                 maxLength: 64
                 nullable: true
                 type: string
@@ -2586,8 +2767,8 @@ spec:
                             type: boolean
                           pullSecret:
                             description: |-
-                              The name of a Secret of type kubernetes.io/dockerconfigjson in this namespace. If unset, the operator pulls
-                              anonymously.
+                              The name of a Secret of type kubernetes.io/dockerconfigjson in this namespace. It needs the label
+                              allow.lockstep.dev/SERVICE=true with the name of this service. If unset, the operator pulls anonymously.
                             maxLength: 253
                             nullable: true
                             type: string
@@ -2675,7 +2856,8 @@ spec:
                   storageClassName:
                     description: |-
                       The storage class of the volumes. Defaults to the cluster's default class. As in a claim, the empty string
-                      selects volumes without a class. It can change only while status.unprovisioned is true.
+                      selects volumes without a class. Later, you can remove the field or set it to status.storageClassName. Any
+                      class is accepted while status.unprovisioned is true.
                     maxLength: 253
                     nullable: true
                     type: string
@@ -2882,7 +3064,12 @@ spec:
             - stateMachine
             - storage
             type: object
+            x-kubernetes-validations:
+            - message: "labels must not use the operator's keys: app.kubernetes.io/name, instance, component and managed-by, and those of lockstep.dev"
+              rule: "!has(self.labels) || self.labels.all(key, !key.contains('lockstep.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by']))"
           status:
+            default:
+              observedGeneration: -1
             description: The state of the service, as last observed by the operator.
             nullable: true
             properties:
@@ -2940,6 +3127,203 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  store:
+                    description: >-
+                      The store, with the settings that a backup has proven. The other fields
+                      describe this store.
+                    nullable: true
+                    properties:
+                      s3:
+                        description: A bucket in S3-compatible storage.
+                        nullable: true
+                        properties:
+                          bucket:
+                            description: The name of the bucket, which must exist.
+                            maxLength: 63
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "bucket must be a bucket's name without s3:// or a path: use lower-case letters, digits, '-', '_' and '.'"
+                              rule: self.matches('^[a-z0-9][-._a-z0-9]*$')
+                          caConfigMap:
+                            description: |-
+                              A ConfigMap in this namespace with the PEM certificates of the storage's private certificate authority, or with
+                              its self-signed certificate.
+                            nullable: true
+                            properties:
+                              key:
+                                description: The key in the ConfigMap's binaryData or data.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'"
+                                  rule: self.matches('^[-._a-zA-Z0-9]+$')
+                              name:
+                                description: The name of the ConfigMap.
+                                maxLength: 253
+                                type: string
+                                x-kubernetes-validations:
+                                - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                  rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                            required:
+                            - key
+                            - name
+                            type: object
+                          credentialsSecret:
+                            description: |-
+                              The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
+                              AWS_SESSION_TOKEN, and the label allow.lockstep.dev/SERVICE=true with the name of the service. Set either this
+                              or workloadIdentity. No other credentials are used.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          encryption:
+                            description: >-
+                              The server-side encryption that each upload asks for. Without it, the bucket's
+                              default applies.
+                            nullable: true
+                            properties:
+                              algorithm:
+                                description: "`AES256` for keys that the storage manages (SSE-S3), or `aws:kms` for a key management service (SSE-KMS)."
+                                maxLength: 16
+                                type: string
+                                x-kubernetes-validations:
+                                - message: algorithm must be AES256 or aws:kms
+                                  rule: self in ['AES256', 'aws:kms']
+                              bucketKey:
+                                description: >-
+                                  Whether `aws:kms` uses an S3 Bucket Key, which saves calls to the key service.
+                                  Defaults to the bucket's setting.
+                                nullable: true
+                                type: boolean
+                              kmsKeyId:
+                                description: >-
+                                  The id, alias or ARN of the key for `aws:kms`. Defaults to the provider's own
+                                  key.
+                                maxLength: 2048
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: kmsKeyId must be the id, alias or ARN of a key
+                                  rule: self.matches('^[-.:/_a-zA-Z0-9]+$')
+                            required:
+                            - algorithm
+                            type: object
+                            x-kubernetes-validations:
+                            - message: kmsKeyId and bucketKey need the algorithm aws:kms
+                              rule: self.algorithm == 'aws:kms' || !(has(self.kmsKeyId) || has(self.bucketKey))
+                          endpoint:
+                            description: |-
+                              The URL of the storage, such as `https://s3.example.com`. Defaults to that of Amazon S3. With http, the data is
+                              sent unencrypted.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                              rule: >-
+                                self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                          prefix:
+                            description: The path within the bucket, such as team/kv. Defaults to the bucket's root.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the path must be relative, such as team/kv: use letters, digits, '-', '_' and '.', and start no part with '.'"
+                              rule: self.matches('^[-_a-zA-Z0-9][-._a-zA-Z0-9]*(/[-_a-zA-Z0-9][-._a-zA-Z0-9]*)*/?$')
+                          region:
+                            description: The bucket's region. Defaults to us-east-1.
+                            maxLength: 63
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: region must be a name such as eu-west-1
+                              rule: self.matches('^[-_a-zA-Z0-9]+$')
+                          virtualHosted:
+                            description: >-
+                              Put the bucket's name into the host name, as in `backups.s3.example.com`, and
+                              not into the path.
+                            type: boolean
+                          workloadIdentity:
+                            description: >-
+                              Get temporary credentials in exchange for a token of the ServiceAccount that
+                              has the service's name.
+                            nullable: true
+                            properties:
+                              audience:
+                                description: The audience of the token. Defaults to sts.amazonaws.com.
+                                maxLength: 256
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: audience must be a name or a URL, such as sts.amazonaws.com
+                                  rule: self.matches('^[-.@:/_a-zA-Z0-9]+$')
+                              roleArn:
+                                description: |-
+                                  The role, such as `arn:aws:iam::123456789012:role/backups`. It must trust the subject
+                                  `system:serviceaccount:NAMESPACE:SERVICE`.
+                                maxLength: 2048
+                                type: string
+                                x-kubernetes-validations:
+                                - message: roleArn must be an ARN such as arn:aws:iam::123456789012:role/backups
+                                  rule: self.matches('^arn:[-+=,.@:/_a-zA-Z0-9]+$')
+                              stsEndpoint:
+                                description: |-
+                                  The URL of the security token service. It is required if the store has an endpoint, and otherwise defaults to
+                                  that of AWS in the bucket's region.
+                                maxLength: 256
+                                nullable: true
+                                type: string
+                                x-kubernetes-validations:
+                                - message: endpoint must be a URL without credentials, such as https://s3.example.com
+                                  rule: >-
+                                    self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:]+\\])(:[0-9]+)?(/[-._/a-zA-Z0-9]*)?$')
+                            required:
+                            - roleArn
+                            type: object
+                        required:
+                        - bucket
+                        type: object
+                        x-kubernetes-validations:
+                        - message: an S3 store needs exactly one of credentialsSecret and workloadIdentity
+                          rule: has(self.credentialsSecret) != has(self.workloadIdentity)
+                        - message: >-
+                            a store with an endpoint also needs workloadIdentity.stsEndpoint, which is
+                            often the same URL
+                          rule: "!has(self.endpoint) || !has(self.workloadIdentity) || has(self.workloadIdentity.stsEndpoint)"
+                        - message: virtualHosted needs an endpoint with a host name, not an IP address
+                          rule: "!has(self.virtualHosted) || !self.virtualHosted || !has(self.endpoint) || self.endpoint.matches('^https?://[.0-9]*[-_a-zA-Z]')"
+                      volume:
+                        description: >-
+                          A directory on a volume. Several pods use it at once, so it should have the
+                          access mode ReadWriteMany.
+                        nullable: true
+                        properties:
+                          claimName:
+                            description: |-
+                              The name of a PersistentVolumeClaim in this namespace. It needs the label allow.lockstep.dev/SERVICE=true with
+                              the name of the service.
+                            maxLength: 253
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                              rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          path:
+                            description: The directory within the volume, such as team/kv. Defaults to the volume's root.
+                            maxLength: 256
+                            nullable: true
+                            type: string
+                            x-kubernetes-validations:
+                            - message: "the path must be relative, such as team/kv: use letters, digits, '-', '_' and '.', and start no part with '.'"
+                              rule: self.matches('^[-_a-zA-Z0-9][-._a-zA-Z0-9]*(/[-_a-zA-Z0-9][-._a-zA-Z0-9]*)*/?$')
+                        required:
+                        - claimName
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a store needs exactly one of s3 and volume
+                      rule: has(self.s3) != has(self.volume)
                 type: object
               code:
                 description: >-
@@ -2974,7 +3358,9 @@ spec:
                   for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
                   backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
                   LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
-                  only with destinations: the worker runs and has what it needs for each of them.
+                  only with destinations: the worker runs and has what it needs for each of them. Three more are present only
+                  while they are true. Reconciling: a part of the spec is not in force yet. Stalled: that needs an administrator.
+                  SecurityWarning: the service is exposed without authentication, or uses an object without its consent.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -3024,6 +3410,18 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              consent:
+                description: The service's use of claims and Secrets that it does not own.
+                nullable: true
+                properties:
+                  exempt:
+                    description: |-
+                      The objects, such as secret/s3, that need no label because the service used them under release 0.1.2 or
+                      earlier. An entry ends when its object gets the label.
+                    items:
+                      type: string
+                    type: array
+                type: object
               genesis:
                 description: |-
                   The genesis (the service's immutable initial configuration) in hexadecimal. It is recorded once, before any
@@ -3065,7 +3463,9 @@ spec:
                 - replicaId
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation of the spec that this status reflects.
+                description: >-
+                  The generation of the spec that this status reflects, or -1 until the operator
+                  has seen the resource.
                 format: int64
                 nullable: true
                 type: integer
@@ -3119,6 +3519,23 @@ spec:
                 required:
                 - kind
                 type: object
+              proven:
+                description: >-
+                  The parts of the spec that are known to work. The operator keeps using them
+                  while a change has not taken effect.
+                nullable: true
+                properties:
+                  destinations:
+                    description: The destinations of the last spec whose code was active.
+                    nullable: true
+                    type: string
+                  podSettings:
+                    description: >-
+                      The last image and pod settings with which a replica has become ready. Workers
+                      and backup pods use them.
+                    nullable: true
+                    type: string
+                type: object
               readyReplicas:
                 default: 0
                 description: "The number of ready replicas: voters that have caught up and are in contact with a leader."
@@ -3163,6 +3580,10 @@ spec:
                     description: The id of the service whose state was restored.
                     nullable: true
                     type: string
+                  specHash:
+                    description: A hash of the spec.restore that has completed.
+                    nullable: true
+                    type: string
                   time:
                     description: That service's clock at this height.
                     nullable: true
@@ -3178,6 +3599,13 @@ spec:
                 description: >-
                   The service's id (32 hexadecimal digits), generated at bootstrap. It is needed
                   to adopt retained volumes.
+                nullable: true
+                type: string
+              storageClassName:
+                description: >-
+                  The storage class of the volume claims. Absent if they have none, or different
+                  ones.
+                maxLength: 253
                 nullable: true
                 type: string
               tls:
@@ -3294,18 +3722,17 @@ spec:
           rule: self.metadata.name.size() <= 50
         - message: "metadata.name must be a DNS label: use lower-case letters, digits and '-', start with a letter, end with a letter or digit"
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
-        - message: "status.genesis is immutable once recorded: delete the resource to start a new service"
+        - message: "status.genesis is immutable once recorded: create another resource to start a new service"
           rule: "!has(oldSelf.status) || !has(oldSelf.status.genesis) || (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)"
-        - message: "spec.restore creates a new service, and spec.serviceId adopts an old one: remove one of them; spec.restore.serviceId selects a service in the store"
-          rule: "!has(self.spec.restore) || !has(self.spec.serviceId)"
-        - message: "spec.restore cannot be added to an existing service: create a new resource with another name"
-          rule: "!has(self.spec.restore) || has(oldSelf.spec.restore)"
-        - message: "spec.restore can change only while the restore is pending or has failed: create a new resource with another name"
-          rule: "!has(self.spec.restore) || !has(oldSelf.spec.restore) || self.spec.restore == oldSelf.spec.restore || !has(self.status) || !has(self.status.restore) || self.status.restore.phase in ['Pending', 'Failed']"
-        - message: "spec.restore cannot be removed before the restore has completed: delete the resource and its volumes instead"
+        - message: "spec.restore cannot be added to an existing service, unless it names only the store of spec.backup: create a new resource with another name"
+          rule: "!has(self.spec.restore) || has(oldSelf.spec.restore) || !has(self.status) || !has(self.status.genesis) || has(self.status.restore) || ((has(self.spec.backup) || has(self.spec.serviceId)) && has(self.spec.restore.store) && !has(self.spec.restore.backup) && !has(self.spec.restore.toHeight) && !has(self.spec.restore.toTime))"
+        - message: "spec.restore cannot change while the state is being imported: wait until the restore has completed or failed"
+          rule: "!has(self.spec.restore) || !has(oldSelf.spec.restore) || self.spec.restore == oldSelf.spec.restore || !has(self.status) || !has(self.status.restore) || self.status.restore.phase != 'Running'"
+        - message: "spec.restore cannot be removed while the replicas wait for it: correct it, or wait until it has completed"
           rule: >-
-            has(self.spec.restore) || !has(oldSelf.spec.restore) || (has(self.status) &&
-            has(self.status.restore) && self.status.restore.phase in ['Completed', 'Refused'])
+            has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) ||
+            !has(self.status.genesis) || (has(self.status.restore) && self.status.restore.phase
+            in ['Completed', 'Refused'])
         - message: "spec.backup.chain needs faultModel Byzantine and archive: true"
           rule: "!has(self.spec.backup) || !has(self.spec.backup.chain) || !self.spec.backup.chain || (self.spec.faultModel == 'Byzantine' && has(self.spec.backup.archive) && self.spec.backup.archive)"
         - fieldPath: .spec.replicas
@@ -3334,12 +3761,8 @@ spec:
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
           rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
         - fieldPath: .spec.storage
-          message: "storageClassName cannot change: existing volumes cannot be moved; create a new service"
-          rule: >-
-            (has(self.status) && has(self.status.unprovisioned) &&
-            self.status.unprovisioned) || (has(self.spec.storage.storageClassName) ==
-            has(oldSelf.spec.storage.storageClassName) && (!has(self.spec.storage.storageClassName) ||
-            self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))
+          message: "storageClassName cannot change: existing volumes cannot be moved; set it to status.storageClassName, or restore a backup into a new service"
+          rule: "!has(self.spec.storage.storageClassName) || (has(oldSelf.spec.storage.storageClassName) && self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName) || (has(self.status) && ((has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status.storageClassName) && self.spec.storage.storageClassName == self.status.storageClassName)))"
     served: true
     storage: true
     subresources:

@@ -53,6 +53,9 @@ spec:
             {{- if .Values.assignedIds }}
             - --assigned-ids
             {{- end }}
+            {{- range .Values.allowedRegistries }}
+            - {{ printf "--allowed-registry=%s" . | quote }}
+            {{- end }}
             {{- with .Values.watchNamespace }}
             - --namespace={{ . }}
             {{- end }}

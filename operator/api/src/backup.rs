@@ -1,6 +1,6 @@
 //! The `ReplicatedServiceBackup` resource. The doc comments become the field descriptions in its CRD.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,8 @@ pub struct BackupSpec {
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub service: String,
 
-    /// The place that holds the backup. Defaults to the service's spec.backup.store.
+    /// The place that holds the backup. Defaults to the service's spec.backup.store. A bucket must be that one, or
+    /// be in the service's spec.backupBuckets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<Store>,
 }
@@ -80,10 +81,15 @@ impl BackupSpec {
 }
 
 /// The progress and the result of the backup.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+// Deployment tools take a resource without a status for healthy.
+#[schemars(extend("default" = {"observedGeneration": -1}))]
 #[non_exhaustive]
 pub struct BackupStatus {
+    /// The generation of the spec that this status reflects, or -1 until the operator has seen the resource.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
     /// Pending, Running, Verifying, Pruning (only for a scheduled backup), and then Completed or Failed.
     #[serde(default)]
     pub phase: Phase,
@@ -129,6 +135,10 @@ pub struct BackupStatus {
     /// The verification of the archive since the previous backup. Absent if the service has no archive in this store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replay: Option<ReplayStatus>,
+    /// Ready: the backup has completed. Stalled, present only if true: it has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
+    pub conditions: Vec<Condition>,
 }
 
 /// The replay of the archived blocks between two backups.

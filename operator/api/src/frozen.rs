@@ -76,7 +76,6 @@ use crate::{resource, rules, schema};
     validation = rules::NAME_LENGTH,
     validation = rules::NAME_DNS,
     validation = rules::GENESIS_ONCE,
-    validation = rules::backup::RESTORE_OR_ADOPT,
     validation = rules::backup::RESTORE_AT_CREATION,
     validation = rules::backup::RESTORE_FIXED,
     validation = rules::backup::RESTORE_KEPT,

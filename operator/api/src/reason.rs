@@ -23,6 +23,11 @@ macro_rules! reasons {
                 match self { $($(Reason::$name => stringify!($name),)+)+ }
             }
 
+            /// Returns the reason with this name.
+            pub fn named(name: &str) -> Option<Reason> {
+                match name { $($(stringify!($name) => Some(Reason::$name),)+)+ _ => None }
+            }
+
             /// Returns the meaning, in Markdown.
             pub fn meaning(self) -> &'static str {
                 match self { $($(Reason::$name => $meaning,)+)+ }
@@ -64,7 +69,7 @@ reasons! {
         GenesisUnreadable: "`status.genesis` was edited and does not decode."
             => "Restore its previous value.",
         NameTaken: "Objects with required names have another owner, or were not created by the operator."
-            => "Rename or delete those objects, or rename the service. The operator never overwrites them.",
+            => "Choose other names, or delete those objects if nothing needs them. The operator never overwrites them.",
         TokenMalformed: "The admin token Secret holds no valid token."
             => "Delete the Secret and the pods.",
         PodsStuck: "Pods cannot start, for example because the image cannot be pulled, or do not terminate."
@@ -122,15 +127,15 @@ reasons! {
     }
     "Volumes" {
         VolumesFromAnotherService: "The volumes hold an earlier service, and `spec.serviceId` is not set to adopt it."
-            => "Adopt or delete them.",
+            => "Set `spec.serviceId`. Delete the claims only if you do not need their data.",
         AdoptsAnotherService: "`spec.serviceId` names one service, and the volumes hold another."
             => "Correct `spec.serviceId`.",
         NothingToAdopt: "`spec.serviceId` names a service that no volume holds."
-            => "Remove `spec.serviceId`, or provide the volumes.",
+            => "Provide the volumes, add `spec.restore`, or remove `spec.serviceId` to start an empty service.",
         AdoptsDifferentService: "The retained service has another fault model, state machine or snapshot interval."
             => "Recreate the resource with the quoted values.",
         NoQuorumToAdopt: "The retained volumes do not form a quorum."
-            => "Provide the others.",
+            => "Provide the others, or [recover](../operations/recovery.md#recover-on-kubernetes) from these.",
         ServiceIdDiffers: "`spec.serviceId` differs from the id of the running service."
             => "Revert it.",
         VolumeBeingDeleted: "A running pod's claim is being deleted and will disappear with the pod."
@@ -143,6 +148,8 @@ reasons! {
             => "Replace the replica.",
         RetiredReplica: "A replica's data was rolled back, so its volume must be replaced."
             => "Replace the replica and check the disk.",
+        StorageClassDiffers: "A claim, or the template for new ones, has another class than `spec.storage` names."
+            => "Follow the message. Existing volumes cannot be moved.",
         VolumeClaimsUnmarked: "An unused claim records no service id, so it is kept; this is harmless."
             => "Delete the claim if you do not need its data.",
     }
@@ -158,6 +165,15 @@ reasons! {
             => "Wait two minutes if the Secrets have just changed. Otherwise read the pod's log.",
         TlsUnsupported: "The service requires TLS, but a pod has an image of release 0.1.0."
             => "Use a newer image, or [roll back](compatibility.md#roll-back-to-release-010) in order.",
+    }
+    "Security" {
+        ExposedWithoutAuthentication: "The client Service is reachable from outside the cluster, and clients need no \
+                certificate."
+            => "[Require TLS](../operations/tls.md), or use the type `ClusterIP`.",
+        ConsentMissing: "A claim or a Secret that the spec names is missing, or lacks the service's label."
+            => "[Label it](../operations/access-control.md#let-a-service-use-a-secret-or-a-claim).",
+        RegistryNotAllowed: "The operator may not pull code from this registry."
+            => "Use another, or add it to the chart's `allowedRegistries`.",
     }
     "Byzantine services" {
         AdminKeyMalformed: "The admin key Secret of a new Byzantine service holds no valid key."
@@ -202,7 +218,7 @@ reasons! {
             => "Provide what the message names, such as a Secret or a claim.",
         RestoreFailed: "The restore's Job has given up."
             => "Fix the cause and [retry the restore](../operations/backups.md#retry-a-failed-restore).",
-        RestoreRefused: "The service existed before the resource asked for a restore, and is left as it is."
+        RestoreRefused: "The service existed before the resource asked for this restore, and is left as it is."
             => "Remove `spec.restore`, and restore under another name.",
     }
     "Code" {
@@ -234,8 +250,8 @@ reasons! {
             => "Publish a component from `lockstep machine build`.",
         CompilationFailed: "A replica could not compile the code, for example for lack of memory."
             => "Give the pods more memory, or use smaller code.",
-        MigrationFailed: "The migration of the new code failed and was rolled back; it is not retried."
-            => "Fix the hook and deploy the new hash, or raise `limits.memory`. The data is unchanged.",
+        MigrationFailed: "The code did not start within its limits, or its migration failed. It is not retried."
+            => "Raise the limits, or fix the code and deploy the new hash. The data and the active code are unchanged.",
         ActivationInterrupted: "Three or more attempts to upload or activate the code did not finish."
             => "Run `why`, and check that no other client is uploading code.",
     }
@@ -281,12 +297,15 @@ reasons! {
         NoEvidence: "No replica has evidence against a member.",
         Restoring: "The service refuses clients until `spec.restore` has been imported.",
         BackupVerified: "The newest backup is recent and verified.",
-        NoBackup: "No backup has been verified yet.",
+        NoBackup: "No backup has been verified yet with the present settings of the store.",
+        BackupUnfinished: "The backup waits for its turn, or its Jobs are running.",
+        WaitingForArchive: "The archiver is starting, or the archive has not been checked yet.",
+        PlacementUnknown: "A voter has no node yet, or the service is being scaled.",
         CodeActivated: "The code and the limits of the spec are active.",
         WaitingForReplicas: "No ready replica reports which code is active.",
         FetchingCode: "The operator is fetching the code from its source and uploading it.",
         CompilingCode: "The replicas are compiling the code, and will then activate it.",
-        WaitingToDeliver: "The delivery worker is starting, or the service is not available.",
+        WaitingToDeliver: "The delivery worker is starting, a change waits for new code, or the service is not available.",
         WorkerRunning: "The delivery worker runs. Whether the destinations answer shows in the backlog.",
     }
     "Events" {

@@ -15,8 +15,11 @@ pub const FILE: &str = "docs/reference/resource.md";
 pub const TROUBLESHOOTING_FILE: &str = "docs/reference/troubleshooting.md";
 
 /// The condition types, and when each is true.
-const CONDITIONS: [(&str, &str); 11] = [
-    ("Ready", "every replica is up to date and ready, and the code of the spec is active"),
+const CONDITIONS: [(&str, &str); 14] = [
+    (
+        "Ready",
+        "requests commit, every replica is up to date and ready, and the code and objects of the spec are in force",
+    ),
     ("Available", "requests commit: a quorum of the voters is ready"),
     ("FaultTolerant", "one more replica may fail and requests still commit"),
     ("Progressing", "the operator is making a change, or is waiting during one"),
@@ -24,9 +27,12 @@ const CONDITIONS: [(&str, &str); 11] = [
     ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
     ("Delivering", "the delivery worker runs and has what it needs; present only with destinations"),
     ("ReplicaFaulty", "a member is proven to have signed conflicting votes; present only for a Byzantine service"),
-    ("BackedUp", "the newest backup is recent and verified, and so is the archive; present only with `spec.backup`"),
+    ("BackedUp", "the present store has a recent, verified backup, and a current archive; needs `spec.backup`"),
     ("Spread", "no node or zone holds more voters than the service can lose; absent if it tolerates no failure"),
     ("LeaderInPreferredZone", "the leader runs in `spec.consensus.preferredLeaderZone`; present only with that field"),
+    ("Reconciling", "a part of the spec is not in force yet, such as the worker or the first backup; absent otherwise"),
+    ("Stalled", "a part of the spec cannot take effect without an administrator; absent otherwise"),
+    ("SecurityWarning", "the service is exposed without authentication, or lacks a consent; absent otherwise"),
 ];
 
 /// Fields with standard Kubernetes types, which the page does not expand.
@@ -38,6 +44,7 @@ const KUBERNETES_TYPES: &[&str] = &[
     "spec.pod.tolerations[]",
     "spec.pod.topologySpreadConstraints[]",
     "status.conditions[]",
+    "ReplicatedServiceBackup.status.conditions[]",
 ];
 
 /// Returns the page.
@@ -80,8 +87,9 @@ explains. For an alert or an error message, see the [runbooks](runbooks.md).
 
 A condition's message names the objects involved. With several problems, `Degraded` lists them all and has the reason of
 the first. `Ready` and `Progressing` take their reason from the operator's current action or wait. Problems of backups
-appear only in `BackedUp`, those of the delivery worker in `Delivering`, and those of nodes and zones in `Spread` and
-`LeaderInPreferredZone`.
+appear in `BackedUp`, those of the delivery worker in `Delivering`, and those of nodes and zones in `Spread` and
+`LeaderInPreferredZone`. `Stalled` and `Reconciling` repeat the reason of another condition for
+[deployment tools](../operations/gitops.md#check-the-health).
 "
     );
     for (topic, reasons) in Reason::TOPICS {
@@ -95,7 +103,7 @@ appear only in `BackedUp`, those of the delivery worker in `Delivering`, and tho
     }
     text + "\nThe operator also emits an event, with the same reason, when `Degraded` becomes true or changes its \
             reason, when it\ntakes a step towards new code, for each activation, for new evidence against a \
-            member, and for a new problem of\ndelivery, nodes and zones.\n"
+            member, and for a new problem of\ndelivery, security, nodes and zones.\n"
 }
 
 /// Appends the sections about `ReplicatedServiceBackup`.

@@ -28,7 +28,8 @@ pub struct Storage {
     pub size: String,
 
     /// The storage class of the volumes. Defaults to the cluster's default class. As in a claim, the empty string
-    /// selects volumes without a class. It can change only while status.unprovisioned is true.
+    /// selects volumes without a class. Later, you can remove the field or set it to status.storageClassName. Any
+    /// class is accepted while status.unprovisioned is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,

@@ -50,7 +50,7 @@ fn valid_settings_are_accepted() {
 
 #[test]
 fn invalid_settings_name_their_rule() {
-    let (id, block) = ("a".repeat(32), "b".repeat(64));
+    let block = "b".repeat(64);
     for (field, rule) in [
         ("backup: {store: {}}", rules::STORE_KIND),
         (&s3("bucket: 's3://b'"), rules::BUCKET),
@@ -81,32 +81,59 @@ fn invalid_settings_name_their_rule() {
         ("restore: {STORE, toHeight: 5, toTime: '2027-01-15T08:00:00Z'}", rules::RESTORE_POINT),
         ("restore: {STORE, toTime: '2027-01-15T08:00:00'}", rules::TIME),
         (&format!("restore: {{volume: {{claimName: a, block: {block}}}, toHeight: 5}}"), rules::RESTORE_VOLUME),
-        (&format!("restore: {{STORE}}\n  serviceId: {id}"), rules::RESTORE_OR_ADOPT),
+        ("backupBuckets: [{bucket: b}]", rules::CREDENTIALS),
     ] {
         let errors = with(field).expect_err(field);
         assert!(errors.len() == 1 && errors[0].ends_with(rule.1), "{field}: {errors:?}");
     }
 }
 
+/// Returns the errors of a change. The status has a genesis if the service `exists`, and a restore in this `phase`.
+fn update(old: &str, new: &str, exists: bool, phase: Option<RestorePhase>) -> Option<Vec<String>> {
+    let [old, new] = [old, new].map(|field| {
+        let mut resource = with(field).expect(field);
+        let status = resource.status.get_or_insert_default();
+        status.genesis = exists.then(|| "01".to_owned());
+        if let Some(phase) = phase {
+            status.restore.get_or_insert_default().phase = phase;
+        }
+        resource
+    });
+    resource::validate_update(&new, &old).err()
+}
+
 #[test]
-fn restore_is_set_at_creation_corrected_after_a_failure_and_removed_afterwards() {
-    let [none, first, other] = ["", "restore: {STORE}", "restore: {STORE, backup: b}"].map(|it| with(it).expect(it));
+fn restore_is_corrected_after_a_failure_and_its_removal_can_be_reverted() {
+    let (none, first, other) = ("", "restore: {STORE}", "restore: {STORE, backup: b}");
     for (old, new, phase, violated) in [
-        (&none, &first, RestorePhase::Pending, Some(rules::RESTORE_AT_CREATION)),
-        (&first, &other, RestorePhase::Failed, None),
-        (&first, &other, RestorePhase::Running, Some(rules::RESTORE_FIXED)),
-        (&first, &other, RestorePhase::Completed, Some(rules::RESTORE_FIXED)),
-        (&first, &first, RestorePhase::Running, None),
-        (&first, &none, RestorePhase::Failed, Some(rules::RESTORE_KEPT)),
-        (&first, &none, RestorePhase::Completed, None),
+        (first, other, RestorePhase::Failed, None),
+        (first, other, RestorePhase::Running, Some(rules::RESTORE_FIXED)),
+        (first, first, RestorePhase::Running, None),
+        (first, none, RestorePhase::Failed, Some(rules::RESTORE_KEPT)),
+        (first, none, RestorePhase::Completed, None),
+        (none, first, RestorePhase::Completed, None),
+        (first, other, RestorePhase::Completed, None),
     ] {
-        let [old, new] = [old, new].map(|resource| {
-            let mut resource = resource.clone();
-            resource.status.get_or_insert_default().restore.get_or_insert_default().phase = phase;
-            resource
-        });
         let expected = violated.map(|rule| vec![rule.1.to_owned()]);
-        assert_eq!(resource::validate_update(&new, &old).err(), expected, "{phase:?}");
+        assert_eq!(update(old, new, true, Some(phase)), expected, "{old} to {new} in {phase:?}");
+    }
+}
+
+#[test]
+fn restore_and_adoption_can_be_swapped_until_a_service_exists() {
+    let id = format!("serviceId: {}", "a".repeat(32));
+    let (restore, both) = ("restore: {STORE}", format!("restore: {{STORE}}\n  {id}"));
+    for (old, new) in [(restore, &*id), (&id, restore), (restore, &both), (&id, &both)] {
+        assert_eq!(update(old, new, false, Some(RestorePhase::Pending)), None, "{old} to {new}");
+    }
+}
+
+#[test]
+fn existing_service_accepts_only_a_restore_of_the_newest_state() {
+    let refused = Some(vec![rules::RESTORE_AT_CREATION.1.to_owned()]);
+    assert_eq!(update("", "backup: {STORE}\n  restore: {STORE}", true, None), None);
+    for new in ["restore: {STORE}", "backup: {STORE}\n  restore: {STORE, toHeight: 5}", "restore: {manual: true}"] {
+        assert_eq!(update("", new, true, None), refused, "{new}");
     }
 }
 

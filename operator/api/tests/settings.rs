@@ -22,6 +22,8 @@ fn valid_settings_are_accepted() {
         "service: {type: NodePort, nodePort: 30400, externalTrafficPolicy: Local, annotations: {a/b: c}}",
         "service: {type: LoadBalancer, loadBalancerSourceRanges: [10.0.0.0/8], ipFamilyPolicy: PreferDualStack}",
         "pod: {securityContext: {}}",
+        "labels: {team: blue, app.kubernetes.io/part-of: shop}",
+        "pod: {labels: {app.kubernetes.io/part-of: shop, app.kubernetes.io/version: '1'}}",
         "pod: {labels: {team: blue}, securityContext: {runAsUser: 1000700000, fsGroup: 0, runAsNonRoot: true}}",
     ] {
         with(field).expect(field);
@@ -54,6 +56,8 @@ fn invalid_settings_name_their_rule() {
         ("pod: {securityContext: {supplementalGroups: [1, -1]}}", rules::GROUP_IDS),
         ("pod: {securityContext: {runAsNonRoot: false}}", rules::NON_ROOT),
         ("pod: {labels: {lockstep.dev/a: b}}", rules::POD_LABELS),
+        ("labels: {app.kubernetes.io/managed-by: Helm}", rules::LABELS),
+        ("labels: {allow.lockstep.dev/other: 'true'}", rules::LABELS),
     ] {
         let errors = with(field).expect_err(field);
         assert!(errors.len() == 1 && errors[0].ends_with(rule.1), "{field}: {errors:?}");
@@ -84,5 +88,25 @@ fn storage_can_be_corrected_only_while_no_volume_exists() {
         };
         assert_eq!(update(true), Ok(()), "{correction}");
         assert!(update(false).is_err(), "{correction}");
+    }
+}
+
+#[test]
+fn class_of_the_volumes_can_be_named_and_that_can_be_reverted() {
+    let with_class = |class: Option<&str>| {
+        let mut resource = resource::parse(EXAMPLE).expect("a valid resource");
+        resource.spec.storage.storage_class_name = class.map(str::to_owned);
+        resource.status.get_or_insert_default().storage_class_name = Some("standard".to_owned());
+        resource
+    };
+    for (old, new, is_accepted) in [
+        (None, Some("standard"), true),
+        (Some("standard"), None, true),
+        (Some("misspelt"), Some("standard"), true),
+        (None, Some("fast"), false),
+        (Some("standard"), Some("fast"), false),
+    ] {
+        let result = resource::validate_update(&with_class(new), &with_class(old));
+        assert_eq!(result.is_ok(), is_accepted, "{old:?} to {new:?}: {result:?}");
     }
 }

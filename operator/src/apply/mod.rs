@@ -26,8 +26,9 @@ use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::replicas;
 use crate::decide::{Action, Removal, ReplaceReason};
-use crate::model::object::{Kind, MANAGER, NO_PRUNING, Object, REPLACING, SERVICE_ID, STRANDED};
+use crate::model::object::{Kind, MANAGER, NO_PRUNING, Object, REPLACING, RESTORE, SERVICE_ID, STRANDED};
 use crate::model::observed::Observed;
+use crate::model::restore;
 use crate::model::stranded::Outage;
 use crate::model::validate::Service;
 use crate::state::ServiceState;
@@ -122,7 +123,8 @@ impl Executor<'_> {
                 }
             }
             Action::MarkVolumes { service: id, claims } => {
-                let patch = Patch::Merge(json!({ "metadata": { "annotations": { SERVICE_ID: id.to_string() } } }));
+                let annotations = json!({ SERVICE_ID: id.to_string(), RESTORE: restore::mark(self.service) });
+                let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
                 for ordinal in claims {
                     self.patch_claim(client, *ordinal, &patch, "").await?;
                 }

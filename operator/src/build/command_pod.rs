@@ -1,7 +1,8 @@
 //! A pod that runs a `lockstep` command beside the replicas, such as a backup or the delivery worker.
 //!
-//! It inherits the replicas' image, security context, resources and placement on nodes. It lacks their instance label,
-//! so no Service, disruption budget or anti-affinity rule of the service selects it.
+//! It inherits the replicas' image, security context, resources and placement on nodes, once they are
+//! [`proven`](crate::model::proven). It lacks their instance label, so no Service, disruption budget or anti-affinity
+//! rule of the service selects it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 use super::tls::certificate_source;
 use super::{CLIENT_PORT, TOKEN_KEY, pod_template};
 use crate::model::command_pod::CONTAINER;
-use crate::model::object::MANAGER;
+use crate::model::object::{MANAGER, with_user_labels};
 use crate::model::validate::Service;
 
 /// Returns the labels of such pods, and of the objects that create them. The label `of` names the service.
@@ -134,9 +135,9 @@ impl CommandPod {
         self.0.containers[0].volume_mounts.get_or_insert_default().push(mount);
     }
 
-    /// Returns the template, with `labels` and those of `spec.pod`.
+    /// Returns the template, with `labels` and those of `spec.labels` and `spec.pod`.
     pub fn finish(self, service: &Service, labels: BTreeMap<String, String>) -> PodTemplateSpec {
-        let mut all_labels = service.pod.labels.clone().unwrap_or_default();
+        let mut all_labels = with_user_labels(service, service.pod.labels.clone().unwrap_or_default());
         all_labels.extend(labels);
         let annotations = service.pod.annotations.clone();
         let metadata = ObjectMeta { labels: Some(all_labels), annotations, ..Default::default() };

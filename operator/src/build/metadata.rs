@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 
-use crate::model::object::{labels, selector};
+use crate::model::object::{labels, selector, with_user_labels};
 use crate::model::validate::Service;
 
 /// The label in which a StatefulSet puts each pod's name.
@@ -31,7 +31,7 @@ pub fn meta(service: &Service, name: String) -> ObjectMeta {
     ObjectMeta {
         name: Some(name),
         namespace: Some(service.namespace.clone()),
-        labels: Some(labels(service)),
+        labels: Some(with_user_labels(service, labels(service))),
         owner_references: Some(vec![service.owner.clone()]),
         ..Default::default()
     }

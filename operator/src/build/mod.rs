@@ -41,7 +41,7 @@ use metadata::{int, replica_selector};
 pub use pod::template as pod_template;
 pub use pod::{CLIENT_PORT, CONTAINER, METRICS_PORT, PEER_PORT, TOKEN_KEY};
 pub use policy::network_policy;
-pub use set::ClaimTemplate;
+pub use set::{ClaimTemplate, claim_of, has_class};
 pub use tls::certificate_secret;
 
 /// The values in the objects that depend on the service's current membership.
@@ -103,13 +103,14 @@ fn account(service: &Service) -> ServiceAccount {
 }
 
 fn budget(service: &Service, min_available: usize) -> PodDisruptionBudget {
+    // A fenced or lagging replica is not ready but still votes, so it may go only while a quorum is ready without it.
+    // Kubernetes never considers a budget of zero healthy, so that policy would pin a single replica to its node.
+    let policy = if min_available == 0 { "AlwaysAllow" } else { "IfHealthyBudget" };
     PodDisruptionBudget {
         metadata: meta(service, service.name.clone()),
         spec: Some(PodDisruptionBudgetSpec {
             min_available: Some(IntOrString::Int(int(min_available))),
-            // A pod that is not ready must not block a node drain forever. The price is that a fenced or lagging
-            // replica, which still votes, can be evicted even if the quorum needs it.
-            unhealthy_pod_eviction_policy: Some("AlwaysAllow".to_owned()),
+            unhealthy_pod_eviction_policy: Some(policy.to_owned()),
             selector: Some(replica_selector(service)),
             ..Default::default()
         }),
@@ -171,7 +172,7 @@ pub mod tests {
         // The tests of `zones` pin what a new StatefulSet has in addition.
         assert_eq!(
             hashes(build(&example(), initial_sizing(&example()), Some(&StatefulSet::default()), None)),
-            ["ff273fe6e40a1968", "207908c2dd16b139", "6545b095eb370d72", "0489f831b0a2a3fa", "9b4365854e194f8f"]
+            ["ff273fe6e40a1968", "207908c2dd16b139", "6545b095eb370d72", "50792a7f977fee9e", "9b4365854e194f8f"]
         );
         let template = json!({"spec": {"resources": {"requests": {"storage": "512Mi"}}}});
         let existing = serde_json::from_value(json!({"spec": {"volumeClaimTemplates": [template]}})).expect("a set");
@@ -211,7 +212,7 @@ pub mod tests {
     fn budget_of_three_replicas_keeps_two() {
         let budget = budget(&example(), initial_sizing(&example()).min_available).spec.expect("a spec");
         assert_eq!(budget.min_available, Some(IntOrString::Int(2)));
-        assert_eq!(budget.unhealthy_pod_eviction_policy.as_deref(), Some("AlwaysAllow"));
+        assert_eq!(budget.unhealthy_pod_eviction_policy.as_deref(), Some("IfHealthyBudget"));
         let selector = budget.selector.expect("a selector");
         assert_eq!(selector.match_labels, Some(object::selector("kv")));
         let names: Vec<String> = (0..7).map(|ordinal| format!("kv-{ordinal}")).collect();
@@ -229,6 +230,7 @@ pub mod tests {
     #[test]
     fn budget_of_a_single_replica_allows_eviction() {
         assert_eq!(objects(&with_replicas(1)).iter().find_map(Object::min_available), Some(0));
+        assert_eq!(json!(budget(&with_replicas(1), 0))["spec"]["unhealthyPodEvictionPolicy"], "AlwaysAllow");
     }
 
     #[test]

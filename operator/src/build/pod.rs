@@ -16,7 +16,7 @@ use lockstep_api::spec::PodOptions;
 use lockstep_types::FaultModel;
 
 use super::metadata::label_selector;
-use crate::model::object::labels;
+use crate::model::object::{labels, with_user_labels};
 use crate::model::validate::{CLAIM, Service};
 
 /// The port for clients, admin calls and probes.
@@ -54,7 +54,7 @@ pub fn template(service: &Service) -> PodTemplateSpec {
         labels: own_labels,
         annotations,
     } = service.pod.clone();
-    let mut all_labels = own_labels.unwrap_or_default();
+    let mut all_labels = with_user_labels(service, own_labels.unwrap_or_default());
     all_labels.extend(labels(service));
     let resources = resources.map_or_else(|| default_resources(service), Into::into);
     // The token's file belongs to root and to fsGroup. Without that group, the replica counts as "others".

@@ -4,6 +4,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::EnvVar;
 use lockstep_api::resource::RestorePhase;
 
+use super::ClaimTemplate;
 use crate::model::validate::Service;
 
 /// The variable that makes a replica refuse clients until an import has finished.
@@ -11,11 +12,13 @@ const AWAIT_RESTORE: &str = "LOCKSTEP_AWAIT_RESTORE";
 
 /// Makes the replicas of `set` wait for a restore, if they should.
 ///
-/// An `existing` StatefulSet keeps its setting. Removing `spec.restore` therefore restarts nothing, and adopting a
-/// running service with that field does not shut out its clients.
+/// Once it runs a service, an `existing` StatefulSet keeps its setting, so adding or removing `spec.restore` restarts
+/// nothing. The variable has no effect on replicas that have data.
 pub fn await_restore(mut set: StatefulSet, service: &Service, existing: Option<&StatefulSet>) -> StatefulSet {
     let is_new = service.restore.is_some() && recorded_phase(service) != Some(RestorePhase::Refused);
-    if existing.map_or(is_new, is_awaiting) {
+    let is_own =
+        |set: &&StatefulSet| ClaimTemplate::read(set).is_some_and(|it| it.made_for() == Some(&service.owner.uid));
+    if existing.filter(|set| service.recorded.is_some() || !is_own(set)).map_or(is_new, is_awaiting) {
         let containers =
             set.spec.iter_mut().flat_map(|spec| &mut spec.template.spec).flat_map(|pod| &mut pod.containers);
         for container in containers {

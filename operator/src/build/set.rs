@@ -15,7 +15,9 @@ use lockstep_api::quantity::Amount;
 
 use super::metadata::{int, label_selector, meta};
 use super::pod;
-use crate::model::object::{MADE_FOR, NO_PRUNING, STORAGE};
+use crate::model::object::{
+    APPLIED_LABELS, MADE_FOR, NO_PRUNING, STORAGE, annotation, has_user_labels, user_label_keys,
+};
 use crate::model::validate::{CLAIM, Service};
 
 /// The variable parts of the volume claim template. Kubernetes forbids updating the template, so an existing
@@ -28,6 +30,8 @@ pub struct ClaimTemplate {
     pub storage_class: Option<String>,
     /// The annotations of each new claim. A StatefulSet of an earlier release has fewer.
     pub annotations: Option<BTreeMap<String, String>>,
+    /// The user's labels of each new claim.
+    pub labels: Option<BTreeMap<String, String>>,
 }
 
 impl ClaimTemplate {
@@ -36,8 +40,10 @@ impl ClaimTemplate {
         let storage = describe(service.storage_class.as_deref(), service.size_bytes);
         let own = [(MADE_FOR, service.owner.uid.as_str()), (STORAGE, &storage)];
         let annotations = own.into_iter().chain(NO_PRUNING).map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let annotations = annotations.chain(user_label_keys(service).map(|keys| (APPLIED_LABELS.to_owned(), keys)));
+        let labels = Some(service.labels.clone()).filter(|labels| !labels.is_empty());
         let (size, storage_class) = (service.size.clone(), service.storage_class.clone());
-        ClaimTemplate { size, storage_class, annotations: Some(annotations.collect()) }
+        ClaimTemplate { size, storage_class, annotations: Some(annotations.collect()), labels }
     }
 
     /// Reads the template of an existing StatefulSet.
@@ -46,7 +52,7 @@ impl ClaimTemplate {
         let spec = template.spec.as_ref()?;
         let size = spec.resources.as_ref()?.requests.as_ref()?.get("storage")?.0.clone();
         let (storage_class, annotations) = (spec.storage_class_name.clone(), template.metadata.annotations.clone());
-        Some(ClaimTemplate { size, storage_class, annotations })
+        Some(ClaimTemplate { size, storage_class, annotations, labels: template.metadata.labels.clone() })
     }
 
     /// Returns the UID of the resource that the StatefulSet was created for.
@@ -54,12 +60,13 @@ impl ClaimTemplate {
         self.annotation(MADE_FOR)
     }
 
-    /// Returns true if the template was built for the service's current class and size. The annotation is preferred,
-    /// because a webhook may have changed the fields.
+    /// Returns true if the template was built for the service's current class, size and labels. The annotation is
+    /// preferred, because a webhook may have changed the fields.
     pub fn was_built_for(&self, service: &Service) -> bool {
         let fields = || Some(describe(self.storage_class.as_deref(), Amount::parse(&self.size)?));
         let built = self.annotation(STORAGE).map(str::to_owned).or_else(fields);
         built == Some(describe(service.storage_class.as_deref(), service.size_bytes))
+            && has_user_labels(service, self.labels.as_ref())
     }
 
     fn annotation(&self, name: &str) -> Option<&str> {
@@ -69,6 +76,22 @@ impl ClaimTemplate {
 
 fn describe(class: Option<&str>, size: Amount) -> String {
     format!("class={},size={size}", class.unwrap_or("(default)"))
+}
+
+/// Returns true if a claim or a template has this class, or asked for it before a webhook changed the field.
+pub fn has_class(claim: &PersistentVolumeClaim, class: &str) -> bool {
+    let asked = annotation(&claim.metadata, STORAGE).and_then(|it| it.strip_prefix("class=")?.split(',').next());
+    let actual = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
+    asked == Some(class) || actual.unwrap_or_default() == class
+}
+
+/// Builds the claim of this ordinal as the StatefulSet controller does.
+pub fn claim_of(service: &Service, set: &StatefulSet, ordinal: usize) -> PersistentVolumeClaim {
+    let spec = set.spec.clone().unwrap_or_default();
+    let mut claim: PersistentVolumeClaim = spec.volume_claim_templates.into_iter().flatten().next().unwrap_or_default();
+    claim.metadata.name = Some(service.claim_name(ordinal));
+    claim.metadata.labels.get_or_insert_default().extend(spec.selector.match_labels.unwrap_or_default());
+    claim
 }
 
 /// Builds a StatefulSet that runs `pods` pods.
@@ -97,9 +120,9 @@ pub fn stateful_set(service: &Service, pods: usize, template: ClaimTemplate) -> 
     }
 }
 
-fn claim(ClaimTemplate { size, storage_class, annotations }: ClaimTemplate) -> PersistentVolumeClaim {
+fn claim(ClaimTemplate { size, storage_class, annotations, labels }: ClaimTemplate) -> PersistentVolumeClaim {
     PersistentVolumeClaim {
-        metadata: ObjectMeta { name: Some(CLAIM.to_owned()), annotations, ..Default::default() },
+        metadata: ObjectMeta { name: Some(CLAIM.to_owned()), annotations, labels, ..Default::default() },
         spec: Some(PersistentVolumeClaimSpec {
             access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
             storage_class_name: storage_class,

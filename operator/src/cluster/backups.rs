@@ -28,7 +28,12 @@ impl Cache {
 
     /// Returns the backups that are waiting or running.
     pub fn unfinished(&self) -> Vec<Backup> {
+        self.matching(|backup| !backup.is_finished())
+    }
+
+    /// Returns the backups for which `matches` holds.
+    pub fn matching(&self, matches: impl Fn(&Backup) -> bool) -> Vec<Backup> {
         let all = self.0.get().map(Store::state).unwrap_or_default();
-        all.iter().filter_map(|guard| guard.0.as_ref().ok()).filter(|backup| !backup.is_finished()).cloned().collect()
+        all.iter().filter_map(|guard| guard.0.as_ref().ok()).filter(|backup| matches(backup)).cloned().collect()
     }
 }

@@ -22,6 +22,8 @@ pub struct Context {
     pub recorder: Recorder,
     /// The values for fields that a resource leaves unset.
     pub defaults: Defaults,
+    /// The registries from which code may be pulled. If there are none, all are allowed.
+    pub allowed_registries: Vec<String>,
     /// The interval between two reconciles of an idle service.
     pub poll: Duration,
     /// The operator's metrics.

@@ -12,7 +12,7 @@ use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
 use crate::model::command_pod::{age, is_pending, last_error, start_problem};
 use crate::model::drift;
-use crate::model::object::{HASH, annotation, controller};
+use crate::model::object::{HASH, annotation, controller, with_user_labels};
 use crate::model::observed::OVERDUE_AFTER;
 use crate::model::problem::quoted;
 use crate::model::validate::Service;
@@ -76,8 +76,15 @@ impl Companion {
             ..Default::default()
         };
         let annotations = Some([(HASH.to_owned(), drift::hash(&json!(spec)))].into());
-        let metadata = ObjectMeta { labels: Some(labels), annotations, ..build::meta(service, self.name(service)) };
+        let labels = Some(with_user_labels(service, labels));
+        let metadata = ObjectMeta { labels, annotations, ..build::meta(service, self.name(service)) };
         Deployment { metadata, spec: Some(spec), status: None }
+    }
+
+    /// Returns the Deployment if the resource owns it. As the desired one, it stays as it is.
+    pub async fn existing(&self, cluster: &Cluster<'_>) -> Result<Option<Deployment>, Error> {
+        let found = cluster.get::<Deployment>(&self.name(cluster.service)).await?;
+        Ok(found.filter(|it| controller(&it.metadata).is_some_and(|owner| owner.uid == cluster.service.owner.uid)))
     }
 
     /// Creates, updates or deletes the Deployment.

@@ -78,6 +78,7 @@ impl FakeApi {
             no_retry: self.client.clone(),
             recorder: Recorder::new(self.client.clone(), reporter),
             defaults: Defaults { image: "localhost/lockstep:test".into(), assigned_ids: false },
+            allowed_registries: vec![],
             poll: Duration::from_secs(10),
             metrics: Metrics::default(),
             rollouts: RolloutLimiter::new(4).into(),

@@ -4,6 +4,7 @@ pub mod admin;
 pub mod admission;
 pub mod backups;
 pub mod client;
+pub mod consent;
 pub mod context;
 pub mod deployment;
 pub mod epochs;

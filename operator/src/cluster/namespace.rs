@@ -9,6 +9,7 @@ use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
@@ -75,6 +76,14 @@ impl Cluster<'_> {
         let (name, parameters) = (object.name_any(), PatchParams::apply(MANAGER).force());
         let applied = self.api::<K>().patch(&name, &parameters, &Patch::Apply(object)).await;
         applied.map(drop).map_err(failed::<K>("apply", &name))
+    }
+
+    /// Changes an object's metadata with a merge patch.
+    pub async fn patch_metadata<K: Namespaced>(&self, name: &str, metadata: Value) -> Result<(), Error> {
+        self.context.metrics.count_write_of(&K::kind(&()));
+        let parameters = PatchParams { field_manager: Some(MANAGER.to_owned()), ..Default::default() };
+        let patched = self.api::<K>().patch(name, &parameters, &Patch::Merge(json!({"metadata": metadata}))).await;
+        patched.map(drop).map_err(failed::<K>("label", name))
     }
 
     /// Deletes an object and what it owns. It need not exist.

@@ -9,13 +9,13 @@ use kube::runtime::events::{Event, EventType};
 use kube::{Resource, ResourceExt};
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::{ReplicatedService, Status};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::conditions::{
-    AVAILABLE, BACKED_UP, CODE_ACTIVE, DEGRADED, DELIVERING, LEADER_IN_PREFERRED_ZONE, PROGRESSING, READY,
-    REPLICA_FAULTY, SPREAD,
+    AVAILABLE, BACKED_UP, CODE_ACTIVE, DEGRADED, DELIVERING, LEADER_IN_PREFERRED_ZONE, OBSERVED, PROGRESSING, READY,
+    RECONCILING, REPLICA_FAULTY, SECURITY_WARNING, SPREAD, STALLED,
 };
 use crate::decide::Action;
 use crate::model::drift;
@@ -86,16 +86,21 @@ pub async fn unreadable(context: &Context, meta: &ObjectMeta, error: &str) -> Re
         return Ok(());
     };
     let previous: Vec<_> = found.data["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    if previous.iter().any(|condition| condition["type"] == DEGRADED && condition["message"] == message.as_str()) {
+    let is_reported = |it: &Value| it["type"] == STALLED && it["message"] == message.as_str();
+    if previous.iter().any(|it| is_reported(it) && it["observedGeneration"] == json!(meta.generation)) {
         return Ok(());
     }
     let condition = |type_: &str, status: &str| {
         json!({"type": type_, "status": status, "reason": Reason::Unreadable.as_str(), "message": message,
                "observedGeneration": meta.generation, "lastTransitionTime": now()})
     };
-    let others = previous.iter().filter(|condition| condition["type"] != READY && condition["type"] != DEGRADED);
-    let mut conditions: Vec<_> = others.cloned().collect();
-    conditions.extend([condition(READY, "False"), condition(DEGRADED, "True")]);
+    let carry_over = |previous: &Value| match previous["type"].as_str()? {
+        READY | DEGRADED | STALLED | RECONCILING => None,
+        type_ if OBSERVED.contains(&type_) && previous["status"] == "True" => Some(condition(type_, "Unknown")),
+        _ => Some(previous.clone()),
+    };
+    let mut conditions: Vec<_> = previous.iter().filter_map(carry_over).collect();
+    conditions.extend([condition(READY, "False"), condition(DEGRADED, "True"), condition(STALLED, "True")]);
     let patch = json!({"status": {"observedGeneration": meta.generation, "conditions": conditions}});
     context.metrics.count_write(Kind::ReplicatedService);
     api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch))
@@ -166,6 +171,11 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
         changes.retain(|(_, other, _)| *other != reason);
         changes.push((EventType::Warning, reason, message));
     }
+    if let Some(warning) = after.condition(SECURITY_WARNING)
+        && before.condition(SECURITY_WARNING).is_none_or(|known| known.message != warning.message)
+    {
+        changes.push((EventType::Warning, warning.reason.clone(), warning.message.clone()));
+    }
     let problems =
         [BACKED_UP, DELIVERING, SPREAD, LEADER_IN_PREFERRED_ZONE].map(|type_| new_problem(type_, before, after));
     changes.extend(problems.into_iter().flatten().map(|(reason, message)| (EventType::Warning, reason, message)));
@@ -177,7 +187,7 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
             changes.push((EventType::Warning, repair.to_string(), new));
         }
     }
-    if let Some(available) = after.condition(AVAILABLE) {
+    if let Some(available) = after.condition(AVAILABLE).filter(|it| it.status != "Unknown") {
         match (holds(before, AVAILABLE), holds(after, AVAILABLE)) {
             (true, false) => {
                 changes.push((EventType::Warning, Reason::Unavailable.to_string(), available.message.clone()))
@@ -228,8 +238,8 @@ async fn record(context: &Context, reference: &ObjectReference, event: &Event) {
 
 /// Returns the reason and the message of a warning, if a condition that should hold has a new problem.
 fn new_problem(type_: &str, before: &Status, after: &Status) -> Option<(String, String)> {
-    let normal = [Reason::NoBackup, Reason::WaitingToMoveLeader, Reason::WaitingToDeliver].map(Reason::as_str);
-    let problem = after.condition(type_).filter(|it| it.status != "True" && !normal.contains(&it.reason.as_str()))?;
+    let has_remedy = |reason: &str| Reason::named(reason).and_then(Reason::remedy).is_some();
+    let problem = after.condition(type_).filter(|it| it.status == "False" && has_remedy(&it.reason))?;
     let is_known = before.condition(type_).is_some_and(|known| known.reason == problem.reason);
     (!is_known).then(|| (problem.reason.clone(), problem.message.clone()))
 }

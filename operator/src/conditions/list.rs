@@ -3,6 +3,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use lockstep_api::reason::Reason;
 
+use crate::model::problem::Problem;
+
 /// A builder for the conditions. A condition keeps its transition time unless its status changes.
 pub struct List<'a> {
     previous: &'a [Condition],
@@ -27,9 +29,27 @@ impl<'a> List<'a> {
         self.conditions.extend(self.previous.iter().find(|condition| condition.type_ == type_).cloned());
     }
 
+    /// Takes over a previous condition for which there is no evidence now. It stays false, but does not stay true.
+    pub fn doubt(&mut self, type_: &str, reason: Reason, message: &str) {
+        match self.previous.iter().find(|condition| condition.type_ == type_) {
+            Some(previous) if previous.status != "False" => self.set(type_, "Unknown", reason, message),
+            Some(_) | None => self.keep(type_),
+        }
+    }
+
     /// Sets a condition, replacing an earlier value of the same type.
     pub fn push(&mut self, type_: &str, holds: bool, reason: Reason, message: &str) {
-        let status = if holds { "True" } else { "False" }.to_owned();
+        self.set(type_, if holds { "True" } else { "False" }, reason, message);
+    }
+
+    /// Returns the reason and the message of a condition, if its status is `holds`.
+    pub fn cause(&self, type_: &str, holds: bool) -> Option<Problem> {
+        let found = self.conditions.iter().find(|it| it.type_ == type_ && (it.status == "True") == holds)?;
+        Some(Problem { reason: Reason::named(&found.reason)?, message: found.message.clone() })
+    }
+
+    fn set(&mut self, type_: &str, status: &str, reason: Reason, message: &str) {
+        let status = status.to_owned();
         let before = self.previous.iter().find(|condition| condition.type_ == type_ && condition.status == status);
         let condition = Condition {
             type_: type_.to_owned(),

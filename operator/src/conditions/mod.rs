@@ -4,6 +4,7 @@
 //! lag or an elapsed time, and an idle service causes no writes.
 
 mod claims;
+mod deployment_tools;
 mod divergence;
 mod evidence;
 mod health;
@@ -15,7 +16,7 @@ use std::borrow::Cow;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::reason::Reason;
-use lockstep_api::resource::Status;
+use lockstep_api::resource::{ProvenStatus, Status};
 use lockstep_api::status::{Member, OperationKind};
 use lockstep_types::Genesis;
 
@@ -27,7 +28,7 @@ use crate::model::problem::Problem;
 use crate::model::validate::{Invalid, Service, write_genesis};
 use claims::unmarked;
 use divergence::diverged;
-use list::List;
+pub use list::List;
 
 /// The condition that all replicas are up to date and ready.
 pub const READY: &str = "Ready";
@@ -51,6 +52,15 @@ pub const DELIVERING: &str = "Delivering";
 pub const SPREAD: &str = "Spread";
 /// The condition that the leader runs in the preferred zone. Only services that prefer one have it.
 pub const LEADER_IN_PREFERRED_ZONE: &str = "LeaderInPreferredZone";
+/// The condition that a part of the spec is not in force yet. It is absent unless it holds.
+pub const RECONCILING: &str = "Reconciling";
+/// The condition that a part of the spec needs an administrator. It is absent unless it holds.
+pub const STALLED: &str = "Stalled";
+/// The condition that the service is open to others, or uses their objects. It is absent unless it holds.
+pub const SECURITY_WARNING: &str = "SecurityWarning";
+/// The conditions that vouch for something that the operator must observe.
+pub const OBSERVED: [&str; 7] =
+    [AVAILABLE, FAULT_TOLERANT, CODE_ACTIVE, DELIVERING, BACKED_UP, SPREAD, LEADER_IN_PREFERRED_ZONE];
 
 /// The seconds that a bootstrapping service may take to become ready before it counts as degraded.
 const BOOTSTRAP_SECONDS: i64 = 60;
@@ -64,6 +74,12 @@ pub trait Report {
 impl<R: Report> Report for Option<R> {
     fn write(&self, draft: &mut Draft<'_>) {
         self.iter().for_each(|report| report.write(draft));
+    }
+}
+
+impl Report for ProvenStatus {
+    fn write(&self, draft: &mut Draft<'_>) {
+        draft.status.proven = Some(self.clone());
     }
 }
 
@@ -142,8 +158,10 @@ pub fn status(
     status.members = genesis.map(|genesis| members(service, observed, genesis)).unwrap_or_default();
     status.operation = operation::operation(service, observed, under_way, genesis.is_some() && !bootstrapping, now);
     status.volume_size = claims::granted(observed);
+    status.storage_class_name = claims::class(observed);
     let mut draft = Draft { service, observed, decision, status, list, problems: vec![] };
     reports.iter().for_each(|report| report.write(&mut draft));
+    draft.problems.extend(claims::other_class(service, observed));
     problems::add(&mut draft);
     draft.status.conditions = draft.list.finish();
     draft.status
@@ -154,12 +172,12 @@ pub fn invalid(previous: &Status, generation: Option<i64>, invalid: &Invalid, no
     let mut list = List::new(&previous.conditions, generation, now);
     let text = invalid.to_string();
     list.push(READY, false, invalid.reason(), &text);
-    for type_ in [AVAILABLE, FAULT_TOLERANT, DELIVERING] {
-        // The replicas keep running, but they were not observed, so these conditions stay as they are.
-        list.keep(type_);
-    }
+    // The replicas keep running, but they were not observed.
+    OBSERVED.iter().for_each(|type_| list.doubt(type_, invalid.reason(), "the operator does not observe the service"));
+    [REPLICA_FAULTY, SECURITY_WARNING].iter().for_each(|type_| list.keep(type_));
     list.push(PROGRESSING, false, invalid.reason(), "waiting for the resource to be corrected");
     list.push(DEGRADED, true, invalid.reason(), &text);
+    list.push(STALLED, true, invalid.reason(), &text);
     let mut status = previous.clone();
     (status.observed_generation, status.conditions) = (generation, list.finish());
     status
@@ -202,8 +220,13 @@ fn conditions(
 
     let refused = matches!(decision, Decision::Refuse(_));
     // Applying objects may make the pods outdated, so the service is not Ready in the meantime.
-    let changing = matches!(decision, Decision::Act(Action::Adopt(_) | Action::Apply(_) | Action::CreateToken));
-    if complete && n > 0 && ready == n && !changing && is_current(service, observed) && !refused {
+    let changing = matches!(
+        decision,
+        Decision::Act(Action::Adopt(_) | Action::Apply(_) | Action::CreateToken)
+            | Decision::Wait(Wait::FormerObject { .. })
+    );
+    let failed = reason == Reason::ActionFailed;
+    if complete && n > 0 && ready == n && !changing && is_current(service, observed) && !refused && !failed {
         let message = if n == 1 { "the replica is ready".to_owned() } else { format!("all {n} replicas are ready") };
         list.push(READY, true, Reason::AllReplicasReady, &message);
     } else {
@@ -215,7 +238,11 @@ fn conditions(
     if bootstrapped {
         let is_stalled = ready >= quorum && health::is_stalled(service, observed, ready - quorum);
         if is_stalled {
-            list.push(AVAILABLE, false, Reason::NoProgress, &format!("{counted}, but they commit no blocks"));
+            let message = format!("{counted}, but they commit no blocks");
+            list.push(AVAILABLE, false, Reason::NoProgress, &message);
+            if list.holds(READY) {
+                list.push(READY, false, Reason::NoProgress, &message);
+            }
         } else if ready >= quorum {
             list.push(AVAILABLE, true, Reason::QuorumReady, &format!("{counted}; {quorum} are enough"));
         } else {
@@ -234,7 +261,6 @@ fn conditions(
         list.push(FAULT_TOLERANT, false, Reason::NoGenesis, "the service is not bootstrapped yet");
     }
 
-    let failed = reason == Reason::ActionFailed;
     match decision {
         Decision::Act(_) => list.push(PROGRESSING, true, reason, &message),
         Decision::Wait(Wait::NotReady(_)) if !bootstrapping => {
@@ -285,6 +311,9 @@ fn report_maintenance(list: &mut List<'_>, service: &Service, action: &Action, f
     };
     if !list.holds(PROGRESSING) {
         list.push(PROGRESSING, true, reason, &message);
+    }
+    if failure.is_some() && list.holds(READY) {
+        list.push(READY, false, reason, &message);
     }
     match failure {
         Some(failure) if list.holds(DEGRADED) => list.amend(DEGRADED, None, failure),

@@ -60,7 +60,14 @@ fn apply(kind: Kind, path: &str) -> Decision {
 }
 fn summary(status: &Status) -> String {
     let one = |c: &Condition| format!("{}={}", c.type_, &c.status[..1]);
-    status.conditions.iter().map(one).collect::<Vec<_>>().join(" ")
+    // The tests of the features cover these two.
+    status
+        .conditions
+        .iter()
+        .filter(|c| ![STALLED, RECONCILING].contains(&&*c.type_))
+        .map(one)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
@@ -351,7 +358,7 @@ fn failed_action_degrades_with_its_error() {
     let evict = Removal::Eviction;
     let decision = Decision::Act(Action::ReplacePod { ordinal: 2, uid: "uid-2".into(), by: evict, why: "it is old" });
     let status = status(&bootstrapped(), &observed(3), &decision, Some("forbidden"), &[], &at(1));
-    assert_eq!(summary(&status), "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
+    assert_eq!(summary(&status), "Ready=F Available=T FaultTolerant=T Progressing=T Degraded=T");
     assert_eq!(status.condition(DEGRADED).map(|c| c.message.as_str()), Some("forbidden"));
 }
 
@@ -378,7 +385,7 @@ fn failed_growth_does_not_hide_a_lost_replica() {
     assert_eq!(ready, "waiting until kv-2 (its node n3 is gone) is ready");
     assert_eq!(degraded, format!("{ready}; forbidden"));
     let (conditions, _, degraded) = report(3, Decision::Converged, Some("forbidden"));
-    assert_eq!(conditions, "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=T");
+    assert_eq!(conditions, "Ready=F Available=T FaultTolerant=T Progressing=T Degraded=T");
     assert_eq!(degraded, "forbidden");
     assert_eq!(report(2, lost, None).2, ready);
     assert_eq!(report(3, Decision::Converged, None).0, "Ready=T Available=T FaultTolerant=T Progressing=T Degraded=F");
@@ -405,6 +412,6 @@ fn invalid_resource_keeps_its_genesis() {
     let wrong = Invalid::Spec(vec!["no".into()]);
     let status = invalid(&previous, Some(2), &wrong, &at(2));
     assert_eq!((&status.genesis, &status.members), (&previous.genesis, &previous.members));
-    assert_eq!(summary(&status), "Ready=F Available=T FaultTolerant=T Progressing=F Degraded=T");
+    assert_eq!(summary(&status), "Ready=F Available=U FaultTolerant=U Progressing=F Degraded=T");
     assert_eq!(status.observed_generation, Some(2));
 }

@@ -5,8 +5,8 @@
 //! An operator that crashes in between finds the recorded genesis and sends the same one, so a resource never starts
 //! two services.
 //!
-//! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it or
-//! the resource has inherited the StatefulSet that runs it.
+//! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it,
+//! they were last used with the same `spec.restore`, or the resource has inherited the StatefulSet that runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

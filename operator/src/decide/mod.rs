@@ -28,7 +28,8 @@
 //!   A lost voter is removed only when its replacement votes or it is not needed.
 //! - Scaling proceeds only while all remaining voters are ready, except to remove a voter that is not ready. A pod or a
 //!   volume is scaled away only after its member has been removed. A single voter scales up only with two standbys.
-//! - The disruption budget allows no eviction that would lose the quorum, and shrinks only after the membership has.
+//! - The disruption budget allows no eviction that would lose the quorum, even of a voter that is not ready. It shrinks
+//!   only after the membership has.
 //! - A pod whose claim is being deleted is kept, and no genesis is recorded while there is one. The exception is the
 //!   operator's own interrupted replacement, which is completed once the other voters form a quorum.
 //! - A pod that does not respond is deleted only once it is confirmed down ([`liveness`]).
@@ -65,11 +66,11 @@ mod wait;
 use lockstep_types::{Genesis, ServiceId};
 
 use crate::build::Sizing;
-use crate::model::drift;
 use crate::model::history::History;
-use crate::model::object::{Kind, Object, ObjectKey};
+use crate::model::object::{HASH, Kind, Object, ObjectKey, annotation};
 use crate::model::observed::{Observed, Owner, Token};
 use crate::model::validate::Service;
+use crate::model::{drift, proven, restore};
 
 #[cfg(test)]
 pub use change::Blocker;
@@ -122,6 +123,16 @@ fn applies_only_client_service(service: &Service, decision: &Decision) -> bool {
 pub fn is_current(service: &Service, observed: &Observed) -> bool {
     observed.revision.as_ref().is_some_and(|revision| revision.up_to_date)
         && observed.outdated().iter().all(|ordinal| *ordinal >= service.replicas)
+}
+
+/// Returns true if a voter is ready with the template of the `desired` StatefulSet. To replace settings that have
+/// worked, it must have stayed ready for as long as a rollout demands.
+pub fn has_run(service: &Service, desired: &[Object], observed: &Observed) -> bool {
+    let [wanted, found] = [desired.iter().find_map(Object::as_stateful_set), observed.stateful_set()]
+        .map(|set| annotation(&set?.metadata, HASH));
+    let Some(genesis) = service.recorded.as_ref().filter(|_| wanted == found) else { return false };
+    let is_proof = |ordinal: usize| observed.pods[&ordinal].stable || !proven::has_pod_settings(service);
+    observed.current().into_iter().any(|ordinal| observed.is_ready(ordinal, genesis) && is_proof(ordinal))
 }
 
 /// Returns true if the pods have the current template and all voters are ready.
@@ -201,7 +212,8 @@ fn decide_bootstrapped(
     observed: &Observed,
     history: &History,
 ) -> Option<Decision> {
-    if let Some(wanted) = service.adopt.filter(|wanted| *wanted != genesis.service) {
+    // After a restore, `spec.serviceId` names a predecessor.
+    if let Some(wanted) = service.adopt.filter(|wanted| *wanted != genesis.service && service.restore.is_none()) {
         return Some(Decision::Refuse(Refusal::IsAnother { wanted, recorded: genesis.service }));
     }
     let members = observed.members(genesis);
@@ -217,8 +229,9 @@ fn decide_bootstrapped(
     if let Some(refusal) = volumes::cloned(observed).or_else(|| foreign_replicas(service, genesis, observed)) {
         return Some(Decision::Refuse(refusal));
     }
+    let marks = (Some(genesis.service), restore::mark(service));
     let marked = |ordinal: &usize| {
-        observed.claims.get(ordinal).is_none_or(|claim| claim.terminating || claim.service == Some(genesis.service))
+        observed.claims.get(ordinal).is_none_or(|it| it.terminating || (it.service, it.restore.clone()) == marks)
     };
     let unmarked: Vec<usize> = observed
         .replicas()
@@ -251,7 +264,8 @@ fn converge_or_refuse(
         Some(Decision::Act(Action::ChangeMembers { .. } | Action::ReplaceVolume { .. })) if no_key.is_some() => {
             no_key.map(Decision::Refuse)
         }
-        next @ Some(Decision::Act(_)) => next,
+        // The remedy for a retired replica deletes its volume, which a recovery may need.
+        next @ Some(Decision::Act(_) | Decision::Refuse(Refusal::ReplicaLost { .. })) => next,
         next => {
             let refusal = no_key.or_else(|| retired_replicas(observed)).or_else(|| identity::strangers(observed));
             refusal.map(Decision::Refuse).or(next)

@@ -12,6 +12,7 @@ use super::wait::Wait;
 use crate::build::ClaimTemplate;
 use crate::model::object::Ownership;
 use crate::model::observed::Observed;
+use crate::model::restore;
 use crate::model::validate::Service;
 
 /// Returns the next step towards owning all objects, or `None` if the resource owns those that exist.
@@ -35,7 +36,7 @@ pub fn next(service: &Service, observed: &Observed) -> Option<Decision> {
         return None;
     }
     // Leave a running service alone if `spec.serviceId` names another. Deleting the resource then does not stop it.
-    if let Some(wanted) = service.adopt.filter(|_| service.recorded.is_none()) {
+    if let Some(wanted) = named(service, observed).filter(|_| service.recorded.is_none()) {
         let found: Vec<_> = marks(observed).filter(|(_, found)| *found != wanted).collect();
         if !found.is_empty() {
             return Some(Decision::Refuse(Refusal::AdoptsAnother { wanted, found }));
@@ -57,15 +58,30 @@ pub fn is_inherited(service: &Service, observed: &Observed) -> bool {
 
 /// Returns the existing service that a resource without a genesis continues.
 ///
-/// Retained volumes alone need `spec.serviceId`, because their old data must not start serving by accident. An
-/// inherited StatefulSet is serving its data already, so the resource continues that service.
+/// Retained volumes alone must be [`named`], because their old data must not start serving by accident. An inherited
+/// StatefulSet is serving its data already, so the resource continues that service.
 pub fn service_to_adopt(service: &Service, observed: &Observed) -> Option<ServiceId> {
-    service.adopt.or_else(|| {
+    named(service, observed).or_else(|| {
         // In a Byzantine service, only the claims can be trusted.
         let running = observed.replicas().find_map(|(_, replica)| replica.service);
         let running = running.filter(|_| service.fault_model == FaultModel::Crash);
         running.or_else(|| marks(observed).next().map(|(_, id)| id)).filter(|_| is_inherited(service, observed))
     })
+}
+
+/// Returns the service that the spec asks to adopt.
+///
+/// A restore gives a service an id that its manifest cannot know. Claims that were last used with the same
+/// `spec.restore` are therefore those of this manifest. With that field, `spec.serviceId` yields if the volumes are
+/// lost.
+fn named(service: &Service, observed: &Observed) -> Option<ServiceId> {
+    if service.restore.is_none() {
+        return service.adopt;
+    }
+    let (mark, mut claims) = (restore::mark(service), observed.claims.values().filter(|claim| !claim.terminating));
+    let returning = claims.find_map(|claim| claim.service.filter(|_| mark.is_some() && claim.restore == mark));
+    let has_data = marks(observed).next().is_some() || observed.replicas().any(|(_, it)| it.service.is_some());
+    returning.or(service.adopt.filter(|_| has_data))
 }
 
 fn marks(observed: &Observed) -> impl Iterator<Item = (usize, ServiceId)> {

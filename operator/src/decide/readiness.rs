@@ -23,7 +23,7 @@ pub fn not_ready(service: &Service, observed: &Observed, is_ready: impl Fn(usize
 pub fn why_not_ready(service: &Service, observed: &Observed, ordinal: usize) -> Option<String> {
     let Some(pod) = observed.pods.get(&ordinal) else { return Some("no pod yet".to_owned()) };
     if observed.strangers().any(|stranger| stranger == ordinal) {
-        return Some("reports a wrong identity; delete its claim and its pod".to_owned());
+        return Some("reports a wrong identity; once a quorum is ready, delete its claim and its pod".to_owned());
     }
     if pod.replica.is_none() && is_connected_to_leader(service, observed, ordinal) {
         return Some("unreachable from the operator, but connected to the leader".to_owned());

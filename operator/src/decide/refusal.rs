@@ -10,6 +10,9 @@ use crate::model::object::ObjectKey;
 use crate::model::problem::Problem;
 use crate::model::validate::Service;
 
+/// The condition for giving up a volume. Without a quorum, no replica replaces it, and a recovery may need its data.
+const WHILE_AVAILABLE: &str = "while the condition Available is true";
+
 /// A situation that needs an administrator. It lasts until the cluster or the resource changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -147,7 +150,8 @@ impl Refusal {
                 let (verbs, them) =
                     if objects.len() == 1 { ("exists and does", "it") } else { ("exist and do", "them") };
                 format!(
-                    "{} {verbs} not belong to this resource; delete {them}, or create this resource under another name",
+                    "{} {verbs} not belong to this resource; create this resource under another name, or delete {them} \
+                     if nothing needs {them}",
                     names(objects.iter().map(ToString::to_string))
                 )
             }
@@ -168,7 +172,7 @@ impl Refusal {
             ),
             Refusal::WrongIdentity { pods } => format!(
                 "{} reports an identity or a service that it cannot have, so its volume is the wrong one or its \
-                 replica is faulty; provide the right volume, or replace the replica: {}",
+                 replica is faulty; provide the right volume, or replace the replica {WHILE_AVAILABLE}: {}",
                 names(pods.iter().map(|ordinal| service.pod_name(*ordinal))),
                 names(pods.iter().map(|ordinal| service.replace_command(*ordinal)))
             ),
@@ -186,25 +190,31 @@ impl Refusal {
                         "the volumes hold service {id}, retained from an earlier resource: to adopt it, set \
                          spec.serviceId: \"{id}\"; {discard}"
                     ),
-                    _ => format!("the volumes hold several services ({}): {discard}", holds(found)),
+                    _ => format!(
+                        "the volumes hold several services ({}): to adopt one, provide its volumes and set \
+                         spec.serviceId; {discard}",
+                        holds(found)
+                    ),
                 }
             }
-            Refusal::AdoptsAnother { wanted, found } if service.adopt.is_none() => format!(
-                "the adopted StatefulSet runs service {wanted}, but {}; provide the volumes of one service",
+            Refusal::AdoptsAnother { wanted, found } if service.adopt != Some(*wanted) => format!(
+                "this resource continues service {wanted}, but {}; provide the volumes of one service",
                 holds(found)
             ),
-            Refusal::AdoptsNothing { wanted } if service.adopt.is_none() => format!(
-                "the claims are marked with service {wanted}, but their volumes are empty; restore the volumes, or \
+            Refusal::AdoptsNothing { wanted } if service.adopt != Some(*wanted) || service.restore.is_some() => {
+                format!(
+                    "the claims are marked with service {wanted}, but their volumes are empty; restore the volumes, or \
                  delete this resource and its claims to start a new service"
-            ),
+                )
+            }
             Refusal::AdoptsAnother { wanted, found } => format!(
                 "spec.serviceId names service {wanted}, but {}; correct spec.serviceId, or provide the volumes of that \
                  service",
                 holds(found)
             ),
             Refusal::AdoptsNothing { wanted } => format!(
-                "spec.serviceId names service {wanted}, but no volume holds it; remove spec.serviceId to start a new \
-                 service, or provide the volumes of that service"
+                "spec.serviceId names service {wanted}, but no volume holds it; provide its volumes, add spec.restore \
+                 to start from a backup, or remove spec.serviceId to start an empty service"
             ),
             Refusal::AdoptsDifferent { genesis } => format!(
                 "service {} on the volumes has fault model {}, state machine {}, snapshots.everyBytes {:?}; delete \
@@ -216,7 +226,7 @@ impl Refusal {
             ),
             Refusal::AdoptsTooFew { wanted, present, quorum } => format!(
                 "service {wanted} needs at least {quorum} of its volumes, but only {present} can be found; provide the \
-                 others, or delete this resource and its claims to start a new service"
+                 others, or save their data in a new service with kubectl lockstep recover"
             ),
             Refusal::IsAnother { wanted, recorded } => format!(
                 "spec.serviceId names service {wanted}, but this resource runs service {recorded}; correct \
@@ -247,8 +257,9 @@ impl Refusal {
                 found.iter().map(|(ordinal, _)| service.pod_name(*ordinal)).collect::<Vec<_>>().join(", ")
             ),
             Refusal::ClonedVolume { pods: [first, second], replica } => format!(
-                "{} and {} both hold replica {replica}: one is a copy, which must never run; delete resource {name} \
-                 and the copied claim, then create the resource again with spec.serviceId",
+                "{} and {} both hold replica {replica}: one is a copy, which must never run; make sure that \
+                 spec.storage.onDelete is Keep, delete resource {name} and only the copied claim, then create the \
+                 resource again with spec.serviceId",
                 service.claim_name(*first),
                 service.claim_name(*second)
             ),
@@ -278,7 +289,7 @@ fn replacement_advice(service: &Service, found: &[(usize, ReplicaId)]) -> String
         found.iter().map(|(ordinal, id)| text(*ordinal, *id)).collect::<Vec<_>>().join(", ")
     };
     format!(
-        "{}; delete claim {} and pod {}, and the operator adds a new replica",
+        "{}; {WHILE_AVAILABLE}, delete claim {} and pod {}, and the operator adds a new replica",
         each(&|ordinal, id| format!("{} holds {id}", service.claim_name(ordinal))),
         each(&|ordinal, _| service.claim_name(ordinal)),
         each(&|ordinal, _| service.pod_name(ordinal)),

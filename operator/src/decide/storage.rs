@@ -11,7 +11,7 @@ use crate::model::validate::Service;
 /// Returns the next deletion: first the StatefulSet, which would recreate the claims, and then the claims.
 pub fn reset(service: &Service, observed: &Observed) -> Option<Decision> {
     let has_run = observed.pods.values().any(|pod| pod.replica.is_some());
-    if service.recorded.is_some() || service.adopt.is_some() || has_run {
+    if service.recorded.is_some() || (service.adopt.is_some() && service.restore.is_none()) || has_run {
         return None;
     }
     let Some(set) = observed.stateful_set() else {

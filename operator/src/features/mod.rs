@@ -6,13 +6,15 @@
 //! of that report. Only [`tls`] can end the reconcile, after a failed read or a conflict.
 //!
 //! No feature changes a pod, a claim or a member. One that must hold such a change back gives the decision an input, as
-//! [`tls`] does.
+//! [`tls`] does. The exception is [`labels`], which touches no data.
 
 pub mod backup;
 pub mod code;
 mod delivery;
+mod labels;
 pub mod network_policy;
 mod quota;
+mod security;
 pub mod tls;
 mod zones;
 
@@ -26,6 +28,7 @@ use crate::cluster::namespace::Cluster;
 use crate::decide::{self, Decision};
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
+use crate::model::proven;
 use crate::model::validate::Service;
 
 /// What the features remember about one service.
@@ -38,12 +41,15 @@ pub struct Features {
     delivery: delivery::Delivery,
     backup: backup::State,
     zones: zones::Pace,
+    /// True if the code of the spec has just become active, so that its destinations are due.
+    has_activated: bool,
 }
 
 /// The reports of [`Features::prepare`].
 pub struct Prepared {
     pub tls: tls::Step,
     pub policy: Option<Problem>,
+    pub labels: Option<Problem>,
 }
 
 /// The reports of [`Features::advance`].
@@ -54,6 +60,7 @@ pub struct Advanced {
     pub delivery: Option<delivery::Progress>,
     pub backups: backup::Report,
     pub zones: zones::Placement,
+    pub security: security::Findings,
 }
 
 impl Features {
@@ -66,8 +73,11 @@ impl Features {
         observed: &Observed,
     ) -> Result<Prepared, Error> {
         let tls = tls::step(context, resource, service, observed, &mut self.tls).await?;
-        let owns_objects = decide::owns_objects(service, observed);
-        Ok(Prepared { tls, policy: if owns_objects { self.policy.step(context, service).await } else { None } })
+        if !decide::owns_objects(service, observed) {
+            return Ok(Prepared { tls, policy: None, labels: None });
+        }
+        let policy = self.policy.step(context, service).await;
+        Ok(Prepared { tls, policy, labels: labels::step(&Cluster { context, service }, observed).await })
     }
 
     /// Steps the features that work on a running service.
@@ -82,6 +92,8 @@ impl Features {
     ) -> Advanced {
         // A refusal is expected while replicas start or are upgraded.
         let quota = quota::step(service, observed).await.filter(|_| *decision == Decision::Converged);
+        // From here on, the image and the pod settings are those that a replica has run with.
+        let service = &proven::with_proven_pods(service);
         let was_declared = self.delivery.is_declared(service);
         let restore = backup::restore::step(context, service, observed, was_declared, &mut self.backup).await;
         let is_restoring = restore.as_ref().is_some_and(|restore| restore.is_unfinished());
@@ -90,18 +102,25 @@ impl Features {
         let is_declared = self.delivery.is_declared(service);
         // The restored state brings its own code, and a service with code is not empty.
         let code = if is_restoring { None } else { self.code.step(context, service, observed, is_declared, now) };
+        let recorded = service.status.code.as_ref().zip(service.code.as_ref());
+        self.has_activated = code == Some(code::Progress::Active)
+            && recorded.is_some_and(|(recorded, wanted)| recorded.sha256 != wanted.id.to_string());
         let backups = backup::step(context, service, observed, is_restoring, &mut self.backup).await;
         // A change of the leader would interrupt an import or an upload.
         let is_idle = *decision == Decision::Converged && !is_restoring && !self.code.is_busy();
         let zones = zones::step(context, resource, service, observed, is_idle, &mut self.zones, now).await;
-        Advanced { quota, restore, code, delivery, backups, zones }
+        Advanced { quota, restore, code, delivery, backups, zones, security: security::step(&cluster).await }
     }
 
     /// Returns the delay after which a feature needs its next step, if no watch event marks its progress.
     pub fn recheck(&self) -> Option<Duration> {
-        [self.code.recheck(), self.delivery.recheck(), self.backup.recheck, self.zones.recheck()]
+        let destinations = self.has_activated.then_some(Duration::ZERO);
+        [self.code.recheck(), destinations, self.delivery.recheck(), self.backup.recheck, self.zones.recheck()]
             .into_iter()
             .flatten()
             .min()
     }
 }
+
+#[cfg(test)]
+mod tests;

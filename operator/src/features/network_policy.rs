@@ -33,6 +33,8 @@ enum Plan {
     },
     /// Someone else's policy has the name.
     NameTaken,
+    /// A policy that is about to be deleted has the name.
+    Wait,
 }
 
 impl Policy {
@@ -40,8 +42,8 @@ impl Policy {
     pub async fn step(&mut self, context: &Context, service: &Service) -> Option<Problem> {
         self.try_step(context, service).await.unwrap_or_else(|error| {
             let error = Error::kube(&format!("failed to update NetworkPolicy {}", service.name))(error);
-            (!error.is_conflict())
-                .then(|| Problem { reason: Reason::ActionFailed, message: quoted(&error.to_string()) })
+            let reason = if error.is_conflict() { Reason::Building } else { Reason::ActionFailed };
+            Some(Problem { reason, message: quoted(&error.to_string()) })
         })
     }
 
@@ -77,6 +79,10 @@ impl Policy {
                 );
                 return Ok(Some(Problem { reason: Reason::NameTaken, message }));
             }
+            Plan::Wait => {
+                let message = format!("waiting until the former NetworkPolicy {name} is gone");
+                return Ok(Some(Problem { reason: Reason::WaitingForDeletion, message }));
+            }
         }
         self.is_absent = is_unwanted;
         Ok(None)
@@ -90,7 +96,8 @@ impl Policy {
                 && (is_unchanged || found.spec == wanted.spec)
         };
         match (Ownership::of(service, &found.metadata), wanted) {
-            (Ownership::Former, _) | (Ownership::Foreign, None) => Plan::Keep,
+            (Ownership::Former | Ownership::Foreign, None) => Plan::Keep,
+            (Ownership::Former, Some(_)) => Plan::Wait,
             (Ownership::Foreign, Some(_)) => Plan::NameTaken,
             (Ownership::Ours | Ownership::Orphan, None) => Plan::Delete { uid: found.metadata.uid },
             (Ownership::Ours, Some(wanted)) if is_current(&wanted) => Plan::Keep,

@@ -3,12 +3,15 @@
 pub mod admin_key;
 pub mod code;
 pub mod command_pod;
+pub mod consent;
 pub mod drift;
 pub mod history;
 pub mod node;
 pub mod object;
 pub mod observed;
 pub mod problem;
+pub mod proven;
+pub mod restore;
 pub mod stranded;
 pub mod tls_settings;
 pub mod validate;

@@ -22,6 +22,8 @@ pub const MANAGER: &str = "lockstep-operator";
 pub const HASH: &str = "lockstep.dev/built-hash";
 /// The claim annotation that names the service whose data the volume holds.
 pub const SERVICE_ID: &str = "lockstep.dev/service-id";
+/// The claim annotation that holds the [`mark`](crate::model::restore::mark) of the last resource that used the volume.
+pub const RESTORE: &str = "lockstep.dev/restore";
 /// The claim annotation that names the replica on the volume, in a Byzantine service. It is written once.
 pub const REPLICA_ID: &str = "lockstep.dev/replica-id";
 /// The claim annotation that holds the UID of the resource that the claim was created for, and so started empty.
@@ -35,7 +37,8 @@ pub const REPLACING: &str = "lockstep.dev/replacing";
 pub const STORAGE: &str = "lockstep.dev/storage";
 /// The StatefulSet annotation that the operator changes to make Kubernetes retry a missing pod.
 pub const RETRIED_AT: &str = "lockstep.dev/retried-at";
-/// The annotation of the client Service that lists the keys of `spec.service.labels`, separated by commas.
+/// The annotation that lists the keys of the user's labels, separated by commas: those of `spec.service.labels` on the
+/// client Service, and those of `spec.labels` on a claim.
 pub const APPLIED_LABELS: &str = "lockstep.dev/applied-labels";
 /// The same for `spec.service.annotations`. A restored Service has no other record of what came from the resource.
 pub const APPLIED_ANNOTATIONS: &str = "lockstep.dev/applied-annotations";
@@ -225,6 +228,21 @@ pub fn labels(service: &validate::Service) -> BTreeMap<String, String> {
     let mut labels = selector(&service.name);
     labels.insert("app.kubernetes.io/managed-by".to_owned(), MANAGER.to_owned());
     labels
+}
+
+/// Returns the operator's `own` labels of an object together with `spec.labels`.
+pub fn with_user_labels(service: &validate::Service, own: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    service.labels.clone().into_iter().chain(own).collect()
+}
+
+/// Returns true if `labels` include those of `spec.labels`.
+pub fn has_user_labels(service: &validate::Service, labels: Option<&BTreeMap<String, String>>) -> bool {
+    service.labels.iter().all(|(key, value)| labels.and_then(|found| found.get(key)) == Some(value))
+}
+
+/// Returns the value of [`APPLIED_LABELS`] for a claim.
+pub fn user_label_keys(service: &validate::Service) -> Option<String> {
+    (!service.labels.is_empty()).then(|| Vec::from_iter(service.labels.keys().map(String::as_str)).join(","))
 }
 
 /// Returns true if an object has all of [`labels`].

@@ -3,6 +3,7 @@
 //! The API server already enforces the CRD's rules. They run here again because the installed CRD may be older than the
 //! operator, or may have been edited.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use lockstep_types::{FaultModel, Genesis, ServiceId};
 use thiserror::Error;
 
 use crate::model::code::Wanted;
+use crate::model::proven::{self, Transition};
 use crate::model::tls_settings;
 
 /// The values for fields that a resource leaves unset.
@@ -52,8 +54,10 @@ pub struct Service {
     pub machine: String,
     /// The WebAssembly code. `None` for a built-in state machine.
     pub code: Option<Wanted>,
-    /// The APIs to which the code may send messages.
+    /// The APIs to which the active code, or that of the spec, may send messages.
     pub destinations: Vec<lockstep_api::resource::Destination>,
+    /// How they differ from those of the spec.
+    pub transition: Transition,
     /// The settings of the machine Etcd. They are empty for other machines.
     pub etcd: EtcdSettings,
     pub consensus: ConsensusSettings,
@@ -83,6 +87,8 @@ pub struct Service {
     pub adopt: Option<ServiceId>,
     /// The settings for backups.
     pub backup: Option<lockstep_api::resource::BackupSettings>,
+    /// The further buckets to which a backup may go.
+    pub backup_buckets: Vec<lockstep_api::resource::S3Store>,
     /// The source of a new service's state.
     pub restore: Option<lockstep_api::resource::Restore>,
     /// The replica image.
@@ -91,6 +97,8 @@ pub struct Service {
     pub pull_policy: Option<ImagePullPolicy>,
     /// The log level of the replicas.
     pub log_level: String,
+    /// The user's labels for all objects.
+    pub labels: BTreeMap<String, String>,
     /// The user's settings for the pods.
     pub pod: PodOptions,
     /// The user and groups of the pods. `None` selects those of the image.
@@ -177,8 +185,8 @@ pub enum Invalid {
     Spec(Vec<String>),
     /// The recorded genesis cannot be decoded.
     #[error(
-        "status.genesis cannot be read: {0}; restore the status from a backup, or delete this resource, keep its \
-         volumes, and create it again with spec.serviceId"
+        "status.genesis cannot be read: {0}; restore the status from a backup, or delete this resource with \
+         --cascade=orphan, which keeps its volumes, and create it again with spec.serviceId"
     )]
     Genesis(String),
     /// The operator's role does not cover this namespace. Unlike the other errors, this one is retried.
@@ -246,8 +254,10 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
     let pod = spec.pod.clone().unwrap_or_default();
     let name = meta.name.clone().ok_or_else(|| missing("name"))?;
     let namespace = meta.namespace.clone().ok_or_else(|| missing("namespace"))?;
+    let image = spec.image.clone().unwrap_or_else(|| defaults.image.clone());
+    let (destinations, transition) = proven::destinations(spec, &status, &image);
     Ok(Service {
-        tls: tls_settings::Settings::read(&namespace, &name, spec.tls.as_ref(), !spec.destinations().is_empty())
+        tls: tls_settings::Settings::read(&namespace, &name, spec.tls.as_ref(), !destinations.is_empty())
             .map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         network_policy: spec.network_policy.clone(),
         name,
@@ -261,7 +271,8 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         },
         machine: spec.state_machine.builtin.clone(),
         code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,
-        destinations: spec.destinations().to_vec(),
+        destinations,
+        transition,
         consensus: spec.consensus.clone().unwrap_or_default(),
         client_memory_bytes: client_limits.memory_bytes().map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         client_limits,
@@ -281,7 +292,9 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         adopt: spec.service_id.as_deref().and_then(ServiceId::parse),
         backup: spec.backup.clone(),
         restore: spec.restore.clone(),
-        image: spec.image.clone().unwrap_or_else(|| defaults.image.clone()),
+        backup_buckets: spec.backup_buckets.clone(),
+        labels: spec.labels.clone().unwrap_or_default(),
+        image,
         pull_policy: spec.image_pull_policy,
         log_level: spec.log_level.clone().unwrap_or_else(|| LOG_LEVEL.to_owned()),
         pod: pod.options,

@@ -24,7 +24,9 @@ use crate::cluster::read::{get, secret};
 use crate::cluster::{link, replicas};
 use crate::features::tls;
 use crate::model::admin_key::AdminKey;
-use crate::model::object::{MADE_FOR, NO_PRUNING, Object, REPLACING, REPLICA_ID, SERVICE_ID, STRANDED, annotation};
+use crate::model::object::{
+    MADE_FOR, NO_PRUNING, Object, REPLACING, REPLICA_ID, RESTORE, SERVICE_ID, STRANDED, annotation,
+};
 use crate::model::observed::{Claim, Details, Observed, Owner, Pod, Revision, Token, set_uid};
 use crate::model::stranded::Outage;
 use crate::model::validate::Service;
@@ -192,6 +194,7 @@ fn read_claim(claim: &PersistentVolumeClaim) -> Claim {
         terminating: metadata.deletion_timestamp.is_some(),
         made_for: annotation(metadata, MADE_FOR).map(str::to_owned),
         service: annotation(metadata, SERVICE_ID).and_then(ServiceId::parse),
+        restore: annotation(metadata, RESTORE).map(str::to_owned),
         replica: annotation(metadata, REPLICA_ID).and_then(ReplicaId::parse),
         outage: annotation(metadata, STRANDED).and_then(Outage::read),
         replacing: annotation(metadata, REPLACING).map(str::to_owned),
@@ -274,7 +277,7 @@ mod tests {
         let claim: PersistentVolumeClaim = serde_json::from_value(json!({
             "metadata": {"uid": "claim-2", "deletionTimestamp": "2027-01-15T09:00:00Z", "annotations": {
                 "lockstep.dev/service-id": id, "lockstep.dev/made-for": "resource", "lockstep.dev/replica-id": id,
-                "lockstep.dev/stranded": outage, "lockstep.dev/replacing": "uid-2",
+                "lockstep.dev/stranded": outage, "lockstep.dev/replacing": "uid-2", "lockstep.dev/restore": "mark",
             }, "ownerReferences": [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "kv", "uid": "set"}]},
             "spec": {"volumeName": "pv-2", "resources": {"requests": {"storage": "2Gi"}}},
             "status": {"capacity": {"storage": "1Gi"}},
@@ -289,6 +292,7 @@ mod tests {
             terminating: true,
             made_for: Some("resource".to_owned()),
             service: ServiceId::parse(&id),
+            restore: Some("mark".into()),
             replica: ReplicaId::parse(&id),
             outage: Outage::read(outage),
             replacing: Some("uid-2".into()),

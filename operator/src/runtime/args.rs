@@ -24,6 +24,12 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_ASSIGNED_IDS")]
     pub assigned_ids: bool,
 
+    /// Pull code only from this registry or repository, such as registry.example.com:5000 or ghcr.io/acme. Can be
+    /// repeated. Defaults to all registries.
+    #[arg(long = "allowed-registry", env = "LOCKSTEP_ALLOWED_REGISTRIES", value_name = "REGISTRY",
+          value_delimiter = ',', value_parser = registry)]
+    pub allowed_registries: Vec<String>,
+
     /// Address on which to serve /metrics, /healthz and /readyz. [::] accepts IPv6 and IPv4.
     #[arg(long, env = "LOCKSTEP_LISTEN", value_name = "ADDRESS", default_value = "[::]:8080")]
     pub listen: SocketAddr,
@@ -89,6 +95,17 @@ fn seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
+fn registry(text: &str) -> Result<String, String> {
+    let is_part =
+        |part: &str| !part.is_empty() && part.chars().all(|it| it.is_ascii_alphanumeric() || "-._:".contains(it));
+    let text = text.trim_end_matches('/');
+    if text.split('/').all(is_part) {
+        Ok(text.to_owned())
+    } else {
+        Err("use HOST[:PORT][/PATH], without a scheme".to_owned())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -98,5 +115,11 @@ mod tests {
     #[test]
     fn command_line_is_consistent() {
         Args::command().debug_assert();
+    }
+
+    #[test]
+    fn registry_has_no_scheme_or_wildcard() {
+        assert_eq!(registry("localhost:5000/team/").as_deref(), Ok("localhost:5000/team"));
+        assert!(["", "https://ghcr.io", "*.example.com"].iter().all(|text| registry(text).is_err()));
     }
 }

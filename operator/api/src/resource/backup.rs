@@ -22,7 +22,8 @@ pub struct BackupSettings {
     pub store: Store,
 
     /// A schedule as in a CronJob, in UTC, such as "0 3 * * *", "@daily" or "@every 6h". The first backup starts as
-    /// soon as the service is available. Without a schedule, only a ReplicatedServiceBackup starts a backup.
+    /// soon as the service is available, and so does one after a change of the store. Without a schedule, only a
+    /// ReplicatedServiceBackup starts a backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 128))]
     #[x_kube(validation = backup::SCHEDULE)]
@@ -73,6 +74,9 @@ pub struct BackupSummary {
     /// The time at which that backup started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_backup_time: Option<Time>,
+    /// The store, with the settings that a backup has proven. The other fields describe this store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<Store>,
     /// The age of the archive, which a Job reads from the store every five minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,

@@ -24,14 +24,17 @@ pub use crate::validate::{validate_resource as validate, validate_resource_updat
 pub use backup::{ArchiveStatus, BACKUP_OF_LABEL, BackupSettings, BackupSummary};
 pub use client_limits::ClientLimits;
 pub use consensus::ConsensusSettings;
-pub use destination::{DELIVERY_FOR_LABEL, DELIVERY_OF_LABEL, DELIVERY_WORKER, Destination, DestinationType, Retry};
+pub use destination::{
+    ClientAuthentication, DELIVERY_FOR_LABEL, DELIVERY_OF_LABEL, DELIVERY_WORKER, Destination, DestinationType,
+    Idempotency, KeyFormat, OAuth, Retry,
+};
 pub use etcd::EtcdSettings;
 pub use fault_model::{ADMIN_KEY_ENTRY, FaultModel, GENESIS_ENTRY, admin_key_secret};
 pub use pod::{PodSettings, SecurityContext};
 pub use restore::{Restore, RestorePhase, RestoreStatus, SurvivingVolume};
 pub use service::ServiceSettings;
 pub use spec::{ReplicatedService, Spec, StateMachine};
-pub use status::{CodeStatus, Status};
+pub use status::{CodeStatus, ConsentStatus, ProvenStatus, Status};
 pub use store::{S3Encryption, S3Store, Store, VolumeStore, WorkloadIdentity};
 pub use tls::{
     BundleKind, ClientCertificate, NetworkPolicySettings, TlsLevel, TlsMode, TlsSecrets, TlsSettings, TlsStatus,
@@ -43,3 +46,8 @@ pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
 pub const WASM: &str = "Wasm";
 /// The value of `spec.stateMachine.builtin` in a service with etcd's API.
 pub const ETCD: &str = "Etcd";
+
+/// Returns the label by which a claim or a Secret lets a service use it. Its value must be `true`.
+pub fn consent_label(service: &str) -> String {
+    format!("allow.lockstep.dev/{service}")
+}

@@ -24,7 +24,8 @@ pub struct Restore {
     #[x_kube(validation = backup::BACKUP_NAME)]
     pub backup: Option<String>,
 
-    /// The id of the service that was backed up. It is needed if the store holds several services.
+    /// The id of the service that was backed up. It is needed if the store holds unrelated services. If the newest
+    /// state is restored from the store of spec.backup, a service that was restored from this one takes its place.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = backup::SOURCE_ID)]
@@ -61,12 +62,20 @@ pub struct Restore {
     pub manual: bool,
 }
 
+impl Restore {
+    /// Returns the store, if the field asks for its newest state.
+    pub fn newest_of(&self) -> Option<&Store> {
+        self.store.as_ref().filter(|_| self.backup.is_none() && self.to_height.is_none() && self.to_time.is_none())
+    }
+}
+
 /// A replica's volume from which a service is recovered.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct SurvivingVolume {
-    /// The name of a PersistentVolumeClaim in this namespace. It is mounted read-only.
+    /// The name of a PersistentVolumeClaim in this namespace. It is mounted read-only, and needs the label
+    /// allow.lockstep.dev/SERVICE=true with the name of this service.
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub claim_name: String,
@@ -100,6 +109,9 @@ pub struct RestoreStatus {
     /// Whether the store had all that was asked for. Absent for other sources, and if the image does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub complete: Option<bool>,
+    /// A hash of the spec.restore that has completed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spec_hash: Option<String>,
 }
 
 /// The phase of a restore.

@@ -1,5 +1,6 @@
 //! The current spec of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use kube::{CustomResource, KubeSchema};
@@ -73,7 +74,6 @@ use crate::{rules, schema};
     validation = rules::NAME_LENGTH,
     validation = rules::NAME_DNS,
     validation = rules::GENESIS_ONCE,
-    validation = rules::backup::RESTORE_OR_ADOPT,
     validation = rules::backup::RESTORE_AT_CREATION,
     validation = rules::backup::RESTORE_FIXED,
     validation = rules::backup::RESTORE_KEPT,
@@ -88,6 +88,7 @@ use crate::{rules, schema};
     validation = rules::storage_class_fixed()
 )]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = rules::LABELS)]
 #[non_exhaustive]
 pub struct Spec {
     /// The number of voting replicas: 1, 3, 5 or 7 in the Crash fault model, and 4, 7 or 10 in the Byzantine one. It
@@ -137,7 +138,7 @@ pub struct Spec {
     pub quota: Option<String>,
 
     /// The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
-    /// new service.
+    /// new service. If spec.restore is set too, it applies when no volume holds a service.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = rules::SERVICE_ID)]
@@ -147,10 +148,17 @@ pub struct Spec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<super::BackupSettings>,
 
+    /// The buckets, besides that of spec.backup, to which a ReplicatedServiceBackup may write. Its store must equal an
+    /// entry in everything but the prefix.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8))]
+    pub backup_buckets: Vec<super::S3Store>,
+
     /// The state with which a new service starts: a backup, a surviving volume, or one that you import yourself. The
-    /// service gets a new id, and refuses clients until the restore has completed. The field can be set only when the
-    /// resource is created. It can be corrected while the restore is pending or has failed, and removed once it has
-    /// completed.
+    /// service gets a new id, and refuses clients until the restore has completed. It never replaces the data of an
+    /// existing service. You can correct the field while the restore is pending or has failed, and remove it once it
+    /// has completed. If it names only the store of spec.backup, it can stay, and applies whenever the resource is
+    /// created without its volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::Restore>,
 
@@ -181,6 +189,12 @@ pub struct Spec {
     /// If set, even to {}, the operator creates a NetworkPolicy that limits who can reach the replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network_policy: Option<NetworkPolicySettings>,
+
+    /// Additional labels for every object of the service, including its pods, claims, Secrets and Jobs. The labels in
+    /// spec.pod and spec.service take precedence. A change restarts the pods one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub labels: Option<BTreeMap<String, String>>,
 
     /// Settings for the replicas' pods. The operator manages all other pod fields.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -14,9 +14,11 @@ use crate::status::{Member, Operation};
 /// The state of the service, as last observed by the operator.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+// Deployment tools take a resource without a status for healthy.
+#[schemars(extend("default" = {"observedGeneration": -1}))]
 #[non_exhaustive]
 pub struct Status {
-    /// The generation of the spec that this status reflects.
+    /// The generation of the spec that this status reflects, or -1 until the operator has seen the resource.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
 
@@ -72,6 +74,11 @@ pub struct Status {
     #[schemars(length(max = 32))]
     pub volume_size: Option<String>,
 
+    /// The storage class of the volume claims. Absent if they have none, or different ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253))]
+    pub storage_class_name: Option<String>,
+
     /// True if the service failed to start and has no volume yet. spec.storage.size and spec.storage.storageClassName
     /// can then be corrected freely.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -85,13 +92,23 @@ pub struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<CodeStatus>,
 
+    /// The parts of the spec that are known to work. The operator keeps using them while a change has not taken effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proven: Option<ProvenStatus>,
+
+    /// The service's use of claims and Secrets that it does not own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consent: Option<ConsentStatus>,
+
     /// Ready: every replica is up to date and ready. Available: requests commit. FaultTolerant: one more replica may
     /// fail. Progressing: the operator is making a change. Degraded: something is wrong, and the message says what to
     /// do. CodeActive, only for WebAssembly: the code and the limits in the spec are active. ReplicaFaulty, only
     /// for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
     /// backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
     /// LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
-    /// only with destinations: the worker runs and has what it needs for each of them.
+    /// only with destinations: the worker runs and has what it needs for each of them. Three more are present only
+    /// while they are true. Reconciling: a part of the spec is not in force yet. Stalled: that needs an administrator.
+    /// SecurityWarning: the service is exposed without authentication, or uses an object without its consent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
@@ -102,6 +119,30 @@ impl Status {
     pub fn condition(&self, type_: &str) -> Option<&Condition> {
         self.conditions.iter().find(|condition| condition.type_ == type_)
     }
+}
+
+/// The parts of the spec that are known to work, in a JSON form that is internal to the operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ProvenStatus {
+    /// The last image and pod settings with which a replica has become ready. Workers and backup pods use them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_settings: Option<String>,
+    /// The destinations of the last spec whose code was active.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub destinations: Option<String>,
+}
+
+/// The service's use of claims and Secrets that it does not own.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ConsentStatus {
+    /// The objects, such as secret/s3, that need no label because the service used them under release 0.1.2 or
+    /// earlier. An entry ends when its object gets the label.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exempt: Vec<String>,
 }
 
 /// The WebAssembly code that executes requests.

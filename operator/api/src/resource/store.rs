@@ -71,7 +71,8 @@ pub struct S3Store {
     pub virtual_hosted: bool,
 
     /// The name of a Secret in this namespace with the keys AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
-    /// AWS_SESSION_TOKEN. Set either this or workloadIdentity. No other credentials are used.
+    /// AWS_SESSION_TOKEN, and the label allow.lockstep.dev/SERVICE=true with the name of the service. Set either this
+    /// or workloadIdentity. No other credentials are used.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]
@@ -145,7 +146,8 @@ pub struct S3Encryption {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct VolumeStore {
-    /// The name of a PersistentVolumeClaim in this namespace.
+    /// The name of a PersistentVolumeClaim in this namespace. It needs the label allow.lockstep.dev/SERVICE=true with
+    /// the name of the service.
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]
     pub claim_name: String,

@@ -65,8 +65,8 @@ pub struct Oci {
     #[x_kube(validation = rules::OCI_REFERENCE)]
     pub reference: String,
 
-    /// The name of a Secret of type kubernetes.io/dockerconfigjson in this namespace. If unset, the operator pulls
-    /// anonymously.
+    /// The name of a Secret of type kubernetes.io/dockerconfigjson in this namespace. It needs the label
+    /// allow.lockstep.dev/SERVICE=true with the name of this service. If unset, the operator pulls anonymously.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     #[x_kube(validation = rules::OBJECT_NAME)]

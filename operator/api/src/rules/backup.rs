@@ -121,28 +121,32 @@ pub const BLOCK: Rule = (
     "self.matches('^[0-9a-f]{64}$')",
     "block must be 64 lower-case hexadecimal digits: let kubectl lockstep recover create the resource",
 );
-/// Forbids `spec.restore` beside `spec.serviceId`.
+/// The rule with which releases up to 0.1.2 forbade `spec.restore` beside `spec.serviceId`. The CRD does not have it.
 pub const RESTORE_OR_ADOPT: Rule = (
     "!has(self.spec.restore) || !has(self.spec.serviceId)",
     "spec.restore creates a new service, and spec.serviceId adopts an old one: remove one of them; \
      spec.restore.serviceId selects a service in the store",
 );
-/// Allows `spec.restore` only in a new resource.
+/// Allows adding `spec.restore` to an existing service only as a revert, or to prepare for the loss of its volumes.
 pub const RESTORE_AT_CREATION: Rule = (
-    "!has(self.spec.restore) || has(oldSelf.spec.restore)",
-    "spec.restore cannot be added to an existing service: create a new resource with another name",
+    "!has(self.spec.restore) || has(oldSelf.spec.restore) || !has(self.status) || !has(self.status.genesis) || \
+     has(self.status.restore) || ((has(self.spec.backup) || has(self.spec.serviceId)) && \
+     has(self.spec.restore.store) && !has(self.spec.restore.backup) && !has(self.spec.restore.toHeight) && \
+     !has(self.spec.restore.toTime))",
+    "spec.restore cannot be added to an existing service, unless it names only the store of spec.backup: create a \
+     new resource with another name",
 );
-/// Allows correcting `spec.restore` only while that can still have an effect.
+/// Keeps `spec.restore` unchanged during the import, which cannot switch to another state.
 pub const RESTORE_FIXED: Rule = (
     "!has(self.spec.restore) || !has(oldSelf.spec.restore) || self.spec.restore == oldSelf.spec.restore || \
-     !has(self.status) || !has(self.status.restore) || self.status.restore.phase in ['Pending', 'Failed']",
-    "spec.restore can change only while the restore is pending or has failed: create a new resource with another name",
+     !has(self.status) || !has(self.status.restore) || self.status.restore.phase != 'Running'",
+    "spec.restore cannot change while the state is being imported: wait until the restore has completed or failed",
 );
 /// Keeps `spec.restore` for as long as the replicas wait for it.
 pub const RESTORE_KEPT: Rule = (
-    "has(self.spec.restore) || !has(oldSelf.spec.restore) || \
-     (has(self.status) && has(self.status.restore) && self.status.restore.phase in ['Completed', 'Refused'])",
-    "spec.restore cannot be removed before the restore has completed: delete the resource and its volumes instead",
+    "has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) || !has(self.status.genesis) || \
+     (has(self.status.restore) && self.status.restore.phase in ['Completed', 'Refused'])",
+    "spec.restore cannot be removed while the replicas wait for it: correct it, or wait until it has completed",
 );
 
 /// Makes the spec of a `ReplicatedServiceBackup` immutable.

@@ -60,7 +60,7 @@ pub const NAME_DNS: Rule = (
 pub const GENESIS_ONCE: Rule = (
     "!has(oldSelf.status) || !has(oldSelf.status.genesis) || \
      (has(self.status) && has(self.status.genesis) && self.status.genesis == oldSelf.status.genesis)",
-    "status.genesis is immutable once recorded: delete the resource to start a new service",
+    "status.genesis is immutable once recorded: create another resource to start a new service",
 );
 
 /// Requires `spec.replicas` to be odd and at most 7, or 0, in the crash model. The rule applies to the whole object
@@ -220,14 +220,15 @@ pub const SIZE_GROWS: Rule = (
     ),
     "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize",
 );
-/// Makes `spec.storage.storageClassName` immutable, unless no volume could be provisioned. The rule applies to the
-/// whole object because it reads `status.unprovisioned`.
+/// Keeps `spec.storage.storageClassName` from naming another class than the volumes have, unless no volume could be
+/// provisioned. The rule applies to the whole object because it reads the status.
 pub const STORAGE_CLASS_FIXED: Rule = (
-    "(has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || \
-     (has(self.spec.storage.storageClassName) == has(oldSelf.spec.storage.storageClassName) && \
-     (!has(self.spec.storage.storageClassName) || \
-     self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName))",
-    "storageClassName cannot change: existing volumes cannot be moved; create a new service",
+    "!has(self.spec.storage.storageClassName) || (has(oldSelf.spec.storage.storageClassName) && \
+     self.spec.storage.storageClassName == oldSelf.spec.storage.storageClassName) || \
+     (has(self.status) && ((has(self.status.unprovisioned) && self.status.unprovisioned) || \
+     (has(self.status.storageClassName) && self.spec.storage.storageClassName == self.status.storageClassName)))",
+    "storageClassName cannot change: existing volumes cannot be moved; set it to status.storageClassName, or restore \
+     a backup into a new service",
 );
 
 /// Returns [`STORAGE_CLASS_FIXED`] with the path that its message refers to.
@@ -271,11 +272,25 @@ pub const LOG_LEVEL: Rule = (
      (,((?i:off|error|warn|info|debug|trace)|[A-Za-z0-9_:-]+=(?i:off|error|warn|info|debug|trace)))*$')",
     "logLevel must be error, warn, info, debug, trace or off, or a list such as info,lockstep_replica=debug",
 );
-/// Reserves the operator's prefixes in `spec.pod.labels`.
-pub const POD_LABELS: Rule = (
-    "!has(self.labels) || self.labels.all(key, !key.startsWith('app.kubernetes.io/') && !key.contains('lockstep.dev/'))",
-    "pod.labels must not use the reserved prefixes app.kubernetes.io/ and lockstep.dev/",
+/// Expands to the message about the operator's keys in a field of labels.
+macro_rules! reserved_labels {
+    ($field:literal) => {
+        concat!(
+            $field,
+            " must not use the operator's keys: app.kubernetes.io/name, instance, component and managed-by, and those \
+             of lockstep.dev"
+        )
+    };
+}
+
+/// Reserves the operator's keys in `spec.labels`.
+pub const LABELS: Rule = (
+    "!has(self.labels) || self.labels.all(key, !key.contains('lockstep.dev/') && !(key in ['app.kubernetes.io/name', \
+     'app.kubernetes.io/instance', 'app.kubernetes.io/component', 'app.kubernetes.io/managed-by']))",
+    reserved_labels!("labels"),
 );
+/// Reserves the operator's keys in `spec.pod.labels`.
+pub const POD_LABELS: Rule = (LABELS.0, reserved_labels!("pod.labels"));
 /// Reserves the operator's prefix in `spec.pod.annotations`.
 pub const POD_ANNOTATIONS: Rule = (
     "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))",
@@ -360,9 +375,8 @@ pub const SERVICE_BALANCER: Rule = (
      (has(self.type) && self.type == 'LoadBalancer')",
     "loadBalancerClass and loadBalancerSourceRanges need the type LoadBalancer: set it, or remove them",
 );
-/// Reserves the operator's prefixes in `spec.service.labels`.
-pub const SERVICE_LABELS: Rule =
-    (POD_LABELS.0, "service.labels must not use the reserved prefixes app.kubernetes.io/ and lockstep.dev/");
+/// Reserves the operator's keys in `spec.service.labels`.
+pub const SERVICE_LABELS: Rule = (LABELS.0, reserved_labels!("service.labels"));
 /// Reserves the operator's prefix in `spec.service.annotations`.
 pub const SERVICE_ANNOTATIONS: Rule =
     (POD_ANNOTATIONS.0, "service.annotations must not use the reserved prefix lockstep.dev/");

@@ -8,14 +8,14 @@ mod quota;
 use std::fmt::Debug;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, Volume};
 use kube::api::{Api, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::build::POD_NAME_LABEL;
+use crate::build::{POD_NAME_LABEL, claim_of};
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::model::validate::{CLAIM, Service};
@@ -50,11 +50,7 @@ pub async fn pod(
 
 /// Tries the claim of this ordinal.
 pub async fn claim(context: &Context, service: &Service, set: &StatefulSet, ordinal: usize) -> Result<Verdict, Error> {
-    let spec = set.spec.clone().unwrap_or_default();
-    let mut claim: PersistentVolumeClaim = spec.volume_claim_templates.into_iter().flatten().next().unwrap_or_default();
-    claim.metadata.name = Some(service.claim_name(ordinal));
-    claim.labels_mut().extend(spec.selector.match_labels.unwrap_or_default());
-    dry_run(context, service, &claim).await
+    dry_run(context, service, &claim_of(service, set, ordinal)).await
 }
 
 /// Builds the pod as the StatefulSet controller does.

@@ -10,6 +10,7 @@ mod liveness;
 mod members;
 mod model_check;
 mod objects;
+mod restored;
 mod rollout;
 mod scaling;
 mod stranded;

@@ -4,8 +4,9 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::BACKUP_OF_LABEL;
 
-use super::pod;
+use super::access::Access;
 use super::task::Task;
+use super::{health, pod};
 use crate::cluster::deployment::Companion;
 pub use crate::cluster::deployment::Health as Archiver;
 use crate::cluster::error::Error;
@@ -21,7 +22,11 @@ pub fn precedes_backups(service: &Service) -> bool {
 }
 
 fn has_backup(service: &Service) -> bool {
-    service.status.backup.as_ref().is_some_and(|summary| summary.last_backup.is_some())
+    service
+        .backup
+        .as_ref()
+        .zip(service.status.backup.as_ref())
+        .is_some_and(|(settings, it)| health::is_proven(settings, it))
 }
 
 /// Returns the Deployment, if the service should have one.
@@ -38,9 +43,16 @@ pub fn build(service: &Service) -> Option<Deployment> {
 }
 
 /// Creates, updates or deletes the Deployment.
-pub async fn reconcile(cluster: &Cluster<'_>, now: &Time) -> Result<Archiver, Error> {
-    if cluster.service.status.backup.is_none() {
-        return Ok(Archiver::Absent);
+///
+/// After a change of the store, the running archiver stays until a backup has shown that the new one works.
+pub async fn reconcile(cluster: &Cluster<'_>, access: &Access, now: &Time) -> Result<Archiver, Error> {
+    let service = cluster.service;
+    let is_wanted = service.backup.as_ref().is_some_and(|settings| settings.archive) && !service.is_stopped();
+    let is_withdrawn = access.is_refused && has_backup(service);
+    let mut desired = build(service).filter(|_| access.obstacle.is_none());
+    if is_wanted && !is_withdrawn && (desired.is_none() || !has_backup(service)) {
+        let runs = |it: &Deployment| it.status.as_ref().is_some_and(|status| status.available_replicas > Some(0));
+        desired = ARCHIVER.existing(cluster).await?.filter(|it| desired.is_none() || runs(it)).or(desired);
     }
-    ARCHIVER.reconcile(cluster, build(cluster.service), now).await
+    ARCHIVER.reconcile(cluster, desired, now).await
 }

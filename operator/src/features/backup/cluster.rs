@@ -9,9 +9,11 @@ use lockstep_api::backup::{BackupStatus, ReplicatedServiceBackup as Backup};
 
 use super::job::{self, Found};
 use super::plan::Step;
+use super::status;
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::{Cluster, as_manager, failed};
+use crate::cluster::report;
 use crate::model::command_pod::age;
 
 impl Cluster<'_> {
@@ -56,7 +58,8 @@ impl Cluster<'_> {
 pub async fn record(context: &Context, backup: &Backup, status: BackupStatus) -> Result<(), Error> {
     let (name, namespace) = (backup.name_any(), backup.namespace().unwrap_or_default());
     let (phase, detail) = (status.phase, status.message.clone());
-    let mut changed = Backup { status: Some(status), ..backup.clone() };
+    let mut changed =
+        Backup { status: Some(status::with_conditions(backup, status, &report::now())), ..backup.clone() };
     changed.metadata.managed_fields = None;
     context.metrics.count_write_of(lockstep_api::backup::KIND);
     let api: Api<Backup> = Api::namespaced(context.client.clone(), &namespace);

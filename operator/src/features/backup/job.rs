@@ -12,7 +12,7 @@ use super::task::Task;
 use crate::build::command_pod::typed;
 use crate::model::command_pod::{CONTAINER, START_GRACE, age, is_pending, last_error, start_problem, termination};
 use crate::model::drift;
-use crate::model::object::HASH;
+use crate::model::object::{HASH, with_user_labels};
 use crate::model::problem::quoted;
 use crate::model::validate::Service;
 
@@ -74,7 +74,7 @@ pub fn build(service: &Service, name: String, owner: OwnerReference, task: &Task
         metadata: ObjectMeta {
             name: Some(name),
             namespace: Some(service.namespace.clone()),
-            labels: Some(pod::labels(service)),
+            labels: Some(with_user_labels(service, pod::labels(service))),
             annotations: Some([(HASH.to_owned(), drift::hash(&json!(template)))].into()),
             owner_references: Some(vec![owner]),
             ..Default::default()

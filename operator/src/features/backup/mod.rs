@@ -2,8 +2,8 @@
 //!
 //! The work is done by Jobs that run `lockstep backup` from the service's image, so the operator never holds a state
 //! or reads the storage credentials. Each `ReplicatedServiceBackup` goes through up to four Jobs ([`plan`]), whose
-//! results are their pods' termination messages ([`job`]). The [`schedule`] only creates such resources. A further
-//! Job reads the [`age`] of the archive.
+//! results are their pods' termination messages ([`job`]). The [`schedule`] and [`catch_up`] only create such
+//! resources. A further Job reads the [`age`] of the archive. No pod gets a store without [`access`] to it.
 //!
 //! The image may be of an earlier release, so a command gets a newer option only if a newer field asks for it.
 //!
@@ -11,8 +11,10 @@
 //! restart at any point. A failure here appears in the status ([`health`]) and never fails the reconcile. A service
 //! without backups causes no request.
 
+mod access;
 mod age;
 mod archiver;
+mod catch_up;
 mod cluster;
 mod health;
 mod job;
@@ -21,7 +23,7 @@ mod pod;
 pub mod restore;
 mod retention;
 mod schedule;
-mod status;
+pub(super) mod status;
 mod task;
 pub mod watch;
 
@@ -38,7 +40,9 @@ use crate::cluster::metrics::Metrics;
 use crate::cluster::namespace::{Cluster, explain};
 use crate::cluster::report;
 use crate::model::observed::Observed;
+use crate::model::problem::Problem;
 use crate::model::validate::Service;
+use access::Access;
 use archiver::Archiver;
 pub use health::Health;
 use plan::Step;
@@ -94,45 +98,73 @@ pub async fn step(
 }
 
 async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut State) -> Report {
-    let service = cluster.service;
-    let archiver = archiver::reconcile(cluster, now).await;
-    // The snapshot of the first backup would let the replicas drop blocks that the chain does not have yet.
-    let awaits_chain =
-        archiver::precedes_backups(service) && matches!(archiver, Ok(Archiver::Absent | Archiver::Starting));
-    let advanced = advance(cluster, is_available && !awaits_chain, now, state).await;
-    let Some(settings) = &service.backup else {
-        return Report { summary: service.status.backup.clone().filter(|_| archiver.is_err()), health: None };
+    let (mut backups, mut service) = (cluster.backups().await, cluster.service.clone());
+    let access = match &cluster.service.backup {
+        Some(settings) => access::examine(cluster, &settings.store).await,
+        None => Ok(Access::default()),
     };
-    let mut summary = health::summary(service, settings, advanced.as_deref().unwrap_or_default(), now);
-    let archiver = match archiver {
-        Ok(archiver) => age::check(cluster, &archiver, &mut summary.archive, now).await.map(|()| archiver.problem()),
-        Err(error) => Err(error),
+    if let Some(settings) = &cluster.service.backup {
+        let known = backups.as_deref_mut().unwrap_or_default();
+        if let Ok(Access { since: Some(since), .. }) = &access {
+            health::void_before(since, &settings.store, service.status.backup.as_mut(), known);
+        }
+        service.status.backup = Some(health::summary(&service, settings, known, now));
+    }
+    // The status must have a summary before there is an archiver, so that the operator remembers to remove it.
+    let is_recorded = cluster.service.status.backup.is_some();
+    let (cluster, mut summary) = (&Cluster { service: &service, ..*cluster }, service.status.backup.clone());
+    let result = async {
+        let access = access?;
+        let archiver =
+            if is_recorded { archiver::reconcile(cluster, &access, now).await } else { Ok(Archiver::Absent) };
+        if service.backup.is_none() && archiver.is_ok() {
+            summary = None;
+        }
+        // The snapshot of the first backup would let the replicas drop blocks that the chain does not have yet.
+        let awaits_chain =
+            archiver::precedes_backups(&service) && matches!(archiver, Ok(Archiver::Absent | Archiver::Starting));
+        let backups = backups?;
+        advance(cluster, &backups, &access, is_available && !awaits_chain, now, state).await?;
+
+        let (Some(settings), Some(summary)) = (&service.backup, &mut summary) else { return Ok(None) };
+        if let Some(Problem { reason, message }) = access.obstacle {
+            return Ok(Some(Health { reason, message }));
+        }
+        let archiver = archiver?;
+        // Until then, the archiver may be that of the former store.
+        if health::is_proven(settings, summary) {
+            age::check(cluster, &archiver, &mut summary.archive, now).await?;
+        }
+        Ok(Some(health::assess(&service, settings, summary, &backups, archiver.problem(), now)))
     };
-    let health = match (advanced, archiver) {
-        (Ok(backups), Ok(archiver)) => health::assess(service, settings, &summary, &backups, archiver, now),
-        (Err(error), _) | (_, Err(error)) => Health { reason: Reason::BackupsUnavailable, message: explain(&error) },
-    };
-    Report { summary: Some(summary), health: Some(health) }
+    let health = result.await.unwrap_or_else(|error: Error| {
+        service.backup.is_some().then(|| Health { reason: Reason::BackupsUnavailable, message: explain(&error) })
+    });
+    Report { summary, health }
 }
 
-/// Advances the service's backups, and returns them as they were before, oldest first.
+/// Advances the service's `backups`, which are sorted by age.
 async fn advance(
     cluster: &Cluster<'_>,
+    backups: &[ReplicatedServiceBackup],
+    access: &Access,
     is_available: bool,
     now: &Time,
     state: &mut State,
-) -> Result<Vec<ReplicatedServiceBackup>, Error> {
-    let (service, backups) = (cluster.service, cluster.backups().await?);
-    let current = plan::current(&backups);
-    let job = match current.and_then(plan::job_name) {
-        Some(name) => cluster.job(&name, now).await,
-        None => Ok(None),
-    };
+) -> Result<(), Error> {
+    let (service, current) = (cluster.service, plan::current(backups));
     let result = async {
-        let job = job?;
-        let steps = plan::plan(service, &backups, job.as_ref().map(|job| &job.progress), is_available, now);
+        let (job, obstacle) = match current.map(|backup| (backup, plan::job_name(backup))) {
+            Some((_, Some(name))) => (cluster.job(&name, now).await?, None),
+            Some((pending, None)) => (None, access::obstacle(cluster, pending, access).await?),
+            None => (None, access.obstacle.clone()),
+        };
+        let steps = match obstacle {
+            Some(obstacle) => Vec::from_iter(current.and_then(|backup| plan::hold(backup, obstacle.message, now))),
+            None => plan::plan(service, backups, job.as_ref().map(|job| &job.progress), is_available, now),
+        };
         state.recheck = if steps.is_empty() { job.map(|job| job.recheck()) } else { Some(AFTER_STEP) };
-        cluster.carry_out(&backups, steps).await
+        cluster.carry_out(backups, steps).await
     };
     match result.await {
         Err(error) if !error.is_conflict() => {
@@ -140,9 +172,9 @@ async fn advance(
             // A manual backup of a service without `spec.backup` has no other place for the error.
             let started = current.filter(|backup| backup.phase() != Phase::Pending);
             let note: Option<Step> = started.and_then(|backup| plan::note(backup, Some(explain(&error))));
-            cluster.carry_out(&backups, note.into_iter().collect()).await.and(Err(error))
+            cluster.carry_out(backups, note.into_iter().collect()).await.and(Err(error))
         }
-        Ok(()) | Err(_) => Ok(backups),
+        Ok(()) | Err(_) => Ok(()),
     }
 }
 

@@ -16,9 +16,10 @@ use lockstep_api::resource::Store;
 use serde_json::Value;
 
 use super::job::{self, Progress, START_TIMEOUT};
-use super::retention;
 use super::schedule::{self, is_scheduled};
 use super::task::Task;
+use super::{catch_up, retention};
+use crate::model::command_pod::age;
 use crate::model::validate::Service;
 
 /// The time that the archiver gets to upload the blocks up to a new backup.
@@ -82,6 +83,7 @@ pub fn plan(
     let Some(backup) = current(backups) else {
         let is_new = |due: &Backup| is_available && backups.iter().all(|backup| backup.name_any() != due.name_any());
         let due = schedule::due(service, now).map(|(due, _)| due).filter(is_new);
+        let due = due.or_else(|| catch_up::due(service, backups, now).filter(is_new));
         return due.map(|due| Step::Create(Box::new(due))).into_iter().chain(old_failures(service, backups)).collect();
     };
     let mut steps = match job_name(backup) {
@@ -92,6 +94,14 @@ pub fn plan(
         backups.iter().filter(|other| other.phase() == Phase::Pending && other.name_any() != backup.name_any());
     steps.extend(queued.filter_map(|other| note(other, Some("waiting for an earlier backup".to_owned()))));
     steps
+}
+
+/// Returns the step for a pending backup that may not use its store. It fails in the end, because others wait for it.
+pub fn hold(backup: &Backup, cause: String, now: &Time) -> Option<Step> {
+    if age(&backup.metadata, now) < START_TIMEOUT {
+        return note(backup, Some(cause));
+    }
+    Some(record(backup, |status| finish(status, Some(cause), now)))
 }
 
 /// Returns the step that sets the backup's message, unless it has that message.
@@ -173,6 +183,9 @@ impl Running<'_> {
                 vec![Step::Start(Box::new(job::build(self.service, self.job.clone(), owner, &task, ttl)))]
             }
             Some(Progress::Running) => note(backup, None).into_iter().collect(),
+            Some(Progress::Stuck { .. } | Progress::Retrying(_)) if self.has_former_store() => {
+                vec![self.fail("spec.backup.store has changed"), delete_job]
+            }
             Some(Progress::Stuck { cause, waited }) if *waited >= START_TIMEOUT => vec![self.fail(cause), delete_job],
             Some(Progress::Stuck { cause, .. } | Progress::Retrying(cause)) => {
                 note(backup, Some(format!("Job {}: {cause}", self.job))).into_iter().collect()
@@ -183,6 +196,14 @@ impl Running<'_> {
             Some(Progress::Unreported) => vec![self.fail(job::UNREPORTED)],
             Some(Progress::Succeeded(report)) => [self.conclude(report), vec![delete_job]].concat(),
         }
+    }
+
+    /// Returns true if the backup is unverified, and uses settings of the store that the service no longer has.
+    fn has_former_store(&self) -> bool {
+        let status = self.backup.status.as_ref().filter(|status| !status.verified && self.backup.spec.store.is_none());
+        status
+            .zip(self.service.backup.as_ref())
+            .is_some_and(|(it, settings)| it.store.as_ref() != Some(&settings.store))
     }
 
     /// Returns the command of the phase, unless it no longer applies to the service.

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::task::{Task, VOLUME};
 use crate::build::command_pod::{self, CommandPod, typed};
+use crate::model::restore;
 use crate::model::validate::Service;
 
 /// Returns the labels of the pods, and of the objects that create them.
@@ -23,6 +24,10 @@ pub fn template(service: &Service, task: &Task<'_>) -> PodTemplateSpec {
         pod.reserve_little();
     }
     add_source(&mut pod, service, task);
+    if matches!(task, Task::Restore(_)) && restore::is_from_own_store(service) {
+        // An earlier image would reject the option.
+        add_variables(&mut pod, &[("LOCKSTEP_FOLLOW_SUCCESSORS", Some("true"))]);
+    }
     if task.calls_replicas() {
         add_admin(&mut pod, service);
     }

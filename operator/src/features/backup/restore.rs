@@ -6,11 +6,14 @@
 //!
 //! `spec.restore` can be corrected after a failure. A misspelt bucket would otherwise cost the resource and its
 //! volumes. The replicas refuse a second import, so a correction cannot mix two states.
+//!
+//! [`model::restore`](crate::model::restore) says what the field means once the service exists.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::resource::{Restore, RestorePhase, RestoreStatus};
+use lockstep_client::StatusReport;
 use lockstep_types::Genesis;
 use serde_json::json;
 
@@ -22,10 +25,16 @@ use crate::build::restore::{is_awaiting, recorded_phase};
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::{Cluster, explain};
+use crate::model::consent::Shared;
 use crate::model::object::{HASH, annotation, controller};
 use crate::model::observed::Observed;
 use crate::model::problem::quoted;
+use crate::model::restore::{hash, is_standing, is_unsatisfied};
 use crate::model::validate::Service;
+
+/// The message about a `spec.restore` that comes too late.
+pub const REFUSED: &str =
+    "the service existed before, so nothing is restored; revert spec.restore, and restore under another name";
 
 /// The state of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,13 +43,23 @@ pub struct Report {
     pub status: RestoreStatus,
     /// True if the Job cannot be created, does not start, or is retrying.
     pub is_stuck: bool,
+    /// True if the service did not start from the state that the spec asks for.
+    pub is_unsatisfied: bool,
 }
 
 impl Report {
     fn new(phase: RestorePhase, message: Option<String>) -> Self {
         let mut status = RestoreStatus::default();
         (status.phase, status.message) = (phase, message);
-        Report { status, is_stuck: false }
+        Report { status, ..Report::default() }
+    }
+
+    /// Returns the report of a restore that has completed.
+    fn completed(service: &Service) -> Self {
+        let recorded = service.status.restore.clone().filter(|status| status.phase == RestorePhase::Completed);
+        let mut status = recorded.unwrap_or(Report::new(RestorePhase::Completed, None).status);
+        status.spec_hash.get_or_insert_with(|| hash(service));
+        Report { status, is_stuck: false, is_unsatisfied: is_unsatisfied(service) }
     }
 
     fn stuck(phase: RestorePhase, message: String) -> Self {
@@ -75,16 +94,16 @@ pub async fn step(
     state: &mut State,
 ) -> Option<Report> {
     state.recheck = None;
-    let recorded = service.status.restore.clone().filter(|status| status.phase == RestorePhase::Completed);
-    let completed = recorded.map(|status| Report { status, is_stuck: false });
+    let completed = (recorded_phase(service) == Some(RestorePhase::Completed)).then(|| Report::completed(service));
     if completed.as_ref().map_or(service.restore.is_none(), |_| state.restore_job_is_gone) {
         return completed;
     }
     let result =
         run(&Cluster { context, service }, observed, knows_destinations, &crate::cluster::report::now(), state).await;
     Some(result.unwrap_or_else(|error| {
-        let finished = || is_finished(service, observed).then(|| Report::new(RestorePhase::Completed, None));
-        completed.or_else(finished).unwrap_or_else(|| Report::stuck(RestorePhase::Pending, explain(&error)))
+        // An error of the API server must not make a running service look as if it waited for its restore.
+        let (known, _) = plan(service, observed, None);
+        if known.is_unfinished() { Report::stuck(RestorePhase::Pending, explain(&error)) } else { known }
     }))
 }
 
@@ -106,6 +125,9 @@ async fn run(
             return Ok(Report::new(RestorePhase::Pending, Some(message.to_owned())));
         }
         Some(Change::Start(mut job)) => {
+            if let Some(problem) = cluster.lacks_consent(service.restore.as_ref().and_then(Shared::of_restore)).await? {
+                return Ok(Report::stuck(RestorePhase::Pending, problem.message));
+            }
             if let Some(volume) = service.restore.as_ref().and_then(|restore| restore.volume.as_ref()) {
                 let replicas = cluster.pods("app.kubernetes.io/name=lockstep,app.kubernetes.io/component=replica");
                 follow_claim(&mut job, &volume.claim_name, &replicas.await?);
@@ -139,6 +161,16 @@ fn is_finished(service: &Service, observed: &Observed) -> bool {
     observed.voters_confirm(genesis, |report| report.restore.as_ref().is_some_and(|restore| restore.finished))
 }
 
+/// Returns true if the replicas do not wait for a restore, or have data of their own.
+fn has_existed(service: &Service, observed: &Observed) -> bool {
+    let Some(genesis) = &service.recorded else { return false };
+    // Release 0.1.0 reports neither field.
+    let has_data = |report: &StatusReport| report.restore.is_none() && report.usage.is_some();
+    let reports = &observed.details.reports;
+    observed.stateful_set().is_some_and(|set| !is_awaiting(set))
+        || (observed.all_are_ready(genesis) && !reports.is_empty() && reports.values().all(has_data))
+}
+
 /// Returns the state of the restore, and the change to its Job.
 pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (Report, Option<Change>) {
     let is_ours = |job: &&Found| controller(&job.metadata).is_some_and(|owner| owner.uid == service.owner.uid);
@@ -147,11 +179,11 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
     let Some(restore) = service.restore.as_ref().filter(|_| !was_completed && !is_finished(service, observed)) else {
         return complete(service, own);
     };
-    let is_running_service = service.recorded.is_some() && observed.stateful_set().is_some_and(|set| !is_awaiting(set));
-    if is_running_service || recorded_phase(service) == Some(RestorePhase::Refused) {
-        let message = "the service existed before, so nothing is restored; remove spec.restore, and restore under \
-                       another name";
-        return (Report::new(RestorePhase::Refused, Some(message.to_owned())), None);
+    if has_existed(service, observed) || recorded_phase(service) == Some(RestorePhase::Refused) {
+        let is_unsatisfied = !is_standing(service);
+        let message =
+            if is_unsatisfied { REFUSED } else { "the service has its data, so nothing needs to be restored" };
+        return (Report { is_unsatisfied, ..Report::new(RestorePhase::Refused, Some(message.to_owned())) }, None);
     }
     match (found, own) {
         // A Job can be left from the spec before a correction.
@@ -168,18 +200,16 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
 /// claim from being deleted.
 fn complete(service: &Service, job: Option<&Found>) -> (Report, Option<Change>) {
     let recorded = service.status.restore.as_ref().filter(|status| status.phase == RestorePhase::Completed);
-    let mut report = Report::new(RestorePhase::Completed, None);
-    report.status = recorded.cloned().unwrap_or(report.status);
+    let mut report = Report::completed(service);
     if let Some(Progress::Succeeded(result)) = job.map(|job| &job.progress) {
         let text = |field: &str| result[field].as_str().map(str::to_owned);
         (report.status.source_service_id, report.status.time) = (text("sourceService"), text("time"));
         report.status.height = result["height"].as_i64();
         if let Some(restore) = service.restore.as_ref().filter(|restore| restore.store.is_some()) {
             report.status.complete = result["complete"].as_bool();
-            let is_newest = restore.backup.is_none() && restore.to_height.is_none() && restore.to_time.is_none();
             let unchecked = "the image stops at a gap in the archive without an error; check status.restore.time";
-            let doubt = (is_newest && report.status.complete.is_none()).then_some(unchecked);
-            report.status.message = result["missing"].as_str().or(doubt).map(quoted);
+            let doubt = (restore.newest_of().is_some() && report.status.complete.is_none()).then_some(unchecked);
+            report.status.message = result["missing"].as_str().or(result["warning"].as_str()).or(doubt).map(quoted);
         }
     }
     let has_ended = job.is_some_and(|job| !matches!(job.progress, Progress::Running | Progress::Retrying(_)));
@@ -221,6 +251,7 @@ fn import(service: &Service, observed: &Observed, restore: &Restore, job: Option
         Progress::Failed(error) => {
             let error = error
                 .replace("pass --to-height", "set toHeight:")
+                .replace("pass --service with", "set serviceId to")
                 .replace("--allow-incomplete", "allowIncomplete: true");
             let retry = format!("correct spec.restore, or run: kubectl delete job {name} -n {}", service.namespace);
             Report::new(RestorePhase::Failed, Some(format!("the restore failed: {error}; to try again, {retry}")))

@@ -13,7 +13,10 @@ use lockstep_api::backup::{BackupSpec, ReplicatedServiceBackup};
 use lockstep_api::resource::BACKUP_OF_LABEL;
 use serde_json::json;
 
+use super::pod;
+use super::task::Task;
 use crate::model::drift;
+use crate::model::object::{HASH, with_user_labels};
 use crate::model::validate::Service;
 
 /// The range of `@every`. The names of backups differ only in the minute.
@@ -105,11 +108,18 @@ pub fn due(service: &Service, now: &Time) -> Option<(ReplicatedServiceBackup, Ti
     if last >= Some(&time) {
         return None;
     }
-    let name = format!("{}{}", prefix(service)?, time.0.strftime("%Y%m%d-%H%M"));
+    Some((resource(service, &time.0.strftime("%Y%m%d-%H%M").to_string())?, time))
+}
+
+/// Builds the resource of a scheduled backup whose name ends with `time`.
+pub fn resource(service: &Service, time: &str) -> Option<ReplicatedServiceBackup> {
     // It has no owner, so that the list of backups survives the deletion of the service.
-    let mut backup = ReplicatedServiceBackup::new(&name, BackupSpec::of(&service.name));
-    backup.labels_mut().insert(BACKUP_OF_LABEL.to_owned(), service.name.clone());
-    Some((backup, time))
+    let mut backup =
+        ReplicatedServiceBackup::new(&format!("{}{time}", prefix(service)?), BackupSpec::of(&service.name));
+    *backup.labels_mut() = with_user_labels(service, [(BACKUP_OF_LABEL.to_owned(), service.name.clone())].into());
+    let pod = pod::template(service, &Task::Create { store: &service.backup.as_ref()?.store, name: "" });
+    backup.annotations_mut().insert(HASH.to_owned(), drift::hash(&json!(pod)));
+    Some(backup)
 }
 
 /// Returns true if the service's schedule has created `backup`.

@@ -1,12 +1,32 @@
-//! Adds backups and a restore to the status.
+//! Adds backups and a restore to the status of a service, and conditions to that of a backup.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use lockstep_api::backup::{BackupStatus, Phase, ReplicatedServiceBackup as Backup};
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::RestorePhase;
 
-use crate::conditions::{AVAILABLE, BACKED_UP, DEGRADED, Draft, PROGRESSING, READY, Report};
+use crate::conditions::{AVAILABLE, BACKED_UP, DEGRADED, Draft, List, PROGRESSING, READY, Report, STALLED};
 use crate::features::backup::{self, restore};
 
-/// Backups affect no condition but BackedUp.
+/// Returns the next `status` of a backup, with the conditions that follow from its phase.
+pub fn with_conditions(backup: &Backup, mut status: BackupStatus, now: &Time) -> BackupStatus {
+    let (reason, otherwise) = match status.phase {
+        Phase::Completed => (Reason::BackupVerified, "the backup is stored and verified"),
+        Phase::Failed if status.digest.is_some() => (Reason::BackupUnverified, "the verification failed"),
+        Phase::Failed => (Reason::BackupFailed, "the backup failed"),
+        _ => (Reason::BackupUnfinished, "the backup has not completed yet"),
+    };
+    let previous = backup.status.as_ref().map_or(&[][..], |previous| &previous.conditions);
+    let (mut list, message) = (List::new(previous, backup.metadata.generation, now), status.message.as_deref());
+    list.push(READY, status.phase == Phase::Completed, reason, message.unwrap_or(otherwise));
+    if status.phase == Phase::Failed {
+        list.push(STALLED, true, reason, message.unwrap_or(otherwise));
+    }
+    (status.observed_generation, status.conditions) = (backup.metadata.generation, list.finish());
+    status
+}
+
+/// Backups do not affect Ready, Available or Degraded.
 impl Report for backup::Report {
     fn write(&self, Draft { status, list, .. }: &mut Draft<'_>) {
         status.backup = self.summary.clone();
@@ -21,13 +41,14 @@ impl Report for restore::Report {
     fn write(&self, Draft { service, status, list, .. }: &mut Draft<'_>) {
         status.restore = Some(self.status.clone());
         let reason = match self.status.phase {
-            RestorePhase::Completed => return,
+            RestorePhase::Completed | RestorePhase::Refused if !self.is_unsatisfied => return,
             RestorePhase::Failed => Reason::RestoreFailed,
-            RestorePhase::Refused => Reason::RestoreRefused,
+            RestorePhase::Completed | RestorePhase::Refused => Reason::RestoreRefused,
             _ if self.is_stuck => Reason::RestoreStuck,
             _ => Reason::Restoring,
         };
-        let message = self.status.message.as_deref().unwrap_or("a Job is importing the state");
+        let message = if self.is_unsatisfied { Some(restore::REFUSED) } else { self.status.message.as_deref() };
+        let message = message.unwrap_or("a Job is importing the state");
         if list.holds(READY) {
             list.push(READY, false, reason, message);
         }

@@ -37,13 +37,20 @@ pub async fn run(
         }
         std::future::ready(())
     });
-    tokio::join!(watching, report_orphans(context, exists));
+    tokio::join!(watching, report_others(context, exists));
 }
 
-/// Tells the backups whose service does not exist, because no reconcile does.
-async fn report_orphans(context: &Context, exists: impl Fn(&str, &str) -> bool) {
+/// Writes the statuses that no reconcile does: those of backups without a service, and the conditions of backups that
+/// ended under release 0.1.2 or earlier.
+async fn report_others(context: &Context, exists: impl Fn(&str, &str) -> bool) {
     loop {
         tokio::time::sleep(context.poll).await;
+        let lacks_conditions = |backup: &Backup| backup.status.iter().all(|status| status.conditions.is_empty());
+        for backup in context.backups.matching(|backup| backup.is_finished() && lacks_conditions(backup)) {
+            if let Err(error) = cluster::record(context, &backup, backup.status.clone().unwrap_or_default()).await {
+                tracing::debug!(%error, "failed to add conditions to a backup");
+            }
+        }
         for backup in context.backups.unfinished() {
             let service = &backup.spec.service;
             if !exists(&backup.namespace().unwrap_or_default(), service)

@@ -10,21 +10,28 @@ use super::oci::{Pull, parse_reference};
 use super::pack::Packer;
 use super::problem::{Cause, Problem, quote};
 use super::puller;
+use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::model::code::Source;
+use crate::model::consent::{self, Shared};
+use crate::model::validate::Service;
 
 const PULL_SECRET_TYPE: &str = "kubernetes.io/dockerconfigjson";
 const PULL_SECRET_KEY: &str = ".dockerconfigjson";
 
-/// Fetches code for the services of one namespace.
+/// Fetches code for one service.
 pub struct Fetcher {
-    /// The client for the API server.
-    pub client: Client,
-    /// The namespace.
-    pub namespace: String,
+    client: Client,
+    service: Service,
+    allowed_registries: Vec<String>,
 }
 
 impl Fetcher {
+    pub fn new(context: &Context, service: &Service) -> Self {
+        let allowed_registries = context.allowed_registries.clone();
+        Fetcher { client: context.client.clone(), service: service.clone(), allowed_registries }
+    }
+
     /// Returns the file at `source` in gzip form, if it has the hash `id`.
     pub async fn fetch(&self, source: &Source, id: CodeId) -> Result<Vec<u8>, Problem> {
         match source {
@@ -39,9 +46,9 @@ impl Fetcher {
     }
 
     async fn value(&self, ConfigMapKey { name, key, .. }: &ConfigMapKey) -> Result<Vec<u8>, Problem> {
-        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &self.namespace);
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &self.service.namespace);
         let Some(map) = api.get_opt(name).await.map_err(unreadable("ConfigMap", name))? else {
-            let message = format!("ConfigMap {name} does not exist in namespace {}; create it", self.namespace);
+            let message = format!("ConfigMap {name} does not exist in namespace {}; create it", self.service.namespace);
             return Err(Cause::ConfigMapMissing.because(message));
         };
         // kubectl stores a file in `data` if it happens to be valid UTF-8.
@@ -55,6 +62,7 @@ impl Fetcher {
     }
 
     async fn pull(&self, oci: &Oci, id: CodeId) -> Result<Pull, Problem> {
+        self.check_registry(&oci.reference)?;
         let credentials = match &oci.pull_secret {
             Some(name) => Some(self.credentials(name, &oci.reference).await?),
             None => None,
@@ -72,14 +80,27 @@ impl Fetcher {
         })
     }
 
+    fn check_registry(&self, reference: &str) -> Result<(), Problem> {
+        let reference = parse_reference(reference)?;
+        let repository = format!("{}/{}/", reference.registry(), reference.repository()).to_ascii_lowercase();
+        let covers = |allowed: &String| repository.starts_with(&format!("{}/", allowed.to_ascii_lowercase()));
+        if self.allowed_registries.is_empty() || self.allowed_registries.iter().any(covers) {
+            return Ok(());
+        }
+        let allowed = self.allowed_registries.join(", ");
+        Err(Cause::RegistryNotAllowed.because(format!("the operator pulls code only from {}", quote(allowed))))
+    }
+
     async fn credentials(&self, name: &str, reference: &str) -> Result<Credentials, Problem> {
         let invalid = |why: &str| {
             let advice = "create it with kubectl create secret docker-registry";
             Cause::PullSecretInvalid.because(format!("Secret {name} {why}; {advice}"))
         };
-        let api: Api<Secret> = Api::namespaced(self.client.clone(), &self.namespace);
+        let api: Api<Secret> = Api::namespaced(self.client.clone(), &self.service.namespace);
         let secret = api.get_opt(name).await.map_err(unreadable("Secret", name))?;
-        let secret = secret.ok_or_else(|| invalid("does not exist"))?;
+        let (service, shared) = (&self.service, Shared::Secret(name));
+        let secret = secret.filter(|it| consent::is_given(&service.name, &it.metadata) || shared.is_exempt(service));
+        let secret = secret.ok_or_else(|| Cause::PullSecretInvalid.because(shared.problem(service).message))?;
         let data = secret.data.filter(|_| secret.type_.as_deref() == Some(PULL_SECRET_TYPE));
         let config = data.and_then(|mut data| data.remove(PULL_SECRET_KEY));
         let config = config.ok_or_else(|| invalid(&format!("is not of type {PULL_SECRET_TYPE}")))?;
@@ -104,9 +125,10 @@ mod tests {
 
     fn fetcher() -> Fetcher {
         let config = json!({"auths": {"example.com": {"username": "ann", "password": "secret"}}});
-        let secret = move |type_: &str| {
+        let secret = move |type_: &str, user: &str| {
             let data = json!({PULL_SECRET_KEY: ByteString(config.to_string().into_bytes())});
-            Reply::Ok(json!({"metadata": {}, "type": type_, "data": data}))
+            let labels = json!({format!("allow.lockstep.dev/{user}"): "true"});
+            Reply::Ok(json!({"metadata": {"labels": labels}, "type": type_, "data": data}))
         };
         let api = FakeApi::new(move |_: &str, path: &str| match path.trim_start_matches("/api/v1/namespaces/apps/") {
             "configmaps/code" => Reply::Ok(json!({
@@ -115,11 +137,12 @@ mod tests {
                 "data": {"text": str::from_utf8(FILE).unwrap()},
             })),
             "configmaps/forbidden" => Reply::Forbidden,
-            "secrets/pull" => secret(PULL_SECRET_TYPE),
-            "secrets/opaque" => secret("Opaque"),
+            "secrets/pull" => secret(PULL_SECRET_TYPE, "kv"),
+            "secrets/theirs" => secret(PULL_SECRET_TYPE, "shop"),
+            "secrets/opaque" => secret("Opaque", "kv"),
             _ => Reply::NotFound,
         });
-        Fetcher { client: api.context().client, namespace: "apps".into() }
+        Fetcher::new(&api.context(), &crate::model::validate::tests::example())
     }
 
     async fn from_config_map(name: &str, key: &str) -> Result<Vec<u8>, Problem> {
@@ -160,11 +183,42 @@ mod tests {
 
     #[tokio::test]
     async fn unusable_pull_secret_names_the_cause() {
-        for (secret, why) in [("absent", "does not exist"), ("opaque", "is not of type"), ("pull", "has no entry for")]
-        {
+        for (secret, why) in [
+            ("absent", "secret/absent is missing, or does not allow"),
+            ("theirs", "secret/theirs is missing, or does not allow"),
+            ("opaque", "Secret opaque is not of type"),
+            ("pull", "Secret pull has no entry for"),
+        ] {
             let problem = pull(json!({"reference": "other.test/a", "pullSecret": secret})).await.err().unwrap();
             assert_eq!(problem.cause, Cause::PullSecretInvalid);
-            assert!(problem.message.starts_with(&format!("Secret {secret} {why}")), "{problem:?}");
+            assert!(problem.message.starts_with(why), "{problem:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn pull_secret_from_before_the_labels_still_works() {
+        let mut fetcher = fetcher();
+        fetcher.service.status.consent.get_or_insert_default().exempt = vec!["secret/theirs".to_owned()];
+        assert!(fetcher.credentials("theirs", "example.com/a").await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn only_allowed_registries_are_contacted() {
+        let fetcher = Fetcher { allowed_registries: vec!["a.test".into(), "b.test:5000/team".into()], ..fetcher() };
+        for (reference, is_allowed) in [
+            ("A.test/bank:1", true),
+            ("b.test:5000/team/bank", true),
+            ("b.test:5000/team:1", true),
+            ("a.test.other.test/bank", false),
+            ("a.test:5000/bank", false),
+            ("b.test:5000/teammate/bank", false),
+        ] {
+            let pull = fetcher.pull(&serde_json::from_value(json!({"reference": reference})).unwrap(), id(FILE)).await;
+            assert_eq!(
+                pull.err().map(|it| it.cause),
+                (!is_allowed).then_some(Cause::RegistryNotAllowed),
+                "{reference}"
+            );
         }
     }
 }

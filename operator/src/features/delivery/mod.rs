@@ -16,14 +16,18 @@ use std::time::{Duration, Instant};
 
 use lockstep_api::reason::Reason;
 use lockstep_client::outbox::Destination;
+use lockstep_types::outbox::DESTINATIONS_MAX;
+use serde_json::json;
 
 use crate::cluster::admin::Admin;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::{Cluster, explain};
 use crate::conditions::{DELIVERING, Draft, READY, Report};
 use crate::features::tls;
+use crate::model::drift;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
+use crate::model::proven::Transition;
 use crate::model::validate::Service;
 
 /// The least time between two checks of an unchanged service. A check reads every Secret, and commits blocks in a
@@ -45,16 +49,16 @@ pub struct Delivery {
 struct Check {
     time: Instant,
     interval: Duration,
-    /// The generation of the spec, the number of ready voters, and whether the service is restoring.
-    inputs: (Option<i64>, usize, bool),
+    /// A hash of what is in force of the spec, the number of ready voters, and whether the service is restoring.
+    inputs: (String, usize, bool),
     progress: Progress,
 }
 
 /// What keeps messages from being delivered, with the most important first.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    obstacles: Vec<Problem>,
-    is_declared: bool,
+    pub(super) obstacles: Vec<Problem>,
+    pub(super) is_declared: bool,
 }
 
 impl Report for Progress {
@@ -80,7 +84,8 @@ impl From<Error> for Problem {
 impl Delivery {
     /// Returns true if the service is known to have every destination of its spec.
     pub fn is_declared(&self, service: &Service) -> bool {
-        declaration::destinations(service).iter().all(|destination| self.declared.contains(destination))
+        service.transition != Transition::Overfull
+            && declaration::destinations(service).iter().all(|destination| self.declared.contains(destination))
     }
 
     /// Returns the delay after which the service should be reconciled again.
@@ -103,7 +108,8 @@ impl Delivery {
             return None;
         }
         let ready = service.recorded.as_ref().map_or(0, |genesis| observed.ready(genesis));
-        let inputs = (service.generation, ready, is_restoring);
+        let in_force = drift::hash(&json!([service.generation, service.destinations, service.status.proven]));
+        let inputs = (in_force, ready, is_restoring);
         if let Some(last) = self.last.as_ref().filter(|it| it.inputs == inputs && now < it.time + it.interval) {
             return Some(last.progress.clone());
         }
@@ -114,7 +120,8 @@ impl Delivery {
             let result = worker::reconcile(cluster, certificates, &mut obstacles).await;
             obstacles.extend(result.err());
         }
-        obstacles.sort_by_key(|obstacle| obstacle.reason == Reason::WaitingToDeliver);
+        obstacles.extend(withheld(service));
+        obstacles.sort_by_key(|it| (it.reason == Reason::WaitingToDeliver, it.reason == Reason::DeliveryPaused));
 
         let interval = if obstacles == [worker::starting()] { SOON } else { CHECK_INTERVAL };
         let is_gone = service.destinations.is_empty() && obstacles.is_empty();
@@ -148,6 +155,24 @@ fn admin(service: &Service, observed: &Observed) -> Result<Admin, Problem> {
     let pod = genesis.and_then(|genesis| observed.leader(genesis).or_else(|| Some(observed.replicas().next()?.0)));
     let pod = pod.ok_or_else(|| waiting("the service is not available"))?;
     Admin::new(service, observed, pod).ok_or_else(|| waiting("the operator lacks the admin's credentials"))
+}
+
+/// Returns the obstacle of destinations that do not have the settings of the spec yet.
+fn withheld(service: &Service) -> Option<Problem> {
+    match &service.transition {
+        Transition::Retaining(names) if !names.is_empty() => Some(waiting(&format!(
+            "destination {} keeps its earlier settings until the code and the image of the spec run",
+            names.join(", ")
+        ))),
+        Transition::Overfull => {
+            let message = format!(
+                "the destinations of the active code and of the spec are more than {DESTINATIONS_MAX} together; first \
+                 remove some in a spec that names the active code"
+            );
+            Some(Problem { reason: Reason::DestinationsNotDeclared, message })
+        }
+        Transition::Retaining(_) | Transition::Complete => None,
+    }
 }
 
 fn waiting(message: &str) -> Problem {

@@ -1,18 +1,14 @@
-//! Decides which of the destinations' Secrets the worker gets.
-//!
-//! Whoever edits the resource chooses the URL and the image, and so can obtain every Secret that the worker mounts. A
-//! Secret must therefore consent with a label, which only those who may change it can set. One that does not exist is
-//! not mounted either, because it could appear without the label.
+//! Decides which of the destinations' Secrets the worker gets. Each must give its [`consent`].
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Secret;
-use kube::ResourceExt;
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::{DELIVERY_FOR_LABEL, Destination};
 
 use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
+use crate::model::consent;
 use crate::model::problem::Problem;
 
 /// Returns the names of the Secrets to mount, and one problem for all others.
@@ -22,8 +18,7 @@ pub async fn check<'a>(cluster: &Cluster<'a>) -> Result<(Vec<&'a str>, Option<Pr
     let names: BTreeSet<_> = service.destinations.iter().flat_map(Destination::secrets).collect();
     for name in names {
         let secret = cluster.get::<Secret>(name).await?.unwrap_or_default();
-        let consents = secret.labels().get(DELIVERY_FOR_LABEL) == Some(&service.name);
-        if consents && secret.data.is_some_and(|data| !data.is_empty()) {
+        if consent::is_given(&service.name, &secret.metadata) && secret.data.is_some_and(|data| !data.is_empty()) {
             usable.push(name);
         } else {
             unusable.insert(name);

@@ -15,9 +15,11 @@ use super::*;
 use crate::cluster::fake_api::{FakeApi, Reply};
 use crate::conditions::tests::{at, observed};
 use crate::decide::Decision;
-use crate::features::code::fixtures::wasm_service;
+use crate::features::code::fixtures::{NEW, OLD, wasm_service, yaml};
 use crate::features::tls::fixtures::issued;
-use crate::model::validate::tests::genesis;
+use crate::model::proven;
+use crate::model::validate::tests::{genesis, resource};
+use crate::model::validate::{Defaults, validate};
 use crate::{build, conditions};
 
 const PAYMENTS: &str = "{name: payments, url: 'https://payments'}";
@@ -194,4 +196,72 @@ fn only_undeclared_destinations_affect_readiness() {
     assert_eq!(holds(status(vec![], true)), [true, true]);
     assert_eq!(holds(status(vec![worker::starting()], true)), [true, false]);
     assert_eq!(holds(status(vec![worker::starting()], false)), [false, false]);
+}
+
+/// Returns the service after a commit that names the code [`NEW`], while `active` runs with the `earlier` destinations.
+fn committed(earlier: &str, destinations: &str, active: lockstep_types::CodeId) -> Service {
+    let (before, mut resource) = (sender(earlier), resource(&yaml(&format!("destinations: [{destinations}]"))));
+    let status = resource.status.insert(before.status.clone());
+    (status.proven, status.code.get_or_insert_default().sha256) = (proven::record(&before, true), active.to_string());
+    let service = validate(&resource, &Defaults { image: before.image, assigned_ids: false }).expect("valid");
+    Service { recorded: before.recorded, ..service }
+}
+
+#[tokio::test]
+async fn destinations_of_the_active_code_outlast_a_failed_upgrade() {
+    let urls =
+        |service: &Service| Vec::from_iter(service.destinations.iter().map(|it| format!("{}={}", it.name, it.url)));
+    let (billing, moved) = ("{name: billing, url: 'https://b'}", "{name: payments, url: 'https://v2'}");
+    for (commit, during, after) in [
+        (billing, &["payments=https://payments", "billing=https://b"][..], &["billing=https://b"][..]),
+        (moved, &["payments=https://payments"], &["payments=https://v2"]),
+        ("", &["payments=https://payments"], &[]),
+    ] {
+        let failed = committed(PAYMENTS, commit, OLD);
+        assert_eq!(urls(&failed), during);
+        assert!(destinations(&failed).contains(&Destination::new("payments", false)));
+        assert_eq!(mounted(&deployment(&failed, &[]).await), ["kv.lockstep-delivery"]);
+        assert_eq!(withheld(&failed).is_some(), commit == moved);
+        assert_eq!(proven::record(&failed, false), failed.status.proven, "a second bad commit keeps them too");
+        assert_eq!(urls(&committed(PAYMENTS, commit, NEW)), after);
+    }
+}
+
+#[test]
+fn code_waits_if_its_destinations_do_not_fit_beside_those_of_the_active_code() {
+    let many = |prefix: &str| String::from_iter((0..17).map(|it| format!("{{name: {prefix}{it}, url: 'http://a'}},")));
+    let service = committed(&many("old"), &many("new"), OLD);
+    assert!(service.destinations.len() == 17 && service.destinations[0].name == "old0");
+    assert!(!Delivery { declared: destinations(&service), last: None }.is_declared(&service));
+    assert_eq!(withheld(&service).map(|it| it.reason), Some(Reason::DestinationsNotDeclared));
+}
+
+#[tokio::test]
+async fn worker_gets_pod_settings_only_after_a_replica_has_run_with_them() {
+    let mut service = sender(PAYMENTS);
+    let running = deployment(&service, &[]).await;
+    service.status.proven = proven::record(&service, true);
+    assert_eq!(deployment(&proven::with_proven_pods(&service), &[]).await, running);
+    service.image = "typo".to_owned();
+    service.pod.node_selector = Some([("disk".to_owned(), "typo".to_owned())].into());
+    service.labels = [("team".to_owned(), "not valid".to_owned())].into();
+    for has_run in [false, true] {
+        service.status.proven = proven::record(&service, has_run);
+        assert_eq!(deployment(&proven::with_proven_pods(&service), &[]).await == running, !has_run);
+    }
+}
+
+#[tokio::test]
+async fn misnamed_certificate_keeps_the_worker_unless_a_secret_has_lost_its_label() {
+    let mut service = sender("{name: a, url: 'https://a', headersSecret: own}");
+    let secret = |user: &str| {
+        let labels = json!({format!("allow.lockstep.dev/{user}"): "true"});
+        json!({"metadata": {"name": "own", "labels": labels}, "data": {"a": "YQ=="}})
+    };
+    let running = deployment(&service, &[secret("kv")]).await;
+    service.tls.delivery_secret = Some("typo".to_owned());
+    for (user, is_deleted) in [("kv", false), ("shop", true)] {
+        let (api, _) = step(&service, &[running.clone(), secret(user)]).await;
+        assert_eq!((sent(&api, "DELETE").is_some(), sent(&api, "PATCH")), (is_deleted, None));
+    }
 }

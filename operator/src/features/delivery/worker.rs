@@ -28,6 +28,8 @@ const DESTINATIONS: &str = "lockstep.dev/destinations";
 const KEY: &str = "lockstep.dev/worker-key";
 const SETTINGS: &str = "/etc/lockstep/delivery";
 const SECRETS: &str = "/etc/lockstep/secrets";
+/// The start of the names of the volumes with the destinations' Secrets.
+const SECRET_VOLUME: &str = "secret-";
 /// The time for which the pod stays on a lost node. The default of Kubernetes would stop delivery for five minutes.
 const LOST_NODE_SECONDS: i64 = 30;
 
@@ -56,8 +58,11 @@ pub async fn reconcile(
         match identity(cluster, certificates).await {
             Ok(identity) => desired = Some(build(service, &identity, &secrets)),
             Err(problem) if problem.reason == Reason::ActionFailed => return Err(problem),
-            // A worker that stayed as it is would keep the Secrets that have since lost their label.
-            Err(problem) => obstacles.extend(Some(problem).filter(|problem| !obstacles.contains(problem))),
+            Err(problem) => {
+                obstacles.extend(Some(problem).filter(|problem| !obstacles.contains(problem)));
+                // The running worker may still have good credentials, but must not keep a Secret that lost its label.
+                desired = WORKER.existing(cluster).await?.filter(|it| mounted(it).all(|name| secrets.contains(&name)));
+            }
         }
     }
     match WORKER.reconcile(cluster, desired, &report::now()).await? {
@@ -68,6 +73,12 @@ pub async fn reconcile(
             Err(Problem { reason: Reason::WorkerDown, message })
         }
     }
+}
+
+/// Returns the destinations' Secrets that a worker has.
+fn mounted(worker: &Deployment) -> impl Iterator<Item = &str> {
+    let volumes = worker.spec.iter().flat_map(|it| &it.template.spec).flat_map(|pod| pod.volumes.iter().flatten());
+    volumes.filter(|it| it.name.starts_with(SECRET_VOLUME)).filter_map(|it| it.secret.as_ref()?.secret_name.as_deref())
 }
 
 async fn identity<'a>(cluster: &Cluster<'a>, certificates: &tls::Secrets) -> Result<Identity<'a>, Problem> {
@@ -120,7 +131,7 @@ fn add_destinations(pod: &mut CommandPod, secrets: &[&str]) {
     for (index, name) in secrets.iter().enumerate() {
         // A Secret that is deleted later must not keep the pod from starting.
         let source = json!({"secretName": name, "optional": true, "defaultMode": pod.secret_mode()});
-        pod.mount(&format!("secret-{index}"), &format!("{SECRETS}/{name}"), true, json!({"secret": source}));
+        pod.mount(&format!("{SECRET_VOLUME}{index}"), &format!("{SECRETS}/{name}"), true, json!({"secret": source}));
     }
 }
 

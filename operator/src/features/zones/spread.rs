@@ -29,8 +29,8 @@ pub fn write(nodes: &Nodes, Draft { service, observed, status, list, .. }: &mut 
         Some(Voter { pod, node, zone: nodes.get(node).filter(|node| **node != Node::Unknown)?.zone() })
     });
     let Some(voters) = voters.collect::<Option<Vec<_>>>().filter(|voters| voters.len() == service.replicas) else {
-        // Otherwise each step of a rollout or of scaling could clear the warning and raise it again.
-        return list.keep(SPREAD);
+        // A warning stays, because each step of a rollout or of scaling could otherwise clear it and raise it again.
+        return list.doubt(SPREAD, Reason::PlacementUnknown, "not all voters are on a known node");
     };
     for (reason, kind, found) in [
         (Reason::VotersShareNode, "node", crowded(&voters, spare, |voter| Some(voter.node))),

@@ -127,6 +127,18 @@ fn warning_outlasts_the_replacement_of_a_pod() {
 }
 
 #[test]
+fn spread_is_not_vouched_for_while_a_voter_has_no_node_or_the_size_changes() {
+    let breakages: [fn(&mut World); 2] =
+        [|world| drop(world.observed.details.pods.remove(&1)), |world| world.service.replicas = 5];
+    for breakage in breakages {
+        let mut world = World::new("a1 b1 c1");
+        world.service.status = world.status();
+        breakage(&mut world);
+        assert_eq!(world.status().condition(SPREAD).unwrap().status, "Unknown");
+    }
+}
+
+#[test]
 fn operator_that_may_not_read_nodes_says_so_and_still_counts_by_node() {
     for (places, expected) in [
         ("a1 a1 b1", "False VotersShareNode"),

@@ -206,6 +206,8 @@ pub struct Claim {
     pub made_for: Option<String>,
     /// The service that the claim is marked with, which means that the volume holds that service's data.
     pub service: Option<ServiceId>,
+    /// The [`mark`](crate::model::restore::mark) of the last resource that used the volume.
+    pub restore: Option<String>,
     /// The identity of the replica on the volume. It is recorded only in a Byzantine service.
     pub replica: Option<ReplicaId>,
     /// The outage recorded on the claim while its volume is stranded.

@@ -39,6 +39,7 @@ use crate::conditions::{self, Report};
 use crate::decide::{self, Action, Decision, Wait};
 use crate::features::{Advanced, Prepared};
 use crate::model::observed::Observed;
+use crate::model::proven;
 use crate::model::validate::{Invalid, Service};
 use crate::observe;
 use crate::observe::obstacles::{self, Obstacles};
@@ -107,7 +108,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let history = state.history(&observed, context.rollouts().is_full(uid, now), now);
 
     // 5. Build.
-    let Prepared { tls, policy } = state.features.prepare(context, &resource, &service, &observed).await?;
+    let Prepared { tls, policy, labels } = state.features.prepare(context, &resource, &service, &observed).await?;
     let sizing = decide::sizing(&service, &observed);
     let desired = build::build(&service, sizing, observed.stateful_set(), tls.mode.as_ref());
 
@@ -122,16 +123,18 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     }
 
     // 8. Advance.
-    let Advanced { quota, restore, code, delivery, backups, zones } =
+    let Advanced { quota, restore, code, delivery, backups, zones, security } =
         state.features.advance(context, &resource, &service, &observed, &decision, now).await;
 
     // 9. Report.
     let subject = conditions::subject(&decision, &history);
     let obstacles = find_obstacles(context, &service, &observed, &subject, state, now).await;
     let status = {
-        let reports: &[&dyn Report] =
-            &[&code, &restore, &delivery, &backups, &obstacles, &observed.byzantine, &quota, &tls, &policy, &zones];
-        conditions::status(&service, &observed, &subject, history.last_error.as_deref(), reports, &report::now())
+        let proven = proven::record(&service, decide::has_run(&service, &desired, &observed));
+        let serving: [&dyn Report; 7] = [&code, &restore, &delivery, &backups, &obstacles, &observed.byzantine, &quota];
+        let objects: [&dyn Report; 6] = [&tls, &policy, &labels, &zones, &security, &proven];
+        let reports = [&serving[..], &objects].concat();
+        conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &reports, &report::now())
     };
     if matches!(&*subject, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)) {
         // A stopped service must not raise the alert for services that are not ready.

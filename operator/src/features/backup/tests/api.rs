@@ -13,12 +13,20 @@ use crate::features::backup::plan::{self, Step};
 use crate::features::backup::{self, Report, State, archiver};
 use crate::model::observed::Observed;
 
-async fn run(api: &FakeApi, service: &Service) -> Report {
+pub async fn run(api: &FakeApi, service: &Service) -> Report {
     backup::run(&Cluster { context: &api.context(), service }, true, &at("08:30"), &mut State::default()).await
 }
 
+/// Returns a server whose Secrets allow the service to use them.
+fn consenting(respond: impl Fn(&str, &str) -> Reply + Clone + Send + 'static) -> FakeApi {
+    FakeApi::new(move |method: &str, path: &str| match path.contains("/secrets/") {
+        true => Reply::Ok(allowing("kv")),
+        false => respond(method, path),
+    })
+}
+
 /// Returns the method and the last part of the path of each write.
-fn writes(api: &FakeApi) -> Vec<String> {
+pub fn writes(api: &FakeApi) -> Vec<String> {
     let lines = api.requests().into_iter().map(|(line, _)| line).filter(|line| !line.starts_with("GET"));
     let short = |line: String| {
         let line = line.split('?').next().unwrap_or_default();
@@ -40,7 +48,7 @@ async fn service_without_backups_causes_no_request() {
 async fn restore_starts_only_after_the_destinations_are_declared() {
     let (service, observed) = (with("restore: {S3}"), conditions::tests::observed(3));
     for (is_declared, expected) in [(false, &[][..]), (true, &["POST jobs"])] {
-        let api = FakeApi::new(|_: &str, _: &str| Reply::NotFound);
+        let api = consenting(|_: &str, _: &str| Reply::NotFound);
         backup::restore::step(&api.context(), &service, &observed, is_declared, &mut State::default()).await;
         assert_eq!(writes(&api), expected);
     }
@@ -51,7 +59,7 @@ async fn older_installation_is_reported_with_its_remedy() {
     let forbidden = Reply::Failure(403, "Forbidden", "User \"operator\" cannot list resource".into());
     for (reply, remedy) in [(Reply::NotFound, "upgrade charts/lockstep-crds"), (forbidden, "upgrade charts/lockstep,")]
     {
-        let api = FakeApi::new(move |_: &str, _: &str| reply.clone());
+        let api = consenting(move |_: &str, _: &str| reply.clone());
         let health = run(&api, &with("backup: {S3}")).await.health.expect("a condition");
         assert!(health.reason == Reason::BackupsUnavailable && health.message.contains(remedy), "{health:?}");
     }
@@ -66,7 +74,7 @@ async fn result_is_recorded_before_its_job_is_deleted() {
     let job = plan::job_name(&backup).expect("a Job");
     for is_accepted in [false, true] {
         let backup = backup.clone();
-        let api = FakeApi::new(move |method: &str, path: &str| {
+        let api = consenting(move |method: &str, path: &str| {
             let state = json!({"terminated": {"exitCode": 0, "message": r#"{"digest": "d1"}"#}});
             let pod = json!({"metadata": {}, "status": {"containerStatuses": [{"name": "lockstep", "state": state}]}});
             Reply::Ok(match method {
@@ -98,7 +106,7 @@ async fn archiver_is_applied_once_and_removed_with_the_settings() {
         (&removed, true, &["DELETE deployments/kv-archiver"]),
     ] {
         let deployment = deployment.clone();
-        let api = FakeApi::new(move |method: &str, path: &str| match path.contains("/deployments/") {
+        let api = consenting(move |method: &str, path: &str| match path.contains("/deployments/") {
             true if method == "GET" && !exists => Reply::NotFound,
             true => Reply::Ok(deployment.clone()),
             false => Reply::Ok(json!({"metadata": {}, "items": []})),
@@ -109,18 +117,18 @@ async fn archiver_is_applied_once_and_removed_with_the_settings() {
 }
 
 #[tokio::test]
-async fn archiver_of_a_chain_runs_before_the_first_backup_and_is_then_checked() {
+async fn archiver_of_a_chain_runs_before_the_first_backup() {
     let mut service = with("backup: {S3, schedule: '@daily', archive: true}");
     service.status =
         conditions::status(&service, &conditions::tests::observed(3), &Decision::Converged, None, &[], &at("08:00"));
     service.status.backup = Some(Default::default());
     assert_eq!(archiver::build(&service), None);
     service.backup.as_mut().expect("settings").chain = true;
-    for (available, expected) in [(0, &[][..]), (1, &["POST replicatedservicebackups", "POST jobs"])] {
+    for (available, expected) in [(0, &[][..]), (1, &["POST replicatedservicebackups"])] {
         let mut deployment = json!(archiver::build(&service).expect("a Deployment"));
         assert!(deployment.to_string().contains("--chain"));
         deployment["status"] = json!({"availableReplicas": available});
-        let api = FakeApi::new(move |method: &str, path: &str| match method {
+        let api = consenting(move |method: &str, path: &str| match method {
             _ if path.contains("/deployments/") => Reply::Ok(deployment.clone()),
             _ if path.contains("/jobs/") => Reply::NotFound,
             "POST" if path.contains("backups") => Reply::Ok(json!(manual("due", "1"))),

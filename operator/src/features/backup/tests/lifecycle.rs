@@ -25,12 +25,15 @@ struct World {
     /// The arguments and the progress of each Job.
     jobs: BTreeMap<String, (String, Progress)>,
     is_available: bool,
+    /// What a check of the archive finds.
+    checked_archive: Option<lockstep_api::resource::ArchiveStatus>,
     now: Time,
 }
 
 impl World {
     fn new(field: &str) -> Self {
-        World { service: with(field), backups: vec![], jobs: BTreeMap::new(), is_available: true, now: at("08:30") }
+        let (service, checked_archive) = (with(field), field.contains("archive").then(Default::default));
+        World { service, backups: vec![], jobs: BTreeMap::new(), is_available: true, checked_archive, now: at("08:30") }
     }
 
     /// Reconciles until nothing changes.
@@ -42,6 +45,9 @@ impl World {
             self.service.status.backup =
                 settings.map(|it| health::summary(&self.service, it, &self.backups, &self.now));
             if steps.is_empty() {
+                if let Some(summary) = &mut self.service.status.backup {
+                    summary.archive = summary.archive.take().or(self.checked_archive.clone());
+                }
                 return;
             }
             steps.into_iter().for_each(|step| self.apply(step));
@@ -239,6 +245,57 @@ fn other_access_to_a_bucket_keeps_its_backups_and_another_prefix_does_not() {
         world.back_up("10:00", &["kv-09090909-20270115-0900"]);
         assert_eq!(world.names(), names, "{to}");
     }
+}
+
+#[test]
+fn changed_store_is_not_vouched_for_until_its_own_backup_which_starts_at_once() {
+    for (from, to) in [("bucket: b", "bucket: c"), ("team", "other"), ("keys", "rotated"), ("s3:8333", "other")] {
+        let settings = HOURLY.replace("S3", S3);
+        let mut world = World::new(&settings);
+        world.back_up("08:00", &[]);
+        world.service.backup = with(&settings.replace(from, to)).backup;
+        world.advance_to("08:10");
+        assert_eq!((world.health(None).reason, world.backups.len()), (Reason::NoBackup, 2), "{to}");
+        world.back_up("08:10", &[]);
+        assert_eq!((world.health(None).reason, world.backups.len()), (Reason::BackupVerified, 2), "{to}");
+    }
+}
+
+#[test]
+fn revert_of_a_bad_store_heals_at_once_and_makes_up_for_its_backup() {
+    let stuck = Progress::Stuck { cause: "no volume".into(), waited: Duration::ZERO };
+    for (from, progress) in [("keys", Progress::Failed("denied".into())), ("team", stuck)] {
+        let settings = HOURLY.replace("S3", S3);
+        let mut world = World::new(&settings);
+        world.back_up("08:00", &[]);
+        world.service.backup = with(&settings.replace(from, "typo")).backup;
+        world.advance_to("09:00");
+        world.set_job(progress);
+        world.advance_to("09:05");
+        assert!(!world.health(None).is_good() && world.backups.len() == 2, "the same settings get one attempt");
+        world.service.backup = with(&settings).backup;
+        world.advance_to("09:06");
+        assert!(world.health(None).is_good(), "{from}: {:?}", world.health(None));
+        assert_eq!((world.backups.len(), world.last().phase), (3, Phase::Running));
+    }
+}
+
+#[test]
+fn failed_backup_is_repeated_with_new_pod_settings() {
+    let mut world = World::new(HOURLY);
+    world.settle();
+    world.succeed();
+    world.set_job(Progress::Failed("the pod exceeded its memory limit".into()));
+    world.service.pod = with("pod: {resources: {limits: {memory: 4Gi}}}").pod;
+    world.back_up("08:40", &[]);
+    assert!(world.health(None).is_good());
+}
+
+#[test]
+fn archive_is_not_vouched_for_before_its_first_check() {
+    let mut world = World { checked_archive: None, ..World::new(HOURLY) };
+    world.back_up("08:00", &[]);
+    assert_eq!(world.health(None).reason, Reason::WaitingForArchive);
 }
 
 #[test]

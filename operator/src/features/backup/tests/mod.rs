@@ -1,5 +1,6 @@
 //! The fixtures for the tests of backups and restores, which are in the submodules.
 
+mod access;
 mod age;
 mod api;
 mod jobs;
@@ -10,6 +11,7 @@ mod schedule;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::backup::{BackupSpec, ReplicatedServiceBackup as Backup};
+use serde_json::{Value, json};
 
 use crate::model::validate::Service;
 use crate::model::validate::tests::{genesis, service};
@@ -29,6 +31,11 @@ fn with(field: &str) -> Service {
 /// Returns a time such as `08:30` on 15 January 2027.
 fn at(clock: &str) -> Time {
     Time(format!("2027-01-15T{clock}Z").parse().expect("a time"))
+}
+
+/// Returns a Secret or a claim that the service `user` may use.
+fn allowing(user: &str) -> Value {
+    json!({"metadata": {"labels": {format!("allow.lockstep.dev/{user}"): "true"}}})
 }
 
 fn manual(name: &str, uid: &str) -> Backup {

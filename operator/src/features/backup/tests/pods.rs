@@ -100,12 +100,15 @@ fn backups_the_archiver_and_restores_get_the_role_the_encryption_and_the_address
     let (store, restore) = (&service.backup.as_ref().unwrap().store, service.restore.as_ref().unwrap());
     for task in [Task::Create { store, name: "n" }, Task::Archive { store, chain: false }, Task::Restore(restore)] {
         let pod = json!(pod::template(&service, &task).spec);
+        let own = if matches!(task, Task::Restore(_)) { " LOCKSTEP_FOLLOW_SUCCESSORS=true" } else { "" };
         assert_eq!(
             variables(&pod),
             "LOCKSTEP_S3_WORKLOAD_IDENTITY=true AWS_ROLE_ARN=arn:r \
              AWS_WEB_IDENTITY_TOKEN_FILE=/etc/lockstep/s3-identity/token AWS_ENDPOINT_URL_STS=https://sts \
              AWS_REGION=us-east-1 LOCKSTEP_S3_VIRTUAL_HOSTED=true LOCKSTEP_S3_ENCRYPTION=aws:kms \
              LOCKSTEP_S3_KMS_KEY_ID=alias/k LOCKSTEP_S3_BUCKET_KEY=false"
+                .to_owned()
+                + own
         );
         let token = json!({"serviceAccountToken": {"audience": "store", "expirationSeconds": 3600, "path": "token"}});
         assert_eq!(pod["volumes"][0]["projected"]["sources"], json!([token]));

@@ -144,6 +144,42 @@ fn adopted_service_is_not_restored_over_and_keeps_its_clients() {
 }
 
 #[test]
+fn restore_from_the_own_store_can_stay_and_follows_successors() {
+    let mut service = with("backup: {S3}\n  restore: {S3}");
+    let follows = |service: &Service| json!(started(service)).to_string().contains("LOCKSTEP_FOLLOW_SUCCESSORS");
+    assert_eq!([&service, &with("restore: {S3}")].map(follows), [true, false]);
+
+    // The field was added to a running service, or its replicas wait on volumes that have data.
+    let mut adopted = observed(&service, 0);
+    for report in adopted.details.reports.values_mut() {
+        (report.restore, report.usage) = (None, Some(Default::default()));
+    }
+    for running in [observed(&with(""), 0), adopted] {
+        service.status = Status::default();
+        let (report, change) = plan(&service, &running, None);
+        assert_eq!((report.status.phase, change), (RestorePhase::Refused, None));
+        assert_eq!(summary(&status(&service, &report)), "T:AllReplicasReady T:QuorumReady F:AsExpected");
+    }
+}
+
+#[test]
+fn other_restore_after_a_completed_one_is_refused_until_it_is_reverted() {
+    let mut service = with(RESTORE);
+    service.status = status(&service, &plan(&service, &observed(&service, 1), None).0);
+    for (field, expected) in [
+        ("restore: {S3, toHeight: 5}", "F:RestoreRefused T:QuorumReady T:RestoreRefused"),
+        ("", "T:AllReplicasReady T:QuorumReady F:AsExpected"),
+        (RESTORE, "T:AllReplicasReady T:QuorumReady F:AsExpected"),
+        ("backup: {S3}\n  restore: {S3}", "T:AllReplicasReady T:QuorumReady F:AsExpected"),
+    ] {
+        service = Service { status: service.status, ..with(field) };
+        let (report, change) = plan(&service, &observed(&service, 1), None);
+        service.status = status(&service, &report);
+        assert_eq!((summary(&service.status).as_str(), change), (expected, None), "{field}");
+    }
+}
+
+#[test]
 fn removing_the_field_restarts_no_replica() {
     assert!(awaits(&with(""), Some(&observed(&with(RESTORE), 3))));
 }
@@ -177,6 +213,7 @@ fn loss_is_accepted_only_by_the_field_and_stays_in_the_status() {
     };
     assert_eq!(result(json!({"complete": true})), (Some(true), None));
     assert_eq!(result(json!({"complete": false, "missing": "a gap"})), (Some(false), Some("a gap".into())));
+    assert_eq!(result(json!({"complete": true, "warning": "newer"})), (Some(true), Some("newer".into())));
     assert!(matches!(result(json!({})), (None, Some(doubt)) if doubt.contains("stops at a gap")));
 }
 

@@ -96,8 +96,7 @@ impl Driver {
                 Progress::WaitingForDestinations
             }
             Plan::Start(source) => {
-                let fetcher = Fetcher { client: context.client.clone(), namespace: service.namespace.clone() };
-                let slots = context.fetch_slots.clone();
+                let (fetcher, slots) = (Fetcher::new(context, service), context.fetch_slots.clone());
                 let task = Install { wanted: wanted.clone(), source, fetcher, slots, admin }.spawn();
                 let phase = self.task.insert(task).progress();
                 during_attempt(phase, self.failure.as_ref())
@@ -187,7 +186,10 @@ fn known_migration_failure(
     // An interrupted call may have run the migration without returning its result.
     let attempted = failure.is_some_and(|it| matches!(it.problem.cause, Cause::MigrationFailed | Cause::Interrupted));
     let logged = logged.filter(|_| attempted || reported == Some(Cause::MigrationFailed.reason().as_str()));
-    let why = logged.map(|failed| format!("the migration failed and was rolled back: {}", failed.failure));
+    // Code that is active already has nothing to migrate, so it has failed to start within the new limits.
+    let is_active = deployment.active.is_some_and(|active| active.id == wanted.id);
+    let what = if is_active { "it fails with the new limits" } else { "the migration failed and was rolled back" };
+    let why = logged.map(|failed| format!("{what}: {}", failed.failure));
     why.map(|why| migration_failed(wanted, why)).or_else(|| seen.cloned())
 }
 

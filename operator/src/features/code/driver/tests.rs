@@ -5,6 +5,8 @@ use lockstep_types::{CodeLimits, FailedMigration, StagedCode};
 
 use super::*;
 use crate::cluster::fake_api::{FakeApi, Reply};
+use crate::conditions::{self, tests::at};
+use crate::decide::Decision;
 use crate::features::code::fixtures::{NEW, OLD, observed, running, upload, wasm_service};
 
 const CONFIG_MAP: &str = "configMap: {name: code, key: bank.wasm}";
@@ -71,6 +73,31 @@ fn failed_migration_runs_again_only_after_the_spec_changed() {
     assert_eq!(plan(&wanted, &deployment, None, Some("CodeActivated"), now), Plan::Start(None), "after going back");
     let raised = Wanted { limits: CodeLimits { memory_bytes: 1 << 30, ..wanted.limits }, ..wanted };
     assert_eq!(plan(&raised, &deployment, None, Some("MigrationFailed"), now), Plan::Start(None));
+}
+
+#[tokio::test]
+async fn limits_within_which_the_active_code_fails_are_reported_until_they_are_reverted() {
+    let (context, mut driver) = (FakeApi::new(|_: &str, _: &str| Reply::NotFound).context(), Driver::default());
+    let mut service = wasm_service("limits: {memory: 1Mi}");
+    let lowered = service.code.clone().expect("code");
+    let failure = lockstep_types::Failure::rejected("out of memory");
+    let observed = observed(&Deployment {
+        failed: Some(FailedMigration { id: NEW, limits: lowered.limits, failure }),
+        ..running(NEW)
+    });
+    let problem = migration_failed(&lowered, "the response".to_owned());
+    (driver.wanted, driver.failure) = (Some(lowered), Some(Failure { problem, count: 1, retry_at: Instant::now() }));
+
+    // The second driver is that of a restarted operator.
+    for driver in [&mut driver, &mut Driver::default()] {
+        let progress = driver.step(&context, &service, &observed, true, Instant::now());
+        service.status = conditions::status(&service, &observed, &Decision::Converged, None, &[&progress], &at(1));
+        assert!(!driver.is_busy());
+        let found = ["Ready", "CodeActive", "Available", "Stalled"].map(|it| service.status.condition(it).expect(it));
+        assert_eq!(found.map(|condition| condition.status.as_str()), ["False", "False", "True", "True"]);
+        assert!(found[1].message.contains("fails with the new limits") && found[1].message.contains("out of memory"));
+    }
+    assert_eq!(driver.step(&context, &wasm_service(""), &observed, true, Instant::now()), Some(Progress::Active));
 }
 
 #[test]

@@ -78,7 +78,9 @@ fn invalid(message: String) -> Problem {
 }
 
 fn taken(secret: &str, remedy: &str) -> Problem {
-    let message = format!("Secret {secret} exists and does not belong to this resource; delete it, or {remedy}");
+    let message = format!(
+        "Secret {secret} exists and does not belong to this resource; {remedy}, or delete it if nothing needs it"
+    );
     Problem { reason: Reason::NameTaken, message }
 }
 
@@ -90,7 +92,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    const OTHER_NAME: &'static str = "give the resource another name, or set spec.tls.secrets";
+    const OTHER_NAME: &'static str = "give the resource another name, set spec.tls.secrets";
 
     fn plan(&self) -> Result<Plan, TlsError> {
         let (name, generation) = (&self.service.tls.ca_secret, self.service.tls.generation);
@@ -217,7 +219,10 @@ impl Planner<'_> {
             let is_essential = [&settings.replica_secret, &settings.admin_secret].contains(&name);
             match secret.map(|secret| ownership(self.service, secret)) {
                 Some(Ownership::Former) if is_essential => plan.block = Some(Block::Former(name.clone())),
-                Some(Ownership::Former) => {}
+                Some(Ownership::Former) => {
+                    let message = format!("waiting until the former Secret {name} is gone");
+                    plan.problems.push(Problem { reason: Reason::WaitingForDeletion, message });
+                }
                 Some(Ownership::Foreign) if is_essential => {
                     plan.block = Some(Block::Problem(taken(name, Self::OTHER_NAME)));
                 }

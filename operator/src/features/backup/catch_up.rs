@@ -1,0 +1,25 @@
+//! Plans a backup between the times of the schedule, after the store or the settings of its pods have changed.
+//!
+//! Without it, a new store would stay empty, and a corrected mistake would show, until the next time in the schedule.
+//! Each scheduled backup records the settings that it was created for, so the same settings get one attempt.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use lockstep_api::backup::ReplicatedServiceBackup as Backup;
+
+use super::schedule::{self, Schedule};
+use super::{health, plan};
+use crate::model::object::{HASH, annotation};
+use crate::model::validate::Service;
+
+/// Returns the resource of such a backup, if one is due. `backups` have all ended, and are sorted by age.
+pub fn due(service: &Service, backups: &[Backup], now: &Time) -> Option<Backup> {
+    let settings = service.backup.as_ref()?;
+    Schedule::parse(settings.schedule.as_ref()?, now).ok()?;
+    let next = schedule::resource(service, &now.0.strftime("%Y%m%d-%H%M%S").to_string())?;
+    let last = backups.iter().rfind(|backup| schedule::is_scheduled(service, backup));
+    let was_tried = last.is_some_and(|last| annotation(&last.metadata, HASH) == annotation(&next.metadata, HASH));
+    let has_missed =
+        last.and_then(|last| last.status.as_ref()).is_some_and(|it| !it.verified || !plan::is_in(it, &settings.store));
+    let is_proven = health::is_proven(settings, &health::summary(service, settings, backups, now));
+    (!was_tried && (has_missed || !is_proven)).then_some(next)
+}

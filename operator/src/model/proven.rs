@@ -1,0 +1,98 @@
+//! Remembers in `status.proven` the parts of the spec that have worked, so that a bad change does not break them.
+//!
+//! A rollout stops at the first replica that fails, and new code becomes active only if it starts. The worker, the
+//! archiver and the Jobs have no such protection of their own. They therefore get an image and pod settings only after
+//! a replica has run with them, and a destination changes or goes only once the code of the same spec is active.
+
+use std::collections::BTreeMap;
+
+use lockstep_api::resource::{Destination, ProvenStatus, SecurityContext, Spec, Status};
+use lockstep_api::spec::{ImagePullPolicy, PodOptions};
+use lockstep_types::outbox::DESTINATIONS_MAX;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::model::validate::Service;
+
+/// What other pods inherit from the replicas.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodSettings {
+    image: String,
+    pull_policy: Option<ImagePullPolicy>,
+    pod: PodOptions,
+    security: Option<SecurityContext>,
+    labels: BTreeMap<String, String>,
+}
+
+/// How the destinations in force differ from those of the spec.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Transition {
+    /// They are the same.
+    #[default]
+    Complete,
+    /// The earlier ones are in force beside the new ones. These destinations of the spec keep their earlier settings.
+    Retaining(Vec<String>),
+    /// Only the earlier ones are in force, because both together would be too many.
+    Overfull,
+}
+
+/// Decodes a record. One that another release wrote in another form counts as absent.
+fn read<T: DeserializeOwned>(status: &Status, field: fn(&ProvenStatus) -> &Option<String>) -> Option<T> {
+    serde_json::from_str(field(status.proven.as_ref()?).as_ref()?).ok()
+}
+
+fn pod_settings(status: &Status) -> Option<PodSettings> {
+    read(status, |proven| &proven.pod_settings)
+}
+
+/// Returns true if a replica has ever proven pod settings.
+pub fn has_pod_settings(service: &Service) -> bool {
+    pod_settings(&service.status).is_some()
+}
+
+/// Returns the service as the pods beside the replicas should see it.
+pub fn with_proven_pods(service: &Service) -> Service {
+    match pod_settings(&service.status) {
+        Some(PodSettings { image, pull_policy, pod, security, labels }) => {
+            Service { image, pull_policy, pod, security, labels, ..service.clone() }
+        }
+        None => service.clone(),
+    }
+}
+
+/// Returns the destinations that are in force. `image` is that of the spec, which the worker may need for new settings.
+pub fn destinations(spec: &Spec, status: &Status, image: &str) -> (Vec<Destination>, Transition) {
+    let (wanted, code) = (spec.destinations(), spec.state_machine.wasm.as_ref());
+    let runs_other_code = code.zip(status.code.as_ref()).is_some_and(|(wanted, active)| wanted.sha256 != active.sha256);
+    let has_other_image = pod_settings(status).is_some_and(|proven| proven.image != image);
+    let earlier: Vec<Destination> = match read(status, |proven| &proven.destinations) {
+        Some(earlier) if runs_other_code || has_other_image => earlier,
+        _ => return (wanted.to_vec(), Transition::Complete),
+    };
+    // The order is that of the earlier list, so that a mere removal does not restart the worker. The type is part of
+    // the declaration, for which the new code waits.
+    let retyped =
+        |old: &Destination| wanted.iter().find(|it| it.name == old.name && it.is_lockstep() != old.is_lockstep());
+    let added = wanted.iter().filter(|new| earlier.iter().all(|old| old.name != new.name));
+    let both: Vec<Destination> = earlier.iter().map(|old| retyped(old).unwrap_or(old)).chain(added).cloned().collect();
+    if both.len() > DESTINATIONS_MAX {
+        return (earlier, Transition::Overfull);
+    }
+    let withheld = wanted.iter().filter(|new| !both.contains(new)).map(|new| new.name.clone()).collect();
+    (both, Transition::Retaining(withheld))
+}
+
+/// Returns the next value of `status.proven`. `has_run` is true if a replica is ready with the template of the spec.
+pub fn record(service: &Service, has_run: bool) -> Option<ProvenStatus> {
+    let mut proven = service.status.proven.clone().unwrap_or_default();
+    if has_run {
+        let Service { image, pull_policy, pod, security, labels, .. } = service.clone();
+        proven.pod_settings = Some(json!(PodSettings { image, pull_policy, pod, security, labels }).to_string());
+    }
+    if service.transition == Transition::Complete {
+        proven.destinations = (!service.destinations.is_empty()).then(|| json!(service.destinations).to_string());
+    }
+    Some(proven).filter(|proven| *proven != ProvenStatus::default())
+}
