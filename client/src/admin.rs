@@ -384,6 +384,9 @@ impl AdminClient {
             None if endpoint::is_wrong_port(status) => {
                 AdminError::Other { address, reason: endpoint::wrong_port_message() }
             }
+            None if endpoint::page_status(status).is_some() => {
+                AdminError::Unreachable { address, reason: crate::connection::describe_status(status) }
+            }
             None => AdminError::Refused { address, code: status.code(), message: status.message().to_owned() },
         }
     }

@@ -36,11 +36,14 @@ impl Reading {
 pub(crate) struct ReplicaClock {
     channel: Channel,
     reading: Arc<Mutex<Option<Reading>>>,
+    /// Whether the replica told its time when it was connected, as every release since 0.1.2 does.
+    pub(crate) is_told: bool,
 }
 
 impl ReplicaClock {
     pub(crate) fn new(channel: Channel, reading: Option<Reading>) -> Self {
-        ReplicaClock { channel, reading: Arc::new(Mutex::new(reading)) }
+        let is_told = reading.is_some_and(|Reading(time, _)| time > 0);
+        ReplicaClock { channel, reading: Arc::new(Mutex::new(reading)), is_told }
     }
 
     /// Makes a unary call that both sides give up after `timeout`.

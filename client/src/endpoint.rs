@@ -101,12 +101,22 @@ pub(crate) fn requires_tls(code: Code, message: &str) -> bool {
     code == Code::Unauthenticated && message.contains("TLS")
 }
 
-/// Returns true if `status` comes from a server that does not know the call: a gRPC server with other services, or a
-/// web server. For a web server, the transport generates the message.
-pub(crate) fn is_wrong_port(status: &Status) -> bool {
+/// Returns the HTTP status of a response that was not gRPC, such as a proxy's error page. The transport derives a gRPC
+/// code from it, and keeps the number only in its message.
+pub(crate) fn page_status(status: &Status) -> Option<u16> {
     let message = status.message();
-    let not_grpc = message.starts_with("grpc-status header missing") || message.ends_with("with status: 404 Not Found");
-    not_grpc || (status.code() == Code::Unimplemented && message.is_empty())
+    if message.starts_with("protocol error: missing grpc-status trailer") {
+        return Some(200);
+    }
+    let of_body = || Some(message.strip_prefix("protocol error: ")?.split_once("response with status: ")?.1);
+    let rest = message.strip_prefix("grpc-status header missing, mapped from HTTP status code ").or_else(of_body)?;
+    rest.get(..3)?.parse().ok()
+}
+
+/// Returns true if `status` comes from a server that does not know the call: a gRPC server with other services, or a
+/// web server.
+pub(crate) fn is_wrong_port(status: &Status) -> bool {
+    page_status(status) == Some(404) || (status.code() == Code::Unimplemented && status.message().is_empty())
 }
 
 /// The message for an address that responds but is not a client port.

@@ -2,14 +2,18 @@
 //! client's routes and belong to its service.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error as _;
 use std::net::SocketAddr;
 
 use lockstep_session::Target;
 use lockstep_tls::Certificates;
 use lockstep_types::ServiceId;
+use lockstep_wire::limits::SERVICE;
 use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
 
 use crate::deadline::ReplicaClock;
+use crate::endpoint;
 
 /// A connected replica.
 #[derive(Clone, Debug)]
@@ -18,9 +22,33 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     pub(crate) channel: Channel,
+    /// The connection for long polls.
+    pub(crate) polls: Channel,
     pub(crate) clock: ReplicaClock,
+    /// The client's service, once it is known.
+    pub(crate) service: Option<ServiceId>,
     /// The replica's connection in the pool, if the replica is believed to lead.
     pub(crate) leader: Option<Target>,
+}
+
+impl Replica {
+    /// Returns a request that no other service accepts. A replica may join one after the client has connected, and a
+    /// proxy may pass the request to another replica.
+    pub(crate) fn request<M>(&self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        if let Some(service) = self.service.and_then(|service| service.to_string().parse().ok()) {
+            request.metadata_mut().insert(SERVICE, service);
+        }
+        request
+    }
+
+    /// Returns whether an error is the word of the client's service. Any other error comes from the transport, a proxy
+    /// or another service, and its code says nothing about the request.
+    pub(crate) fn has_sent(&self, status: &Status) -> bool {
+        let lacks_route = status.code() == Code::Unimplemented && self.clock.is_told;
+        let is_foreign = status.metadata().contains_key(SERVICE);
+        status.source().is_none() && endpoint::page_status(status).is_none() && !lacks_route && !is_foreign
+    }
 }
 
 /// A snapshot of the pool.
@@ -28,7 +56,6 @@ pub(crate) struct Replica {
 pub(crate) struct Replicas {
     /// The connected replicas. The leader is first, if it is known.
     pub(crate) connected: Vec<Replica>,
-    pub(crate) service: Option<ServiceId>,
     pub(crate) tls: Option<Certificates>,
     /// The number of connection attempts after which TLS had failed with every replica.
     pub(crate) denied_attempts: u64,

@@ -462,6 +462,21 @@ async fn wrong_service_is_named_in_the_error() {
 }
 
 #[tokio::test]
+async fn client_without_an_id_uses_the_service_of_most_endpoints() {
+    let (ours, mut replicas) = service(2);
+    let other = Service::new(lockstep_types::Genesis { service: ServiceId::from_bytes([6; 16]), ..genesis() });
+    replicas.insert(0, Replica::start(&other, 0));
+    for version in 1..=10 {
+        assert_eq!(connect(&replicas).kv().put("a", "value").await, Ok(version));
+    }
+    assert_eq!((ours.version("a"), other.version("a")), (10, 0));
+
+    let client = Client::connect(options(&replicas[..2]).with_timeout(Duration::from_secs(1))).unwrap();
+    let error = client.kv().put("a", "value").await.unwrap_err();
+    assert!(error.is_certain() && error.to_string().contains("list the replicas of only one service"), "{error}");
+}
+
+#[tokio::test]
 async fn oversized_request_is_rejected() {
     let (_service, replicas) = service(1);
     let client = connect(&replicas);

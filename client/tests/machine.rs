@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fake::{Replica, Service, TOKEN, genesis};
+use fake::pages::Page;
+use fake::{Replica, STREAMS_MAX, Service, TOKEN, genesis};
 use lockstep_client::{
     Activation, AdminClient, AdminError, Client, ClientError, ClientOptions, Code, CodeId, CodeLimits, Failure,
     FailureCode, MachineError, Routes, WatchError, WatchOptions,
@@ -145,6 +146,66 @@ async fn keyed_call_that_is_never_sent_is_certain() {
     }
     let result = machine.call_with_key("k", "body").await;
     assert!(matches!(result, Err(MachineError::Client(ClientError::NeverSent { .. }))), "{result:?}");
+}
+
+#[tokio::test]
+async fn replica_that_cannot_serve_does_not_make_a_keyed_call_uncertain() {
+    let (service, replicas, client) = start(2);
+    let (machine, refusing) = (client.machine(), &replicas[0].faults);
+    machine.call_with_key("k", "body").await.unwrap();
+    refusing.refuse.store(true, Ordering::Relaxed);
+    *service.leader.lock().unwrap() = "bank-0.invalid:7400".to_owned();
+    let before = refusing.requests.load(Ordering::Relaxed);
+    while refusing.requests.load(Ordering::Relaxed) == before {
+        assert_eq!(machine.call_with_key("k", "other").await, Err(MachineError::Failed(FailureCode::KeyReused.into())));
+    }
+}
+
+#[tokio::test]
+async fn page_of_a_proxy_is_no_answer_and_hides_no_execution() {
+    let (service, replicas, client) = start(1);
+    let (faults, machine) = (&replicas[0].faults, client.machine());
+    faults.clock_ms.store(5_000_000, Ordering::Relaxed);
+    let admin = AdminClient::connect(&replicas[0].address.to_string(), None).unwrap();
+    let statuses = [200, 401, 403, 404, 502, 503, 504];
+    let pages = statuses.into_iter().flat_map(|status| [Page(status, Ok("")), Page(status, Ok("<html>Sorry</html>"))]);
+    for page in pages.chain([Page(200, Err(Code::Unimplemented))]) {
+        let (key, show) = (format!("{page:?}").replace(' ', ""), || faults.pages.lock().unwrap().push(page));
+        show();
+        assert_eq!(machine.call_with_key(&key, "body").await.unwrap(), "body", "{page:?}");
+        show();
+        assert_eq!(machine.outbox().discard("destination", 1).await, Ok(true), "{page:?}");
+        show();
+        machine.watch(WatchOptions::default()).await.unwrap_or_else(|error| panic!("{page:?}: {error}"));
+
+        show();
+        service.machine.fail_next(vec![FailureCode::KeyReused.into(); 2]);
+        let error = machine.call_with_key(&key, "body").await.unwrap_err();
+        assert!(!error.is_certain(), "{page:?}: {error}");
+        show();
+        match (admin.status().await.unwrap_err(), page) {
+            (AdminError::Other { .. }, Page(404, _) | Page(_, Err(_))) | (AdminError::Unreachable { .. }, _) => {}
+            (error, _) => panic!("{page:?}: {error:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn long_polls_leave_room_for_calls() {
+    let (_service, replicas, client) = start(1);
+    let machine = client.machine();
+    machine.call_with_key("first", "body").await.unwrap();
+    let (outbox, mut open) = (machine.outbox(), replicas[0].faults.polls.subscribe());
+    let call = async {
+        // The session may hold one stream.
+        open.wait_for(|polls| *polls >= STREAMS_MAX - 1).await.unwrap();
+        machine.call_with_key("second", "body").await
+    };
+    let polls = (0..2 * STREAMS_MAX).map(|_| Box::pin(outbox.changed(0)));
+    tokio::select! {
+        reply = call => assert_eq!(reply.unwrap(), "body"),
+        _ = futures::future::select_all(polls) => panic!("the call has waited for a poll to end"),
+    }
 }
 
 #[tokio::test]

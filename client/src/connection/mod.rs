@@ -65,6 +65,8 @@ impl From<String> for Cause {
 pub(crate) struct Link {
     outbound: Outbound,
     pub(crate) channel: Channel,
+    /// A second connection for long polls, which opens on first use. They could take all streams of the first one.
+    pub(crate) polls: Channel,
     pub(crate) clock: ReplicaClock,
 }
 
@@ -85,9 +87,17 @@ pub(crate) struct Located {
     pub(crate) time: Option<Reading>,
 }
 
+impl Located {
+    /// Returns the reason why the replica is of no use to a client of the `wanted` service, if it has another.
+    pub(crate) fn mismatch(&self, wanted: Option<ServiceId>) -> Option<String> {
+        let (found, wanted) = self.service.zip(wanted).filter(|(found, wanted)| found != wanted)?;
+        Some(format!("it serves service {found}, not {wanted}"))
+    }
+}
+
 impl Link {
-    fn new(outbound: Outbound, channel: Channel, located: &Located) -> Self {
-        Link { outbound, clock: ReplicaClock::new(channel.clone(), located.time), channel }
+    fn new(outbound: Outbound, channel: Channel, polls: Channel, located: &Located) -> Self {
+        Link { outbound, clock: ReplicaClock::new(channel.clone(), located.time), channel, polls }
     }
 
     /// Queues requests in as few frames as the size limits allow.
@@ -109,15 +119,18 @@ impl Link {
         let _ = frames.send(frame);
     }
 
-    /// Starts a `Locate` call, whose result arrives as `event`.
+    /// Starts a `Locate` call, whose result arrives as `event` unless the replica has joined another service.
     pub(crate) fn locate(
         &self,
+        service: Option<ServiceId>,
         events: mpsc::UnboundedSender<Event>,
         event: impl FnOnce(Located) -> Event + Send + 'static,
     ) {
         let mut client = ClientClient::new(self.channel.clone());
         tokio::spawn(async move {
-            if let Ok(located) = locate(&mut client).await {
+            if let Ok(located) = locate(&mut client).await
+                && located.mismatch(service).is_none()
+            {
                 let _ = events.send(event(located));
             }
         });
@@ -176,17 +189,16 @@ async fn run(
         .max_decoding_message_size(limits::FRAME_BYTES_MAX)
         .max_encoding_message_size(limits::FRAME_BYTES_MAX);
     let located = locate(&mut client).await?;
-    if let (Some(wanted), Some(found)) = (service, located.service)
-        && wanted != found
-    {
-        return Err(format!("it serves service {found}, not {wanted}").into());
+    if let Some(mismatch) = located.mismatch(service) {
+        return Err(mismatch.into());
     }
+    let polls = endpoint::channel(&address.to_string(), tls)?;
     if is_signed {
-        return Ok(signed::exchange(target, channel, located, events).await?);
+        return Ok(signed::exchange(target, channel, polls, located, events).await?);
     }
 
     let (frames, outbound) = mpsc::unbounded_channel();
-    let link = Link::new(Outbound::Plain(frames), channel, &located);
+    let link = Link::new(Outbound::Plain(frames), channel, polls, &located);
     let _ = events.send(Event::Up { target, link, located });
     let mut request = Request::new(UnboundedReceiverStream::new(outbound));
     request.metadata_mut().insert(limits::ACCEPT_FAILURES, MetadataValue::from_static("true"));
@@ -223,8 +235,10 @@ fn located(response: tonic::Response<v1::LocateResponse>) -> Result<Located, Wir
 
 /// Describes a failed call by its root cause.
 pub(crate) fn describe_status(status: &Status) -> String {
-    match std::error::Error::source(status) {
-        Some(cause) => endpoint::root_cause(cause),
-        None => status.message().to_owned(),
+    match (std::error::Error::source(status), endpoint::page_status(status)) {
+        (Some(cause), _) => endpoint::root_cause(cause),
+        (None, Some(code)) => format!("a proxy or another server answered with HTTP status {code}"),
+        (None, None) if status.message().is_empty() => format!("the call failed with the code {:?}", status.code()),
+        (None, None) => status.message().to_owned(),
     }
 }

@@ -60,12 +60,13 @@ impl Link {
 pub(super) async fn exchange(
     target: Target,
     channel: Channel,
+    polls: Channel,
     located: Located,
     events: &mpsc::UnboundedSender<Event>,
 ) -> Result<(), String> {
     let mut client = ByzantineClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     let (frames, outbound) = mpsc::channel(QUEUED_FRAMES_MAX);
-    let link = Link::new(Outbound::Signed(frames), channel, &located);
+    let link = Link::new(Outbound::Signed(frames), channel, polls, &located);
     let _ = events.send(Event::Up { target, link, located });
     let mut request = Request::new(ReceiverStream::new(outbound));
     for option in [ACCEPT_QUORUM, ANNOUNCE_EPOCHS] {

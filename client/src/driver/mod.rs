@@ -3,6 +3,7 @@
 //! The driver owns the session and the connection pool. It takes calls and events in batches, so that concurrent
 //! requests share a frame.
 
+mod census;
 mod leader_watch;
 mod signed;
 
@@ -22,6 +23,7 @@ use lockstep_wire::{convert, limits, v1};
 use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
 
+use self::census::Census;
 use self::leader_watch::LeaderWatch;
 use crate::ClientOptions;
 use crate::connection::{Event, Located};
@@ -126,6 +128,7 @@ pub(crate) struct Driver {
     active: bool,
     locate_at: Instant,
     leader_watch: LeaderWatch,
+    census: Census,
 }
 
 impl Driver {
@@ -155,6 +158,7 @@ impl Driver {
             active: false,
             locate_at: now + LOCATE_INTERVAL,
             leader_watch: LeaderWatch::default(),
+            census: Census::default(),
         }
     }
 
@@ -164,13 +168,18 @@ impl Driver {
         let mut handles = true;
         while !self.closed {
             let now = Instant::now();
+            for event in self.census.decide(&mut self.pool, now) {
+                self.on_event(event);
+                self.pool.flush();
+            }
             let pool_at = self.pool.maintain(now);
             if self.active && self.locate_at <= now {
                 self.locate(now);
             }
             let locate_at = self.active.then_some(self.locate_at);
             let ask_at = self.leader_watch.poll(now, &self.pool);
-            let wake_at = [self.wake_at, pool_at, locate_at, ask_at].into_iter().flatten().min();
+            let wake_at =
+                [self.wake_at, pool_at, locate_at, ask_at, self.census.deadline(now)].into_iter().flatten().min();
             let sleep = tokio::time::sleep_until(wake_at.unwrap_or(now + Duration::from_secs(60)).into());
             tokio::select! {
                 count = self.calls.recv_many(&mut calls, BATCH), if handles => {
@@ -257,6 +266,7 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         let now = Instant::now();
+        let Some(event) = self.census.screen(event, &mut self.pool, now) else { return };
         match event {
             Event::Resolved { name, addresses } => self.pool.resolved(&name, addresses, now),
             Event::Up { target, link, located } => {

@@ -1,6 +1,5 @@
 //! Sends control requests and inquiries in either fault model. All of them are safe to repeat.
 
-use std::error::Error as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,13 +13,14 @@ use lockstep_types::inspect::Repair;
 use lockstep_wire::v1::control_client::ControlClient;
 use lockstep_wire::{limits, v1};
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Code, Request, Status};
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::keyed::{ATTEMPT_TIMEOUT, is_deposed, result_of};
 use super::{MachineError, Retry};
 use crate::client::{check_size, outcome_of, whole_millis};
 use crate::connection::describe_status;
-use crate::rotation::{Replica, Rotation};
+use crate::rotation::Rotation;
 use crate::signed::admin_sequence;
 use crate::{Client, ClientError, denial};
 
@@ -92,7 +92,8 @@ async fn send_unsigned(
     let (mut rotation, mut attempt_timeout) = (Rotation::default(), ATTEMPT_TIMEOUT);
     loop {
         if let Some(replica) = rotation.next(client.replicas().await.ok_or(ClientError::Closed)?) {
-            let (mut request, stub) = (Request::new(v1::MachineRequest { body: body.clone() }), &stub(&replica));
+            let (mut request, stub) =
+                (replica.request(v1::MachineRequest { body: body.clone() }), &stub(&replica.channel));
             let timeout = attempt_timeout.min(retry.remaining());
             if let Some(bearer) = &bearer {
                 request.metadata_mut().insert("authorization", bearer.clone());
@@ -107,7 +108,7 @@ async fn send_unsigned(
             };
             match status.code() {
                 Code::DeadlineExceeded | Code::Cancelled => attempt_timeout = attempt_timeout.saturating_mul(2),
-                _ if status.source().is_some() => {}
+                _ if !replica.has_sent(&status) => {}
                 Code::PermissionDenied | Code::Unauthenticated => {
                     return Err(MachineError::Failed(denial::from_status(&status)));
                 }
@@ -130,8 +131,9 @@ pub(crate) async fn await_outbox(client: &Client, revision: u64) {
     let replicas = client.replicas().await.map(|replicas| replicas.connected).unwrap_or_default();
     let liars = if client.signing.is_some() { replicas.len().saturating_sub(1) / 2 } else { 0 };
     let mut calls = FuturesUnordered::new();
-    for mut stub in replicas.iter().map(stub) {
-        calls.push(async move { stub.await_outbox(v1::OutboxRevision { revision }).await });
+    for replica in &replicas {
+        let (mut stub, request) = (stub(&replica.polls), replica.request(v1::OutboxRevision { revision }));
+        calls.push(async move { stub.await_outbox(request).await });
     }
     let wait = async {
         let mut claims = 0;
@@ -143,8 +145,8 @@ pub(crate) async fn await_outbox(client: &Client, revision: u64) {
     let _ = tokio::time::timeout(AWAIT_MAX, wait).await;
 }
 
-fn stub(replica: &Replica) -> ControlClient<tonic::transport::Channel> {
-    ControlClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX)
+fn stub(channel: &Channel) -> ControlClient<Channel> {
+    ControlClient::new(channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX)
 }
 
 fn rejected(reason: impl ToString) -> MachineError {

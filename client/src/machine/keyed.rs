@@ -1,7 +1,6 @@
 //! Calls with an idempotency key. The key makes every retry safe, so these calls need no session. In the Byzantine
 //! model they do use it, because a replica could otherwise replay a call after the service has forgotten its key.
 
-use std::error::Error as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use lockstep_types::{Failure, FailureCode};
 use lockstep_wire::v1::machine_client::MachineClient;
 use lockstep_wire::{limits, v1};
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::{MachineError, Retry};
 use crate::client::{check_size, outcome_of};
@@ -24,6 +23,8 @@ use crate::{Client, ClientError, denial};
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The age at which an attempt at the leader starts to watch for a new leader.
 const LATE: Duration = Duration::from_millis(250);
+/// The metadata entry of a refusal whose request has reached no log.
+const NEVER_PROPOSED: &str = "lockstep-never-proposed";
 
 /// Sets `is_replayed` for each attempt that gets a result.
 pub(super) async fn call(
@@ -68,24 +69,22 @@ pub(super) async fn call(
                     break;
                 }
                 Ok(Err(failure)) => return Err(MachineError::Failed(failure)),
-                Err(status) if status.code() == Code::PermissionDenied && !uncertain => {
-                    return Err(MachineError::Failed(denial::from_status(&status)));
-                }
-                Err(status) => match refusal(&status) {
-                    Some(reason) if !uncertain => return Err(ClientError::Rejected { reason }.into()),
-                    _ => {
-                        uncertain = true;
-                        if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {
-                            timeout = timeout.saturating_mul(2);
-                        }
-                        rotation.failed(&replica, describe_status(&status));
-                        // The service's feature level has no idempotency keys, or the request is denied, so retries
-                        // would fail too.
-                        if matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied) {
-                            break;
-                        }
+                Err(status) => {
+                    let is_ours = replica.has_sent(&status);
+                    if let Some(error) = refusal(&status).filter(|_| is_ours && !uncertain) {
+                        return Err(error);
                     }
-                },
+                    uncertain |= !status.metadata().contains_key(NEVER_PROPOSED);
+                    if matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled) {
+                        timeout = timeout.saturating_mul(2);
+                    }
+                    rotation.failed(&replica, describe_status(&status));
+                    // The service's feature level has no idempotency keys, or the request is denied, so retries would
+                    // fail too.
+                    if is_ours && matches!(status.code(), Code::FailedPrecondition | Code::PermissionDenied) {
+                        break;
+                    }
+                }
             }
         }
         if rotation.is_denied() || !retry.pause().await {
@@ -162,7 +161,7 @@ async fn attempt(
     timeout: Duration,
     is_replayed: &mut bool,
 ) -> Result<Result<Bytes, Failure>, Status> {
-    let mut request = Request::new(v1::MachineRequest { body: body.clone() });
+    let mut request = replica.request(v1::MachineRequest { body: body.clone() });
     request.metadata_mut().insert("idempotency-key", key.clone());
     let stub = &MachineClient::new(replica.channel.clone()).max_decoding_message_size(limits::FRAME_BYTES_MAX);
     let response = replica.clock.call(request, timeout, |request| async { stub.clone().call(request).await }).await?;
@@ -178,12 +177,13 @@ pub(super) fn result_of(response: Response<v1::MachineResponse>) -> Result<Resul
     }
 }
 
-/// Returns the reason if the replica refused the request permanently, without executing it.
-fn refusal(status: &Status) -> Option<String> {
+/// Returns the error if the replica refused the request permanently, without executing it.
+fn refusal(status: &Status) -> Option<MachineError> {
+    let rejected = |reason: &str| Some(ClientError::Rejected { reason: reason.to_owned() }.into());
     match status.code() {
-        _ if status.source().is_some() => None,
-        Code::InvalidArgument => Some(status.message().to_owned()),
-        Code::Unimplemented => Some("the replica's release does not support idempotency keys".to_owned()),
+        Code::PermissionDenied => Some(MachineError::Failed(denial::from_status(status))),
+        Code::InvalidArgument => rejected(status.message()),
+        Code::Unimplemented => rejected("the replica's release does not support idempotency keys"),
         _ => None,
     }
 }

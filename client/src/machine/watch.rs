@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use lockstep_tls::Certificates;
-use lockstep_types::{Failure, MachineEvent, ServiceId};
+use lockstep_types::{Failure, MachineEvent};
 use lockstep_wire::v1::admin_client::AdminClient;
 use lockstep_wire::v1::machine_client::MachineClient;
 use lockstep_wire::{convert, limits, v1};
@@ -173,10 +173,10 @@ impl Watch {
     async fn connect(&mut self, retry: &mut Retry) -> Result<(), WatchError> {
         loop {
             let replicas = self.client.replicas().await.ok_or(WatchError::Closed)?;
-            let (service, tls) = (replicas.service, replicas.tls.clone());
+            let tls = replicas.tls.clone();
             if let Some(replica) = self.rotation.next(replicas) {
                 let timeout = START_TIMEOUT.min(retry.remaining());
-                match tokio::time::timeout(timeout, open(&replica, tls.as_ref(), &self.options, service)).await {
+                match tokio::time::timeout(timeout, open(&replica, tls.as_ref(), &self.options)).await {
                     Ok(Ok((first, stream))) => {
                         self.receive(first);
                         self.stream = Some((replica, stream));
@@ -214,7 +214,6 @@ async fn open(
     replica: &Replica,
     tls: Option<&Certificates>,
     options: &WatchOptions,
-    service: Option<ServiceId>,
 ) -> Result<(v1::WatchResponse, Streaming<v1::WatchResponse>), OpenError> {
     // A watch has its own connection. On a shared one, unread events would use up the flow-control window of the calls.
     let channel = endpoint::channel(&replica.address.to_string(), tls).map_err(OpenError::Transient)?;
@@ -222,7 +221,7 @@ async fn open(
     let request = v1::WatchRequest {
         after: options.after,
         topic_prefix: options.topic_prefix.clone(),
-        service_id: service.map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default(),
+        service_id: replica.service.map(|id| convert::id_bytes(id.as_bytes())).unwrap_or_default(),
     };
     let opened = async {
         let mut stream = client.watch(request).await?.into_inner();
@@ -230,6 +229,7 @@ async fn open(
     };
     match opened.await {
         Ok(opened) => Ok(opened),
+        Err(status) if !replica.has_sent(&status) => Err(OpenError::Transient(describe_status(&status))),
         Err(status) => Err(classify(&status, options.after.unwrap_or(0), channel).await),
     }
 }

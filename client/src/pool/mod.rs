@@ -123,6 +123,11 @@ impl Pool {
         self.service
     }
 
+    /// Sets the identity of the service.
+    pub(crate) fn adopt(&mut self, service: ServiceId) {
+        self.service = Some(service);
+    }
+
     /// Returns the connected peers.
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.peers
@@ -140,11 +145,11 @@ impl Pool {
         let connected = peers.into_iter().filter_map(|(target, Peer { address, state, .. })| {
             let State::Up { link, .. } = state else { return None };
             let (name, leader) = (self.name_of(*address), leader.filter(|leader| leader == target));
-            Some(Replica { name, address: *address, channel: link.channel.clone(), clock: link.clock.clone(), leader })
+            let (channel, polls, clock) = (link.channel.clone(), link.polls.clone(), link.clock.clone());
+            Some(Replica { name, address: *address, channel, polls, clock, service: self.service, leader })
         });
         Replicas {
             connected: connected.collect(),
-            service: self.service,
             tls: self.routes.tls().cloned(),
             denied_attempts: self.denied_attempts,
             tried: self.tried(),
@@ -203,11 +208,9 @@ impl Pool {
         let Some(peer) = self.peers.get_mut(&target) else { return false };
         let State::Connecting { task } = &peer.state else { return false };
         let task = task.clone();
-        if let (Some(wanted), Some(found)) = (self.service, located.service)
-            && wanted != found
-        {
+        if let Some(mismatch) = located.mismatch(self.service) {
             task.abort();
-            peer.last_status = format!("it serves service {found}, not {wanted}");
+            peer.last_status = mismatch;
             peer.state = State::Down { retry_at: now + RECONNECT_MAX };
             return false;
         }
@@ -221,7 +224,6 @@ impl Pool {
     /// Records the leader and voters that a replica reported. An untrusted report may be stale, so it adds names but
     /// removes none and does not change the leader.
     pub(crate) fn located(&mut self, located: &Located, trusted: bool, now: Instant) {
-        self.service = self.service.or(located.service);
         let reported: BTreeSet<&String> =
             located.voters.iter().chain([&located.leader]).filter(|name| !name.is_empty()).collect();
         if trusted && !reported.is_empty() {
@@ -365,14 +367,17 @@ impl Pool {
     /// Asks a peer for the current leader and voters.
     pub(crate) fn locate(&self, target: Target) {
         if let Some(Peer { state: State::Up { link, .. }, .. }) = self.peers.get(&target) {
-            link.locate(self.events.clone(), move |located| Event::Located { target, located });
+            link.locate(self.service, self.events.clone(), move |located| Event::Located { target, located });
         }
     }
 
     /// Asks a peer who leads, because the leader `silent` does not answer.
     pub(crate) fn ask_leader(&self, target: Target, silent: Target) {
         if let Some(Peer { state: State::Up { link, .. }, .. }) = self.peers.get(&target) {
-            link.locate(self.events.clone(), move |located| Event::Leader { address: located.leader, silent });
+            link.locate(self.service, self.events.clone(), move |located| Event::Leader {
+                address: located.leader,
+                silent,
+            });
         }
     }
 

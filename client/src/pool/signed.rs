@@ -90,6 +90,11 @@ impl Pool {
             + self.peers.iter().filter(|(target, peer)| peer.is_untried() && self.is_configured(**target)).count()
     }
 
+    /// Returns whether a peer is being tried for the first time.
+    pub(crate) fn is_untried(&self, target: Target) -> bool {
+        self.peers.get(&target).is_some_and(Peer::is_untried)
+    }
+
     /// Records a response that is not a refusal. Earlier refusals of the key are then outdated, whoever sent them.
     pub(crate) fn answered_signed(&mut self, target: Target) {
         self.answered(target);

@@ -94,6 +94,12 @@ impl v1::machine_server::Machine for Server {
             }
             self.faults.deadline_ms.store(deadline, Ordering::Relaxed);
         }
+        if self.faults.refuse.load(Ordering::Relaxed) {
+            self.faults.requests.fetch_add(1, Ordering::Relaxed);
+            let mut status = Status::unavailable("no leader is known");
+            status.metadata_mut().insert("lockstep-never-proposed", "true".parse().unwrap());
+            return Err(status);
+        }
         if self.faults.silent.load(Ordering::Relaxed) {
             self.faults.requests.fetch_add(1, Ordering::Relaxed);
             std::future::pending::<()>().await;
@@ -135,5 +141,18 @@ impl v1::machine_server::Machine for Server {
             }
         });
         Ok(Response::new(UnboundedReceiverStream::new(responses)))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::control_server::Control for Server {
+    /// Reports that a change has applied.
+    async fn execute(&self, _: Request<v1::MachineRequest>) -> Result<Response<v1::MachineResponse>, Status> {
+        Ok(Response::new(v1::MachineResponse { result: Some(MachineResult::Reply(Bytes::from_static(&[1]))) }))
+    }
+
+    async fn await_outbox(&self, _: Request<v1::OutboxRevision>) -> Result<Response<v1::OutboxRevision>, Status> {
+        self.faults.polls.send_modify(|polls| *polls += 1);
+        std::future::pending().await
     }
 }

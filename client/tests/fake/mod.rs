@@ -5,6 +5,7 @@
 #![allow(dead_code)]
 
 mod machine;
+pub mod pages;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -32,6 +33,8 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 pub const TOKEN: &str = "let me in";
+/// The streams that one connection may have open.
+pub const STREAMS_MAX: u32 = 64;
 
 pub fn genesis() -> Genesis {
     Genesis {
@@ -134,6 +137,10 @@ pub struct Faults {
     pub requests: AtomicU64,
     /// Frames received.
     pub frames: AtomicU64,
+    /// The pages with which a proxy replaces the next responses, last first.
+    pub pages: Mutex<Vec<pages::Page>>,
+    /// Long polls received. They are never answered.
+    pub polls: watch::Sender<u32>,
     /// Streams opened.
     pub streams: AtomicU64,
 }
@@ -165,9 +172,12 @@ impl Replica {
             let server = Arc::new(server);
             let client = v1::client_server::ClientServer::from_arc(server.clone());
             let machine = v1::machine_server::MachineServer::from_arc(server.clone());
-            let admin = v1::admin_server::AdminServer::from_arc(server);
-            let server = tonic::transport::Server::builder().add_service(client).add_service(admin).add_service(health);
-            tokio::spawn(server.add_service(machine).serve_with_incoming(TcpListenerStream::new(inner)));
+            let control = v1::control_server::ControlServer::from_arc(server.clone());
+            let admin = v1::admin_server::AdminServer::from_arc(server.clone());
+            let routes = tonic::service::Routes::new(client).add_service(admin).add_service(health);
+            let routes = pages::proxy(routes.add_service(machine).add_service(control), &server.faults);
+            let server = tonic::transport::Server::builder().max_concurrent_streams(STREAMS_MAX);
+            tokio::spawn(server.serve_with_incoming(routes, TcpListenerStream::new(inner)));
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
             socket.set_reuseaddr(true).unwrap();
             socket.bind(address).unwrap();

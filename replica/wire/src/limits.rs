@@ -19,6 +19,9 @@ pub const ACCEPT_QUORUM: &str = "lockstep-accept-quorum";
 pub const ANNOUNCE_EPOCHS: &str = "lockstep-announce-epochs";
 /// The response header or metadata entry that is `true` if a call got the stored result of its idempotency key.
 pub const IDEMPOTENT_REPLAYED: &str = "idempotent-replayed";
+/// The header or metadata entry with the id of a service. A server refuses a request that names another service, and
+/// names its own in that refusal and in every HTTP response.
+pub const SERVICE: &str = "lockstep-service";
 
 /// The metadata entry by which a reader of blocks asks a replica to keep those above a height. Its value is
 /// `READER HEIGHT SECONDS`, in decimal numbers.
