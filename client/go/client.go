@@ -25,6 +25,8 @@ type Config struct {
 	TLSDir string
 	// Timeout limits a request with all its retries. The default is 30 seconds, and the maximum is a minute.
 	Timeout time.Duration
+	// Service is the id of the service. The default is that of the first endpoint which serves a request.
+	Service string
 	// Transport replaces the client's own connections. It excludes TLSDir.
 	Transport http.RoundTripper
 	// Verifier makes the client accept the result of a call or query only with a valid receipt. The endpoints must be
@@ -36,7 +38,9 @@ type Config struct {
 type Client struct {
 	endpoints []*endpoint
 	current   atomic.Int32
+	service   serviceID
 	transport http.RoundTripper
+	streams   http.RoundTripper
 	timeout   time.Duration
 	verifier  *receipt.Verifier
 }
@@ -57,10 +61,16 @@ func New(config Config) (*Client, error) {
 		}
 		c.endpoints = append(c.endpoints, endpoint)
 	}
+	if config.Service != "" {
+		if err := c.service.set(config.Service); err != nil {
+			return nil, err
+		}
+	}
 	var err error
 	if c.transport, err = newTransport(config); err != nil {
 		return nil, fmt.Errorf("lockstep: %w", err)
 	}
+	c.streams = forStreams(c.transport)
 	return c, nil
 }
 

@@ -95,6 +95,17 @@ func newTransport(config Config) (http.RoundTripper, error) {
 	return transport, err
 }
 
+// forStreams returns a transport for event streams. In a pool with a limit, they would keep calls waiting.
+func forStreams(calls http.RoundTripper) http.RoundTripper {
+	pool, ok := calls.(*http.Transport)
+	if !ok || pool.MaxConnsPerHost == 0 {
+		return calls
+	}
+	streams := pool.Clone()
+	streams.MaxConnsPerHost, streams.DisableKeepAlives = 0, true
+	return streams
+}
+
 // An alertingConn leaves it to Read to report a broken connection. When a server refuses the certificate during a large
 // request, the transport would otherwise report the failed write instead of the alert.
 type alertingConn struct{ *tls.Conn }

@@ -117,7 +117,8 @@ func (s *Stream) open(ctx context.Context, a attempt, from *source) *failure {
 	if err != nil {
 		return &failure{cause: err}
 	}
-	response, err := s.client.transport.RoundTrip(get)
+	a.nameService(get)
+	response, err := s.client.streams.RoundTrip(get)
 	if err != nil {
 		return &failure{cause: err}
 	}
@@ -126,6 +127,9 @@ func (s *Stream) open(ctx context.Context, a attempt, from *source) *failure {
 		return f
 	}
 	context.AfterFunc(ctx, func() { response.Body.Close() })
+	if f := s.client.service.confirm(response); f != nil {
+		return f
+	}
 	from.lines = bufio.NewScanner(response.Body)
 	from.lines.Buffer(nil, responseBytesMax)
 	position, _, err := from.next(a.patience)

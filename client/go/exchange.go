@@ -10,7 +10,9 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptrace"
+	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 )
 
@@ -19,6 +21,9 @@ const (
 	// The largest reply fits together with its receipt.
 	responseBytesMax = 16 << 20
 )
+
+// The media types of a reply. Any other shows that a proxy has answered.
+var replyTypes = []string{"", "application/json", "application/octet-stream", "text/plain"}
 
 type request struct {
 	isCall   bool
@@ -49,6 +54,7 @@ func (c *Client) send(ctx context.Context, a attempt, r *request) ([]byte, *fail
 		return nil, &failure{cause: err}
 	}
 	post.ContentLength = int64(len(r.body))
+	a.nameService(post)
 	if r.isCall {
 		post.Header.Set("Idempotency-Key", r.key)
 		post.Header.Set("Lockstep-Deadline", strconv.FormatInt(a.endpoint.serverTime(a.start.Add(attemptLife)), 10))
@@ -62,7 +68,11 @@ func (c *Client) send(ctx context.Context, a attempt, r *request) ([]byte, *fail
 		isRefused := isInHandshake.Load() && isRefusal(err) && c.verifier == nil
 		return nil, &failure{cause: err, MayHaveExecuted: isConnected.Load() && !isRefused || !isTraced.Load()}
 	}
-	return read(response)
+	reply, f := read(response)
+	if f == nil {
+		f = c.service.confirm(response)
+	}
+	return reply, f
 }
 
 func read(response *http.Response) ([]byte, *failure) {
@@ -76,13 +86,23 @@ func read(response *http.Response) ([]byte, *failure) {
 	}
 	status := response.StatusCode
 	if status == http.StatusOK {
+		if mediaType, _, _ := strings.Cut(response.Header.Get("Content-Type"), ";"); !slices.Contains(replyTypes, mediaType) {
+			return nil, page(response)
+		}
 		return body, nil
 	}
-	isReplayed := response.Header.Get("Idempotent-Replayed") == "true"
-	f := &failure{status: status, isReplayed: isReplayed, MayHaveExecuted: true}
-	if json.Unmarshal(body, f) != nil || f.Code == "" {
-		// A proxy has answered, perhaps after it had passed the request on.
-		f = &failure{status: status, Code: "unexpected_response", Message: response.Status, MayHaveExecuted: true}
+	f := &failure{status: status, isReplayed: response.Header.Get("Idempotent-Replayed") == "true"}
+	var mark struct {
+		MayHaveExecuted *bool `json:"may_have_executed"`
+	}
+	if json.Unmarshal(body, f) != nil || json.Unmarshal(body, &mark) != nil || mark.MayHaveExecuted == nil {
+		return nil, page(response)
 	}
 	return body, f
+}
+
+// page describes the response of a proxy, which may have passed the request on.
+func page(response *http.Response) *failure {
+	message := "status " + strconv.Itoa(response.StatusCode) + " from a proxy or another server"
+	return &failure{status: response.StatusCode, Code: codeOfPage, Message: message, MayHaveExecuted: true}
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"time"
 )
 
@@ -20,6 +21,7 @@ const (
 	patienceMin = 2 * time.Second
 	pauseMin    = 10 * time.Millisecond
 	pauseMax    = 500 * time.Millisecond
+	codeOfPage  = "unexpected_response"
 )
 
 type attempt struct {
@@ -27,6 +29,7 @@ type attempt struct {
 	endpoint *endpoint
 	start    time.Time
 	patience time.Duration
+	service  *string
 }
 
 // A failure ends one attempt. It has either a status and the fields of the server's error, or a cause.
@@ -67,8 +70,15 @@ func (f *failure) isTransient() bool {
 	switch f.status {
 	case 0, http.StatusRequestTimeout, http.StatusPreconditionFailed, http.StatusTooManyRequests:
 		return true
+	case http.StatusOK, http.StatusNotFound:
+		return f.Code == codeOfPage
 	}
 	return f.status >= 500
+}
+
+// isLocal reports whether the request may be welcome at another endpoint.
+func (f *failure) isLocal() bool {
+	return f.Code == "wrong_service" || f.Code == codeOfPage && !f.isTransient()
 }
 
 // retry makes attempts until one has a result. The key is empty for a request that changes nothing.
@@ -78,7 +88,9 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 		patience, pause        = patienceMin, pauseMin
 		index                  = c.current.Load()
 		isUncertain, corrected bool
-		untrusted              int
+		untrusted, failures    int
+		service                *string
+		refusals               []string
 		cause                  = errors.New("no attempt was made")
 	)
 	for ctx.Err() == nil && untrusted < len(c.endpoints) {
@@ -89,7 +101,8 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 			break
 		}
 		endpoint := c.endpoints[index]
-		result, f := try(attempt{index, endpoint, now, min(patience, remaining)})
+		service = cmp.Or(service, c.service.known.Load())
+		result, f := try(attempt{index, endpoint, now, min(patience, remaining), service})
 		if f == nil {
 			return result, nil
 		}
@@ -98,7 +111,20 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 		}
 		isUncertain = isUncertain || key != "" && f.MayHaveExecuted
 		cause = fmt.Errorf("%s: %w", endpoint.url, f)
-		if !f.isTransient() {
+		if failures++; failures == 1 {
+			refusals = make([]string, len(c.endpoints))
+		}
+		if refusals[index] = ""; f.isLocal() {
+			refusals[index] = f.Code
+		}
+		if failures >= len(c.endpoints) && c.service.wasReplaced(service, refusals) {
+			if isUncertain {
+				break
+			}
+			service, failures = nil, 0
+			continue
+		}
+		if !slices.Contains(refusals, "") || !f.isTransient() && !f.isLocal() {
 			if isUncertain {
 				break
 			}

@@ -20,7 +20,15 @@ def error(status: int, code: str, **fields: object) -> bytes:
 
 
 def replayed(answer: bytes) -> bytes:
-    return answer.replace(b"Connection", b"Idempotent-Replayed: true\r\nConnection", 1)
+    return with_header("Idempotent-Replayed: true", answer)
+
+
+def with_header(header: str, answer: bytes) -> bytes:
+    return answer.replace(b"Connection", f"{header}\r\nConnection".encode(), 1)
+
+
+def page(status: int) -> bytes:
+    return with_header("Content-Type: text/html; charset=utf-8", response(status, b"<html>Sorry</html>"))
 
 
 OK = response(200, 12345)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from processes import DRIVERS, Driver
-from scripted import OK, STREAM, Scripted, error, replayed, response
+from scripted import OK, STREAM, Scripted, error, page, replayed, response, with_header
 
 NO_LEADER = error(503, "no_leader")
 UNCERTAIN = [
@@ -17,7 +17,19 @@ UNCERTAIN = [
     error(500, "internal", may_have_executed=True),
     response(500, b"<html>"),
     response(502, []),
+    response(503, {"code": "no_upstream", "message": "m"}),
+    *(page(status) for status in (200, 404, 502, 503, 504)),
 ]
+OURS, OTHER = "a" * 32, "b" * 32
+WRONG_SERVICE = error(503, "wrong_service")
+
+
+def of_service(service: str, answer: bytes) -> bytes:
+    return with_header(f"Lockstep-Service: {service}", answer)
+
+
+def services_named(server: Scripted) -> list[str | None]:
+    return [request.headers["Lockstep-Service"] for request in server.requests]
 
 
 @pytest.fixture(scope="module")
@@ -76,6 +88,56 @@ def test_http_library_hides_no_attempt_on_a_reused_connection(server: Scripted, 
 def test_redirect_is_not_followed(server: Scripted, client: Driver) -> None:
     server.play(response(307, b"").replace(b"Connection", b"Location: /other\r\nConnection"), OK)
     assert client.fails("RefusedError", "query")["code"] == "unexpected_response"
+
+
+def test_page_of_a_proxy_ends_no_query_and_no_stream(language: str) -> None:
+    with Scripted() as proxy, Scripted() as replica, Driver(language, [proxy.address, replica.address]) as client:
+        for answer in [page(200), page(403), page(404), page(502), response(401, {"code": "log_in", "message": "m"})]:
+            for do, served in [("call", OK), ("query", OK), ("watch", STREAM + b"id: 12345\n\n")]:
+                # Each endpoint fails once, so the next request starts at the proxy again.
+                proxy.play(answer, served)
+                replica.play(NO_LEADER)
+                assert client.ok(do, topic="") == 12345
+                assert (len(proxy.requests), len(replica.requests)) == (2, 1)
+
+
+def test_client_stays_with_the_service_that_has_served_it(language: str) -> None:
+    with (
+        Scripted(of_service(OURS, OK), WRONG_SERVICE) as reused,
+        Scripted(NO_LEADER, of_service(OURS, OK)) as ours,
+        Driver(language, [reused.address, ours.address]) as client,
+    ):
+        client.ok("query")
+        client.ok("call")
+        assert (services_named(reused), services_named(ours)) == ([None, OURS, OURS], [OURS, OURS])
+
+
+def test_client_follows_a_restored_service_unless_a_call_is_uncertain(language: str, server: Scripted) -> None:
+    with Driver(language, [server.address]) as client:
+        server.play(of_service(OURS, OK), WRONG_SERVICE, of_service(OTHER, OK), b"", WRONG_SERVICE, OK)
+        client.ok("call")
+        client.ok("call")
+        client.fails("UnknownOutcomeError", "call")
+        assert services_named(server) == [None, OURS, None, OTHER, OTHER]
+
+
+def test_given_service_is_the_only_one(language: str, server: Scripted) -> None:
+    with Driver(language, [server.address], service=OURS) as client:
+        server.play(response(200, 1), of_service(OTHER, response(200, 2)), of_service(OURS, OK), WRONG_SERVICE)
+        assert client.ok("query") == 12345
+        assert client.fails("RefusedError", "call")["code"] == "wrong_service"
+        assert client.fails("RefusedError", "watch", topic="")["code"] == "wrong_service"
+        assert set(services_named(server)) == {OURS}
+
+
+def test_streams_leave_room_for_calls(language: str, server: Scripted) -> None:
+    # The server holds each of these connections, because it waits for another request on it.
+    server.play(STREAM.replace(b"close", b"keep-alive") + b"id: 0\n\n")
+    with Driver(language, [server.address], timeoutMs=10_000) as client:
+        for _ in range(300):
+            client.ok("watch", topic="")
+        server.play(OK)
+        assert client.ok("call") == 12345
 
 
 def test_values_stay_exact(server: Scripted, client: Driver) -> None:
@@ -140,6 +202,7 @@ def test_unsafe_settings_are_refused(language: str, server: Scripted, capfd: pyt
         ([server.address], {"timeoutMs": 61_000}, "at most a minute"),
         ([f"http://{server.address}"], {"tls": "."}, "an https URL"),
         ([server.address], {"tls": "missing"}, "ca.crt"),
+        ([server.address], {"service": "bank"}, "32 lowercase hexadecimal digits"),
     ]:
         Driver(language, endpoints, **settings).process.communicate()
         assert message in capfd.readouterr().err

@@ -20,16 +20,24 @@ EMPTY: object = {}
 class Client:
     """Talks to one service. Threads can share a client."""
 
-    def __init__(self, endpoints: str | Iterable[str], *, tls: Tls | None = None, timeout: float = 30.0) -> None:
+    def __init__(
+        self,
+        endpoints: str | Iterable[str],
+        *,
+        tls: Tls | None = None,
+        timeout: float = 30.0,
+        service: str | None = None,
+    ) -> None:
         """Checks the settings. The client connects when it is first used.
 
         Args:
             endpoints: Replicas, load balancers or gateways, as HOST:PORT or as URLs. Commas separate those in a string.
             tls: A context, or a directory with ca.crt, tls.crt and tls.key, which each new connection reads again.
             timeout: The seconds for a request with all its retries, at most 60.
+            service: The id of the service. The default is that of the first endpoint which serves a request.
         """
         addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._rotation = Rotation([Endpoint(address, tls) for address in addresses], timeout)
+        self._rotation = Rotation([Endpoint(address, tls) for address in addresses], timeout, service)
         load_tls(tls)
 
     def call(self, route: str, body: object = EMPTY, *, key: str | None = None) -> Any:
@@ -76,7 +84,9 @@ class Client:
 
         def send(attempt: Attempt) -> bytes:
             headers = {"Idempotency-Key": key, "Lockstep-Deadline": str(attempt.deadline_ms)} if key else {}
-            return attempt.endpoint.post(path, headers, request, attempt.patience)
+            response, reply = attempt.endpoint.post(path, headers | attempt.headers(), request, attempt.patience)
+            self._rotation.confirm(response)
+            return reply
 
         return self._rotation.retry(send, key, is_own_key=is_own_key)
 

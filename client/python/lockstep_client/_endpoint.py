@@ -21,6 +21,10 @@ Tls = str | os.PathLike[str] | ssl.SSLContext
 RESPONSE_BYTES_MAX = 16 << 20
 # A replica closes an idle connection after 30 seconds.
 IDLE_MAX = 20.0
+# The header in which a request and its response name their service.
+SERVICE = "Lockstep-Service"
+# The media types of a reply. Any other shows that a proxy has answered.
+REPLY_TYPES = ("application/json", "application/octet-stream", "text/plain")
 # The TLS alerts with which a server refuses a certificate. TLS 1.2 reports a missing one as a handshake failure.
 REFUSAL = re.compile("alert ((bad |unsupported )?certificate|unknown ca|access denied|decrypt error|handshake failure)")
 
@@ -36,7 +40,10 @@ class Failure(Exception):
         self.may_have_executed = fields.get("may_have_executed") is not False
         self.is_recorded = status in (422, 500, 507) and not self.may_have_executed
         self.is_replayed = is_replayed
-        self.is_transient = status in (0, 408, 412, 429) or status >= 500
+        is_page = self.code == "unexpected_response"
+        self.is_transient = status in (0, 408, 412, 429) or status >= 500 or (is_page and status in (200, 404))
+        # The request may be welcome at another endpoint.
+        self.is_local = self.code == "wrong_service" or (is_page and not self.is_transient)
         super().__init__(f"{self.code}: {fields.get('detail', self.message)!r}")
 
 
@@ -53,7 +60,7 @@ class Endpoint:
         self._tls = tls
         self._idle: deque[tuple[Connection, float, int]] = deque()
 
-    def post(self, path: str, headers: dict[str, str], body: bytes, patience: float) -> bytes:
+    def post(self, path: str, headers: dict[str, str], body: bytes, patience: float) -> tuple[HTTPResponse, bytes]:
         with self.connection(patience) as connection:
             response = connection.request("POST", path, headers, body)
             reply = read(response)
@@ -61,7 +68,9 @@ class Endpoint:
             self._idle.append((connection, time.monotonic(), os.getpid()))
         if response.status != 200:
             raise failure_of(response, reply)
-        return reply
+        if response.headers.get_content_type() not in REPLY_TYPES:
+            raise page(response)
+        return response, reply
 
     @contextmanager
     def connection(self, patience: float) -> Iterator[Connection]:
@@ -130,12 +139,16 @@ def failure_from(error: Exception, connection: Connection | None) -> Failure:
 
 
 def failure_of(response: HTTPResponse, body: bytes) -> Failure:
-    status = response.status
-    try:
-        return Failure(status, json.loads(body), response.getheader("Idempotent-Replayed") == "true")
-    except (KeyError, TypeError, ValueError):
-        # A proxy has answered, perhaps after it had passed the request on.
-        return Failure(status, {"code": "unexpected_response", "message": f"status {status}"})
+    with suppress(KeyError, TypeError, ValueError):
+        if isinstance((fields := json.loads(body))["may_have_executed"], bool):
+            return Failure(response.status, fields, response.getheader("Idempotent-Replayed") == "true")
+    return page(response)
+
+
+def page(response: HTTPResponse) -> Failure:
+    """Describes the response of a proxy, which may have passed the request on."""
+    message = f"status {response.status} from a proxy or another server"
+    return Failure(response.status, {"code": "unexpected_response", "message": message})
 
 
 def bytes_in(fields: dict[str, Any], name: str) -> bytes:

@@ -97,10 +97,11 @@ class EventStream(Iterator[Event]):
         self._endpoint = attempt.endpoint
         with self._endpoint.connection(attempt.patience) as connection:
             self._socket = connection.socket
-            with closing(connection.request("GET", path, {})) as response:
+            with closing(connection.request("GET", path, attempt.headers())) as response:
                 if response.status != 200:
                     raise failure_of(response, read(response))
                 first = next_message(response)
+                self._rotation.confirm(response)
                 connection.deadline = None
                 self._socket.settimeout(SILENCE_MAX)
                 yield first

@@ -1,12 +1,14 @@
 """Decides where and for how long a request is retried (docs/reference/http-api.md#write-a-client)."""
 
 import random
+import re
 import threading
 import time
 from collections.abc import Callable
+from http.client import HTTPResponse
 from typing import NamedTuple, TypeVar
 
-from ._endpoint import Endpoint, Failure
+from ._endpoint import SERVICE, Endpoint, Failure, page
 from ._errors import MachineError, RefusedError, UnavailableError, UnknownOutcomeError
 
 T = TypeVar("T")
@@ -24,17 +26,24 @@ class Attempt(NamedTuple):
     endpoint: Endpoint
     patience: float
     deadline_ms: int
+    service: str | None
+
+    def headers(self) -> dict[str, str]:
+        return {SERVICE: self.service} if self.service else {}
 
 
 class Rotation:
-    """The endpoints of a service, and the one at which new requests start."""
+    """The id and the endpoints of a service, and the endpoint at which new requests start."""
 
-    def __init__(self, endpoints: list[Endpoint], timeout: float) -> None:
+    def __init__(self, endpoints: list[Endpoint], timeout: float, service: str | None) -> None:
         if not endpoints:
             raise ValueError("at least one endpoint is required")
         if not 0 < timeout <= TIMEOUT_MAX:
             raise ValueError("the timeout must be positive and at most a minute")
+        if service is not None and not re.fullmatch("[0-9a-f]{32}", service):
+            raise ValueError("a service id must be 32 lowercase hexadecimal digits")
         self.endpoints = endpoints
+        self._service = self._given_service = service
         self._current = endpoints[0]
         self._timeout = timeout
 
@@ -49,7 +58,9 @@ class Rotation:
         started, date = time.monotonic(), time.time()
         endpoint, patience, pause = self._current, PATIENCE_MIN, PAUSE_MIN
         is_uncertain = corrected = False
-        untrusted, cause = 0, "no attempt was made"
+        untrusted, failures, cause = 0, 0, "no attempt was made"
+        service: str | None = None
+        refusals: dict[Endpoint, str] = {}
         while untrusted < len(self.endpoints) and not (stop and stop.is_set()):
             # The monotonic clock stops while the computer sleeps, and the other one can go back.
             now = time.monotonic()
@@ -57,15 +68,25 @@ class Rotation:
             if remaining <= 0:
                 break
             deadline = int(1000 * (endpoint.clock + now + ATTEMPT_LIFE))
+            service = service or self._service
             try:
-                return attempt(Attempt(endpoint, min(patience, remaining), deadline))
+                return attempt(Attempt(endpoint, min(patience, remaining), deadline, service))
             except Failure as error:
                 failure = error
             if failure.is_recorded:
                 raise MachineError(failure.code, failure.detail, failure.is_replayed, is_own_key=is_own_key)
             is_uncertain |= key is not None and failure.may_have_executed
             cause = f"{endpoint.url.netloc}: {failure}"
-            if not failure.is_transient:
+            failures += 1
+            refusals[endpoint] = failure.code if failure.is_local else ""
+            if failures >= len(self.endpoints) and self._was_replaced(service, list(refusals.values())):
+                if is_uncertain:
+                    break
+                service, failures, refusals = None, 0, {}
+                continue
+            if sum(map(bool, refusals.values())) == len(self.endpoints) or not (
+                failure.is_transient or failure.is_local
+            ):
                 if is_uncertain:
                     break
                 raise RefusedError(failure.code, failure.message)
@@ -81,6 +102,21 @@ class Rotation:
         if key and is_uncertain:
             raise UnknownOutcomeError(key, cause)
         raise UnavailableError(cause, untrusted == len(self.endpoints))
+
+    def confirm(self, response: HTTPResponse) -> None:
+        """Takes the id of the service from a response with status 200, or checks it against the given one."""
+        named = response.getheader(SERVICE)
+        if self._given_service not in (None, named):
+            raise page(response)
+        self._service = self._service or named
+
+    def _was_replaced(self, service: str | None, refusals: list[str]) -> bool:
+        """Forgets a learned id if most endpoints have refused it, as they do after a restore."""
+        if self._given_service or 2 * refusals.count("wrong_service") <= len(self.endpoints):
+            return False
+        if self._service == service:
+            self._service = None
+        return service is not None
 
     def leave(self, endpoint: Endpoint) -> Endpoint:
         """Returns the endpoint after a failed one. New requests move too, unless they already have."""

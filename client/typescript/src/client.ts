@@ -1,7 +1,7 @@
 /** The client's calls and queries. */
 
 import { randomUUID } from "node:crypto";
-import { Endpoint, read, type Tls } from "./endpoint.js";
+import { Endpoint, type Tls } from "./endpoint.js";
 import { RefusedError, ReplyError } from "./errors.js";
 import { type EventOptions, EventStream } from "./events.js";
 import { fromJson, toJson } from "./json.js";
@@ -14,6 +14,8 @@ export interface ClientOptions {
   tls?: Tls;
   /** Limits a request with all its retries. The default is 30 seconds, and the maximum is a minute. */
   timeoutMs?: number;
+  /** The id of the service. The default is that of the first endpoint which serves a request. */
+  service?: string;
 }
 
 export interface QueryOptions {
@@ -31,10 +33,10 @@ export class Client {
   readonly #rotation: Rotation;
 
   /** Takes replicas, load balancers or gateways, as HOST:PORT or as URLs. Commas separate those in a string. */
-  constructor(endpoints: string | readonly string[], { tls, timeoutMs = 30_000 }: ClientOptions = {}) {
+  constructor(endpoints: string | readonly string[], { tls, timeoutMs = 30_000, service }: ClientOptions = {}) {
     const addresses = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
     const parsed = addresses.map((address) => new Endpoint(address, tls));
-    this.#rotation = new Rotation(parsed, timeoutMs);
+    this.#rotation = new Rotation(parsed, timeoutMs, service);
   }
 
   /** Executes a route exactly once, with JSON in both directions. It does not check the type of the reply. */
@@ -76,9 +78,10 @@ export class Client {
   #post(path: string, body: Buffer, signal: AbortSignal | undefined, key?: Key): Promise<Buffer> {
     if (body.length > REQUEST_BYTES_MAX)
       throw new RefusedError("request_too_large", "the request is larger than 1 MiB");
-    return this.#rotation.retry(key, signal, async (endpoint, signal, deadline) => {
-      const headers = key ? { "Idempotency-Key": key.text, "Lockstep-Deadline": deadline } : {};
-      return read(await endpoint.send(path, { method: "POST", headers, signal }, body));
+    return this.#rotation.retry(key, signal, async (endpoint, options) => {
+      const [response, reply] = await endpoint.post(path, options, body);
+      this.#rotation.confirm(response);
+      return reply;
     });
   }
 }

@@ -11,6 +11,10 @@ import { bytesIn } from "./json.js";
 export const RESPONSE_BYTES_MAX = 16 << 20;
 /** A small replica or a gateway accepts 512 connections, and a replica closes an idle one after 30 seconds. */
 const POOL = { keepAlive: true, maxSockets: 256, timeout: 20_000 };
+/** The header in which a request and its response name their service. */
+export const SERVICE = "lockstep-service";
+/** The media types of a reply. Any other shows that a proxy has answered. */
+const REPLY_TYPE = /^(application\/(json|octet-stream)|text\/plain)\b/;
 const TLS_RELOAD_MS = 1000;
 /** The TLS alerts with which a server refuses a certificate. TLS 1.2 reports a missing one as a handshake failure. */
 const REFUSAL = /SSL alert number (4[02-689]|51|116)\b/;
@@ -32,6 +36,8 @@ export class Failure extends Error {
   readonly isRecorded: boolean;
   readonly isReplayed: boolean;
   readonly isTransient: boolean;
+  /** Whether the request may be welcome at another endpoint. */
+  readonly isLocal: boolean;
 
   constructor(status: number, fields: Record<string, unknown>, isReplayed = false) {
     super(`${fields.code}: ${JSON.stringify(fields.detail ?? fields.message)}`);
@@ -41,7 +47,15 @@ export class Failure extends Error {
     this.mayHaveExecuted = fields.may_have_executed !== false;
     this.isRecorded = [422, 500, 507].includes(status) && !this.mayHaveExecuted;
     this.isReplayed = isReplayed;
-    this.isTransient = [0, 408, 412, 429].includes(status) || status >= 500;
+    const isPage = this.code === "unexpected_response";
+    this.isTransient = [0, 408, 412, 429, ...(isPage ? [200, 404] : [])].includes(status) || status >= 500;
+    this.isLocal = this.code === "wrong_service" || (isPage && !this.isTransient);
+  }
+
+  /** Describes the response of a proxy, which may have passed the request on. */
+  static ofPage({ statusCode = 0 }: http.IncomingMessage): Failure {
+    const message = `status ${statusCode} from a proxy or another server`;
+    return new Failure(statusCode, { code: "unexpected_response", message });
   }
 
   static of(error: unknown, stage: Stage = "connected"): Failure {
@@ -64,6 +78,8 @@ export class Endpoint {
    */
   clock = 0;
   readonly #agent: http.Agent;
+  /** Each event stream has a connection outside the pool, where it would keep calls waiting. */
+  readonly #streamAgent: http.Agent;
   readonly #tls: Tls;
   #files = { options: {}, readAt: -Infinity };
 
@@ -73,13 +89,27 @@ export class Endpoint {
     if (!URL.canParse(this.url) || !new RegExp(`^(${scheme}|https)://[^@?#,]+$`).test(this.url)) {
       throw new TypeError(`endpoint ${JSON.stringify(address)} is not HOST:PORT or an ${scheme} URL`);
     }
-    this.#agent = this.url.startsWith("https") ? new https.Agent(POOL) : new http.Agent(POOL);
+    const { Agent } = this.url.startsWith("https") ? https : http;
+    this.#agent = new Agent(POOL);
+    this.#streamAgent = new Agent({ keepAlive: false });
     this.#tls = tls ?? {};
     if (tls !== undefined) createSecureContext(this.#tlsOptions());
   }
 
-  /** Sends a request, and returns a response with status 200 before its body has arrived. */
-  async send(path: string, options: http.RequestOptions, body?: Uint8Array): Promise<http.IncomingMessage> {
+  /** Makes a call or a query, and returns a response with status 200 together with its body. */
+  async post(path: string, options: http.RequestOptions, body: Uint8Array): Promise<[http.IncomingMessage, Buffer]> {
+    const response = await this.#send(path, { ...options, method: "POST", agent: this.#agent }, body);
+    const reply = await read(response);
+    if (!REPLY_TYPE.test(response.headers["content-type"] ?? "text/plain")) throw Failure.ofPage(response);
+    return [response, reply];
+  }
+
+  /** Opens a stream, and returns a response with status 200 before its body has arrived. */
+  open(path: string, options: http.RequestOptions): Promise<http.IncomingMessage> {
+    return this.#send(path, { ...options, agent: this.#streamAgent });
+  }
+
+  async #send(path: string, options: http.RequestOptions, body?: Uint8Array): Promise<http.IncomingMessage> {
     const [protocol, connected] = this.#agent instanceof https.Agent ? [https, "secureConnect"] : [http, "connect"];
     let stage: Stage = "connecting";
     const onSocket = (socket: Socket): void => {
@@ -92,7 +122,7 @@ export class Endpoint {
     };
     const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
       protocol
-        .request(this.url + path, { ...this.#tlsOptions(), ...options, agent: this.#agent }, resolve)
+        .request(this.url + path, { ...this.#tlsOptions(), ...options }, resolve)
         .on("socket", onSocket)
         .on("error", reject)
         .end(body);
@@ -119,7 +149,7 @@ export class Endpoint {
   }
 }
 
-export async function read(response: AsyncIterable<Buffer>): Promise<Buffer> {
+async function read(response: AsyncIterable<Buffer>): Promise<Buffer> {
   const chunks: Buffer[] = [];
   let size = 0;
   for await (const chunk of response) {
@@ -135,9 +165,9 @@ function failureOf(response: http.IncomingMessage, body: Buffer): Failure {
   const isReplayed = response.headers["idempotent-replayed"] === "true";
   try {
     const fields = JSON.parse(body.toString());
-    if (typeof fields.code === "string") return new Failure(status, fields, isReplayed);
+    if (typeof fields.may_have_executed === "boolean") return new Failure(status, fields, isReplayed);
   } catch {
-    // A proxy has answered, perhaps after it had passed the request on.
+    // The body is not JSON.
   }
-  return new Failure(status, { code: "unexpected_response", message: `status ${status}` });
+  return Failure.ofPage(response);
 }

@@ -89,8 +89,9 @@ export class EventStream implements AsyncIterable<MachineEvent> {
 
   async #connect(after: number | undefined): Promise<void> {
     const path = `/v1/events?topic=${encodeURIComponent(this.topic)}${after === undefined ? "" : `&after=${after}`}`;
-    this.#source = await this.rotation.retry(undefined, this.#closed.signal, async (endpoint, signal) => {
-      const response = await endpoint.send(path, { signal });
+    this.#source = await this.rotation.retry(undefined, this.#closed.signal, async (endpoint, options) => {
+      const response = await endpoint.open(path, options);
+      this.rotation.confirm(response);
       const messages = messagesOf(response.setTimeout(SILENCE_MS_MAX, () => response.destroy()));
       // The first message has only the position.
       [this.#position] = (await messages.next()).value;

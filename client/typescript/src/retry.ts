@@ -1,7 +1,8 @@
 /** Decides where and for how long a request is retried (docs/reference/http-api.md#write-a-client). */
 
+import type { IncomingMessage, OutgoingHttpHeaders } from "node:http";
 import { setTimeout as delay } from "node:timers/promises";
-import { type Endpoint, Failure } from "./endpoint.js";
+import { type Endpoint, Failure, SERVICE } from "./endpoint.js";
 import { MachineError, RefusedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
 
 /** A call's last attempt expires this plus `ATTEMPT_LIFE_MS` after its first, well within the key's 2 minutes. */
@@ -18,21 +19,27 @@ export interface Key {
   isOwn: boolean;
 }
 
-type Attempt<T> = (endpoint: Endpoint, signal: AbortSignal, deadline: number) => Promise<T>;
+type Attempt<T> = (endpoint: Endpoint, options: { signal: AbortSignal; headers: OutgoingHttpHeaders }) => Promise<T>;
 
-/** The endpoints of a service, and the one at which new requests start. */
+/** The id and the endpoints of a service, and the endpoint at which new requests start. */
 export class Rotation {
   #current: Endpoint;
+  #service: string | undefined;
 
   constructor(
     readonly endpoints: Endpoint[],
     readonly timeoutMs: number,
+    readonly givenService: string | undefined,
   ) {
     if (!endpoints[0]) throw new TypeError("at least one endpoint is required");
     if (!(timeoutMs > 0 && timeoutMs <= TIMEOUT_MS_MAX)) {
       throw new RangeError("the timeout must be positive and at most a minute");
     }
+    if (givenService !== undefined && !/^[0-9a-f]{32}$/.test(givenService)) {
+      throw new TypeError("a service id must be 32 lowercase hexadecimal digits");
+    }
     this.#current = endpoints[0];
+    this.#service = givenService;
   }
 
   /** Makes attempts until one has a result. A request without a key changes nothing. */
@@ -40,6 +47,8 @@ export class Rotation {
     const [started, date] = [performance.now(), Date.now()];
     let [endpoint, patience, pause] = [this.#current, PATIENCE_MS_MIN, PAUSE_MS_MIN];
     let [isUncertain, corrected, untrusted, cause] = [false, false, 0, "no attempt was made"];
+    let [service, failures] = [this.#service, 0];
+    const refusals = new Map<Endpoint, string>();
     while (!signal?.aborted && untrusted < this.endpoints.length) {
       // The monotonic clock stops while the computer sleeps, and the other one can go back.
       const now = performance.now();
@@ -49,9 +58,15 @@ export class Rotation {
       const abort = (): void => controller.abort();
       const timer = setTimeout(abort, Math.min(patience, remaining));
       signal?.addEventListener("abort", abort);
+      service ??= this.#service;
+      const deadline = Math.floor(endpoint.clock + now + ATTEMPT_LIFE_MS);
+      const headers = {
+        ...(key && { "Idempotency-Key": key.text, "Lockstep-Deadline": deadline }),
+        ...(service && { [SERVICE]: service }),
+      };
       let failure: Failure;
       try {
-        return await attempt(endpoint, controller.signal, Math.floor(endpoint.clock + now + ATTEMPT_LIFE_MS));
+        return await attempt(endpoint, { signal: controller.signal, headers });
       } catch (error) {
         failure = Failure.of(error);
       } finally {
@@ -61,7 +76,15 @@ export class Rotation {
       if (failure.isRecorded) throw new MachineError(failure.code, failure.detail, failure.isReplayed, key?.isOwn);
       isUncertain ||= key !== undefined && failure.mayHaveExecuted;
       cause = `${endpoint.url}: ${failure.message}`;
-      if (!failure.isTransient) {
+      if (failure.isLocal) refusals.set(endpoint, failure.code);
+      else refusals.delete(endpoint);
+      if (++failures >= this.endpoints.length && this.#wasReplaced(service, [...refusals.values()])) {
+        if (isUncertain) break;
+        [service, failures] = [undefined, 0];
+        refusals.clear();
+        continue;
+      }
+      if (refusals.size === this.endpoints.length || !(failure.isTransient || failure.isLocal)) {
         if (isUncertain) break;
         throw new RefusedError(failure.code, failure.message);
       }
@@ -79,6 +102,21 @@ export class Rotation {
     if (key && isUncertain) throw new UnknownOutcomeError(key.text, cause);
     signal?.throwIfAborted();
     throw new UnavailableError(cause, untrusted === this.endpoints.length);
+  }
+
+  /** Takes the id of the service from a response with status 200, or checks it against the given one. */
+  confirm(response: IncomingMessage): void {
+    const named = response.headers[SERVICE]?.toString();
+    if (this.givenService && this.givenService !== named) throw Failure.ofPage(response.destroy());
+    this.#service ??= named;
+  }
+
+  /** Forgets a learned id if most endpoints have refused it, as they do after a restore. */
+  #wasReplaced(service: string | undefined, refusals: string[]): boolean {
+    const foreign = refusals.filter((code) => code === "wrong_service").length;
+    if (this.givenService || 2 * foreign <= this.endpoints.length) return false;
+    if (this.#service === service) this.#service = undefined;
+    return service !== undefined;
   }
 
   /** Returns the endpoint after a failed one. New requests move too, unless they already have. */

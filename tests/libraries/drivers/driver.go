@@ -97,13 +97,14 @@ func describe(value any, err error) map[string]any {
 
 func main() {
 	var settings struct {
-		Endpoints        []string
-		TLS, Credentials string
-		TimeoutMs        time.Duration
+		Endpoints                 []string
+		TLS, Credentials, Service string
+		TimeoutMs                 time.Duration
 	}
 	err := json.Unmarshal([]byte(os.Args[1]), &settings)
 	check(err)
 	config := lockstep.Config{Endpoints: settings.Endpoints, TLSDir: settings.TLS, Timeout: settings.TimeoutMs * time.Millisecond}
+	config.Service = settings.Service
 	var options []lockstep.Option
 	var file []byte
 	if settings.Credentials != "" {

@@ -15,7 +15,7 @@ interface Command {
 
 const settings = JSON.parse(process.argv[2]);
 const client = new Client(settings.endpoints, settings);
-let stream: EventStream | undefined;
+const streams: EventStream[] = [];
 let events: AsyncIterator<MachineEvent>;
 
 async function perform({ do: action, route, body, key, count, topic, after }: Command): Promise<unknown> {
@@ -33,10 +33,12 @@ async function perform({ do: action, route, body, key, count, topic, after }: Co
     case "load":
       await Promise.all(Array.from({ length: 8 }, caller));
       return results;
-    case "watch":
-      stream = await client.events({ topic, after });
+    case "watch": {
+      const stream = await client.events({ topic, after });
+      streams.push(stream);
       events = stream[Symbol.asyncIterator]();
       return stream.position;
+    }
     default:
       while (results.length < count) {
         const event: MachineEvent = (await events.next()).value;
@@ -53,5 +55,5 @@ for await (const line of createInterface(process.stdin)) {
   );
   console.log(JSON.stringify(result));
 }
-stream?.close();
+for (const stream of streams) stream.close();
 client.close();

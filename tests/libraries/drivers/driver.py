@@ -8,7 +8,8 @@ from typing import Any
 from lockstep_client import Client, EventStream, LockstepError
 
 settings = json.loads(sys.argv[1])
-client = Client(settings["endpoints"], tls=settings.get("tls"), timeout=settings["timeoutMs"] / 1000)
+timeout = settings["timeoutMs"] / 1000
+client = Client(settings["endpoints"], tls=settings.get("tls"), timeout=timeout, service=settings.get("service"))
 streams: list[EventStream] = []
 
 
