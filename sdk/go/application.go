@@ -103,14 +103,28 @@ type ApplicationHost interface {
 	StartBackfill(name, prefix string)
 }
 
+// DeadlineHost is what a [Host] must also implement for [Message.Deadline] and [Context.CancelMessage].
+type DeadlineHost interface {
+	SetDeadline(id, delayMillis uint64)
+	CancelMessage(id uint64)
+}
+
 // Caller returns the verified sender of the request.
 func (c *Context) Caller() Caller { return c.live().(ApplicationHost).Caller() }
 
 // Send queues a message to a declared destination, and returns its id. If the call succeeds, a worker delivers the
 // message, and [Application.OnAnswer] gets the result. An invalid message fails the call.
 func (c *Context) Send(destination string, message Message) uint64 {
-	return c.live().(ApplicationHost).Send(destination, message.completed())
+	id := c.live().(ApplicationHost).Send(destination, message.completed())
+	if message.Deadline != 0 {
+		c.live().(DeadlineHost).SetDeadline(id, milliseconds(message.Deadline))
+	}
+	return id
 }
+
+// CancelMessage stops a message now, as its [Message.Deadline] would. Its answer comes in a later call. An id whose
+// delivery has ended is ignored.
+func (c *Context) CancelMessage(id uint64) { c.live().(DeadlineHost).CancelMessage(id) }
 
 // StartBackfill makes Lockstep run one of [Application.Backfills] on each key that starts with the prefix, between
 // other calls. It replaces a running backfill of the same name, and panics if the application has no such backfill.

@@ -127,11 +127,15 @@ func (c *Context) EmitJSON(topic string, payload any) { c.Emit(topic, encode(pay
 
 // SetTimer makes Lockstep call [Machine.OnTimer] no sooner than after the delay. It replaces a timer of the same name.
 func (c *Context) SetTimer(name string, delay time.Duration) {
+	c.live().SetTimer(name, milliseconds(delay))
+}
+
+func milliseconds(delay time.Duration) uint64 {
 	millis := max(delay, 0) / time.Millisecond
 	if delay%time.Millisecond > 0 {
 		millis++
 	}
-	c.live().SetTimer(name, uint64(millis))
+	return uint64(millis)
 }
 
 // CancelTimer cancels a timer, if it is set.

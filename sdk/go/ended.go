@@ -48,4 +48,6 @@ func (emptyHost) CancelTimer(string)                   {}
 func (emptyHost) Log(string)                           {}
 func (emptyHost) Caller() Caller                       { return Caller{} }
 func (emptyHost) Send(string, Message) uint64          { return 0 }
+func (emptyHost) SetDeadline(uint64, uint64)           {}
+func (emptyHost) CancelMessage(uint64)                 {}
 func (emptyHost) StartBackfill(string, string)         {}

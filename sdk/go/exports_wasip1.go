@@ -75,6 +75,9 @@ func exportOnAnswer(
 	for _, pair := range elements[[2]list](list{headers, headerCount}) {
 		answer.Headers = append(answer.Headers, [2]string{pair[0].text(), pair[1].text()})
 	}
+	hostAnswerDetails(unsafe.Pointer(&details))
+	answer.Attempts, answer.Uncertain = int(details.attempts), details.uncertain
+	answer.LastStatus = int(details.lastStatus)
 	var ctx *Context
 	ctx, answer.Body = begin(sequence, timeMillis, seed, version, list{body, bodyLength})
 	return finish(nil, registered.Receive(ctx, answer))

@@ -9,40 +9,49 @@ import (
 	"unsafe"
 )
 
-//go:wasmimport lockstep:machine/host@0.2.0 get
+//go:wasmimport lockstep:machine/host@0.3.0 get
 func hostGet(key string, result unsafe.Pointer)
 
-//go:wasmimport lockstep:machine/host@0.2.0 put
+//go:wasmimport lockstep:machine/host@0.3.0 put
 func hostPut(key, value string)
 
-//go:wasmimport lockstep:machine/host@0.2.0 delete
+//go:wasmimport lockstep:machine/host@0.3.0 delete
 func hostDelete(key string)
 
-//go:wasmimport lockstep:machine/host@0.2.0 scan
+//go:wasmimport lockstep:machine/host@0.3.0 scan
 func hostScan(start string, hasEnd bool, end string, limit uint32, result unsafe.Pointer)
 
-//go:wasmimport lockstep:machine/host@0.2.0 emit
+//go:wasmimport lockstep:machine/host@0.3.0 emit
 func hostEmit(topic, payload string)
 
-//go:wasmimport lockstep:machine/host@0.2.0 set-timer
+//go:wasmimport lockstep:machine/host@0.3.0 set-timer
 func hostSetTimer(name string, delayMillis uint64)
 
-//go:wasmimport lockstep:machine/host@0.2.0 cancel-timer
+//go:wasmimport lockstep:machine/host@0.3.0 cancel-timer
 func hostCancelTimer(name string)
 
-//go:wasmimport lockstep:machine/host@0.2.0 caller
+//go:wasmimport lockstep:machine/host@0.3.0 caller
 func hostCaller(result unsafe.Pointer)
 
-//go:wasmimport lockstep:machine/host@0.2.0 send
+//go:wasmimport lockstep:machine/host@0.3.0 send
 func hostSend(destination, method, path string, headers unsafe.Pointer, count uint32, body, orderKey, tag string) uint64
 
-//go:wasmimport lockstep:machine/host@0.2.0 start-backfill
+//go:wasmimport lockstep:machine/host@0.3.0 set-deadline
+func hostSetDeadline(id, delayMillis uint64)
+
+//go:wasmimport lockstep:machine/host@0.3.0 cancel-message
+func hostCancelMessage(id uint64)
+
+//go:wasmimport lockstep:machine/host@0.3.0 answer-details
+func hostAnswerDetails(result unsafe.Pointer)
+
+//go:wasmimport lockstep:machine/host@0.3.0 start-backfill
 func hostStartBackfill(name, prefix string)
 
-//go:wasmimport lockstep:machine/host@0.2.0 log
+//go:wasmimport lockstep:machine/host@0.3.0 log
 func hostLog(text string)
 
-//go:wasmimport lockstep:machine/host@0.2.0 abort
+//go:wasmimport lockstep:machine/host@0.3.0 abort
 func hostAbort(message string)
 
 // A list is the address and length of a list in memory.
@@ -65,6 +74,11 @@ var (
 	getResult    variant
 	scanResult   list
 	callerResult [2]list
+	details      struct {
+		attempts   uint32
+		uncertain  bool
+		lastStatus uint16
+	}
 )
 
 // allocations keeps the host's allocations from the garbage collector until slices refer to them.
@@ -166,5 +180,7 @@ func (wasmHost) Delete(key string)                        { hostDelete(key) }
 func (wasmHost) Emit(topic string, payload []byte)        { hostEmit(topic, view(payload)) }
 func (wasmHost) SetTimer(name string, delayMillis uint64) { hostSetTimer(name, delayMillis) }
 func (wasmHost) CancelTimer(name string)                  { hostCancelTimer(name) }
+func (wasmHost) SetDeadline(id, delayMillis uint64)       { hostSetDeadline(id, delayMillis) }
+func (wasmHost) CancelMessage(id uint64)                  { hostCancelMessage(id) }
 func (wasmHost) StartBackfill(name, prefix string)        { hostStartBackfill(name, prefix) }
 func (wasmHost) Log(text string)                          { hostLog(text) }

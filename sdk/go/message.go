@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"reflect"
 	"strings"
+	"time"
 )
 
 // A Message is an HTTP request for [Context.Send]. Each field is optional.
@@ -22,10 +23,13 @@ type Message struct {
 	Body    []byte
 	// JSON is a value to encode as the body. It also sets Content-Type, unless Headers has one.
 	JSON any
-	// Messages to one destination with the same non-empty OrderKey are delivered one after the other.
+	// Messages to one destination with the same non-empty OrderKey are delivered and answered one after the other.
 	OrderKey string
 	// Tag is not sent, but returns in the [Answer].
 	Tag string
+	// Deadline is the time after the call from which no attempt begins. The answer is then a failure, or the response
+	// to a running attempt. Zero means that there is no deadline, and a negative one has already passed.
+	Deadline time.Duration
 }
 
 func (m Message) completed() Message {
@@ -56,11 +60,18 @@ type Answer struct {
 	Destination, Tag string
 	// Status is the HTTP status, or 0 after a failure.
 	Status int
-	// Headers holds names in lower case, and values.
+	// Headers holds names in lower case, and values. After a failure, Headers and Body are those of the response with
+	// which it ended, if any.
 	Headers [][2]string
 	Body    []byte
-	// Failure is the reason why the delivery was given up. The destination may still have acted.
+	// Failure is the reason why the delivery has failed.
 	Failure string
+	// Uncertain tells whether the delivery has failed, and the destination may have acted all the same.
+	Uncertain bool
+	// Attempts is the number of attempts.
+	Attempts int
+	// LastStatus is the status of the response with which the delivery ended, also after a failure, or else 0.
+	LastStatus int
 }
 
 // OK tells whether the status is from 200 to 299.

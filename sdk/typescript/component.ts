@@ -3,13 +3,13 @@
 import "./async.ts";
 import "./utf8.ts";
 
-import host from "lockstep:machine/host@0.2.0";
+import host from "lockstep:machine/host@0.3.0";
 import { createConsole } from "./console.ts";
 import { type Call, Context, type Entry } from "./context.ts";
 import { toBytes, toText } from "./encoding.ts";
 import { installGlobals, show } from "./globals.ts";
 import { activate, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
-import { Answer } from "./messages.ts";
+import { Answer, type Answered } from "./messages.ts";
 import { complete } from "./promises.ts";
 import { describeRoutes } from "./routes.ts";
 import { noteFailure } from "./stack.ts";
@@ -42,8 +42,8 @@ export function migrate(call: Call): void {
   run(call, (context) => activate(machine, context));
 }
 
-export function onAnswer(call: Call, ...parts: ConstructorParameters<typeof Answer>): void {
-  run(call, (context) => callOnAnswer(machine, context, new Answer(...parts)));
+export function onAnswer(call: Call, ...parts: Answered): void {
+  run(call, (context) => callOnAnswer(machine, context, new Answer(...parts, host.answerDetails())));
 }
 
 export function backfill(call: Call, name: string, entry: Entry | null): void {

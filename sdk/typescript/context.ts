@@ -3,7 +3,7 @@
 import { type Data, keyToText, toBytes, toText } from "./encoding.ts";
 import { decode, encode, toJson } from "./json.ts";
 import type { Machine } from "./machine.ts";
-import { type Request, type Sent, toSent } from "./messages.ts";
+import { type Request, type Sent, toSent, type WithForm } from "./messages.ts";
 import { keyAfter, toOrdered, Writes } from "./writes.ts";
 
 /** The first page of a loop is small, because many loops need only one entry. */
@@ -25,11 +25,17 @@ export interface Host {
   log(text: Uint8Array): void;
 }
 
-/** The whole interface, which Lockstep and `testing.ts` implement. */
+/** The interface in version 0.2.0. */
 export interface ApplicationHost extends Host {
   caller(): [name: string, role: Caller["role"]];
   send(...message: Sent): bigint;
   startBackfill(name: string, prefix: Uint8Array): void;
+}
+
+/** The whole interface of a context, which Lockstep and `testing.ts` implement. */
+export interface DeadlineHost extends ApplicationHost {
+  setDeadline(id: bigint, delayMs: bigint): void;
+  cancelMessage(id: bigint): void;
 }
 
 /** The verified identity behind a call. */
@@ -80,9 +86,9 @@ export class Context {
     context.#host = undefined;
   }
 
-  #live(): ApplicationHost {
+  #live(): DeadlineHost {
     if (!this.#host) throw new Error("the context belongs to a call that has ended");
-    return this.#host as ApplicationHost;
+    return this.#host as DeadlineHost;
   }
 
   /** Who made the request. */
@@ -200,10 +206,8 @@ export class Context {
 
   /** Makes Lockstep call `onTimer` no sooner than after the delay. This replaces a timer of the same name. */
   setTimer(name: string, delayMs: number): void {
-    if (typeof delayMs === "object" || Number.isNaN(Number(delayMs))) {
-      throw new TypeError(`the delay of timer ${name} is ${delayMs}, not a number of milliseconds`);
-    }
-    this.#live().setTimer(toBytes(name), BigInt(Math.ceil(Math.min(Math.max(delayMs, 0), Number.MAX_SAFE_INTEGER))));
+    const delay = toDelay(delayMs, name);
+    this.#live().setTimer(toBytes(name), delay);
   }
 
   /** Cancels a timer, if it is set. */
@@ -215,8 +219,21 @@ export class Context {
    * Queues an HTTP request to a declared destination, and returns the message's id. The request leaves only if the call
    * commits, and `onAnswer` gets its result.
    */
-  send(destination: string, request: Request = {}): number {
-    return Number(this.#live().send(...toSent(destination, request)));
+  send(destination: string, request: WithForm<Request> = {}): number {
+    const sent = toSent(destination, request);
+    const delay = request.deadlineMs === undefined ? undefined : toDelay(request.deadlineMs);
+    const id = this.#live().send(...sent);
+    if (delay !== undefined) this.#live().setDeadline(id, delay);
+    return Number(id);
+  }
+
+  /**
+   * Stops a message now, as its deadline would. Its answer comes in a later call. An id whose delivery has ended is
+   * ignored.
+   */
+  cancelMessage(id: number): void {
+    if (!Number.isSafeInteger(id) || id < 0) throw new TypeError(`${id} is not the id of a message`);
+    this.#live().cancelMessage(BigInt(id));
   }
 
   /** Starts one of the machine's `backfills` for the keys with a prefix. This replaces a running one of that name. */
@@ -239,4 +256,13 @@ function decodeStored<T>(key: Data, value: Uint8Array): T {
   } catch (error) {
     throw new Error(`cannot decode the value of key ${toJson(toText(toBytes(key)))}: ${error}`);
   }
+}
+
+/** Converts the delay of a timer, or else of a deadline, for the host. */
+function toDelay(delayMs: number, timer?: string): bigint {
+  if (typeof delayMs === "object" || Number.isNaN(Number(delayMs))) {
+    const what = timer === undefined ? "deadlineMs" : `the delay of timer ${timer}`;
+    throw new TypeError(`${what} is ${delayMs}, not a number of milliseconds`);
+  }
+  return BigInt(Math.ceil(Math.min(Math.max(delayMs, 0), Number.MAX_SAFE_INTEGER)));
 }

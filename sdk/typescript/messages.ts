@@ -6,6 +6,12 @@ import { encode, fromJson } from "./json.ts";
 /** A header's name and value. */
 export type Header = [name: string, value: string];
 
+/** The part of `URLSearchParams` that identifies it. Naming the class would add its code to every machine. */
+interface Form {
+  getAll(name: string): string[];
+  sort(): void;
+}
+
 /** The headers and the body of a request or a response. */
 export interface Content {
   headers?: Record<string, string> | Iterable<Header>;
@@ -20,11 +26,16 @@ export interface Request extends Content {
   method?: string;
   /** Is appended to the destination's URL. Pass variable parts through `encodeURIComponent`. */
   path?: string;
-  /** Messages to one destination with the same order key are delivered one after the other. */
+  /** Messages to one destination with the same order key are delivered and answered one after the other. */
   orderKey?: string;
   /** Is not sent, but returns with the answer. */
   tag?: string;
+  /** No attempt begins after this delay. The answer is then a failure, or the response to a running attempt. */
+  deadlineMs?: number;
 }
+
+/** Allows `URLSearchParams` as the body. They set the `Content-Type` of a form, unless `headers` has another. */
+export type WithForm<T extends Content> = Omit<T, "body"> & { body?: Data | Form };
 
 /** The parameters of `send` in `machine.wit`. */
 export type Sent = [
@@ -37,7 +48,26 @@ export type Sent = [
   tag: Uint8Array,
 ];
 
-/** The response to a message, or the reason why its delivery was given up. */
+/** The parameters of `on-answer` in `machine.wit`. */
+export type Answered = [
+  id: bigint,
+  destination: string,
+  tag: Uint8Array,
+  status: number,
+  headers: Header[],
+  body: Uint8Array,
+  failure: string,
+];
+
+/** The result of `answer-details` in `machine.wit`. */
+export type Details = [attempts: number, uncertain: boolean, lastStatus: number];
+
+/**
+ * The response to a message, or the reason why its delivery has failed. After a failure, the headers and the body are
+ * those of the response with which it ended, if any.
+ *
+ * Every answer from Lockstep has the optional members. An object that a test passes as an answer may omit them.
+ */
 class MessageAnswer {
   /** The number that `context.send` returned. */
   readonly id: number;
@@ -50,10 +80,16 @@ class MessageAnswer {
   /** The names are in lower case. The values of a repeated header are joined with commas. */
   readonly headers: Record<string, string>;
   readonly body: Uint8Array;
-  /** Why the delivery was given up. The destination may still have acted. */
+  /** Why the delivery has failed. */
   readonly failure: string | undefined;
+  /** Whether the delivery has failed, and the destination may have acted all the same. */
+  readonly uncertain?: boolean;
+  /** The number of attempts. */
+  readonly attempts?: number;
+  /** The status of the response with which the delivery ended, also after a failure. It is 0 if there is none. */
+  readonly lastStatus?: number;
 
-  /** Takes the parameters of `on-answer` in `machine.wit`. */
+  /** Takes the parameters of `on-answer` in `machine.wit`, and the details. */
   constructor(
     id: bigint,
     destination: string,
@@ -62,6 +98,7 @@ class MessageAnswer {
     headers: Header[],
     body: Uint8Array,
     failure: string,
+    details: Details = [0, status === 0, status],
   ) {
     this.id = Number(id);
     this.destination = destination;
@@ -71,6 +108,7 @@ class MessageAnswer {
     this.headers = headersByName(headers);
     this.body = body;
     this.failure = status === 0 ? failure : undefined;
+    [this.attempts, this.uncertain, this.lastStatus] = details;
   }
 
   /** Returns the body as text. */
@@ -98,9 +136,9 @@ export function headersByName(headers: Header[]): Record<string, string> {
 }
 
 /** Converts a request for the host, which checks the rules of HTTP. */
-export function toSent(destination: string, request: Request): Sent {
+export function toSent(destination: string, request: WithForm<Request>): Sent {
   if (typeof request !== "object") throw new TypeError("a request must be an object, such as { path, json }");
-  const { method = "POST", path = "", orderKey = "", tag = "", ...content } = request;
+  const { method = "POST", path = "", orderKey = "", tag = "", deadlineMs: _, ...content } = request;
   return [
     checkedText(destination, "the destination"),
     checkedText(method, "the method"),
@@ -112,16 +150,24 @@ export function toSent(destination: string, request: Request): Sent {
 }
 
 /** Returns the headers and the body. The build checks no types, so this refuses a misspelled option. */
-export function encodeContent({ headers = [], body, json, ...others }: Content): [Header[], Uint8Array] {
+export function encodeContent({ headers = [], body, json, ...others }: WithForm<Content>): [Header[], Uint8Array] {
   for (const name in others) throw new TypeError(`a message has no option ${name}`);
   const pairs = Symbol.iterator in headers ? [...headers] : Object.entries(headers);
   const list = pairs.map(
     ([name, value]): Header => [checkedText(name, "a header's name"), checkedText(value, `header ${name}`)],
   );
-  if (json === undefined) return [list, toBytes(body ?? "")];
-  if (body !== undefined) throw new TypeError("a message cannot have both body and json");
-  if (!list.some(([name]) => name.toLowerCase() === "content-type")) list.push(["Content-Type", "application/json"]);
-  return [list, toBytes(encode(json, "message", "json"))];
+  const typed = (type: string): Header[] =>
+    list.some(([name]) => name.toLowerCase() === "content-type") ? list : [...list, ["Content-Type", type]];
+  if (json !== undefined) {
+    if (body !== undefined) throw new TypeError("a message cannot have both body and json");
+    return [typed("application/json"), toBytes(encode(json, "message", "json"))];
+  }
+  if (isForm(body)) return [typed("application/x-www-form-urlencoded"), toBytes(String(body))];
+  return [list, toBytes(body ?? "")];
+}
+
+function isForm(body: unknown): body is Form {
+  return typeof (body as Form | undefined)?.getAll === "function" && typeof (body as Form).sort === "function";
 }
 
 /** The bindings would trap without a message. */

@@ -9,11 +9,21 @@ import { type Caller, Context } from "./context.ts";
 import { type Data, toBytes } from "./encoding.ts";
 import { encode, fromJson } from "./json.ts";
 import { activate, andThen, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
-import { Answer, type Content, encodeContent, type Header } from "./messages.ts";
+import { Answer, type Content, encodeContent } from "./messages.ts";
 import { completeInNode } from "./node.ts";
 import { describeRoutes } from "./routes.ts";
+import * as deliveries from "./testing/delivery.ts";
 import { type Message, problemOfResponse } from "./testing/message.ts";
-import { DELAY_MIN_MS, type Event, Failure, type Job, type State, Transaction, toHex } from "./testing/transaction.ts";
+import {
+  answerJob,
+  DELAY_MIN_MS,
+  type Event,
+  Failure,
+  type Job,
+  type State,
+  Transaction,
+  toHex,
+} from "./testing/transaction.ts";
 
 export { type Event, Failure, type Message };
 
@@ -83,22 +93,48 @@ export class Service {
     return this.#inOrder(() => this.#state.store.get(toHex(toBytes(key)))?.slice());
   }
 
-  /** Returns the messages that a delivery worker would send now, which excludes those that an order key holds back. */
+  /**
+   * Returns the messages that a worker could deliver now or is delivering. A message waits until the handler has
+   * succeeded for the earlier ones with its order key.
+   */
   messages(): Message[] {
-    return this.#inOrder(() => this.#ready());
+    return this.#inOrder(() => this.#ready().map((it) => it.message));
   }
 
-  /** Answers one of {@link messages}. If the handler fails, this throws, and {@link advance} repeats the handler. */
+  /**
+   * Answers one of {@link messages}. If the handler fails, this throws, and {@link advance} repeats the handler.
+   *
+   * The handler gets an uncertain failure for a status from 500, and for any status but 2xx after {@link loseResponse}.
+   */
   answer(id: number, status: number, content: Content = {}): void | Promise<void> {
     const [headers, body] = encodeContent(content);
     const problem = problemOfResponse(status, headers, body);
     if (problem) throw new RangeError(problem);
-    return this.#finishDelivery(id, status, headers, new Uint8Array(body), "");
+    const response = new Uint8Array(body);
+    return this.#deliver(id, (delivery) => deliveries.respond(delivery, [status, headers, response]));
   }
 
-  /** Gives up the delivery of one of {@link messages}, and otherwise acts like {@link answer}. */
+  /** Gives up after an attempt on which the destination may have acted, and otherwise acts like {@link answer}. */
   fail(id: number, reason: string): void | Promise<void> {
-    return this.#finishDelivery(id, 0, [], new Uint8Array(), reason);
+    return this.#deliver(id, (delivery) => deliveries.end(deliveries.lose(delivery), reason ?? ""));
+  }
+
+  /**
+   * Is {@link fail} for an attempt that did not reach the destination. The failure is certain, unless an earlier
+   * response was lost.
+   */
+  failUnsent(id: number, reason: string): void | Promise<void> {
+    return this.#deliver(id, (delivery) => deliveries.end(delivery, reason ?? ""));
+  }
+
+  /** Makes an attempt on which the destination may have acted, but whose response is lost. The delivery goes on. */
+  loseResponse(id: number): void | Promise<void> {
+    return this.#deliver(id, deliveries.lose);
+  }
+
+  /** Begins an attempt, which runs until another of these methods ends it. A deadline or a cancellation waits for it. */
+  beginAttempt(id: number): void | Promise<void> {
+    return this.#deliver(id, (delivery) => delivery);
   }
 
   /** Returns the names of the running backfills. */
@@ -163,13 +199,18 @@ export class Service {
 
   /** Schedules the job's retry and runs it. Only a call that commits removes the retry again. */
   #attempt(key: string, job: Job): void | Promise<void> {
+    if (job.kind === "answer" && !this.#hasAnswerToPass(job.id)) {
+      // The end of the running attempt, or the message's turn, schedules the job again.
+      this.#state.jobs.delete(key);
+      return;
+    }
     const deadline = this.#clock + (RETRY_MS << Math.min(job.failures, RETRY_DOUBLINGS_MAX));
     this.#state.jobs.set(key, { ...job, deadline, failures: job.failures + 1 });
     this.#sequence++;
     return this.#run(WRITE_BYTES_MAX, this.#version, (context, transaction) => {
       transaction.jobs.delete(key);
       if (job.kind === "timer") return fire(this.#machine, context, job.name);
-      if (job.kind === "answer") return callOnAnswer(this.#machine, context, new Answer(...structuredClone(job.parts)));
+      if (job.kind === "answer") return this.#passAnswer(job.id, context, transaction);
       const entry = transaction.scan(job.next, null, 1).find(([it]) => toHex(it).startsWith(toHex(job.prefix)));
       if (entry)
         transaction.jobs.set(key, { ...job, next: Uint8Array.of(...entry[0], 0), deadline: this.#clock, failures: 0 });
@@ -177,32 +218,40 @@ export class Service {
     });
   }
 
-  #ready(): Message[] {
-    const busy = new Set<string>();
-    return [...this.#state.outbox.values()].filter(({ destination, orderKey }) => {
-      const queue = `${destination}/${orderKey}`;
-      return orderKey === "" || (!busy.has(queue) && busy.add(queue));
+  #ready(): deliveries.Delivery[] {
+    const { outbox } = this.#state;
+    const open = [...outbox.values()].filter((it) => deliveries.isOpen(it, this.#clock));
+    return open.filter((it) => deliveries.firstInQueue(outbox, it.message) === it);
+  }
+
+  /** Begins an attempt unless one is running, and gives it an outcome. */
+  #deliver(id: number, outcome: (running: deliveries.Delivery) => deliveries.Delivery): void | Promise<void> {
+    return this.#inOrder(() => {
+      const ready = this.#ready().find((it) => it.message.id === id);
+      if (!ready) throw new RangeError(`message ${id} is not ready for delivery`);
+      const delivery = outcome(deliveries.begin(ready));
+      this.#state.outbox.set(id, delivery);
+      const job = answerJob(id, this.#clock + DELAY_MIN_MS);
+      if (delivery.answer) return this.#attempt(...job);
+      if (deliveries.isStopped(delivery, this.#clock)) this.#state.jobs.set(...job);
+      return undefined;
     });
   }
 
-  #finishDelivery(id: number, ...result: [number, Header[], Uint8Array, string]): void | Promise<void> {
-    return this.#inOrder(() => {
-      const message = this.#ready().find((it) => it.id === id);
-      if (!message) throw new RangeError(`message ${id} is not ready for delivery`);
-      this.#state.outbox.delete(id);
-      const parts: ConstructorParameters<typeof Answer> = [
-        BigInt(id),
-        message.destination,
-        toBytes(message.tag),
-        ...result,
-      ];
-      return this.#attempt(`answer ${String(id).padStart(16)}`, {
-        kind: "answer",
-        parts,
-        deadline: this.#clock,
-        failures: 0,
-      });
-    });
+  /** Ends the delivery of a stopped message if it can, and returns whether the handler may get the answer now. */
+  #hasAnswerToPass(id: number): boolean {
+    const { outbox } = this.#state;
+    const delivery = deliveries.endIfQuiet(outbox.get(id) as deliveries.Delivery);
+    outbox.set(id, delivery);
+    return delivery.answer !== undefined && deliveries.firstInQueue(outbox, delivery.message) === delivery;
+  }
+
+  #passAnswer(id: number, context: Context, { outbox, jobs }: Transaction): void | Promise<void> {
+    const { message, answer } = outbox.get(id) as Required<deliveries.Delivery>;
+    outbox.delete(id);
+    const next = deliveries.firstInQueue(outbox, message);
+    if (next?.answer) jobs.set(...answerJob(next.message.id, this.#clock + DELAY_MIN_MS));
+    return callOnAnswer(this.#machine, context, new Answer(...structuredClone(answer)));
   }
 
   /** Starts an operation when the earlier ones have ended. The result may be a promise, as the class describes. */

@@ -1,4 +1,4 @@
-// An order service. It reserves stock, charges through a payment provider, and releases the stock after a timeout.
+// An order service. It reserves stock, charges through a payment provider, and refunds a charge in doubt.
 package main
 
 import (
@@ -14,10 +14,10 @@ var machine = lockstep.Application{
 	Apply: lockstep.Dispatch(lockstep.Routes{
 		"restock": lockstep.Doc("Adds stock of an item, and sets its price.", lockstep.JSON(restock)),
 		"order":   lockstep.Doc("Reserves stock, and charges for it.", lockstep.JSON(place)),
+		"cancel":  lockstep.Doc("Stops the payment of a pending order, unless it is too late.", lockstep.JSON(cancel)),
 	}),
 	Query:    lockstep.Dispatch(lockstep.Routes{"stock": lockstep.JSON(stock), "status": lockstep.JSON(status)}),
 	OnAnswer: onAnswer,
-	OnTimer:  func(ctx *lockstep.Context, id string) error { return settle(ctx, id, "expired") },
 }
 
 func init() { lockstep.RegisterApplication(machine) }
@@ -35,6 +35,10 @@ type Order struct {
 	Quantity int64  `json:"quantity"`
 	Amount   int64  `json:"amount"`
 	Status   string `json:"status"`
+}
+
+type OrderID struct {
+	ID string `json:"id" lockstep:"required"`
 }
 
 func restock(ctx *lockstep.Context, request struct {
@@ -76,43 +80,51 @@ func place(ctx *lockstep.Context, request struct {
 		Order  string `json:"order"`
 		Amount int64  `json:"amount"`
 	}{id, order.Amount}
-	ctx.Send("payments", lockstep.Message{Path: "/charges", JSON: charge, OrderKey: id, Tag: "charge/" + id})
-	ctx.SetTimer(id, time.Minute)
+	message := lockstep.Message{Path: "/charges", JSON: charge, Tag: "charge/" + id, Deadline: time.Minute}
+	ctx.PutJSON("charge/"+id, ctx.Send("payments", message))
+	return order, nil
+}
+
+func cancel(ctx *lockstep.Context, request OrderID) (Order, error) {
+	order, err := status(ctx, request)
+	if err != nil {
+		return order, err
+	}
+	var charge uint64
+	if !ctx.GetJSON("charge/"+order.ID, &charge) {
+		return order, fmt.Errorf("order %s is no longer pending", order.ID)
+	}
+	ctx.CancelMessage(charge)
 	return order, nil
 }
 
 func onAnswer(ctx *lockstep.Context, answer lockstep.Answer) error {
-	switch kind, id, _ := strings.Cut(answer.Tag, "/"); {
-	case kind == "charge" && answer.OK():
-		return settle(ctx, id, "paid")
-	case kind == "charge" && answer.Status/100 == 4:
-		return settle(ctx, id, "declined")
-	case kind == "charge":
-		return settle(ctx, id, "expired")
-	case !answer.OK():
-		ctx.Logf("the refund of order %s failed: %d %s", id, answer.Status, answer.Failure)
-	}
-	return nil
-}
-
-// settle gives a pending order its final status.
-func settle(ctx *lockstep.Context, id, status string) error {
+	kind, id, _ := strings.Cut(answer.Tag, "/")
 	var order Order
-	if !ctx.GetJSON("order/"+id, &order) || order.Status != "pending" {
-		return nil
+	ctx.GetJSON("order/"+id, &order)
+	switch {
+	case kind == "refund" && answer.OK():
+		order.Status = "refunded"
+	case kind == "refund":
+		// Even after a 404, the charge may still arrive. A person must then look at the provider's books.
+		order.Status = "unresolved"
+	case answer.OK():
+		order.Status = "paid"
+	case answer.Uncertain:
+		// The provider may have charged, although the delivery has failed.
+		order.Status = "refunding"
+		ctx.Send("payments", lockstep.Message{Path: "/refunds", JSON: map[string]string{"order": id}, Tag: "refund/" + id})
+	case answer.Status == 0:
+		order.Status = "expired"
+	default:
+		order.Status = "declined"
 	}
-	order.Status = status
-	save(ctx, order)
-	ctx.CancelTimer(id)
-	if status != "paid" {
+	if kind == "charge" && !answer.OK() {
 		stock := load(ctx, order.Item)
 		ctx.PutJSON("stock/"+order.Item, Stock{stock.Available + order.Quantity, stock.Price})
 	}
-	if status == "expired" {
-		// The charge may still succeed. The order key makes the refund follow it.
-		refund := map[string]string{"order": id}
-		ctx.Send("payments", lockstep.Message{Path: "/refunds", JSON: refund, OrderKey: id, Tag: "refund/" + id})
-	}
+	ctx.Delete("charge/" + id)
+	save(ctx, order)
 	return nil
 }
 
@@ -122,9 +134,7 @@ func stock(ctx *lockstep.Context, request struct {
 	return load(ctx, request.Item), nil
 }
 
-func status(ctx *lockstep.Context, request struct {
-	ID string `json:"id" lockstep:"required"`
-}) (order Order, _ error) {
+func status(ctx *lockstep.Context, request OrderID) (order Order, _ error) {
 	caller := ctx.Caller()
 	if !ctx.GetJSON("order/"+request.ID, &order) || order.Customer != caller.Name && caller.Role != lockstep.RoleAdmin {
 		return Order{}, fmt.Errorf("order %s does not exist", request.ID)

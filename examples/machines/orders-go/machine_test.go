@@ -33,15 +33,37 @@ func TestChargePaysTheOrder(t *testing.T) {
 	expect(t, shop.Query, `{"status":{"id":"1"}}`, `"paid"`)
 }
 
-func TestTimeoutReleasesTheStockAndRefundsALateCharge(t *testing.T) {
-	shop, charge := withOrder(t)
-	if err := shop.Advance(time.Minute); err != nil {
-		t.Fatal(err)
-	}
-	expect(t, shop.Query, `{"stock":{"item":"tea"}}`, `"available":10`)
-	if err := shop.Answer(charge.ID, 200, ""); err != nil || shop.Messages()[0].Path != "/refunds" {
+func TestOrderThatNeverReachedTheProviderExpiresWithoutARefund(t *testing.T) {
+	shop, _ := withOrder(t)
+	if err := shop.Advance(time.Minute); err != nil || len(shop.Messages()) > 0 {
 		t.Fatalf("got %v, %v", shop.Messages(), err)
 	}
+	expect(t, shop.Query, `{"status":{"id":"1"}}`, `"expired"`)
+	expect(t, shop.Query, `{"stock":{"item":"tea"}}`, `"available":10`)
+}
+
+func TestRefusalAfterALostResponseIsRefunded(t *testing.T) {
+	for refund, status := range map[int]string{200: `"refunded"`, 404: `"unresolved"`} {
+		shop, charge := withOrder(t)
+		shop.LoseResponse(charge.ID)
+		if err := shop.Answer(charge.ID, 403, ""); err != nil || shop.Messages()[0].Path != "/refunds" {
+			t.Fatalf("got %v, %v", shop.Messages(), err)
+		}
+		if err := shop.Answer(shop.Messages()[0].ID, refund, ""); err != nil {
+			t.Fatal(err)
+		}
+		expect(t, shop.Query, `{"status":{"id":"1"}}`, status)
+	}
+}
+
+func TestCancellationComesTooLateForARunningCharge(t *testing.T) {
+	shop, charge := withOrder(t)
+	shop.BeginAttempt(charge.ID)
+	expect(t, shop.Call, `{"cancel":{"id":"1"}}`, `"pending"`)
+	if err := shop.Answer(charge.ID, 200, ""); err != nil {
+		t.Fatal(err)
+	}
+	expect(t, shop.Query, `{"status":{"id":"1"}}`, `"paid"`)
 }
 
 func TestRequestNeedsItsFields(t *testing.T) {

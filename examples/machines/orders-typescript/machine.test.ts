@@ -36,19 +36,37 @@ test("a declined order releases its stock", () => {
   assert.deepEqual(requests(shop), []);
 });
 
-test("a charge that succeeds too late is refunded", () => {
+test("an order that never reached the provider expires without a refund", () => {
   const shop = shopWithOrder();
   shop.advance(60_000);
-  shop.answer(1, 201);
   assertState(shop, "expired", 10);
-  assert.deepEqual(requests(shop), [["/refunds", { order: "a" }]]);
+  assert.deepEqual(requests(shop), []);
 });
 
-test("a charge with an unknown outcome is refunded", () => {
+test("a refusal after a lost response is refunded", () => {
+  const shop = shopWithOrder();
+  shop.loseResponse(1);
+  shop.answer(1, 403);
+  assertState(shop, "refunding", 10);
+  assert.deepEqual(requests(shop), [["/refunds", { order: "a" }]]);
+  shop.answer(2, 200);
+  assertState(shop, "refunded", 10);
+});
+
+test("a refund that fails leaves the order to a person", () => {
   const shop = shopWithOrder();
   shop.fail(1, "timed out");
-  assertState(shop, "expired", 10);
-  assert.deepEqual(requests(shop), [["/refunds", { order: "a" }]]);
+  shop.answer(2, 404);
+  assertState(shop, "unresolved", 10);
+});
+
+test("a cancellation comes too late for a running charge", () => {
+  const shop = shopWithOrder();
+  shop.beginAttempt(1);
+  shop.call({ cancel: { id: "a" } });
+  shop.advance(1_000);
+  shop.answer(1, 201);
+  assertState(shop, "paid", 8);
 });
 
 test("another customer can neither see the order nor restock", () => {

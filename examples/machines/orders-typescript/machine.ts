@@ -1,8 +1,8 @@
-/** An order service. It reserves stock, charges through a payment provider, and releases the stock after a timeout. */
+/** An order service. It reserves stock, charges through a payment provider, and refunds a charge in doubt. */
 
 import { type Answer, type Context, dispatch, type Machine, Rejection, route, t } from "./lockstep/index.ts";
 
-const PAYMENT_TIMEOUT_MS = 60_000;
+const PAYMENT_DEADLINE_MS = 60_000;
 /** Keeps amounts far from 2^53, above which a `number` is not exact. */
 const NUMBER_MAX = 1_000_000;
 
@@ -15,7 +15,7 @@ const Order = t.object({
   item: t.string,
   quantity: t.integer,
   amount: t.integer,
-  status: t.oneOf("pending", "paid", "declined", "expired"),
+  status: t.oneOf("pending", "paid", "declined", "expired", "refunding", "refunded", "unresolved"),
 });
 type Order = ReturnType<typeof Order>;
 
@@ -41,13 +41,25 @@ const order = route(
     const { available, price } = loadStock(context, item);
     if (available < quantity) throw new Rejection(`not enough stock of ${item}`);
     const amount = quantity * price;
-    // The reservation, the charge, the timer and the order commit together.
+    // The reservation, the charge and the order commit together.
     context.putJson(`stock/${item}`, { available: available - quantity, price });
-    context.send("payments", { path: "/charges", json: { order: id, amount }, orderKey: id, tag: `charge/${id}` });
-    context.setTimer(id, PAYMENT_TIMEOUT_MS);
+    const charge = { path: "/charges", json: { order: id, amount }, tag: `charge/${id}` };
+    context.putJson(`charge/${id}`, context.send("payments", { ...charge, deadlineMs: PAYMENT_DEADLINE_MS }));
     return save(context, { id, customer: context.caller.name, item, quantity, amount, status: "pending" });
   },
   { description: "Reserves stock and starts the payment.", reply: Order },
+);
+
+const cancel = route(
+  { id: t.string },
+  (context, { id }) => {
+    const order = loadOwnOrder(context, id);
+    const charge = context.getJson<number>(`charge/${id}`);
+    if (charge === undefined) throw new Rejection(`order ${id} is no longer pending`);
+    context.cancelMessage(charge);
+    return order;
+  },
+  { description: "Stops the payment of a pending order, unless it is too late.", reply: Order },
 );
 
 const stock = route({ item: t.string }, (context, { item }) => loadStock(context, item), {
@@ -55,52 +67,47 @@ const stock = route({ item: t.string }, (context, { item }) => loadStock(context
   reply: Stock,
 });
 
-const status = route(
-  { id: t.string },
-  (context, { id }) => {
-    const order = context.getJson<Order>(`order/${id}`);
-    const { name, role } = context.caller;
-    if (!order || (order.customer !== name && role !== "admin")) throw new Rejection(`order ${id} does not exist`);
-    return order;
-  },
-  { description: "Returns an order to its customer or an admin.", reply: Order },
-);
+const status = route({ id: t.string }, (context, { id }) => loadOwnOrder(context, id), {
+  description: "Returns an order to its customer or an admin.",
+  reply: Order,
+});
 
 function onAnswer(context: Context, answer: Answer): void {
   const id = answer.tag.slice(answer.tag.indexOf("/") + 1);
+  const order = context.getJson<Order>(`order/${id}`) as Order;
   if (answer.tag.startsWith("refund/")) {
-    if (!answer.ok) context.log(`the refund of order ${id} failed: ${answer.failure ?? answer.status}`);
-  } else if (answer.ok) {
-    settle(context, id, "paid");
-  } else {
-    settle(context, id, answer.status >= 400 && answer.status < 500 ? "declined" : "expired");
+    // Even after a 404, the charge may still arrive. A person must then look at the provider's books.
+    save(context, { ...order, status: answer.ok ? "refunded" : "unresolved" });
+    return;
   }
-}
-
-function onTimer(context: Context, id: string): void {
-  settle(context, id, "expired");
-}
-
-/** Ends a pending order. The answer or the timer decides, whichever comes first. */
-function settle(context: Context, id: string, status: Order["status"]): void {
-  const order = context.getJson<Order>(`order/${id}`);
-  if (order?.status !== "pending") return;
-  context.cancelTimer(id);
+  const status = statusAfterCharge(answer);
+  context.delete(`charge/${id}`);
   if (status !== "paid") {
     const { available, price } = loadStock(context, order.item);
     context.putJson(`stock/${order.item}`, { available: available + order.quantity, price });
   }
-  if (status === "expired") {
-    // The provider may have charged, or may still do so. The order key makes the refund follow the charge.
-    context.send("payments", { path: "/refunds", json: { order: id }, orderKey: id, tag: `refund/${id}` });
-  }
+  if (status === "refunding") context.send("payments", { path: "/refunds", json: { order: id }, tag: `refund/${id}` });
   save(context, { ...order, status });
+}
+
+function statusAfterCharge(answer: Answer): Order["status"] {
+  if (answer.ok) return "paid";
+  // The provider may have charged, although the delivery has failed.
+  if (answer.uncertain) return "refunding";
+  return answer.status === 0 ? "expired" : "declined";
 }
 
 function save(context: Context, order: Order): Order {
   context.putJson(`order/${order.id}`, order);
   // Every client can watch events, so they name no customer.
   context.emitJson("order", { id: order.id, status: order.status });
+  return order;
+}
+
+function loadOwnOrder(context: Context, id: string): Order {
+  const order = context.getJson<Order>(`order/${id}`);
+  const { name, role } = context.caller;
+  if (!order || (order.customer !== name && role !== "admin")) throw new Rejection(`order ${id} does not exist`);
   return order;
 }
 
@@ -113,8 +120,7 @@ function checkRange(name: string, value: number): void {
 }
 
 export default {
-  apply: dispatch({ restock, order }),
+  apply: dispatch({ restock, order, cancel }),
   query: dispatch({ stock, status }),
   onAnswer,
-  onTimer,
 } satisfies Machine;

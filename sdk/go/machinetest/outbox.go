@@ -17,12 +17,12 @@ type Message struct {
 	lockstep.Message
 }
 
-// Messages returns the messages that a worker could deliver now, by id. Of those with one order key, that is the first.
+// Messages returns the messages that a worker could deliver now or is delivering, by id. A message waits until the
+// handler has succeeded for the earlier ones with its order key.
 func (s *Service) Messages() (ready []Message) {
-	seen := map[[2]string]bool{}
-	for _, message := range s.messages {
-		if key := [2]string{message.Destination, message.OrderKey}; message.OrderKey == "" || !seen[key] {
-			ready, seen[key] = append(ready, message), true
+	for _, d := range s.deliveries {
+		if d.isOpen(s.clock) && s.hasTurn(d.Message) {
+			ready = append(ready, d.Message)
 		}
 	}
 	return ready
@@ -30,29 +30,65 @@ func (s *Service) Messages() (ready []Message) {
 
 // Answer answers a message. If the handler fails, [Service.Advance] passes the answer to it again. Answer panics if the
 // message is not among [Service.Messages], or no worker could report this answer.
+//
+// The handler gets an uncertain failure for a status from 500, and for any status but 2xx after
+// [Service.LoseResponse].
 func (s *Service) Answer(id uint64, status int, body string, headers ...[2]string) error {
 	if problem := checkAnswer(status, body, headers); problem != "" {
 		panic("invalid answer: " + problem)
 	}
-	answer := lockstep.Answer{ID: id, Status: status, Body: []byte(body)}
+	answer := lockstep.Answer{Status: status, Body: []byte(body)}
 	for _, header := range headers {
 		answer.Headers = append(answer.Headers, [2]string{strings.ToLower(header[0]), header[1]})
 	}
-	return s.settle(answer)
+	s.attempt(id).respond(answer)
+	return s.perform(answerKey(id), task{})
 }
 
-// Fail gives up the delivery of a message, and is otherwise like [Service.Answer].
+// Fail gives up after an attempt on which the destination may have acted, and is otherwise like [Service.Answer].
 func (s *Service) Fail(id uint64, reason string) error {
-	return s.settle(lockstep.Answer{ID: id, Failure: reason})
+	d := s.attempt(id)
+	d.lose()
+	d.end(lockstep.Answer{Failure: reason})
+	return s.perform(answerKey(id), task{})
 }
 
-func (s *Service) settle(answer lockstep.Answer) error {
-	for _, message := range s.Messages() {
-		if message.ID == answer.ID {
-			answer.Destination, answer.Tag = message.Destination, message.Tag
-			s.messages = slices.DeleteFunc(s.messages, func(other Message) bool { return other.ID == answer.ID })
-			return s.perform(taskKey{kind: answerTask, id: answer.ID}, task{answer: answer})
-		}
+// FailUnsent is [Service.Fail] for an attempt that did not reach the destination. The failure is certain, unless an
+// earlier response was lost.
+func (s *Service) FailUnsent(id uint64, reason string) error {
+	s.attempt(id).end(lockstep.Answer{Failure: reason})
+	return s.perform(answerKey(id), task{})
+}
+
+// LoseResponse makes an attempt on which the destination may have acted, but whose response is lost. The delivery goes
+// on.
+func (s *Service) LoseResponse(id uint64) {
+	d := s.attempt(id)
+	d.lose()
+	if d.isStopped(s.clock) {
+		s.tasks[answerKey(id)] = task{deadline: s.clock + 1}
 	}
-	panic(fmt.Sprintf("message %d is not ready for an answer", answer.ID))
+}
+
+// BeginAttempt begins an attempt, which runs until another of these methods ends it. A deadline or a cancellation waits
+// for it.
+func (s *Service) BeginAttempt(id uint64) { s.attempt(id) }
+
+// attempt returns a delivery with a running attempt.
+func (s *Service) attempt(id uint64) *delivery {
+	d := s.delivery(id)
+	if d == nil || !d.isOpen(s.clock) || !s.hasTurn(d.Message) {
+		panic(fmt.Sprintf("message %d is not ready for an answer", id))
+	}
+	d.begin()
+	return d
+}
+
+// passTurn removes a message whose handler has succeeded.
+func (s *Service) passTurn(done Message) {
+	s.deliveries = slices.DeleteFunc(s.deliveries, func(d delivery) bool { return d.ID == done.ID })
+	next := slices.IndexFunc(s.deliveries, func(d delivery) bool { return d.sharesQueue(done) })
+	if next >= 0 && s.deliveries[next].answer != nil {
+		s.tasks[answerKey(s.deliveries[next].ID)] = task{deadline: s.clock + 1}
+	}
 }

@@ -27,10 +27,11 @@ type taskKey struct {
 	id   uint64
 }
 
+func answerKey(id uint64) taskKey { return taskKey{kind: answerTask, id: id} }
+
 type task struct {
 	deadline uint64
 	failures int
-	answer   lockstep.Answer
 	// next is the least key that a backfill has not passed.
 	prefix, next string
 }
@@ -38,13 +39,25 @@ type task struct {
 // pending is what calls have left for later.
 type pending struct {
 	tasks map[taskKey]task
-	// messages holds those without an answer, by id.
-	messages []Message
-	lastID   uint64
+	// deliveries is ordered by id.
+	deliveries []delivery
+	lastID     uint64
 }
 
 func (p pending) clone() pending {
-	return pending{maps.Clone(p.tasks), slices.Clone(p.messages), p.lastID}
+	return pending{maps.Clone(p.tasks), slices.Clone(p.deliveries), p.lastID}
+}
+
+// delivery returns nil if there is no such message.
+func (p pending) delivery(id uint64) *delivery {
+	if index := slices.IndexFunc(p.deliveries, func(d delivery) bool { return d.ID == id }); index >= 0 {
+		return &p.deliveries[index]
+	}
+	return nil
+}
+
+func (p pending) hasTurn(m Message) bool {
+	return !slices.ContainsFunc(p.deliveries, func(d delivery) bool { return d.ID < m.ID && d.sharesQueue(m) })
 }
 
 func (p pending) nextTask(end uint64) (taskKey, bool) {
@@ -90,7 +103,12 @@ func (s *Service) perform(key taskKey, due task) error {
 	case timerTask:
 		handler = func(ctx *lockstep.Context) error { return s.machine.Fire(ctx, key.name) }
 	case answerTask:
-		answer := due.answer
+		d := s.delivery(key.id)
+		if d.endIfQuiet(); d.answer == nil || !s.hasTurn(d.Message) {
+			// The end of the running attempt, or the message's turn, schedules the task again.
+			return nil
+		}
+		answer := *d.answer
 		answer.Headers, answer.Body = slices.Clone(answer.Headers), slices.Clone(answer.Body)
 		handler = func(ctx *lockstep.Context) error { return s.machine.Receive(ctx, answer) }
 	case backfillTask:
@@ -106,6 +124,8 @@ func (s *Service) perform(key taskKey, due task) error {
 		due.deadline = s.clock + retryMicros<<min(due.failures, retryDoublingsMax)
 		due.failures++
 		s.tasks[key] = due
+	} else if key.kind == answerTask {
+		s.passTurn(s.delivery(key.id).Message)
 	}
 	return err
 }

@@ -116,8 +116,22 @@ func (t *transaction) Send(destination string, m lockstep.Message) uint64 {
 	t.change(3*changeOverhead + requestBytes + len(m.OrderKey) + len(m.Tag))
 	m.Headers, m.Body = maps.Clone(m.Headers), slices.Clone(m.Body)
 	t.lastID++
-	t.messages = append(t.messages, Message{t.lastID, destination, m})
+	t.deliveries = append(t.deliveries, delivery{Message: Message{t.lastID, destination, m}})
 	return t.lastID
+}
+
+func (t *transaction) SetDeadline(id, delayMillis uint64) {
+	t.stop(id, 1000*delayMillis, "the deadline of the message has passed")
+}
+
+func (t *transaction) CancelMessage(id uint64) { t.stop(id, 0, "the machine cancelled the message") }
+
+func (t *transaction) stop(id, delayMicros uint64, reason string) {
+	defer t.lock()()
+	t.change(0)
+	if d := t.delivery(id); d != nil && d.stop(t.clock+delayMicros, reason) {
+		t.tasks[answerKey(id)] = task{deadline: t.clock + max(delayMicros, 1)}
+	}
 }
 
 func (t *transaction) StartBackfill(name, prefix string) {

@@ -46,6 +46,8 @@ class Host(Protocol):
         order_key: bytes,
         tag: bytes,
     ) -> int: ...
+    def set_deadline(self, id: int, delay_ms: int) -> None: ...
+    def cancel_message(self, id: int) -> None: ...
     def start_backfill(self, name: str, prefix: bytes) -> None: ...
     def log(self, text: bytes) -> None: ...
 
@@ -63,7 +65,8 @@ class EndedHost:
     def _refuse(self, *_arguments: Any, **_keywords: Any) -> NoReturn:
         raise Ended
 
-    get = put = delete = scan = emit = set_timer = cancel_timer = caller = send = start_backfill = log = _refuse
+    get = put = delete = scan = emit = set_timer = cancel_timer = caller = start_backfill = log = _refuse
+    send = set_deadline = cancel_message = _refuse
 
 
 class Context:
@@ -191,7 +194,7 @@ class Context:
         if delay_ms != delay_ms:
             raise ValueError(f"the delay of timer {name} is NaN, not a number of milliseconds")
         # The handler gets the name as text, so it must be valid UTF-8.
-        self._host.set_timer(to_bytes(name).decode().encode(), math.ceil(min(max(delay_ms, 0), 1 << 63)))
+        self._host.set_timer(to_bytes(name).decode().encode(), _whole_delay(delay_ms))
 
     def cancel_timer(self, name: str) -> None:
         """Cancels a timer, if it is set."""
@@ -208,16 +211,33 @@ class Context:
         json: object = ...,
         order_key: str = "",
         tag: str = "",
+        deadline_ms: float | None = None,
     ) -> int:
         """Queues an HTTP request, which leaves after the call has committed, and returns its id.
 
-        `path` is appended to the destination's URL. Messages with the same order key are delivered one after the
-        other. `tag` is not sent, but returns in the `Answer`.
+        `path` is appended to the destination's URL. Messages with the same order key are delivered and answered one
+        after the other. `tag` is not sent, but returns in the `Answer`. No attempt begins after `deadline_ms`. The
+        answer is then a failure, or the response to a running attempt.
         """
         fields, content = http_content(headers, body, json)
-        return self._host.send(
+        if deadline_ms != deadline_ms:
+            raise ValueError("deadline_ms is NaN, not a number of milliseconds")
+        delay = None if deadline_ms is None else _whole_delay(deadline_ms)
+        id = self._host.send(
             _text(destination), _text(method), _text(path), fields, content, to_bytes(order_key), _text(tag).encode()
         )
+        if delay is not None:
+            self._host.set_deadline(id, delay)
+        return id
+
+    def cancel_message(self, id: int) -> None:
+        """Stops a message now, as its deadline would. Its answer comes in a later call.
+
+        An id whose delivery has ended is ignored.
+        """
+        if not isinstance(id, int) or isinstance(id, bool) or not 0 <= id < 1 << 64:
+            raise TypeError(f"{id!r} is not the id of a message")
+        self._host.cancel_message(id)
 
     def start_backfill(self, name: str, prefix: Data) -> None:
         """Runs one of `Machine.backfills` over the keys with a prefix. This replaces a running one of that name."""
@@ -248,6 +268,10 @@ def _may_have_changed(recent: deque[bytes], writes: int, passed: bytes, last: by
     if writes == 1:
         return passed < recent[0] <= last
     return writes > len(recent) or any(passed < key <= last for key in islice(recent, writes))
+
+
+def _whole_delay(delay_ms: float) -> int:
+    return math.ceil(min(max(delay_ms, 0), 1 << 63))
 
 
 def _text(text: str) -> str:

@@ -2,7 +2,7 @@
 
 import builtins
 import codecs
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar, overload
 
 from ._convert import ANSWERS, to_type
@@ -25,19 +25,28 @@ class Caller:
 
 @dataclass(frozen=True)
 class Answer:
-    """The end of a message's delivery."""
+    """The end of a message's delivery.
+
+    After a failure, the headers and the body are those of the response with which it ended, if any.
+    """
 
     id: int
     """The result of `Context.send`."""
     destination: str
     tag: str
     status: int
-    """The HTTP status, or 0 if the delivery was given up."""
+    """The HTTP status, or 0 after a failure."""
     headers: list[tuple[str, str]]
     """The names are in lower case, and may repeat."""
     body: bytes
     failure: str
-    """Says why the delivery was given up, or is empty. The destination may still have acted."""
+    """Says why the delivery has failed, or is empty."""
+    # Code that builds an answer from the fields above, to pass it or to compare with it, need not know these.
+    uncertain: bool = field(default=False, kw_only=True, compare=False)
+    """Is true if the delivery has failed, and the destination may have acted all the same."""
+    attempts: int = field(default=0, kw_only=True, compare=False)
+    last_status: int = field(default=0, kw_only=True, compare=False)
+    """The status of the response with which the delivery ended, also after a failure. It is 0 if there is none."""
 
     @property
     def ok(self) -> bool:

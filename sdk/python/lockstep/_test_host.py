@@ -2,11 +2,11 @@
 
 import re
 from collections.abc import Container
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from ._encoding import from_json
 from ._messages import Caller, Role
+from ._test_delivery import Delivery, Message
 from ._test_rules import header_bytes, request_problems
 
 DELAY_MIN_MS = 0.001  # A timer without a delay is due as soon as any time has passed.
@@ -24,24 +24,6 @@ class Event(NamedTuple):
 
     topic: str
     payload: bytes
-
-
-@dataclass(frozen=True)
-class Message:
-    """Something that a machine sent."""
-
-    id: int
-    destination: str
-    method: str
-    path: str
-    headers: list[tuple[str, str]]
-    body: bytes
-    order_key: str
-    tag: str
-
-    def json(self) -> Any:
-        """Decodes the body."""
-        return from_json(self.body)
 
 
 Task = tuple[str, Any]
@@ -68,10 +50,11 @@ class _LimitExceeded(BaseException):
 
 @dataclass(kw_only=True)
 class Transaction:
-    """Works on copies of the store and the tasks, and collects the other effects. `bytes_max` is 0 in a query."""
+    """Works on copies of the store, tasks and deliveries, and collects other effects. `bytes_max` is 0 in a query."""
 
     store: dict[bytes, bytes]
     tasks: dict[Task, Due]
+    deliveries: dict[int, Delivery]
     logs: list[str]
     clock: int
     sender: Caller
@@ -79,7 +62,6 @@ class Transaction:
     last_id: int
     bytes_max: int
     events: list[Event] = field(default_factory=list)
-    messages: dict[int, Message] = field(default_factory=dict)
     backfills: dict[str, Cursor] = field(default_factory=dict)
     exceeded: tuple[str, str] | None = None
     """The code and the detail of a broken rule. It fails the call even if a task swallows the exception."""
@@ -143,10 +125,17 @@ class Transaction:
         content = (method + path).encode() + body + order_key + tag
         self._change(3 * _CHANGE_OVERHEAD + len(content) + header_bytes(headers) + 8 * len(headers))
         id = self.last_id = self.last_id + 1
-        self.messages[id] = Message(
+        message = Message(
             id, destination, method, path, headers, body, order_key.decode(errors="surrogateescape"), tag.decode()
         )
+        self.deliveries[id] = Delivery(message)
         return id
+
+    def set_deadline(self, id: int, delay_ms: int) -> None:
+        self._stop(id, delay_ms, "the deadline of the message has passed")
+
+    def cancel_message(self, id: int) -> None:
+        self._stop(id, 0, "the machine cancelled the message")
 
     def start_backfill(self, name: str, prefix: bytes) -> None:
         self._change(len(name) + len(prefix))
@@ -163,6 +152,14 @@ class Transaction:
         if self.exceeded or not condition:
             self.exceeded = self.exceeded or (code, detail)
             raise _LimitExceeded(*self.exceeded)
+
+    def _stop(self, id: int, delay_ms: int, reason: str) -> None:
+        """Only the earliest stop counts."""
+        self._change(0)
+        delivery = self.deliveries.get(id)
+        if delivery and not delivery.answer and self.clock + delay_ms < delivery.stop_at:
+            self.deliveries[id] = replace(delivery, stop_at=self.clock + delay_ms, stop_reason=reason)
+            self.tasks["answer", id] = Due(self.clock + max(delay_ms, DELAY_MIN_MS))
 
     def _change(self, size: int) -> None:
         self.require(self.bytes_max > 0, "read_only")

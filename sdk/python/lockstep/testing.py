@@ -13,9 +13,10 @@ from . import _routes, _stdlib, _work
 from ._context import Context, Headers, http_content
 from ._encoding import Data, from_json, to_bytes, to_message
 from ._machine import AsyncHandler, Machine, run_backfill
-from ._messages import Answer, Caller
+from ._messages import Caller
 from ._rejection import Rejection
-from ._test_host import DELAY_MIN_MS, Cursor, Due, Event, Message, Task, Transaction
+from ._test_delivery import Delivery, Message, first_in_queue
+from ._test_host import DELAY_MIN_MS, Cursor, Due, Event, Task, Transaction
 from ._test_rules import check_response
 
 __all__ = ["Event", "Failure", "Message", "Service"]
@@ -60,8 +61,7 @@ class Service:
         self.destinations = {destinations} if isinstance(destinations, str) else set(destinations)
         """The names to which the machine may send."""
         self._tasks: dict[Task, Due] = {}
-        self._messages: dict[int, Message] = {}
-        self._answers: dict[int, Answer] = {}
+        self._deliveries: dict[int, Delivery] = {}
         self._backfills: dict[str, Cursor] = {}
         self._sequence = self._clock = self._elapsed_ns = self._version = self._last_id = 0
         self.upgrade(machine)
@@ -98,23 +98,41 @@ class Service:
         return from_json(_routes.describe(self._machine))
 
     def messages(self) -> list[Message]:
-        """Returns the messages that a worker could deliver now, by id. Others wait behind one with their order key."""
-        ready: dict[object, Message] = {}
-        for message in self._messages.values():
-            ready.setdefault((message.destination, message.order_key or message.id), message)
-        return list(ready.values())
+        """Returns the messages that a worker could deliver now or is delivering, by id.
+
+        A message waits until the handler has succeeded for the earlier ones with its order key.
+        """
+        return [it.message for it in self._deliveries.values() if it.is_open(self._clock) and self._has_turn(it)]
 
     def answer(
         self, id: int, status: int = 200, body: Data | None = None, headers: Headers = (), *, json: object = ...
     ) -> None:
-        """Responds to a message. If the handler fails, it gets the answer again in `advance`."""
+        """Responds to a message. If the handler fails, it gets the answer again in `advance`.
+
+        The handler gets an uncertain failure for a status from 500, and for any status but 2xx after `lose_response`.
+        """
         fields, content = http_content(headers, body, json)
         check_response(status, fields, content)
-        self._record(id, status, [(name.lower(), value) for name, value in fields], content, "")
+        self._record(self._begin(id).respond(status, [(name.lower(), value) for name, value in fields], content))
 
     def fail(self, id: int, reason: str) -> None:
-        """Gives up the delivery of a message."""
-        self._record(id, 0, [], b"", reason)
+        """Gives up after an attempt on which the destination may have acted."""
+        self._record(self._begin(id).lose().end(reason))
+
+    def fail_unsent(self, id: int, reason: str) -> None:
+        """Gives up after an attempt that did not reach the destination.
+
+        The failure is certain, unless an earlier response was lost.
+        """
+        self._record(self._begin(id).end(reason))
+
+    def lose_response(self, id: int) -> None:
+        """Makes an attempt on which the destination may have acted, but whose response is lost. Delivery goes on."""
+        self._record(self._begin(id).lose())
+
+    def begin_attempt(self, id: int) -> None:
+        """Begins an attempt, which runs until another method ends it. A deadline or a cancellation waits for it."""
+        self._record(self._begin(id))
 
     def backfills(self) -> list[str]:
         """Returns the names of the running backfills."""
@@ -144,13 +162,21 @@ class Service:
         if failures:
             raise failures[0]
 
-    def _record(self, id: int, status: int, headers: list[tuple[str, str]], body: bytes, failure: str) -> None:
+    def _has_turn(self, delivery: Delivery) -> bool:
+        return first_in_queue(self._deliveries, delivery.message) is delivery
+
+    def _begin(self, id: int) -> Delivery:
         if all(message.id != id for message in self.messages()):
             raise ValueError(f"message {id} is not ready for delivery")
-        message = self._messages.pop(id)
-        self._answers[id] = Answer(id, message.destination, message.tag, status, headers, body, failure)
-        self._tasks["answer", id] = Due(self._clock)
-        self._attempt(("answer", id))
+        return self._deliveries[id].begin()
+
+    def _record(self, delivery: Delivery) -> None:
+        id = delivery.message.id
+        self._deliveries[id] = delivery
+        if not delivery.is_open(self._clock):
+            self._tasks["answer", id] = Due(self._clock + DELAY_MIN_MS)
+        if delivery.answer:
+            self._attempt(("answer", id))
 
     def _attempt(self, task: Task) -> None:
         """Runs a task, and schedules its retry if it fails."""
@@ -160,13 +186,22 @@ class Service:
                 case "timer", name:
                     self._run_task(lambda context: self._machine.on_timer(context, name.decode()))
                 case "answer", id:
-                    self._run_task(lambda context: self._machine.on_answer(context, self._answers[id]))
-                    del self._answers[id]
+                    self._pass_answer(id)
                 case "backfill", name:
                     self._visit_next_key(name)
         except Failure:
             self._tasks[task] = Due(self._clock + (_RETRY_MS << min(failures, _RETRY_DOUBLINGS_MAX)), failures + 1)
             raise
+
+    def _pass_answer(self, id: int) -> None:
+        """Does nothing before the end of a running attempt or the message's turn, which each set the task again."""
+        delivery = self._deliveries[id] = self._deliveries[id].end_if_quiet()
+        if (answer := delivery.answer) and self._has_turn(delivery):
+            self._run_task(lambda context: self._machine.on_answer(context, answer))
+            del self._deliveries[id]
+            following = first_in_queue(self._deliveries, delivery.message)
+            if following and following.answer:
+                self._tasks["answer", following.message.id] = Due(self._clock + DELAY_MIN_MS)
 
     def _visit_next_key(self, name: str) -> None:
         prefix, start = self._backfills[name]
@@ -196,6 +231,7 @@ class Service:
         transaction = Transaction(
             store=dict(self.store),
             tasks=dict(self._tasks),
+            deliveries=dict(self._deliveries),
             logs=self.logs,
             clock=self._clock,
             sender=self.caller if replies else Caller(role="system"),
@@ -223,6 +259,6 @@ class Service:
             gc.unfreeze()
         self.store, self._tasks, self._last_id = transaction.store, transaction.tasks, transaction.last_id
         self.events += transaction.events
-        self._messages |= transaction.messages
+        self._deliveries = transaction.deliveries
         self._backfills |= transaction.backfills
         return reply

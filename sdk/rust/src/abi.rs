@@ -13,7 +13,7 @@ use crate::context::Entry;
 use crate::{Answer, Caller, Context, Machine, Message, Rejection, Result, Role};
 
 mod imports {
-    #[link(wasm_import_module = "lockstep:machine/host@0.2.0")]
+    #[link(wasm_import_module = "lockstep:machine/host@0.3.0")]
     unsafe extern "C" {
         pub fn get(key: *const u8, length: usize, result: *mut super::OptionalList);
         pub fn put(key: *const u8, key_length: usize, value: *const u8, value_length: usize);
@@ -49,6 +49,12 @@ mod imports {
             tag: *const u8,
             tag_length: usize,
         ) -> u64;
+        #[link_name = "set-deadline"]
+        pub fn set_deadline(id: u64, delay_ms: u64);
+        #[link_name = "cancel-message"]
+        pub fn cancel_message(id: u64);
+        #[link_name = "answer-details"]
+        pub fn answer_details(result: *mut super::Details);
         #[link_name = "start-backfill"]
         pub fn start_backfill(name: *const u8, name_length: usize, prefix: *const u8, prefix_length: usize);
         pub fn abort(message: *const u8, length: usize);
@@ -61,6 +67,9 @@ struct List<T>(*mut T, usize);
 
 #[repr(C)]
 struct OptionalList(u8, List<u8>);
+
+#[repr(C)]
+struct Details(u32, u8, u16);
 
 /// Takes ownership of a list.
 ///
@@ -137,7 +146,8 @@ impl Host {
         Caller { name, role: Role::from_name(&role).expect("the world has no other roles") }
     }
 
-    pub fn send(&self, destination: &str, Message { method, path, headers, body, order_key, tag }: Message) -> u64 {
+    pub fn send(&self, destination: &str, message: Message) -> u64 {
+        let Message { method, path, headers, body, order_key, tag, .. } = message;
         let lend = |text: &str| List(text.as_ptr().cast_mut(), text.len());
         let pairs: Vec<_> = headers.iter().map(|(name, value)| [lend(name), lend(value)]).collect();
         unsafe {
@@ -158,6 +168,14 @@ impl Host {
                 tag.len(),
             )
         }
+    }
+
+    pub fn set_deadline(&self, id: u64, delay_ms: u64) {
+        unsafe { imports::set_deadline(id, delay_ms) }
+    }
+
+    pub fn cancel_message(&self, id: u64) {
+        unsafe { imports::cancel_message(id) }
     }
 
     pub fn start_backfill(&self, name: &str, prefix: &[u8]) {
@@ -216,7 +234,9 @@ pub unsafe fn on_answer<M: Machine>(
     failure: *mut u8,
     failure_length: usize,
 ) -> *const usize {
+    let mut details = Details(0, 0, 0);
     let answer = unsafe {
+        imports::answer_details(&mut details);
         let headers = take(headers.cast::<[List<u8>; 2]>(), header_count);
         let failure = take_text(failure, failure_length);
         Answer {
@@ -227,6 +247,9 @@ pub unsafe fn on_answer<M: Machine>(
             headers: headers.into_iter().map(|pair| pair.map(|text| take_text(text.0, text.1)).into()).collect(),
             body: take(body, body_length),
             failure: (status == 0).then_some(failure),
+            uncertain: details.1 != 0,
+            attempts: details.0,
+            last_status: details.2,
         }
     };
     finish(M::on_answer(&mut context, &answer).map(|()| Vec::new()))

@@ -157,7 +157,7 @@ impl Context {
     /// Makes Lockstep call [`Machine::on_timer`](crate::Machine::on_timer) no sooner than after `delay`. This replaces
     /// a timer of the same name.
     pub fn set_timer(&mut self, name: &str, delay: Duration) {
-        self.host.set_timer(name, delay.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX));
+        self.host.set_timer(name, milliseconds(delay));
     }
 
     /// Cancels a timer, if it is set.
@@ -168,7 +168,18 @@ impl Context {
     /// Queues a message to a declared destination, and returns its id. If the call succeeds, a worker delivers the
     /// message, and [`Machine::on_answer`](crate::Machine::on_answer) gets the result. An invalid one fails the call.
     pub fn send(&mut self, destination: &str, message: Message) -> u64 {
-        self.host.send(destination, message)
+        let deadline = message.deadline;
+        let id = self.host.send(destination, message);
+        if let Some(delay) = deadline {
+            self.host.set_deadline(id, milliseconds(delay));
+        }
+        id
+    }
+
+    /// Stops a message now, as its [deadline](Message::deadline) would. Its answer comes in a later call. An id whose
+    /// delivery has ended is ignored.
+    pub fn cancel_message(&mut self, id: u64) {
+        self.host.cancel_message(id);
     }
 
     /// Makes Lockstep run one of [`Machine::BACKFILLS`](crate::Machine::BACKFILLS) on each key that starts with
@@ -188,6 +199,10 @@ impl Context {
     pub fn log(&self, text: impl Display) {
         self.host.log(&text.to_string());
     }
+}
+
+fn milliseconds(delay: Duration) -> u64 {
+    delay.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)
 }
 
 #[track_caller]

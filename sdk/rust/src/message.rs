@@ -1,5 +1,7 @@
 //! The HTTP requests that a machine sends, and their answers.
 
+use std::time::Duration;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -19,17 +21,19 @@ pub struct Message {
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Vec<u8>,
-    /// Messages to one destination with the same non-empty key are delivered one after the other.
+    /// Messages to one destination with the same non-empty key are delivered and answered one after the other.
     pub order_key: String,
     /// Text that is not sent, but returns in the [`Answer`].
     pub tag: String,
+    /// The time after the call from which no attempt begins.
+    pub deadline: Option<Duration>,
 }
 
 impl Message {
     /// Returns a request without headers or a body.
     pub fn new(method: impl Into<String>, path: impl Into<String>) -> Self {
         let (headers, body, order_key, tag) = Default::default();
-        Message { method: method.into(), path: path.into(), headers, body, order_key, tag }
+        Message { method: method.into(), path: path.into(), headers, body, order_key, tag, deadline: None }
     }
 
     /// Returns a POST request.
@@ -67,6 +71,11 @@ impl Message {
     pub fn tag(self, tag: impl Into<String>) -> Self {
         Message { tag: tag.into(), ..self }
     }
+
+    /// Lets no attempt begin after this delay. The answer is then a failure, or the response to a running attempt.
+    pub fn deadline(self, delay: Duration) -> Self {
+        Message { deadline: Some(delay), ..self }
+    }
 }
 
 /// The response to a [`Message`], or the reason why there is none.
@@ -81,12 +90,18 @@ pub struct Answer {
     pub tag: String,
     /// The HTTP status, or 0 after a failure.
     pub status: u16,
-    /// Names in lower case, and values.
+    /// Names in lower case, and values. After a failure, they are those of the response with which it ended, if any.
     pub headers: Vec<(String, String)>,
-    /// The body.
+    /// The body of the same response.
     pub body: Vec<u8>,
-    /// The reason why the delivery was given up. The destination may still have acted.
+    /// The reason why the delivery has failed.
     pub failure: Option<String>,
+    /// Whether the delivery has failed, and the destination may have acted all the same.
+    pub uncertain: bool,
+    /// The number of attempts.
+    pub attempts: u32,
+    /// The status of the response with which the delivery ended, also after a failure. It is 0 if there is none.
+    pub last_status: u16,
 }
 
 impl Answer {

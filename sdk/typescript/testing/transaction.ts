@@ -1,8 +1,9 @@
 /** The state of a test service, and the host through which one call changes it. */
 
-import type { ApplicationHost, Caller, Entry } from "../context.ts";
+import type { Caller, DeadlineHost, Entry } from "../context.ts";
 import { toText } from "../encoding.ts";
-import type { Answer, Sent } from "../messages.ts";
+import type { Sent } from "../messages.ts";
+import { type Delivery, isStopped } from "./delivery.ts";
 import { Message, problemOfMessage, sizeOfMessage } from "./message.ts";
 
 /** A timer without a delay is due as soon as any time has passed. */
@@ -38,7 +39,7 @@ export interface Event {
 /** A call that the service makes by itself, and repeats until it succeeds. */
 export type Job = { deadline: number; failures: number } & (
   | { kind: "timer"; name: string }
-  | { kind: "answer"; parts: ConstructorParameters<typeof Answer> }
+  | { kind: "answer"; id: number }
   | { kind: "backfill"; name: string; prefix: Uint8Array; next: Uint8Array }
 );
 
@@ -47,8 +48,8 @@ export interface State {
   store: Map<string, Uint8Array>;
   /** The keys are `timer NAME`, `answer ID` and `backfill NAME`. */
   jobs: Map<string, Job>;
-  /** The messages without an answer, by id. */
-  outbox: Map<number, Message>;
+  /** The keys are the ids of messages, in order. */
+  outbox: Map<number, Delivery>;
   lastMessage: number;
 }
 
@@ -65,11 +66,16 @@ export interface Setting {
 export const toHex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
 const fromHex = (hex: string): Uint8Array => new Uint8Array(Buffer.from(hex, "hex"));
 
+/** Returns the key and the job that pass the answer to a message to the handler. */
+export function answerJob(id: number, deadline: number): [key: string, job: Job] {
+  return [`answer ${String(id).padStart(16)}`, { kind: "answer", id, deadline, failures: 0 }];
+}
+
 /** The host of one call. It works on a copy of the state. */
-export class Transaction implements ApplicationHost, State {
+export class Transaction implements DeadlineHost, State {
   readonly store: Map<string, Uint8Array>;
   readonly jobs: Map<string, Job>;
-  readonly outbox: Map<number, Message>;
+  readonly outbox: Map<number, Delivery>;
   lastMessage: number;
   readonly events: Event[] = [];
   /** An exceeded limit fails the call, even if the machine catches the exception. */
@@ -142,8 +148,25 @@ export class Transaction implements ApplicationHost, State {
     this.require(!problem, "trapped", `cannot send: ${problem}`);
     this.#change(3 * CHANGE_OVERHEAD + sizeOfMessage(sent));
     const id = ++this.lastMessage;
-    this.outbox.set(id, new Message(id, sent));
+    this.outbox.set(id, { message: new Message(id, sent), attempts: 0 });
     return BigInt(id);
+  }
+
+  setDeadline(id: bigint, delayMs: bigint): void {
+    this.#stop(Number(id), Number(delayMs), "the deadline of the message has passed");
+  }
+
+  cancelMessage(id: bigint): void {
+    this.#stop(Number(id), 0, "the machine cancelled the message");
+  }
+
+  /** Only the earliest stop counts. */
+  #stop(id: number, delayMs: number, reason: string): void {
+    this.#change(0);
+    const [delivery, { clock }] = [this.outbox.get(id), this.#setting];
+    if (!delivery || delivery.answer || isStopped(delivery, clock + delayMs)) return;
+    this.outbox.set(id, { ...delivery, stop: { at: clock + delayMs, reason } });
+    this.jobs.set(...answerJob(id, clock + Math.max(delayMs, DELAY_MIN_MS)));
   }
 
   startBackfill(name: string, bytes: Uint8Array): void {

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
 use lockstep_machine::{Applied, Sandbox};
+use lockstep_types::attempt::{AttemptId, Conclusion, Effect, Event, History, Reply, Report};
 use lockstep_types::caller::{Caller, CallerRole};
+use lockstep_types::codec::Reader;
 use lockstep_types::control::{Control, Inquiry};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
 use lockstep_types::outbox::{Declaration, Destination, HttpResponse, Message};
-use lockstep_types::{CodeLimits, Command, Failure, FailureCode, Outcome};
+use lockstep_types::{CodeLimits, Command, Failure, FailureCode, FeatureLevel, Outcome};
 use lockstep_wasm::{LogKind, Module, Options, WasmMachine};
 
 use crate::Result;
@@ -36,6 +38,7 @@ impl Component {
         let (module, limits) = (Module::from_file(file)?, CodeLimits::default());
         machine.load(&module.code(limits))?;
         let mut service = Sandbox::new(Arc::new(machine)).with_seed(1);
+        service.raise_level(FeatureLevel::DEADLINES);
         let destinations = ["payments", "mail"].map(|name| Destination::new(name, false));
         service.control(&Control::Declare(Declaration::new(destinations.into(), Vec::new())))?;
         service.deploy(module.id(), &module.packed(), limits)?;
@@ -102,12 +105,29 @@ fn perform(service: &mut Sandbox, caller: &mut Caller, line: &str) -> Result<Vec
             *caller = Caller::new(rest, role.ok_or_else(|| format!("unknown role: {line}"))?);
             Vec::new()
         }
-        "messages" => service.ready_messages().into_iter().map(show_message).collect(),
+        "messages" => {
+            let ready = service.ready_messages().into_iter();
+            ready.filter(|message| begin(&mut service.clone(), message).is_some()).map(show_message).collect()
+        }
         "answer" => {
             let ((status, body), headers) = (split(rest), vec![("x-mock".into(), "yes".into())]);
-            answer(service, first.parse()?, Ok(HttpResponse::new(status.parse()?, headers, body.to_owned())))
+            let response = HttpResponse::new(status.parse()?, headers, body.to_owned());
+            let end = match response.status {
+                200..300 => Event::End(Effect::Possible, Conclusion::Result(response)),
+                500.. => Event::End(Effect::Possible, Conclusion::GiveUp(format!("status {status}"), Some(response))),
+                _ => Event::End(Effect::None, Conclusion::Refusal(response)),
+            };
+            attempt(service, first.parse()?, Some(end))
         }
-        "fail" => answer(service, first.parse()?, Err(rest.to_owned())),
+        "fail" | "unsent" => {
+            let effect = if command == "fail" { Effect::Possible } else { Effect::None };
+            attempt(service, first.parse()?, Some(Event::End(effect, Conclusion::GiveUp(rest.to_owned(), None))))
+        }
+        "lose" => {
+            let end = Event::End(Effect::Possible, Conclusion::Retry("the response was lost".into()));
+            attempt(service, first.parse()?, Some(end))
+        }
+        "begin" => attempt(service, first.parse()?, None),
         "backfills" => {
             let backfills = service.executor().view().outbox_status().backfills;
             backfills.iter().map(|backfill| format!("backfill {}", backfill.name)).collect()
@@ -119,11 +139,23 @@ fn perform(service: &mut Sandbox, caller: &mut Caller, line: &str) -> Result<Vec
     })
 }
 
-fn answer(service: &mut Sandbox, id: u64, result: std::result::Result<HttpResponse, String>) -> Vec<String> {
-    let Some(message) = service.ready_messages().into_iter().find(|message| message.key.id == id) else {
+/// Returns the running attempt at a message, or begins one that never times out.
+fn begin(service: &mut Sandbox, message: &Message) -> Option<AttemptId> {
+    let inquiry = Inquiry::History(message.destination.clone(), vec![message.key.id]);
+    let histories = service.executor().view().inquire(&inquiry).expect("the service records attempts");
+    let history =
+        Reader::decode(histories, |it| it.list(1, "histories", History::read)).expect("a valid reply").pop()?;
+    let attempt = AttemptId { number: history.attempts + u32::from(!history.is_running), nonce: 0 };
+    matches!(service.report(message, attempt, Event::Begin(u32::MAX)), Reply::Granted { .. }).then_some(attempt)
+}
+
+fn attempt(service: &mut Sandbox, id: u64, end: Option<Event>) -> Vec<String> {
+    let message = service.ready_messages().into_iter().find(|message| message.key.id == id);
+    let Some((attempt, message)) = message.and_then(|message| Some((begin(service, &message)?, message))) else {
         return vec![format!("message {id} is not ready")];
     };
-    let command = Caller::ADMIN.wrap(Control::Answer(vec![message.answer(result)]).encode());
+    let report = end.map(|event| Report { destination: message.destination, key: message.key, attempt, event });
+    let command = Caller::ADMIN.wrap(Control::Report(Vec::from_iter(report)).encode());
     first_failure(vec![service.encoded_block(&[command])])
 }
 

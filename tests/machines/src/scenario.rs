@@ -13,7 +13,10 @@
 //! as ROLE [NAME]               sets the caller of later calls and queries
 //! messages                     lists the ready ones: message ID DESTINATION METHOD [PATH] [header=VALUE] [BODY]
 //! answer ID STATUS [BODY]      answers a message, with the header `x-mock: yes`
-//! fail ID REASON               gives up its delivery
+//! fail ID REASON               gives up after an attempt that may have acted
+//! unsent ID REASON             gives up after an attempt that did not arrive
+//! lose ID                      makes an attempt whose response is lost
+//! begin ID                     begins an attempt, which one of the four commands above ends
 //! backfills                    lists the running ones, which proceed in `advance`: backfill NAME
 //! trap                         shows the log's last trap, if it is new: `HANDLER: CAUSE`, then each `at FRAME`
 //! describe calls|queries NAME  gives `route REQUEST -> REPLY`; a driver prints `description JSON` instead

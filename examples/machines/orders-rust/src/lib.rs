@@ -1,7 +1,9 @@
-//! An order service. It reserves stock, charges through a payment provider, and releases the stock after a timeout.
+//! An order service. It reserves stock, charges through a payment provider, and refunds a charge in doubt.
 
 #[cfg(test)]
 mod tests;
+
+use std::time::Duration;
 
 use lockstep::{Answer, Context, Machine, Message, Result, Role, Routes, from_json, json, reject, to_json};
 use schemars::JsonSchema;
@@ -14,6 +16,8 @@ enum Call {
     Restock { item: String, quantity: i64, price: i64 },
     /// Reserves stock, and charges for it.
     Order { id: String, item: String, quantity: i64 },
+    /// Stops the payment of a pending order, unless it is too late.
+    Cancel { id: String },
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -60,36 +64,44 @@ impl Machine for Orders {
             Call::Restock { price: ..1 | 1_000_001.., .. } => reject!("the price must be from 1 to 1000000"),
             Call::Restock { item, quantity, price } => Ok(to_json(&add_stock(context, &item, quantity, Some(price))?)),
             Call::Order { id, item, quantity } => Ok(to_json(&place(context, id, item, quantity)?)),
+            Call::Cancel { id } => Ok(to_json(&cancel(context, &id)?)),
         }
     }
 
     fn query(context: &Context, request: &[u8]) -> Result<Vec<u8>> {
         match from_json(request)? {
             Query::Stock { item } => Ok(to_json(&stock(context, &item))),
-            Query::Status { id } => match (context.caller(), context.get_json::<Order>(format!("order/{id}"))) {
-                (who, Some(order)) if who.name == order.customer || who.role == Role::Admin => Ok(to_json(&order)),
-                _ => reject!("order {id} does not exist"),
-            },
+            Query::Status { id } => Ok(to_json(&own_order(context, &id)?)),
         }
     }
 
     fn on_answer(context: &mut Context, answer: &Answer) -> Result<()> {
-        match (answer.tag.strip_prefix("charge/"), answer.status) {
-            (Some(id), 200..300) => settle(context, id, "paid")?,
-            (Some(id), 400..500) => settle(context, id, "declined")?,
-            (Some(id), _) => settle(context, id, "expired")?,
-            (None, 200..300) => {}
-            (None, status) => context.log(format!("{} failed: {status} {:?}", answer.tag, answer.failure)),
+        let (kind, id) = answer.tag.split_once('/').expect("each tag names an order");
+        let order: Order = context.get_json(format!("order/{id}")).expect("orders are never deleted");
+        let status = match (kind, answer.status) {
+            ("refund", 200..300) => "refunded",
+            // Even after a 404, the charge may still arrive. A person must then look at the provider's books.
+            ("refund", _) => "unresolved",
+            (_, 200..300) => "paid",
+            // The provider may have charged, although the delivery has failed.
+            _ if answer.uncertain => "refunding",
+            (_, 0) => "expired",
+            _ => "declined",
+        };
+        if kind == "charge" && status != "paid" {
+            add_stock(context, &order.item, order.quantity, None)?;
         }
+        if status == "refunding" {
+            let refund = Message::post("/refunds").json(&json!({ "order": id }));
+            context.send("payments", refund.tag(format!("refund/{id}")));
+        }
+        context.delete(format!("charge/{id}"));
+        save(context, &Order { status: status.into(), ..order });
         Ok(())
     }
 
-    fn on_timer(context: &mut Context, id: &str) -> Result<()> {
-        settle(context, id, "expired")
-    }
-
     fn describe() -> String {
-        let calls = Routes::calls::<Call>().reply::<Stock>("restock").reply::<Order>("order");
+        let calls = Routes::calls::<Call>().reply::<Stock>("restock").reply::<Order>("order").reply::<Order>("cancel");
         calls.queries::<Query>().reply::<Stock>("stock").reply::<Order>("status").finish()
     }
 }
@@ -99,29 +111,27 @@ fn place(context: &mut Context, id: String, item: String, quantity: i64) -> Resu
         reject!("order {id} already exists");
     }
     let amount = quantity * add_stock(context, &item, -quantity, None)?.price;
-    let charge = Message::post("/charges").json(&Charge { order: id.clone(), amount });
-    context.send("payments", charge.order_key(&id).tag(format!("charge/{id}")));
-    context.set_timer(&id, std::time::Duration::from_secs(60));
+    let charge = Message::post("/charges").json(&Charge { order: id.clone(), amount }).tag(format!("charge/{id}"));
+    let sent = context.send("payments", charge.deadline(Duration::from_secs(60)));
+    context.put_json(format!("charge/{id}"), &sent);
     let order = Order { id, customer: context.caller().name, item, quantity, amount, status: "pending".into() };
     save(context, &order);
     Ok(order)
 }
 
-/// Gives a pending order its final status.
-fn settle(context: &mut Context, id: &str, status: &str) -> Result<()> {
-    let order = context.get_json::<Order>(format!("order/{id}"));
-    let Some(order) = order.filter(|order| order.status == "pending") else { return Ok(()) };
-    context.cancel_timer(id);
-    if status != "paid" {
-        add_stock(context, &order.item, order.quantity, None)?;
+fn cancel(context: &mut Context, id: &str) -> Result<Order> {
+    let order = own_order(context, id)?;
+    let Some(charge) = context.get_json(format!("charge/{id}")) else { reject!("order {id} is no longer pending") };
+    context.cancel_message(charge);
+    Ok(order)
+}
+
+/// Returns an order to its customer or an admin.
+fn own_order(context: &Context, id: &str) -> Result<Order> {
+    match (context.caller(), context.get_json::<Order>(format!("order/{id}"))) {
+        (who, Some(order)) if who.name == order.customer || who.role == Role::Admin => Ok(order),
+        _ => reject!("order {id} does not exist"),
     }
-    if status == "expired" {
-        // The charge may still succeed. The order key makes the refund follow it.
-        let refund = Message::post("/refunds").json(&json!({ "order": id }));
-        context.send("payments", refund.order_key(id).tag(format!("refund/{id}")));
-    }
-    save(context, &Order { status: status.into(), ..order });
-    Ok(())
 }
 
 fn stock(context: &Context, item: &str) -> Stock {

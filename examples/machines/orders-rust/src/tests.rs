@@ -28,12 +28,34 @@ fn charge_pays_the_order() {
 }
 
 #[test]
-fn timeout_releases_the_stock_and_refunds_a_late_charge() {
-    let (mut shop, charge) = with_order();
+fn order_that_never_reached_the_provider_expires_without_a_refund() {
+    let (mut shop, _) = with_order();
     shop.advance(Duration::from_secs(60)).unwrap();
+    assert!(shop.query(STATUS).unwrap().contains("expired"));
     assert_eq!(shop.query(r#"{"stock":{"item":"tea"}}"#).unwrap(), r#"{"available":10,"price":3}"#);
+    assert_eq!(shop.messages(), []);
+}
+
+#[test]
+fn refusal_after_a_lost_response_is_refunded() {
+    for (status, outcome) in [(200, "refunded"), (404, "unresolved")] {
+        let (mut shop, charge) = with_order();
+        shop.lose_response(charge.id);
+        shop.answer(charge.id, 403, "").unwrap();
+        let refund = shop.messages().remove(0);
+        assert_eq!(refund.message.path, "/refunds");
+        shop.answer(refund.id, status, "").unwrap();
+        assert!(shop.query(STATUS).unwrap().contains(outcome));
+    }
+}
+
+#[test]
+fn cancellation_comes_too_late_for_a_running_charge() {
+    let (mut shop, charge) = with_order();
+    shop.begin_attempt(charge.id);
+    shop.call(r#"{"cancel":{"id":"1"}}"#).unwrap();
     shop.answer(charge.id, 200, "").unwrap();
-    assert_eq!(shop.messages()[0].message.path, "/refunds");
+    assert!(shop.query(STATUS).unwrap().contains("paid"));
 }
 
 #[test]

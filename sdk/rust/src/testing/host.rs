@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::delivery::Delivery;
 use super::tasks::{Cursor, Pending, SOON, Task};
 use super::{Event, Sent, Service, require, rules, trap};
 use crate::context::Entry;
@@ -106,12 +107,28 @@ impl Host {
         if let Err(problem) = rules::check_message(&message) {
             trap(format!("cannot send: {problem}"));
         }
-        let Message { method, path, headers, body, order_key, tag } = &message;
+        let Message { method, path, headers, body, order_key, tag, .. } = &message;
         let request_bytes = method.len() + path.len() + 8 * headers.len() + rules::header_bytes(headers) + body.len();
         let pending = &mut self.change(3 * CHANGE_OVERHEAD + request_bytes + order_key.len() + tag.len()).pending;
         pending.last_id += 1;
-        pending.messages.push(Sent { id: pending.last_id, destination: destination.to_owned(), message });
+        let sent = Sent { id: pending.last_id, destination: destination.to_owned(), message };
+        pending.deliveries.insert(sent.id, Delivery::new(sent));
         pending.last_id
+    }
+
+    pub fn set_deadline(&self, id: u64, delay_ms: u64) {
+        self.stop(id, Duration::from_millis(delay_ms), "the deadline of the message has passed");
+    }
+
+    pub fn cancel_message(&self, id: u64) {
+        self.stop(id, Duration::ZERO, "the machine cancelled the message");
+    }
+
+    fn stop(&self, id: u64, delay: Duration, reason: &'static str) {
+        let Transaction { pending, clock, .. } = &mut *self.change(0);
+        if pending.deliveries.get_mut(&id).is_some_and(|it| it.stop(clock.saturating_add(delay), reason)) {
+            pending.schedule(Task::Answer(id), clock.saturating_add(delay.max(SOON)));
+        }
     }
 
     pub fn start_backfill(&self, name: &str, prefix: &[u8]) {

@@ -3,6 +3,7 @@
 //! A [`Service`] rolls back failed calls and enforces the same size limits as Lockstep. It does not limit steps or
 //! memory.
 
+mod delivery;
 mod host;
 mod outbox;
 mod rules;

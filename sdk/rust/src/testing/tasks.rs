@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::delivery::Delivery;
 use super::{Failure, SYSTEM, Sent, Service, WRITE_BYTES_MAX};
-use crate::{Answer, Context, backfill};
+use crate::{Context, backfill};
 
 const RETRY: Duration = Duration::from_secs(5);
 const RETRY_DOUBLINGS_MAX: u32 = 6;
@@ -35,10 +36,8 @@ pub struct Cursor {
 #[derive(Clone, Default)]
 pub struct Pending {
     pub tasks: BTreeMap<Task, Due>,
-    /// The messages without an answer, by id.
-    pub messages: Vec<Sent>,
+    pub deliveries: BTreeMap<u64, Delivery>,
     pub last_id: u64,
-    pub answers: BTreeMap<u64, Answer>,
     pub backfills: BTreeMap<String, Cursor>,
 }
 
@@ -49,6 +48,10 @@ impl Pending {
 
     pub fn next_task(&self) -> Option<(Duration, Task)> {
         self.tasks.iter().map(|(task, due)| (due.at, task.clone())).min()
+    }
+
+    pub fn has_turn(&self, sent: &Sent) -> bool {
+        !self.deliveries.range(..sent.id).any(|(_, earlier)| earlier.shares_queue(sent))
     }
 }
 
@@ -70,14 +73,14 @@ impl Service {
 
     /// Records a task as done before its handler runs, which may start it anew. A failure undoes that.
     pub(super) fn perform(&mut self, task: Task) -> Result<(), Failure> {
+        if let Task::Answer(id) = &task {
+            self.pending.deliveries.get_mut(id).expect("the task has a message").end_if_quiet();
+        }
         let (before, handlers) = (self.pending.clone(), self.handlers);
         let failures = self.pending.tasks.remove(&task).map_or(0, |due| due.failures);
         let result = match &task {
             Task::Timer(name) => self.run_task(|context| (handlers.on_timer)(context, name)),
-            Task::Answer(id) => {
-                let answer = self.pending.answers.remove(id).expect("the task has an answer");
-                self.run_task(|context| (handlers.on_answer)(context, &answer))
-            }
+            Task::Answer(id) => self.pass_answer(*id),
             Task::Backfill(name) => {
                 let Cursor { prefix, next } = self.pending.backfills.remove(name).expect("the task has a cursor");
                 let entry = self.store.range(next..).next().filter(|(key, _)| key.starts_with(&prefix));
@@ -95,6 +98,19 @@ impl Service {
             self.pending.tasks.insert(task, Due { at, failures: failures + 1 });
         }
         result
+    }
+
+    /// Does nothing before the end of a running attempt or the message's turn, which each schedule the task again.
+    fn pass_answer(&mut self, id: u64) -> Result<(), Failure> {
+        let (Delivery { sent, answer, .. }, handlers) = (self.pending.deliveries[&id].clone(), self.handlers);
+        let Some(answer) = answer.filter(|_| self.pending.has_turn(&sent)) else { return Ok(()) };
+        self.run_task(|context| (handlers.on_answer)(context, &answer))?;
+        self.pending.deliveries.remove(&id);
+        let next = self.pending.deliveries.values().find(|it| it.shares_queue(&sent));
+        if let Some(id) = next.filter(|next| next.answer.is_some()).map(|next| next.sent.id) {
+            self.pending.schedule(Task::Answer(id), self.clock + SOON);
+        }
+        Ok(())
     }
 
     fn run_task(&mut self, call: impl FnOnce(&mut Context) -> crate::Result<()>) -> Result<(), Failure> {

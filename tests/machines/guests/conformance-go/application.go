@@ -35,6 +35,9 @@ func onAnswer(ctx *lockstep.Context, a lockstep.Answer) error {
 	outcome := map[bool]string{true: "ok", false: "failed"}[a.OK()]
 	ctx.Emit("answer", fmt.Appendf(nil, "%d|%s|%s|%d|%s|%s|%s|%s|%s",
 		a.ID, a.Destination, a.Tag, a.Status, outcome, caller(ctx), a.Header("X-Mock"), a.Body, a.Failure))
+	if _, wanted := ctx.Get("details"); wanted {
+		ctx.Emit("details", fmt.Appendf(nil, "%d|%t|%d", a.Attempts, a.Uncertain, a.LastStatus))
+	}
 	if a.Tag == "json" {
 		var body struct{ Text string }
 		if err := a.JSON(&body); err != nil {

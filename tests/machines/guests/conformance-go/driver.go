@@ -58,6 +58,12 @@ func execute(service *machinetest.Service, line string) error {
 		return service.Answer(uint64(number(first)), number(status), body, [2]string{"x-mock", "yes"})
 	case "fail":
 		return service.Fail(uint64(number(first)), rest)
+	case "unsent":
+		return service.FailUnsent(uint64(number(first)), rest)
+	case "lose":
+		service.LoseResponse(uint64(number(first)))
+	case "begin":
+		service.BeginAttempt(uint64(number(first)))
 	case "backfills":
 		for _, name := range service.Backfills() {
 			fmt.Println("backfill", name)

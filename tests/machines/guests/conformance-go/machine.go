@@ -88,6 +88,8 @@ func write(ctx *lockstep.Context, name, a, b string) bool {
 		ctx.Emit(a, []byte(b))
 	case "timer":
 		ctx.SetTimer(a, time.Duration(number(b))*time.Millisecond)
+	case "stop":
+		ctx.CancelMessage(uint64(number(a)))
 	case "cancel":
 		ctx.CancelTimer(a)
 	case "backfill":
@@ -136,6 +138,10 @@ func read(ctx *lockstep.Context, name, a, b string) string {
 		return fmt.Sprint(ctx.Send(a, lockstep.Message{Tag: b}))
 	case "ordered", "request", "header", "body", "post":
 		return fmt.Sprint(ctx.Send("payments", message(name, a, b)))
+	case "deadline":
+		// Zero would mean that there is none.
+		delay := time.Duration(number(a))*time.Millisecond - 1
+		return fmt.Sprint(ctx.Send("payments", lockstep.Message{Deadline: delay, OrderKey: b}))
 	case "zone":
 		zone, err := time.LoadLocation(a)
 		if err != nil {

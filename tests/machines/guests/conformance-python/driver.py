@@ -27,6 +27,12 @@ def execute(command: str, argument: Any) -> None:
             service.answer(int(first), int(status), body, {"X-Mock": "yes"})
         case "fail":
             service.fail(int(first), rest)
+        case "unsent":
+            service.fail_unsent(int(first), rest)
+        case "lose":
+            service.lose_response(int(first))
+        case "begin":
+            service.begin_attempt(int(first))
         case "backfills":
             for name in service.backfills():
                 print("backfill", name)

@@ -97,11 +97,13 @@ OPERATIONS: dict[str, Callable[..., object]] = {
     "panic": lambda _, message: throw(ValueError(message)),
     "caller": caller,
     "send": lambda context, destination, tag: context.send(destination, tag=tag),
-    "ordered": lambda context, key, tag: context.send("payments", order_key=key, tag=tag),
-    "request": lambda context, method, path: context.send("payments", method=method, path=path),
+    "ordered": lambda context, key="", tag="": context.send("payments", order_key=key, tag=tag),
+    "request": lambda context, method, path="": context.send("payments", method=method, path=path),
     "header": lambda context, name, value: context.send("payments", headers={name: value}),
     "body": lambda context, text: context.send("payments", body=text),
     "post": lambda context, text: context.send("payments", json={"text": text}, tag="json"),
+    "deadline": lambda context, delay, key="": context.send("payments", deadline_ms=int(delay), order_key=key),
+    "stop": lambda context, id: context.cancel_message(int(id)),
     "backfill": lambda context, name, prefix="": context.start_backfill(name, prefix),
     "print": lambda _, text: print(text, 1),
     "logging": lambda _, text: logging.getLogger("bank").warning(text),
@@ -160,6 +162,8 @@ async def on_answer(context: Context, answer: Answer) -> None:
     content = [dict(answer.headers).get("x-mock", ""), answer.body.decode(), answer.failure]
     fields = [answer.id, answer.destination, answer.tag, answer.status, outcome, caller(context), *content]
     context.emit("answer", "|".join(map(str, fields)))
+    if context.get("details") is not None:
+        context.emit("details", f"{answer.attempts}|{answer.uncertain}|{answer.last_status}".lower())
     if answer.tag == "json":
         context.emit("text", answer.json()["text"])
     if context.get("broken") is not None:

@@ -23,6 +23,9 @@ const COMMANDS: Record<string, (...words: string[]) => unknown> = {
   answer: (id, status, ...body) =>
     service.answer(Number(id), Number(status), { headers: { "X-Mock": "yes" }, body: body.join(" ") }),
   fail: (id, ...reason) => service.fail(Number(id), reason.join(" ")),
+  unsent: (id, ...reason) => service.failUnsent(Number(id), reason.join(" ")),
+  lose: (id) => service.loseResponse(Number(id)),
+  begin: (id) => service.beginAttempt(Number(id)),
   async backfills() {
     for (const name of await service.backfills()) console.log("backfill", name);
   },

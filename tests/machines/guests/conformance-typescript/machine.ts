@@ -74,6 +74,9 @@ const OPERATIONS: Record<string, (context: Context, a: string, b: string) => unk
   header: (context, name, value) => context.send("payments", { headers: { [name]: value } }),
   body: (context, body) => context.send("payments", { body }),
   post: (context, text) => context.send("payments", { json: { text }, tag: "json" }),
+  deadline: (context, delay, orderKey) => context.send("payments", { deadlineMs: Number(delay), orderKey }),
+  stop: (context, id) => context.cancelMessage(Number(id)),
+  form: (context, name, value) => context.send("payments", { body: new URLSearchParams({ [name]: value }) }),
   backfill: (context, name, prefix) => context.startBackfill(name, prefix),
 };
 
@@ -116,6 +119,7 @@ export default {
     const { id, destination, tag, status, ok, headers, failure } = await answer;
     const fields = [id, destination, tag, status, ok ? "ok" : "failed", caller(context), headers["x-mock"]];
     context.emit("answer", [...fields, answer.text(), failure].join("|"));
+    if (context.get("details")) context.emit("details", `${answer.attempts}|${answer.uncertain}|${answer.lastStatus}`);
     if (tag === "json") context.emit("text", answer.json<{ text: string }>().text);
     if (context.get("broken")) throw new Rejection("broken");
   },

@@ -34,6 +34,9 @@ fn execute(service: &mut Service, line: &str) -> Result<(), Failure> {
             service.answer_with_headers(first.parse().unwrap(), status.parse().unwrap(), &[("x-mock", "yes")], body)?;
         }
         "fail" => service.fail(first.parse().unwrap(), rest)?,
+        "unsent" => service.fail_unsent(first.parse().unwrap(), rest)?,
+        "lose" => service.lose_response(first.parse().unwrap()),
+        "begin" => service.begin_attempt(first.parse().unwrap()),
         "backfills" => service.backfills().iter().for_each(|name| println!("backfill {name}")),
         "describe" => println!("description {}", Conformance::describe()),
         _ => println!("unknown command"),
