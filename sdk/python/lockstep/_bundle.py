@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 
-from . import _abort, _files, _native, _stdlib
+from . import _abort, _files, _native, _omissions, _stdlib
 from ._context import Context
 
 NOT_LOADED = "{} was not loaded by the build; import it at the top of machine.py"
@@ -20,12 +20,18 @@ _SOURCES = (".py", ".pyc", ".pyi", ".so", ".pyd", ".dylib", ".c", ".h", ".pyx", 
 _code: dict[str, bytes] = {}
 
 
-def create(failures: Mapping[str, str]) -> None:
-    """Fills the bundle. `failures` has the reason for each module that the build has tried to import in vain."""
+def create(failures: Mapping[str, str]) -> list[str]:
+    """Fills the bundle, and returns warnings about what it omits.
+
+    `failures` has the reason for each module that the build has tried to import in vain.
+    """
     paths = _index()
-    _files.bundle(path for path in paths if not path.endswith(_SOURCES))
+    omitted_files = _files.bundle({path for path in paths if not path.endswith(_SOURCES)})
     loaded = {vars(module).get("__file__") for module in _modules().values()}
-    for path, source in _files.smallest(path for path in paths - loaded if path.endswith(".py")):
+    sources = {path for path in paths if path.endswith(".py")}
+    omitted_modules = sources - loaded
+    for path, source in _files.smallest(sources - loaded):
+        omitted_modules.remove(path)
         # The file may be a template, or for another version of Python.
         with contextlib.suppress(SyntaxError, ValueError, RecursionError):
             _code[path] = marshal.dumps(compile(source, path, "exec", dont_inherit=True))
@@ -40,6 +46,11 @@ def create(failures: Mapping[str, str]) -> None:
 
     _stdlib.replace(PathFinder, "find_spec", _find_spec)
     _stdlib.replace(SourceFileLoader, "get_code", get_code)
+    return [
+        *_omissions.beyond_limit(omitted_files, "data files", "read"),
+        *_omissions.beyond_limit(omitted_modules, "modules", "import"),
+        *_omissions.unloaded_imports(sources - omitted_modules, failures),
+    ]
 
 
 def _modules() -> dict[str, ModuleType]:

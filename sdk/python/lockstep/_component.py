@@ -20,7 +20,8 @@ _Err = importlib.import_module("componentize_py_types").Err
 _stdlib.install()
 _files.install()
 _work.install()
-_module = _imports.load()
+# The build prints these.
+_module, WARNINGS = _imports.load()
 if not isinstance(getattr(_module, "machine", None), Machine):
     raise TypeError("machine.py must define `machine = lockstep.Machine(...)`")
 _machine: Machine = _module.machine

@@ -10,6 +10,7 @@ import errno
 import io
 import os
 import stat
+import sys
 from collections.abc import Iterable, Iterator
 from importlib.machinery import SourceFileLoader
 from typing import IO, Any, NoReturn
@@ -25,11 +26,20 @@ _NO_FILES = "a state machine cannot use files in a handler; read them at the top
 _sizes: dict[str, int | None] = {}  # A directory has no size.
 _listings: dict[str, list[str]] = {}
 _contents: dict[str, bytes] = {}
+_opened: set[str] = set()  # By top-level code.
 
 
 def install() -> None:
     """Makes calls use the copy. This must happen before the machine imports the names."""
+    original = io.open
+
+    def open_in_build(file: Any, *arguments: Any, **keywords: Any) -> Any:
+        if not isinstance(file, int):
+            _opened.add(os.path.abspath(os.fsdecode(file)))
+        return original(file, *arguments, **keywords)
+
     for module in (builtins, io):
+        vars(module)["open"] = open_in_build
         _stdlib.replace(module, "open", _open)
     for name in ("stat", "lstat"):
         _stdlib.replace(os, name, _stat)
@@ -71,11 +81,18 @@ def smallest(paths: Iterable[str]) -> Iterator[tuple[str, bytes]]:
             yield path, file.read()
 
 
-def bundle(paths: Iterable[str]) -> None:
-    """Copies indexed files."""
+def bundle(paths: set[str]) -> set[str]:
+    """Copies indexed files, and returns those that did not fit and that top-level code has not read."""
     # Many time zones have the same content.
     distinct: dict[bytes, bytes] = {}
     _contents.update((path, distinct.setdefault(content, content)) for path, content in smallest(paths))
+    return paths - _contents.keys() - _opened
+
+
+def is_unread(path: str) -> bool:
+    """Returns whether a file or all of a directory is unknown to the bundle, top-level code and the loaded modules."""
+    loaded = (getattr(module, "__dict__", {}).get("__file__") or "" for module in sys.modules.values())
+    return not any(known == path or known.startswith(path + "/") for known in (*_opened, *_contents, *loaded))
 
 
 def names(directory: str) -> list[str]:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from importlib.machinery import PathFinder
 from types import ModuleType
 
-from . import _bundle, _native, _zones
+from . import _bundle, _native, _omissions, _zones
 from ._annotations import is_record
 from ._convert import VALUES
 
@@ -35,8 +35,8 @@ _COMPANIONS = {
 }
 
 
-def load() -> ModuleType:
-    """Imports `machine.py`, and prepares everything that its calls may import or read."""
+def load() -> tuple[ModuleType, list[str]]:
+    """Imports `machine.py`, and prepares everything that its calls may import or read. Also returns warnings."""
     observer = _Observer()
     sys.meta_path.insert(sys.meta_path.index(PathFinder), observer)
     _zones.install()
@@ -47,28 +47,36 @@ def load() -> ModuleType:
             raise ImportError(str(extension)).with_traceback(error.__traceback__) from None
         raise
     directory = os.path.dirname(machine.__file__ or "")
-    _follow_statements(directory, observer.failures)
+    trees, errors = _follow_statements(directory, observer.failures)
     _zones.preload()
     for name in _IMPLICIT + [name for user, names in _COMPANIONS.items() if user in sys.modules for name in names]:
         importlib.import_module(name)
     _prepare_records(directory)
     sys.meta_path.remove(observer)
-    _bundle.create({name: reason for name, reason in observer.failures.items() if name not in sys.modules})
-    return machine
+    warnings = _bundle.create({name: reason for name, reason in observer.failures.items() if name not in sys.modules})
+    return machine, [*warnings, *_omissions.failed_imports(errors), *_omissions.named_files(directory, trees)]
 
 
-def _follow_statements(directory: str, failures: dict[str, str]) -> None:
-    """Imports every module that an import statement in the machine's directory names, even inside a function."""
-    visited: set[ModuleType] = set()
-    while pending := [module for module in _own_modules(directory) if module not in visited]:
-        visited.update(pending)
-        for name in [name for module in pending for name in _imported_names(module)]:
+def _follow_statements(directory: str, failures: dict[str, str]) -> tuple[list[ast.AST], dict[str, str]]:
+    """Imports every module that an import statement in the machine's directory names, even inside a function.
+
+    Returns the syntax of the project's modules, and the error of each package that exists but does not load.
+    """
+    trees: dict[ModuleType, ast.AST] = {}
+    errors: dict[str, str] = {}
+    while pending := [module for module in _own_modules(directory) if module not in trees]:
+        trees |= {module: _parse(module) for module in pending}
+        for name in [name for module in pending for name in _imported_names(module, trees[module])]:
             try:
                 importlib.import_module(name)
             except Exception as error:
                 # The statement may never run, or name an attribute instead of a module.
+                package = name.partition(".")[0]
                 if extension := _native.cause(error):
-                    failures[name] = failures[name.partition(".")[0]] = str(extension)
+                    failures[name] = failures[package] = str(extension)
+                if extension or not (isinstance(error, ModuleNotFoundError) and error.name == package):
+                    errors[package] = str(extension or error)
+    return list(trees.values()), errors
 
 
 def _prepare_records(directory: str) -> None:
@@ -88,9 +96,12 @@ def _own_modules(directory: str) -> Iterator[ModuleType]:
             yield module
 
 
-def _imported_names(module: ModuleType) -> Iterator[str]:
+def _parse(module: ModuleType) -> ast.AST:
     with open(module.__file__ or "", "rb") as source:
-        tree = ast.parse(source.read())
+        return ast.parse(source.read())
+
+
+def _imported_names(module: ModuleType, tree: ast.AST) -> Iterator[str]:
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)

@@ -99,7 +99,7 @@ fn caller(context: &Context) -> String {
 
 fn case(context: &mut Context, name: &str) -> Result<Vec<u8>> {
     thread_local!(static KEPT: Cell<Option<Entries>> = const { Cell::new(None) });
-    let nan = BTreeMap::from([("prices", [1.0, f64::NAN])]);
+    let nan = BTreeMap::from([("prices".to_owned(), [1.0, f64::NAN])]);
     match name {
         "nan" => context.put_json("k", &nan),
         "nan event" => context.emit_json("t", &nan),
