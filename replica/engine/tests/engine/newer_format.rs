@@ -13,7 +13,7 @@ use lockstep_engine::identity::FILE;
 use lockstep_engine::snapshot_files::manifest::{Chunk, Manifest, chunk_file, is_manifest};
 use lockstep_engine::{Engine, EngineOptions, Identity};
 use lockstep_fixtures::Fixtures;
-use lockstep_types::{Digest, Height};
+use lockstep_types::{Digest, FeatureLevel, Height};
 use lockstep_wal::{FileDisk, Options, Record, Wal, WalId};
 use tempfile::TempDir;
 
@@ -189,10 +189,12 @@ fn state_of_a_newer_format_is_refused() {
     let mut manifest = Manifest::from_file(fs::read(folder.path().join(&file)).unwrap()).unwrap();
     let mut head = fs::read(folder.path().join(chunk_file(manifest.chunks[0].digest))).unwrap();
     assert_eq!(head[..3], [1, 1, 0], "the kind of the chunk, then the version");
-    head[1] = 6;
+    let known = FeatureLevel::LATEST.get();
+    head[1] = known as u8 + 1;
     manifest.chunks[0] = Chunk::of(&head);
     fs::write(folder.path().join(chunk_file(manifest.chunks[0].digest)), head).unwrap();
     fs::write(folder.path().join(&file), manifest.encode()).unwrap();
     let refusal = refusal(folder.path());
-    assert!(refusal.contains("has format version 6, and this release reads up to 5; the replica stops"), "{refusal}");
+    let expected = format!("has format version {}, and this release reads up to {known}; the replica stops", known + 1);
+    assert!(refusal.contains(&expected), "{refusal}");
 }
