@@ -7,18 +7,21 @@ use lockstep_types::FailureCode;
 use crate::probe::{Call, Effects};
 use crate::report::{Cause, Mismatch, Origin, Subject, Value};
 
-/// Returns the reply, and the first key, event, message, timer and backfill that differ. Both calls started from the
-/// same state.
+/// Returns the reply, and the first key, event, message, deadline, timer and backfill that differ. Both calls started
+/// from the same state.
 pub(crate) fn calls(expected: &Call, actual: &Call) -> Vec<Mismatch> {
     let reply = Mismatch::between(Subject::Reply, Value::from(&expected.result), Value::from(&actual.result));
     let (expected, actual) = (&expected.effects, &actual.effects);
-    [reply, writes(expected, actual)].into_iter().chain(beside_keys(expected, actual)).flatten().collect()
+    let [event, message, _, timer, backfill] = beside_keys(expected, actual);
+    // Here, the ids of messages must agree too.
+    let deadline = lists(Subject::Deadline, [expected, actual].map(|it| deadlines(&[it])), PartialEq::eq);
+    [reply, writes(expected, actual), event, message, deadline, timer, backfill].into_iter().flatten().collect()
 }
 
-/// Returns the first event, message, timer and backfill that differ.
-pub(crate) fn beside_keys(expected: &Effects, actual: &Effects) -> [Option<Mismatch>; 4] {
-    let [event, message] = outputs(&[expected], &[actual]);
-    [event, message, timers(expected, actual), backfills(expected, actual)]
+/// Returns the first event, message, deadline, timer and backfill that differ.
+pub(crate) fn beside_keys(expected: &Effects, actual: &Effects) -> [Option<Mismatch>; 5] {
+    let [event, message, deadline] = outputs(&[expected], &[actual]);
+    [event, message, deadline, timers(expected, actual), backfills(expected, actual)]
 }
 
 /// Returns the first key that differs.
@@ -50,17 +53,33 @@ fn backfills(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
     })
 }
 
-/// Returns the first event and the first message that differ between two series of calls.
-pub(crate) fn outputs(expected: &[&Effects], actual: &[&Effects]) -> [Option<Mismatch>; 2] {
+/// Returns the first event, message and deadline that differ between two series of calls. The ids of messages do not
+/// count, because one further message changes all later ones.
+pub(crate) fn outputs(expected: &[&Effects], actual: &[&Effects]) -> [Option<Mismatch>; 3] {
     let events = |calls: &[&Effects]| {
         calls.iter().flat_map(|it| it.events.clone()).map(|(topic, payload)| Value::Event { topic, payload }).collect()
     };
     let messages = |calls: &[&Effects]| calls.iter().flat_map(|it| it.messages.clone()).map(Value::Message).collect();
-    [lists(Subject::Event, [expected, actual].map(events)), lists(Subject::Message, [expected, actual].map(messages))]
+    let has_same_delay =
+        |a: &Value, b: &Value| matches!((a, b), (Value::Deadline(_, a), Value::Deadline(_, b)) if a == b);
+    [
+        lists(Subject::Event, [expected, actual].map(events), PartialEq::eq),
+        lists(Subject::Message, [expected, actual].map(messages), PartialEq::eq),
+        lists(Subject::Deadline, [expected, actual].map(deadlines), has_same_delay),
+    ]
 }
 
-fn lists(subject: fn(usize) -> Subject, [expected, actual]: [Vec<Value>; 2]) -> Option<Mismatch> {
-    let index = (0..expected.len().max(actual.len())).find(|index| expected.get(*index) != actual.get(*index))?;
+fn deadlines(calls: &[&Effects]) -> Vec<Value> {
+    calls.iter().flat_map(|it| &it.deadlines).map(|&(id, delay_ms)| Value::Deadline(id, delay_ms)).collect()
+}
+
+fn lists(
+    subject: fn(usize) -> Subject,
+    [expected, actual]: [Vec<Value>; 2],
+    is_same: fn(&Value, &Value) -> bool,
+) -> Option<Mismatch> {
+    let differs = |index: &usize| expected.get(*index).zip(actual.get(*index)).is_none_or(|(a, b)| !is_same(a, b));
+    let index = (0..expected.len().max(actual.len())).find(differs)?;
     let value = |list: &[Value]| list.get(index).cloned().unwrap_or(Value::Absent);
     Some(Mismatch::new(subject(index + 1), value(&expected), value(&actual)))
 }

@@ -2,6 +2,7 @@
 
 use lockstep_machine::Outgoing;
 use lockstep_types::Failure;
+use lockstep_types::outbox::Answer;
 use serde_json::{Value as Json, json};
 
 use crate::report::{
@@ -45,7 +46,28 @@ impl Report {
 
 fn sent(sent: &Sent) -> Json {
     let (call, message) = (origin(&sent.origin), message(&sent.message));
-    json!({ "id": sent.id, "call": call, "message": message, "answerLine": sent.answer_line })
+    json!({
+        "id": sent.id,
+        "call": call,
+        "message": message,
+        "deadlineMs": sent.deadline_ms,
+        "answerLine": sent.answer_line,
+        "answer": sent.answer.as_ref().map(answer),
+    })
+}
+
+pub(crate) fn answer(answer: &Answer) -> Json {
+    json!({
+        "status": answer.result.as_ref().map_or(0, |response| response.status),
+        "failure": answer.result.as_ref().err(),
+        "uncertain": answer.is_uncertain(),
+        "attempts": answer.details.as_ref().map(|details| details.attempts),
+        "lastStatus": answer.last_response().map_or(0, |response| response.status),
+    })
+}
+
+pub(crate) fn deadline(id: u64, delay_ms: Option<u64>) -> Json {
+    json!({ "id": id, "delayMs": delay_ms })
 }
 
 pub(crate) fn message(Outgoing { destination, request, order_key, tag }: &Outgoing) -> Json {
@@ -128,6 +150,7 @@ pub(crate) fn mismatch(mismatch: &Mismatch) -> Json {
         Subject::Key(key) => json!({ "subject": "key", "key": bytes(key) }),
         Subject::Event(number) => json!({ "subject": "event", "event": number }),
         Subject::Message(number) => json!({ "subject": "message", "message": number }),
+        Subject::Deadline(number) => json!({ "subject": "deadline", "deadline": number }),
         Subject::Backfill(name) => json!({ "subject": "backfill", "backfill": name }),
         Subject::Timer(name) => json!({ "subject": "timer", "timer": bytes(name) }),
     };
@@ -144,6 +167,7 @@ fn value(value: &Value) -> Json {
         Value::Event { topic, payload } => json!({ "topic": topic, "payload": bytes(payload) }),
         Value::Message(sent) => message(sent),
         Value::Delay(milliseconds) => json!({ "delayMs": milliseconds }),
+        Value::Deadline(id, delay_ms) => deadline(*id, *delay_ms),
         Value::Cancelled => json!({ "cancelled": true }),
     }
 }

@@ -24,6 +24,7 @@
 //! | `probe` | The wrapper that records each call of the machine |
 //! | `log` | The lines and the stack that a call has logged |
 //! | `reference` | The reference run |
+//! | `worker` | The attempts at messages |
 //! | `schedule` | The division of the calls into blocks, with retries |
 //! | `replica` | A simulated replica, with its crashes and snapshots |
 //! | `compare` | The differences between two executions of a call |
@@ -43,13 +44,14 @@ mod requests;
 mod schedule;
 mod text;
 mod upgrade;
+mod worker;
 
 use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use lockstep_machine::{Code, StateMachine, Unavailable};
-use lockstep_types::Failure;
 use lockstep_types::outbox::Declaration;
+use lockstep_types::{Failure, FeatureLevel};
 use thiserror::Error;
 
 pub use crate::log::Log;
@@ -58,7 +60,7 @@ use crate::reference::Reference;
 pub use crate::report::{
     CallKind, Cause, Change, Difference, Mismatch, Origin, Peak, Problem, Report, Sent, Subject, Totals, Upgrade, Value,
 };
-pub use crate::requests::{Action, Answer, Line, ParseError, Requests};
+pub use crate::requests::{Action, Answer, AnswerKind, Line, ParseError, Requests};
 
 /// The number of reference calls after which [`Seeds::Auto`] starts no further seed. The slowest language needs 1.5 ms
 /// for each of them.
@@ -149,7 +151,13 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
         }
     }
     let probe = Probe::new(machine, options.log.clone());
-    let empty = reference::upload(&probe, probe.sandbox(), code, &options.declaration)?;
+    let mut blank = probe.sandbox();
+    // Attempts are recorded from the start, because an upgrade would otherwise make every open message uncertain.
+    let needs_attempts = |line: &Line| matches!(&line.action, Action::Answer(it) if it.kind != AnswerKind::Final);
+    if probe.required_level(code)? >= FeatureLevel::DEADLINES || requests.lines().iter().any(needs_attempts) {
+        blank.raise_level(FeatureLevel::DEADLINES);
+    }
+    let empty = reference::upload(&probe, blank.clone(), code, &options.declaration)?;
     let seeds = match options.seeds {
         Seeds::Auto => 1..=AUTO_SEEDS,
         Seeds::One(seed) => seed..=seed,
@@ -172,7 +180,7 @@ fn run(machine: Arc<dyn StateMachine>, code: &Code, requests: &Requests, options
         // Code that cannot start on an empty service has no replies to compare.
         _ if report.problems.iter().any(|problem| problem.origin.kind == CallKind::Migration) => {}
         Some(old) if old.id == code.id => report.warn("the old code is the same as the new code".into()),
-        Some(old) => upgrade::check(&probe, old, code, &options.declaration, requests, &mut report)?,
+        Some(old) => upgrade::check(&probe, &blank, old, code, &options.declaration, requests, &mut report)?,
         None => {}
     }
     Ok(report)

@@ -9,8 +9,8 @@ use lockstep_machine::{
     Code, Context, Instance, Outgoing, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable,
 };
 use lockstep_types::inspect::Repair;
-use lockstep_types::outbox::{Answer, HttpResponse};
-use lockstep_types::{Caller, CodeId, Failure, FailureCode, Outcome};
+use lockstep_types::outbox::Answer;
+use lockstep_types::{Caller, CodeId, Failure, FailureCode, FeatureLevel, Outcome};
 
 use crate::log::{Log, Logged};
 use crate::report::CallKind;
@@ -36,7 +36,7 @@ pub(crate) struct Call {
     /// The body of a request or a query.
     pub input: Bytes,
     /// What the handler of an answer has got.
-    pub answer: Option<Result<HttpResponse, String>>,
+    pub answer: Option<Answer>,
     pub logged: Logged,
     pub result: Result<Bytes, Failure>,
     pub effects: Effects,
@@ -67,6 +67,8 @@ pub(crate) struct Effects {
     pub messages: Vec<Outgoing>,
     /// The id of the first one of the messages.
     pub first_message: u64,
+    /// The ids of messages, each with the delay of its new deadline, or `None` if the call cancelled it.
+    pub deadlines: Vec<(u64, Option<u64>)>,
     /// The prefix of each backfill that the call started.
     pub backfills: BTreeMap<String, Bytes>,
 }
@@ -95,6 +97,7 @@ impl Effects {
             timers: transaction.timers().iter().map(|(name, delay)| (name.clone().into(), *delay)).collect(),
             messages: transaction.messages().to_vec(),
             first_message: transaction.first_message_id(),
+            deadlines: transaction.deadlines().to_vec(),
             backfills: transaction.backfills().iter().cloned().map(|(name, prefix)| (name, prefix.into())).collect(),
         }
     }
@@ -155,8 +158,10 @@ struct Recording {
     calls: Vec<Call>,
     expected: HashMap<CallKind, VecDeque<Context>>,
     unavailable: Option<Unavailable>,
-    /// Whether each code is an application. Only an instance can tell, and creating one is slow.
-    applications: BTreeMap<CodeId, bool>,
+    /// The answers that the handler gets in place of the executor's, by the id of their message.
+    answers: HashMap<u64, Answer>,
+    /// The feature level that each code needs. Only an instance can tell, and creating one is slow.
+    levels: BTreeMap<CodeId, FeatureLevel>,
 }
 
 impl Recording {
@@ -194,12 +199,11 @@ impl Probe {
         self.recording().mode
     }
 
-    pub fn is_application(&self, code: &Code) -> Result<bool, Unavailable> {
-        let known = self.recording().applications.get(&code.id).copied();
-        let is_application =
-            known.map_or_else(|| self.machine.instantiate(Some(code)).map(|it| it.is_application()), Ok)?;
-        self.recording().applications.insert(code.id, is_application);
-        Ok(is_application)
+    pub fn required_level(&self, code: &Code) -> Result<FeatureLevel, Unavailable> {
+        let known = self.recording().levels.get(&code.id).copied();
+        let level = known.map_or_else(|| self.machine.instantiate(Some(code)).map(|it| it.required_level()), Ok)?;
+        self.recording().levels.insert(code.id, level);
+        Ok(level)
     }
 
     /// Gives the next calls of these kinds the numbers, times and seeds of these contexts, in order. It
@@ -210,6 +214,11 @@ impl Probe {
         contexts
             .into_iter()
             .for_each(|(kind, context)| expected.entry(unnarrowed(&kind)).or_default().push_back(context));
+    }
+
+    /// Passes these answers to the handler, whatever the executor has for their messages. It forgets the earlier ones.
+    pub fn replace_answers(&self, answers: HashMap<u64, Answer>) {
+        self.recording().answers = answers;
     }
 
     /// Applies a block of encoded commands, and returns its calls and outcomes.
@@ -245,11 +254,11 @@ impl Probe {
 
 impl StateMachine for Probe {
     fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable> {
-        let is_application = code.map_or(Ok(false), |code| self.is_application(code))?;
+        let level = code.map_or(Ok(FeatureLevel::BASE), |code| self.required_level(code))?;
         Ok(Box::new(Probed {
             probe: self.clone(),
             code: code.cloned(),
-            is_application,
+            level,
             caller: Caller::ANONYMOUS,
             instance: None,
             calls: 0,
@@ -277,7 +286,7 @@ impl StateMachine for Probe {
 struct Probed {
     probe: Probe,
     code: Option<Code>,
-    is_application: bool,
+    level: FeatureLevel,
     caller: Caller,
     instance: Option<Box<dyn Instance>>,
     calls: usize,
@@ -347,7 +356,11 @@ impl Probed {
 
 impl Instance for Probed {
     fn is_application(&self) -> bool {
-        self.is_application
+        self.level >= FeatureLevel::CLOCKS
+    }
+
+    fn required_level(&self) -> FeatureLevel {
+        self.level
     }
 
     fn set_caller(&mut self, caller: &Caller) {
@@ -381,12 +394,14 @@ impl Instance for Probed {
         tag: &[u8],
         transaction: &mut Transaction,
     ) -> Result<(), Failure> {
+        let replacement = self.probe.recording().answers.get(&answer.key.id).cloned();
+        let answer = replacement.as_ref().unwrap_or(answer);
         let kind = CallKind::Answer(answer.destination.clone(), answer.key.id);
         let result = self.record_write(kind, &[], context, transaction, |instance, context, transaction| {
             instance.on_answer(context, answer, tag, transaction).map(|()| Bytes::new())
         });
         if let Some(call) = self.probe.recording().calls.last_mut() {
-            call.answer = Some(answer.result.clone());
+            call.answer = Some(answer.clone());
         }
         result.map(drop)
     }

@@ -7,10 +7,10 @@ use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
 use lockstep_types::outbox::{Declaration, Message};
 use lockstep_types::{Caller, Command, Failure, FeatureLevel};
 
-use crate::Error;
 use crate::probe::{Call, Mode, Probe, Request};
 use crate::report::Origin;
 use crate::requests::{Action, Answer, Line};
+use crate::{Error, worker};
 
 /// The number of deadlines at which one wait stops. A timer that repeats every millisecond would otherwise turn a wait
 /// of one day into 86 million calls.
@@ -27,7 +27,7 @@ pub(crate) enum Input {
     Activate(Command),
     Request(Request),
     Query(Request),
-    /// The encoded command with which a worker reports an answer.
+    /// The encoded command with which a worker reports an attempt or an answer.
     Answer(Bytes),
     /// This many milliseconds pass, and then the timers fire that are due.
     Tick(u64),
@@ -77,7 +77,9 @@ pub(crate) fn upload(
     for chunk in Command::upload(code.id, &packed, CODE_CHUNK_BYTES) {
         sandbox.command(chunk).map_err(|_| Error::InvalidCode)?;
     }
-    if probe.is_application(code)? {
+    let level = probe.required_level(code)?;
+    if level >= FeatureLevel::CLOCKS {
+        sandbox.raise_level(level);
         sandbox.control(&Control::Declare(declaration.clone())).expect("an admin may declare destinations");
     }
     Ok(sandbox)
@@ -140,11 +142,11 @@ impl<'a> Reference<'a> {
     fn answer(&mut self, probe: &Probe, line: &'a Line, answer: &Answer) -> Result<(), Error> {
         let is_meant =
             |it: &Message| it.destination == answer.destination && answer.id.is_none_or(|id| id == it.key.id);
-        let Some(message) = self.end.ready_messages().into_iter().find(is_meant) else {
+        let mut messages = self.end.ready_messages().into_iter().filter(is_meant);
+        let Some(report) = messages.find_map(|message| worker::report(&self.end, &message, answer)) else {
             self.warnings.push(format!("line {} answers nothing, because no such message is ready", line.number));
             return Ok(());
         };
-        let report = Control::Answer(vec![message.answer(answer.result.clone())]);
         self.execute(probe, Some(line), Input::Answer(Caller::ADMIN.wrap(report.encode())))
     }
 

@@ -5,6 +5,7 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 use lockstep_machine::{Code, Outgoing};
 use lockstep_types::inspect::Repair;
+use lockstep_types::outbox::Answer;
 use lockstep_types::{CodeId, CodeLimits, Failure, FailureCode};
 
 use crate::probe::Call;
@@ -58,6 +59,10 @@ pub struct Sent {
     pub message: Outgoing,
     /// The number of the line that answered it.
     pub answer_line: Option<usize>,
+    /// The delay of the first deadline that the machine gave it.
+    pub deadline_ms: Option<u64>,
+    /// What its handler got.
+    pub answer: Option<Answer>,
 }
 
 /// The work of all simulated replicas together.
@@ -147,7 +152,7 @@ pub struct Difference {
     pub after_upgrade: bool,
     /// The call.
     pub origin: Origin,
-    /// The reply, and the first key, event, message, timer and backfill, each if it differs.
+    /// The reply, and the first key, event, message, deadline, timer and backfill, each if it differs.
     pub mismatches: Vec<Mismatch>,
     /// The likely cause.
     pub cause: Cause,
@@ -200,13 +205,15 @@ pub enum Subject {
     Message(usize),
     /// The prefix with which the call started the backfill with this name.
     Backfill(String),
+    /// The deadline or the cancellation of a message, at this position among those of the call, from 1.
+    Deadline(usize),
 }
 
 /// One side of a [`Mismatch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Value {
-    /// There is no such key, event or message, or the call did not change the timer or start the backfill.
+    /// There is no such key, event, message or deadline, or the call did not change the timer or start the backfill.
     Absent,
     /// A reply, the value of a key, or the prefix of a backfill.
     Bytes(Bytes),
@@ -225,6 +232,8 @@ pub enum Value {
     Cancelled,
     /// A message.
     Message(Outgoing),
+    /// The id of a message, and the milliseconds until its deadline, or `None` if the call cancelled it.
+    Deadline(u64, Option<u64>),
 }
 
 /// A request or query that trapped or exceeded a limit, or another call that failed for any reason.
@@ -269,7 +278,7 @@ pub struct Change {
     pub line: usize,
     /// Its text.
     pub text: Bytes,
-    /// The reply, the first event and the first message, each if it differs.
+    /// The reply, and the first event, message and deadline, each if it differs.
     pub mismatches: Vec<Mismatch>,
 }
 
@@ -341,10 +350,17 @@ impl Report {
                 && let Some(sent) = self.messages.get_mut(id as usize - 1)
             {
                 sent.answer_line = sent.answer_line.or(origin.line);
+                sent.answer.clone_from(&call.answer);
             }
             for message in call.effects.messages.iter().cloned() {
                 let id = self.messages.len() as u64 + 1;
-                self.messages.push(Sent { id, origin: origin.clone(), message, answer_line: None });
+                let origin = origin.clone();
+                self.messages.push(Sent { id, origin, message, answer_line: None, deadline_ms: None, answer: None });
+            }
+            for &(id, delay_ms) in &call.effects.deadlines {
+                if let Some(sent) = self.messages.iter_mut().rfind(|sent| sent.id == id) {
+                    sent.deadline_ms = sent.deadline_ms.or(delay_ms);
+                }
             }
         }
     }

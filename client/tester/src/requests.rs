@@ -50,7 +50,7 @@ pub enum Action {
     Upgrade,
     /// Names the caller of the requests and queries that follow.
     Caller(Caller),
-    /// Ends the delivery of a message.
+    /// Makes an attempt at a message.
     Answer(Answer),
 }
 
@@ -62,8 +62,22 @@ pub struct Answer {
     pub destination: String,
     /// The id of the message, or `None` for the oldest one that is ready.
     pub id: Option<u64>,
-    /// The response, or the reason why the delivery was given up.
+    /// The response, or the reason why there is none.
     pub result: Result<HttpResponse, String>,
+    /// What else is known about the attempt.
+    pub kind: AnswerKind,
+}
+
+/// How an attempt ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AnswerKind {
+    /// It brings a response, or the worker gives up although the destination may have acted.
+    Final,
+    /// It does not reach the destination, and the worker gives up.
+    Unsent,
+    /// Its response is lost, and the delivery goes on.
+    Lost,
 }
 
 /// The reason why a requests file is invalid.
@@ -173,13 +187,18 @@ fn parse_line(text: &str) -> Result<Action, String> {
         "@query-hex" => body(parse_hex(argument)?).map(Action::Query),
         "@wait" => parse_duration(argument).map(Action::Wait),
         "@caller" => parse_caller(argument).map(Action::Caller),
-        "@answer" => parse_answer(argument, |text| parse_response(text).map(Ok)),
-        "@fail" => parse_answer(argument, |text| parse_reason(text).map(Err)),
+        "@answer" => parse_answer(argument, AnswerKind::Final, |text| parse_response(text).map(Ok)),
+        "@fail" => parse_answer(argument, AnswerKind::Final, |text| parse_reason(directive, text).map(Err)),
+        "@fail-unsent" => parse_answer(argument, AnswerKind::Unsent, |text| parse_reason(directive, text).map(Err)),
+        "@lose" => parse_answer(argument, AnswerKind::Lost, |text| match text {
+            "" => Ok(Err("the response was lost".into())),
+            _ => Err("@lose takes only a destination or one of its messages".into()),
+        }),
         "@upgrade" if argument.is_empty() => Ok(Action::Upgrade),
         "@upgrade" => Err("@upgrade takes no argument; name the old code with --against".into()),
         _ => Err(format!(
             "unknown directive {}; use @call, @query, @call-hex, @query-hex, @caller, @answer, @header, @fail, \
-             @wait or @upgrade",
+             @fail-unsent, @lose, @wait or @upgrade",
             Shown::new(directive.as_bytes())
         )),
     }
@@ -204,13 +223,14 @@ fn parse_caller(text: &str) -> Result<Caller, String> {
 /// Parses `DESTINATION` or `DESTINATION/ID`, and leaves the rest of the text to `result`.
 fn parse_answer(
     text: &str,
+    kind: AnswerKind,
     result: impl Fn(&str) -> Result<Result<HttpResponse, String>, String>,
 ) -> Result<Action, String> {
     let (message, rest) = first_word(text);
     let (destination, id) = message.split_once('/').map_or((message, None), |(name, id)| (name, Some(id)));
     match id.map(str::parse).transpose() {
         Ok(id) if is_name(destination) => {
-            Ok(Action::Answer(Answer { destination: destination.into(), id, result: result(rest)? }))
+            Ok(Action::Answer(Answer { destination: destination.into(), id, result: result(rest)?, kind }))
         }
         _ => Err("name a destination or one of its messages, as in payments or payments/2".into()),
     }
@@ -224,10 +244,10 @@ fn parse_response(text: &str) -> Result<HttpResponse, String> {
     Ok(response)
 }
 
-fn parse_reason(text: &str) -> Result<String, String> {
+fn parse_reason(directive: &str, text: &str) -> Result<String, String> {
     match text.len() {
         1..=REASON_BYTES_MAX => Ok(text.into()),
-        _ => Err(format!("@fail needs a destination and a reason of at most {REASON_BYTES_MAX} bytes")),
+        _ => Err(format!("{directive} needs a destination and a reason of at most {REASON_BYTES_MAX} bytes")),
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt::{self, Display, Formatter};
 
 use bytes::Bytes;
 use lockstep_machine::Outgoing;
+use lockstep_types::outbox::Answer;
 
 use crate::report::{
     CallKind, Cause, Change, Difference, Mismatch, Origin, Problem, Report, Sent, Subject, Upgrade, Value,
@@ -117,10 +118,31 @@ fn summary(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     })
 }
 
-fn sent(f: &mut Formatter<'_>, Sent { id, origin, message, answer_line }: &Sent) -> fmt::Result {
-    let answer = answer_line.map_or("not answered".into(), |line| format!("answered on line {line}"));
-    writeln!(f, "  {}/{id} from {}, {answer}", message.destination, name(origin))?;
-    writeln!(f, "    {}", Shown::new(&message_text(message)))
+fn sent(f: &mut Formatter<'_>, Sent { id, origin, message, answer_line, deadline_ms, answer }: &Sent) -> fmt::Result {
+    let line = answer_line.map_or("not answered".into(), |line| format!("answered on line {line}"));
+    writeln!(f, "  {}/{id} from {}, {line}", message.destination, name(origin))?;
+    let deadline = deadline_ms.map(|delay| format!(" [deadline: {delay} ms]")).unwrap_or_default();
+    writeln!(f, "    {}{deadline}", Shown::new(&message_text(message)))?;
+    match answer.as_ref().and_then(|answer| Some((delivery(answer)?, &answer.result))) {
+        Some((delivery, Err(reason))) => writeln!(f, "    {delivery}: {}", Shown::new(reason.as_bytes())),
+        Some((delivery, Ok(_))) => writeln!(f, "    {delivery}"),
+        None => Ok(()),
+    }
+}
+
+/// Says how a delivery has ended, if its attempts were recorded.
+pub(crate) fn delivery(answer: &Answer) -> Option<String> {
+    let details = answer.details.as_ref()?;
+    let end = match &answer.result {
+        Ok(response) => format!("status {}", response.status),
+        Err(_) if details.is_uncertain => "uncertain failure".into(),
+        Err(_) => "certain failure".into(),
+    };
+    Some(format!("{end} after {}", count(details.attempts, "attempt", "attempts")))
+}
+
+pub(crate) fn deadline(id: u64, delay_ms: Option<u64>) -> String {
+    delay_ms.map_or(format!("message {id} cancelled"), |delay| format!("message {id} in {delay} ms"))
 }
 
 /// Returns all parts of a message but its destination, without escapes.
@@ -215,6 +237,7 @@ pub(crate) fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str
         Subject::Key(key) => writeln!(f, "    key {}", Shown::new(key))?,
         Subject::Event(number) => writeln!(f, "    event {number}")?,
         Subject::Message(number) => writeln!(f, "    message {number}")?,
+        Subject::Deadline(number) => writeln!(f, "    deadline {number}")?,
         Subject::Backfill(name) => writeln!(f, "    prefix of the backfill {name}")?,
         Subject::Timer(name) => writeln!(f, "    timer {}", Shown::new(name))?,
     }
@@ -234,6 +257,7 @@ pub(crate) fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str
             Value::Message(message) => writeln!(f, "{} {shown}", message.destination),
             Value::Delay(milliseconds) => writeln!(f, "set to {milliseconds} ms"),
             Value::Cancelled => writeln!(f, "cancelled"),
+            Value::Deadline(id, delay_ms) => writeln!(f, "{}", deadline(*id, *delay_ms)),
         }
     })
 }
@@ -244,7 +268,7 @@ fn content(value: &Value) -> Bytes {
         Value::Bytes(bytes) | Value::Event { payload: bytes, .. } => bytes.clone(),
         Value::Message(message) => message_text(message),
         Value::Failure(failure) => failure.detail.clone(),
-        Value::Absent | Value::Delay(_) | Value::Cancelled => Bytes::new(),
+        Value::Absent | Value::Delay(_) | Value::Cancelled | Value::Deadline(..) => Bytes::new(),
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_machine::Code;
+use lockstep_machine::{Code, Sandbox};
 use lockstep_types::outbox::Declaration;
 
 use crate::probe::{Call, Mode, Probe};
@@ -18,6 +18,7 @@ use crate::{Error, compare, replica};
 /// Adds the result of the comparison to the report. It uses the first seed, or the one that showed a difference.
 pub(crate) fn check(
     probe: &Probe,
+    blank: &Sandbox,
     old: &Code,
     new: &Code,
     declaration: &Declaration,
@@ -30,7 +31,7 @@ pub(crate) fn check(
     let run =
         |mode, state, code, lines| Reference::run(probe, mode, upload(probe, state, code, declaration)?, code, lines);
     let comparable = Mode { backfill_calls: Some(0), ..Mode::ISOLATED };
-    let start = |code| run(comparable, probe.sandbox().with_seed(seed), code, before);
+    let start = |code| run(comparable, blank.clone().with_seed(seed), code, before);
 
     let mut old_run = start(old)?;
     if let Some(failure) = old_run.migration_failure() {

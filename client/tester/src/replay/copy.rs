@@ -3,6 +3,9 @@
 //! The copy gets calls and not blocks, because the new code takes other numbers for its migration and its backfills,
 //! and may send other messages. Each call keeps its recorded number, time and seed, so a reply differs only if the code
 //! or the state does. Answers are the recorded ones, whatever the new code has sent.
+//!
+//! The copy does not see the service's attempts, on which an answer and the time of a failure depend. It therefore
+//! stalls each message until the service's handler has got an answer, and the probe passes that one to the new code.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,12 +13,13 @@ use bytes::Bytes;
 use lockstep_machine::{Context, Executor, Sandbox, Unavailable};
 use lockstep_types::control::Control;
 use lockstep_types::inspect::{Repair, Selection};
-use lockstep_types::outbox::{Declaration, Destination, MessageState, OutboxStatus};
+use lockstep_types::outbox::{Answer, Declaration, Destination, OutboxStatus};
 use lockstep_types::{Caller, Command, FailureCode, FeatureLevel, LogTime, Outcome};
 
 use super::pending::timers;
 use crate::CallKind;
 use crate::probe::{Call, Probe};
+use crate::worker::Staller;
 
 /// A recorded call and the copy's. A timer or an answer may run in only one of the two services.
 pub(super) type Pair<'a> = (Option<&'a Call>, Option<Call>);
@@ -27,6 +31,9 @@ pub(super) struct Copy {
     destinations: Vec<Destination>,
     /// The id in the copy for each open message that the service has sent since the start, if the copy has sent it.
     messages: HashMap<u64, Option<u64>>,
+    /// The recorded answers that the new code has yet to handle, by the id in the copy.
+    answers: HashMap<u64, Answer>,
+    staller: Staller,
     /// The last reading of the service's clock, and the time of its block.
     clock: (u64, LogTime),
     /// The service's outbox after its last block.
@@ -46,7 +53,8 @@ impl Copy {
     /// Takes a sandbox in which the new code has replaced that of `state`.
     pub fn new(sandbox: Sandbox, destinations: Vec<Destination>, state: &Executor, time: LogTime) -> Self {
         let (clock, outbox) = ((state.context().clock, time), state.view().outbox_status());
-        Copy { sandbox, destinations, messages: HashMap::new(), clock, outbox, failing: failing_timers(state) }
+        let (messages, answers, staller) = Default::default();
+        Copy { sandbox, destinations, messages, answers, staller, clock, outbox, failing: failing_timers(state) }
     }
 
     /// Makes the calls of one of the service's blocks. `state` is the one after that block.
@@ -60,6 +68,7 @@ impl Copy {
         // A migration here is one that has failed.
         let recorded: Vec<&Call> = recorded.iter().filter(|call| call.kind != CallKind::Migration).collect();
         self.follow_admins(&recorded, state);
+        self.staller.stall(&mut self.sandbox);
         let mut commands = Vec::from_iter(self.tick(&recorded, state, time));
         let mut contexts: Vec<(CallKind, Context)> = Vec::new();
         for call in &recorded {
@@ -69,6 +78,7 @@ impl Copy {
             contexts.push((kind, call.context));
         }
         probe.expect(contexts);
+        probe.replace_answers(self.answers.clone());
         let mut rehearsed = Vec::new();
         // Slower code can fill a block. Clients and workers would send the rest again.
         while !commands.is_empty() {
@@ -81,6 +91,8 @@ impl Copy {
             }
         }
         probe.expect(Vec::new());
+        probe.replace_answers(HashMap::new());
+        self.answers.retain(|id, answer| self.sandbox.message(&answer.destination, *id).is_some());
 
         let mut pairs = Vec::new();
         for call in recorded {
@@ -148,7 +160,7 @@ impl Copy {
     }
 
     /// Returns the command that causes a call, unless a tick does.
-    fn command(&self, kind: &CallKind, recorded: &Call) -> Option<Bytes> {
+    fn command(&mut self, kind: &CallKind, recorded: &Call) -> Option<Bytes> {
         let control = match kind {
             CallKind::Request => {
                 let has_callers = self.sandbox.executor().feature_level() >= FeatureLevel::CLOCKS;
@@ -158,10 +170,13 @@ impl Copy {
             CallKind::Repair(repair) => {
                 Control::Repair(u128::from(recorded.context.sequence).to_be_bytes(), Repair::clone(repair))
             }
-            CallKind::Answer(destination, id) => match self.sandbox.message(destination, *id)? {
-                (_, MessageState::Answered(_)) => return None,
-                (message, _) => Control::Answer(vec![message.answer(recorded.answer.clone()?)]),
-            },
+            CallKind::Answer(destination, id) => {
+                let (message, state) = self.sandbox.message(destination, *id)?;
+                let mut answer = recorded.answer.clone()?;
+                answer.key = message.key;
+                self.answers.insert(*id, answer.clone());
+                state.answer().is_none().then(|| Control::Answer(vec![answer]))?
+            }
             _ => return None,
         };
         Some(Caller::ADMIN.wrap(control.encode()))

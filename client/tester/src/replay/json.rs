@@ -7,7 +7,7 @@ use super::rehearsal::Rehearsed;
 use super::text::{input, time};
 use super::{Findings, Span, route_of};
 use crate::CallKind;
-use crate::json::{bytes, failure, message, mismatch};
+use crate::json::{answer, bytes, deadline, failure, message, mismatch};
 use crate::probe::Call;
 
 impl Findings {
@@ -56,13 +56,17 @@ fn call(call: &Call) -> Json {
         "events": Json::from_iter(events),
         "timers": Json::from_iter(timers),
         "messages": Json::from_iter(messages.map(|(id, sent)| json!({ "id": id, "message": message(sent) }))),
+        "deadlines": Json::from_iter(effects.deadlines.iter().map(|&(id, delay_ms)| deadline(id, delay_ms))),
         "backfills": Json::from_iter(backfills),
         "log": logged.messages,
     });
     match &call.kind {
         CallKind::Request => object["route"] = route_of(call).into(),
         CallKind::Timer(name) => object["timer"] = bytes(name),
-        CallKind::Answer(destination, id) => (object["destination"], object["id"]) = (json!(destination), json!(id)),
+        CallKind::Answer(destination, id) => {
+            (object["destination"], object["id"]) = (json!(destination), json!(id));
+            object["answer"] = call.answer.as_ref().map(answer).into();
+        }
         CallKind::Backfill(name, _) => object["backfill"] = json!(name),
         _ => {}
     }

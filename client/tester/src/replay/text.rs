@@ -12,7 +12,7 @@ use super::rehearsal::{Rehearsed, Traffic, Upgraded};
 use super::{Findings, Span, route_of};
 use crate::CallKind;
 use crate::probe::Call;
-use crate::text::{Shown, count, message_text, mismatch, stack};
+use crate::text::{Shown, count, deadline, delivery, message_text, mismatch, stack};
 
 const LABELS: [&str; 2] = ["recorded:", "new code:"];
 const PENDING_LABELS: [&str; 2] = ["old code:", "new code:"];
@@ -117,8 +117,13 @@ pub(super) fn input(call: &Call) -> Option<Bytes> {
     Some(Bytes::from(match (&call.kind, &call.answer) {
         (CallKind::Request, _) => return Some(call.input.clone()),
         (CallKind::Backfill(_, key), _) => return key.clone(),
-        (_, Some(Ok(response))) => [format!("status {} ", response.status).as_bytes(), &response.body].concat(),
-        (_, Some(Err(reason))) => format!("no response: {reason}").into_bytes(),
+        (_, Some(answer)) => match (&answer.result, answer.last_response()) {
+            (Ok(response), _) => [format!("status {} ", response.status).as_bytes(), &response.body].concat(),
+            (Err(reason), None) => format!("no response: {reason}").into_bytes(),
+            (Err(reason), Some(last)) => {
+                [format!("failure: {reason}; last response: {} ", last.status).as_bytes(), &last.body].concat()
+            }
+        },
         (CallKind::Repair(repair), _) => match &**repair {
             Repair::Write(key, guard, Some(value)) => [condition(guard), b"put ", key, b" = ", value].concat(),
             Repair::Write(key, guard, None) => [condition(guard), b"delete ", key].concat(),
@@ -143,6 +148,7 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
         _ => writeln!(f, "Code:     version {}, {} steps", context.version, call.steps)?,
     }
     input(call).iter().try_for_each(|input| writeln!(f, "Input:    {}", Shown::up_to(input, usize::MAX / 2)))?;
+    call.answer.iter().filter_map(delivery).try_for_each(|delivery| writeln!(f, "Delivery: {delivery}"))?;
     match &call.result {
         Ok(reply) if call.kind == CallKind::Request => writeln!(f, "Reply:    {}", whole(reply))?,
         Ok(count) if matches!(call.kind, CallKind::Repair(_)) => writeln!(f, "Affected: {}", whole(count))?,
@@ -171,6 +177,7 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
         let text = message_text(message);
         writeln!(f, "Message:  {}/{id} {}", message.destination, Shown::up_to(&text, usize::MAX / 2))?;
     }
+    effects.deadlines.iter().try_for_each(|&(id, delay_ms)| writeln!(f, "Deadline: {}", deadline(id, delay_ms)))?;
     effects.backfills.iter().try_for_each(|(name, prefix)| writeln!(f, "Backfill: {name} of {}", whole(prefix)))?;
     logged.messages.iter().try_for_each(|line| writeln!(f, "Log:      {line}"))
 }

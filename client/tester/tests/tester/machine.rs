@@ -8,7 +8,7 @@ use lockstep_machine::machine::Entry;
 use lockstep_machine::{Code, Context, Instance, Outgoing, StateMachine, Store, Transaction, Unavailable};
 use lockstep_tester::{Error, Mismatch, Options, Report, Requests, Seeds, Subject, Value};
 use lockstep_types::outbox::{Declaration, Destination, HttpRequest};
-use lockstep_types::{CodeId, CodeLimits, Digest, Failure, FailureCode};
+use lockstep_types::{CodeId, CodeLimits, Digest, Failure, FailureCode, FeatureLevel};
 
 #[derive(Debug, Default)]
 struct Scripted {
@@ -94,6 +94,7 @@ impl Instance for Running {
                 let request = HttpRequest::new("PUT", "/n", Vec::new(), global);
                 transaction.send(Outgoing { destination: "bank".into(), request, order_key: vec![], tag: vec![] })?;
             }
+            "global-cancel" => transaction.cancel_message(self.global)?,
             "global-backfill" => transaction.start_backfill("all".into(), global)?,
             "entropy" => return Ok(self.entropy.fetch_add(1, Ordering::Relaxed).to_string().into()),
             "leak" if self.global > 0 => return Err(FailureCode::OutOfMemory.into()),
@@ -143,6 +144,14 @@ impl Instance for Running {
 
     fn is_application(&self) -> bool {
         self.version.starts_with("application")
+    }
+
+    fn required_level(&self) -> FeatureLevel {
+        match &*self.version {
+            "application-with-deadlines" => FeatureLevel::DEADLINES,
+            _ if self.is_application() => FeatureLevel::CLOCKS,
+            _ => FeatureLevel::BASE,
+        }
     }
 
     fn backfill(

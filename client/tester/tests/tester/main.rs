@@ -2,6 +2,7 @@
 
 mod applications;
 mod components;
+mod deliveries;
 mod determinism;
 mod machine;
 mod rendering;

@@ -13,7 +13,7 @@ use lockstep_wasm::{Module, WasmMachine};
 use serde_json::{Value, json};
 
 /// A service that a replay watches.
-struct Watched {
+pub struct Watched {
     machine: WasmMachine,
     service: Sandbox,
     replay: Replay,
@@ -26,7 +26,7 @@ fn load(machine: &WasmMachine, file: &[u8]) -> Code {
 }
 
 impl Watched {
-    fn new(candidate: Option<&[u8]>) -> Self {
+    pub fn new(candidate: Option<&[u8]>) -> Self {
         Self::with_filter(candidate, Filter::default())
     }
 
@@ -37,23 +37,23 @@ impl Watched {
         Watched { machine, service: Sandbox::new(replay.machine()), replay }
     }
 
-    fn block<T>(&mut self, change: impl FnOnce(&mut Sandbox) -> T) -> T {
+    pub fn block<T>(&mut self, change: impl FnOnce(&mut Sandbox) -> T) -> T {
         let result = change(&mut self.service);
         assert!(self.replay.observe(self.service.executor(), LogTime::from_millis(Sandbox::START_MS)).is_continue());
         result
     }
 
-    fn deploy(&mut self, file: &[u8]) {
+    pub fn deploy(&mut self, file: &[u8]) {
         let code = load(&self.machine, file);
         self.block(|service| service.deploy(code.id, &code.chunks.concat().into(), code.limits)).expect("a migration");
     }
 
-    fn calls(&mut self, requests: &[&str]) {
+    pub fn calls(&mut self, requests: &[&str]) {
         let commands = Vec::from_iter(requests.iter().map(|it| Command::Plain { body: it.to_string().into() }));
         self.block(|service| service.block(&commands));
     }
 
-    fn finish(self) -> (Value, String) {
+    pub fn finish(self) -> (Value, String) {
         let findings = self.replay.finish(self.service.executor(), LogTime::from_millis(Sandbox::START_MS)).unwrap();
         (findings.to_json(), findings.to_string())
     }

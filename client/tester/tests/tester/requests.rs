@@ -72,6 +72,8 @@ fn errors_name_the_line_and_the_cause() {
         ("@answer bank/x 200", "one of its messages"),
         ("@answer bank 20", "from 100 to 999"),
         ("@fail bank", "a reason"),
+        ("@fail-unsent bank", "@fail-unsent needs"),
+        ("@lose bank 200", "takes only a destination"),
         ("@header A: b", "must follow an @answer"),
         ("@upgrade old.wasm", "takes no argument"),
         ("@upgrade", "line 1 has one"),
