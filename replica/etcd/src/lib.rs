@@ -30,6 +30,7 @@
 //! | `load` | [`Loader`], which builds a state from the keys of another store |
 //! | `compaction` | Compaction, and the removal of compacted events |
 //! | `response` | Responses to reads and writes |
+//! | `outline` | [`Outline`], which encodes a large response to a write in pieces |
 //! | [`watch`] | Watches |
 //! | [`pb`] | etcd's protocol buffers |
 
@@ -41,6 +42,7 @@ mod lease;
 pub mod limits;
 mod load;
 mod machine;
+mod outline;
 pub mod pb;
 mod plan;
 mod prefetch;
@@ -61,6 +63,7 @@ pub use layout::{Head, Lease, Meta, Position};
 pub use lease::GRACE_MS;
 pub use load::{LoadError, Loader, quote_key};
 pub use machine::Etcd;
+pub use outline::{Cursor, Outline};
 pub use pb::request_op::Request as Operation;
 pub use pb::response_op::Response;
 pub use range::range;

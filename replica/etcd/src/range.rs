@@ -52,7 +52,55 @@ pub(crate) fn range_before(
     known_count: Option<i64>,
     budget: &mut Budget,
 ) -> Result<pb::RangeResponse, Error> {
-    let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+    let Selection { keys, more, count } = select(view, request, before, known_count, budget)?;
+    let kvs = keys.iter().map(|(key, meta)| load(view, request, key, meta, budget)).collect::<Result<_, _>>()?;
+    Ok(pb::RangeResponse { header: None, kvs, more, count })
+}
+
+/// Like [`range_before`], but returns the positions of the keys' events in place of the keys.
+pub(crate) fn locate_before(
+    view: View<'_>,
+    request: &pb::RangeRequest,
+    before: Position,
+    budget: &mut Budget,
+) -> Result<(pb::RangeResponse, Vec<Position>), Error> {
+    if request.count_only || request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
+        let Selection { keys, more, count } = select(view, request, before, None, budget)?;
+        budget.hold(keys.len() * size_of::<Position>())?;
+        let positions = keys.iter().map(|(_, meta)| meta.position).collect();
+        return Ok((pb::RangeResponse { more, count, ..Default::default() }, positions));
+    }
+    // Without a sort, a key needs no more memory than its position.
+    let (mut response, mut positions, mut memory) = (pb::RangeResponse::default(), Vec::new(), *budget);
+    for found in view.keys(KeyRange { key: &request.key, end: &request.range_end }, before, budget) {
+        let (_, meta) = found?;
+        response.count += 1;
+        match passes_filters(request, &meta) {
+            true if positions.len() == limit_of(request) => response.more = true,
+            true => positions.push(memory.hold(size_of::<Position>()).map(|()| meta.position)?),
+            false => {}
+        }
+    }
+    budget.bytes = memory.bytes;
+    positions.shrink_to_fit();
+    Ok((response, positions))
+}
+
+/// The keys of a response in their order.
+struct Selection<'a> {
+    keys: Vec<(&'a [u8], Meta)>,
+    more: bool,
+    count: i64,
+}
+
+fn select<'a>(
+    view: View<'a>,
+    request: &'a pb::RangeRequest,
+    before: Position,
+    known_count: Option<i64>,
+    budget: &mut Budget,
+) -> Result<Selection<'a>, Error> {
+    let limit = limit_of(request);
     let (mut selected, mut count, mut memory) = (Vec::new(), 0, *budget);
     let wanted = wanted(request, limit);
     for found in view.keys(KeyRange { key: &request.key, end: &request.range_end }, before, budget) {
@@ -69,11 +117,13 @@ pub(crate) fn range_before(
         selected.iter().try_for_each(|(_, meta)| budget.hold(view.load(meta).map_or(0, |kv| kv.value.len())))?;
     }
     sort(view, request, &mut selected);
-
     let more = selected.len() > limit;
-    let kvs = selected.iter().take(limit).map(|(key, meta)| load(view, request, key, meta, budget));
-    let kvs = kvs.collect::<Result<_, _>>()?;
-    Ok(pb::RangeResponse { header: None, kvs, more, count: known_count.unwrap_or(count) })
+    selected.truncate(limit);
+    Ok(Selection { keys: selected, more, count: known_count.unwrap_or(count) })
+}
+
+fn limit_of(request: &pb::RangeRequest) -> usize {
+    usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
 /// Returns the fields of a key that the request asks for, and charges their memory.

@@ -1,8 +1,9 @@
 //! Builds the response to an operation from the history.
 
 use crate::layout::Position;
+use crate::outline::Keys;
 use crate::plan::{Plan, branch};
-use crate::range::{KEY_OVERHEAD, header, range, range_before};
+use crate::range::{KEY_OVERHEAD, header, locate_before, range, range_before};
 use crate::validate::operations;
 use crate::view::{Budget, View};
 use crate::{Error, Operation, Receipt, Response, pb};
@@ -47,9 +48,21 @@ pub fn render(
     receipt: &Receipt,
     budget: &mut Budget,
 ) -> Result<Response, Error> {
+    render_omitting(view, operation, receipt, None, budget)
+}
+
+/// Like [`render`]. With `omitted`, the response has no keys, and each of its ranges, puts and deletes adds an entry
+/// there that tells where they are.
+pub(crate) fn render_omitting(
+    view: Option<View<'_>>,
+    operation: &Operation,
+    receipt: &Receipt,
+    omitted: Option<&mut Vec<Keys>>,
+    budget: &mut Budget,
+) -> Result<Response, Error> {
     let (branches, deleted) = (receipt.branches.iter(), receipt.results.iter());
     let mut response =
-        Renderer { view, branches, deleted, next: Position::after(receipt.base), budget }.run(operation)?;
+        Renderer { view, branches, deleted, next: Position::after(receipt.base), omitted, budget }.run(operation)?;
     *header_of(&mut response) = header(receipt.revision);
     Ok(response)
 }
@@ -71,6 +84,7 @@ struct Renderer<'a> {
     deleted: std::slice::Iter<'a, i64>,
     /// The position of the operation's next event.
     next: Position,
+    omitted: Option<&'a mut Vec<Keys>>,
     budget: &'a mut Budget,
 }
 
@@ -107,13 +121,22 @@ impl Renderer<'_> {
 
     fn range(&mut self, request: &pb::RangeRequest, before: Position) -> Result<pb::RangeResponse, Error> {
         let view = self.view.filter(|view| view.head().retained <= before).ok_or(Error::Compacted)?;
-        range_before(view, request, before, None, self.budget)
+        let Some(omitted) = &mut self.omitted else { return range_before(view, request, before, None, self.budget) };
+        let (response, positions) = locate_before(view, request, before, self.budget)?;
+        let fields =
+            pb::RangeRequest { keys_only: request.keys_only, sort_target: request.sort_target, ..Default::default() };
+        omitted.push(Keys::Range { fields: Box::new(fields), before, positions });
+        Ok(response)
     }
 
     /// Moves past the next events. If the caller wants them, returns the values that those events replaced.
     fn replaced(&mut self, is_wanted: bool, events: u32) -> Result<Vec<pb::KeyValue>, Error> {
         let first = self.next;
         self.next.index = first.index.saturating_add(events);
+        if let Some(omitted) = &mut self.omitted {
+            omitted.push(Keys::Replaced { first, events: if is_wanted { events } else { 0 } });
+            return Ok(Vec::new());
+        }
         if !is_wanted || events == 0 {
             return Ok(Vec::new());
         }
@@ -121,8 +144,7 @@ impl Renderer<'_> {
         let mut replaced = Vec::new();
         for event in view.events(first).take(events as usize) {
             self.budget.examine()?;
-            if let Some(previous) = view.event(event.meta.previous).filter(|previous| !previous.meta.is_delete()) {
-                let kv = view.key_value(&previous);
+            if let Some(kv) = view.replaced_by(&event) {
                 self.budget.hold(KEY_OVERHEAD + kv.key.len() + kv.value.len())?;
                 replaced.push(kv);
             }

@@ -122,6 +122,12 @@ impl<'a> View<'a> {
         self.load(&previous)
     }
 
+    /// Returns what an event's key held just before the event, which is a write's `prev_kv`.
+    pub(crate) fn replaced_by(self, event: &StoredEvent<'_>) -> Option<pb::KeyValue> {
+        let previous = self.event(event.meta.previous).filter(|previous| !previous.meta.is_delete())?;
+        Some(self.key_value(&previous))
+    }
+
     /// Returns the key and value of the event that has this metadata.
     pub fn load(self, meta: &Meta) -> Option<pb::KeyValue> {
         Some(self.key_value(&self.event(meta.position)?))
