@@ -7,6 +7,7 @@
 //! etcd then takes the file for one of its own schema or an older one.
 
 use bytes::Bytes;
+use lockstep_etcd::watch::oldest_revision;
 use lockstep_etcd::{Position, View, pb};
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -152,7 +153,9 @@ impl Pass {
                 }));
             }
             META if head.compacted > 0 => {
-                COMPACTIONS.map(|key| (key.into(), event_key(Position::first(head.compacted), false))).into()
+                // etcd accepts a watch at the compaction's revision, even if the deletes of that are gone.
+                let compacted = oldest_revision(&head).min(head.revision);
+                COMPACTIONS.map(|key| (key.into(), event_key(Position::first(compacted), false))).into()
             }
             _ => Vec::new(),
         };

@@ -1,8 +1,9 @@
 //! Reads the newest revision, the leases and the accounts from a snapshot file or a member's database.
 
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::io::{Read, Seek, SeekFrom};
 
+use bytes::Bytes;
 use lockstep_etcd::limits::{ACCOUNT_BYTES_MAX, LEASES_MAX};
 use lockstep_etcd::{Accounts, pb, quote_key};
 use prost::Message;
@@ -97,7 +98,7 @@ impl<F: Read + Seek> Reader<F> {
     }
 
     /// Passes over the history, and returns the keys of the newest revision. Meanwhile, it holds the names of the keys
-    /// that exist at a revision, in at most `bytes_max` of memory.
+    /// that exist at a revision, in at most `bytes_max` of memory, and as much for those that it has deleted.
     ///
     /// # Errors
     /// See [`Error`].
@@ -111,11 +112,18 @@ impl<F: Read + Seek> Reader<F> {
             Ok(())
         })?;
         let (mut places, mut bytes) = (BTreeMap::new(), 0);
+        let (mut deletes, mut deleted_bytes) = (BTreeSet::new(), 0);
         self.for_each(EVENTS, &mut |entry| {
             let event = parse_event_key(entry.key).zip(pb::KeyValue::decode(entry.value).ok());
             let ((revision, is_delete), kv) = event.ok_or_else(|| invalid("event", &entry))?;
-            newest = newest.max(revision);
+            if revision > newest {
+                (newest, deletes, deleted_bytes) = (revision, BTreeSet::new(), 0);
+            }
             let weight = INDEX_ENTRY_BYTES + kv.key.len() as u64;
+            if is_delete && revision == newest && !kv.key.is_empty() && deleted_bytes <= bytes_max {
+                deleted_bytes += weight;
+                deletes.insert(Bytes::copy_from_slice(&kv.key));
+            }
             if is_delete {
                 bytes -= places.remove(&*kv.key).map_or(0, |_| weight);
             } else if entry.value.is_empty() {
@@ -133,7 +141,8 @@ impl<F: Read + Seek> Reader<F> {
             }
             Ok(())
         })?;
-        Ok(Keys { database: self.0, revision: newest, places: places.into_values() })
+        let deletes = (deleted_bytes <= bytes_max).then_some(deletes);
+        Ok(Keys { database: self.0, revision: newest, deletes, places: places.into_values() })
     }
 
     /// Decodes the users or the roles. `describe` returns the name, and the number of roles or permissions.
@@ -175,6 +184,7 @@ impl<F: Read + Seek> Reader<F> {
 pub struct Keys<F> {
     database: Database<F>,
     revision: i64,
+    deletes: Option<BTreeSet<Bytes>>,
     /// The offset and the size of each key's newest event.
     places: btree_map::IntoValues<Vec<u8>, (u64, usize)>,
 }
@@ -183,6 +193,11 @@ impl<F: Read + Seek> Keys<F> {
     /// Returns the revision at which an etcd that starts from the file continues.
     pub fn revision(&self) -> i64 {
         self.revision
+    }
+
+    /// Takes the keys that this revision has deleted, unless they needed too much memory.
+    pub fn take_deletes(&mut self) -> Option<BTreeSet<Bytes>> {
+        self.deletes.take()
     }
 
     /// Returns the number of keys that have not been read.

@@ -152,6 +152,21 @@ fn export_has_the_newest_revision_at_each_stage_of_a_compaction() {
 }
 
 #[test]
+fn deletes_of_the_newest_revision_are_read() {
+    let deletes = |sandbox: &Sandbox| {
+        let reader = Reader::open(Cursor::new(export(sandbox.executor())), |_, _| {}).unwrap();
+        Vec::from_iter(reader.keys(u64::MAX).unwrap().take_deletes().unwrap())
+    };
+    let mut sandbox = Sandbox::new(Arc::new(Etcd));
+    ["a", "b", "c", "d"].into_iter().for_each(|key| put(&mut sandbox, key, 1, 0));
+    delete_from(&mut sandbox, "d");
+    delete_from(&mut sandbox, "b");
+    assert_eq!(deletes(&sandbox), ["b", "c"]);
+    put(&mut sandbox, "a", 1, 0);
+    assert!(deletes(&sandbox).is_empty());
+}
+
+#[test]
 fn largest_values_are_exported_whole() {
     let mut loader = Loader::new(2).unwrap();
     for byte in 1..5 {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::{StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use lockstep_client::{ClientOptions, Way};
 use lockstep_etcd::pb;
@@ -12,6 +13,8 @@ use lockstep_etcd::pb::auth_client::AuthClient;
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::lease_client::LeaseClient;
 use lockstep_etcd::pb::maintenance_client::MaintenanceClient;
+use lockstep_etcd::pb::watch_client::WatchClient;
+use lockstep_etcd::pb::watch_request::RequestUnion;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -158,6 +161,14 @@ impl Connection {
             MaintenanceClient::new(channel).snapshot(request).await
         };
         self.call(pb::SnapshotRequest {}, send).await
+    }
+
+    pub async fn watch(&self, request: pb::WatchCreateRequest) -> Result<Streaming<pb::WatchResponse>, Status> {
+        let send = |channel: Channel, request: Request<pb::WatchRequest>| async move {
+            let requests = request.map(|request| stream::iter([request]).chain(stream::pending()));
+            WatchClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX).watch(requests).await
+        };
+        self.call(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) }, send).await
     }
 
     pub async fn next_piece(

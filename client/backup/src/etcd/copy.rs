@@ -1,5 +1,8 @@
 //! Builds the state in memory, imports it, and reads it back.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use lockstep_etcd::{Accounts, Loader, pb, quote_key};
 use lockstep_types::Digest;
 
@@ -29,6 +32,11 @@ impl Draft {
         let (users, roles, auth_enabled) = (accounts.users.len(), accounts.roles.len(), accounts.enabled);
         loader.accounts(accounts)?;
         Ok(Draft { loader, revision, quota, fingerprints: Vec::new(), users, roles, auth_enabled })
+    }
+
+    /// Adds the keys that the revision itself has deleted, if they are known. Only then can a watch start at it.
+    pub fn deletes(&mut self, keys: Option<BTreeSet<Bytes>>) -> Result<(), ImportError> {
+        Ok(keys.map_or(Ok(()), |keys| self.loader.deletes(keys))?)
     }
 
     pub fn lease(&mut self, id: i64, ttl: i64, remaining: i64) -> Result<(), ImportError> {

@@ -9,7 +9,7 @@ use lockstep_etcd_file::{Error, Reader};
 
 use super::copy::Draft;
 use super::{ImportError, ImportOptions};
-use crate::Progress;
+use crate::{Numbering, Progress};
 
 /// Checks a file's header, and its digest if it has one. It blocks.
 pub(super) fn open(path: &Path, progress: &Progress) -> Result<Reader<File>, Error> {
@@ -36,6 +36,7 @@ pub(super) fn read(
     progress.report("reading the history", 0, 0);
     let mut keys = file.keys(quota)?;
     let mut draft = Draft::new(keys.revision(), accounts, quota)?;
+    draft.deletes(keys.take_deletes().filter(|_| options.numbering == Numbering::Keep))?;
     for lease in leases {
         // As in a restored etcd, a lease without a checkpoint starts again.
         draft.lease(lease.id, lease.ttl, if lease.remaining > 0 { lease.remaining } else { lease.ttl })?;

@@ -164,6 +164,9 @@ pub async fn import(
         if options.without_auth { Accounts::default() } else { running::accounts(&source, progress).await? };
     let revision = source.revision().await.map_err(source_error)?;
     let mut draft = Draft::new(revision, accounts, quota)?;
+    if options.numbering == Numbering::Keep {
+        draft.deletes(running::deletes(&source, revision).await)?;
+    }
     let lease_ids = source.leases().await.map_err(source_error)?;
     running::leases(&source, &lease_ids, &mut draft, progress).await?;
     running::keys(&source, revision, &mut draft, progress).await?;

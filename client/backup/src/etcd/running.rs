@@ -1,10 +1,15 @@
 //! Reads a running etcd.
 
+use std::collections::BTreeSet;
 use std::io::Write;
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use lockstep_etcd::Accounts;
+use lockstep_etcd::pb::event::EventType;
+use lockstep_etcd::{Accounts, pb};
 use lockstep_etcd_file::Reader;
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::connection::{Connection, describe};
@@ -15,6 +20,8 @@ use crate::Progress;
 
 /// The number of leases that are looked up at a time.
 const LEASE_CALLS_MAX: usize = 32;
+/// The wait for the events of a revision. One that a restore has skipped to has none.
+const EVENTS_WAIT_MAX: Duration = Duration::from_secs(3);
 
 pub(super) fn source_error(status: Status) -> ImportError {
     let is_anonymous = status.message() == lockstep_etcd::Error::UserEmpty.to_string();
@@ -45,6 +52,29 @@ pub(super) async fn accounts(source: &Connection, progress: &Progress) -> Result
         Ok(accounts) if accounts.enabled => Ok(accounts),
         Ok(_) => Err(ImportError::Accounts("its snapshot has authentication disabled".to_owned())),
         Err(error) => Err(ImportError::Accounts(format!("cannot read its snapshot, because {error}"))),
+    }
+}
+
+/// Returns the keys that a revision has deleted, unless the source does not send its events.
+pub(super) async fn deletes(source: &Connection, revision: i64) -> Option<BTreeSet<Bytes>> {
+    let mut keys = BTreeSet::new();
+    // No write has the first revision.
+    if revision == 1 {
+        return Some(keys);
+    }
+    let (key, range_end) = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
+    let request =
+        pb::WatchCreateRequest { key, range_end, start_revision: revision, fragment: true, ..Default::default() };
+    let mut responses = timeout(EVENTS_WAIT_MAX, source.watch(request)).await.ok()?.ok()?;
+    loop {
+        let response = timeout(EVENTS_WAIT_MAX, responses.message()).await.ok()?.ok()?.filter(|it| !it.canceled)?;
+        // Only fragments divide a revision.
+        let is_last = !response.events.is_empty() && !response.fragment;
+        let deleted = response.events.into_iter().filter(|it| it.r#type() == EventType::Delete).filter_map(|it| it.kv);
+        keys.extend(deleted.filter(|kv| kv.mod_revision == revision).map(|kv| Bytes::copy_from_slice(&kv.key)));
+        if is_last {
+            return Some(keys);
+        }
     }
 }
 

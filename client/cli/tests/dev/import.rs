@@ -44,6 +44,15 @@ pub async fn all_keys(service: &Service) -> Vec<pb::KeyValue> {
     KvClient::new(channel(service)).range(request).await.unwrap().into_inner().kvs
 }
 
+/// Returns the first events of a watch, or its cancellation.
+async fn first_response(service: &Service, key: &'static str, start_revision: i64) -> pb::WatchResponse {
+    let create = pb::WatchCreateRequest { key: key.into(), start_revision, ..Default::default() };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let responses = WatchClient::new(channel(service)).watch(requests).await.unwrap().into_inner();
+    responses.map(Result::unwrap).filter(|it| it.canceled || !it.events.is_empty()).next().await.unwrap()
+}
+
 #[tokio::test]
 async fn import_copies_keys_revisions_and_leases() {
     let (source, mut target) = (etcd(""), etcd("  restore: {manual: true}\n"));
@@ -52,7 +61,10 @@ async fn import_copies_keys_revisions_and_leases() {
         put(&source, &format!("key/{}", index % 20), vec![index], 0).await;
     }
     put(&source, "large", vec![1; 1_200_000], 0).await;
-    let revision = put(&source, "leased", Vec::new(), 7).await;
+    put(&source, "leased", Vec::new(), 7).await;
+    let revision = put(&source, "gone", Vec::new(), 0).await + 1;
+    let delete = pb::DeleteRangeRequest { key: "gone".into(), ..Default::default() };
+    KvClient::new(channel(&source)).delete_range(delete).await.unwrap();
 
     let imported = ok(import(source.base, &target));
     let numbers = ["revision", "sourceRevision", "keys", "leases"].map(|field| imported[field].as_i64().unwrap());
@@ -62,6 +74,8 @@ async fn import_copies_keys_revisions_and_leases() {
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
     let lease = LeaseClient::new(channel(&target)).lease_time_to_live(request).await.unwrap().into_inner();
     assert!(lease.granted_ttl == 3600 && (3000..3600).contains(&lease.ttl) && lease.keys == ["leased"], "{lease:?}");
+    let watched = first_response(&target, "gone", revision).await;
+    assert!(!watched.canceled && watched.events == first_response(&source, "gone", revision).await.events);
     assert_eq!(put(&target, "key/0", Vec::new(), 0).await, revision + 1);
 
     let refused = import(target.base, &source).output().unwrap();
@@ -121,10 +135,6 @@ async fn watch_from_before_a_restore_is_compacted() {
     for value in [3, 4] {
         put(&target, "key", vec![value], 0).await;
     }
-    let create = pb::WatchCreateRequest { key: "key".into(), start_revision, ..Default::default() };
-    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-    let responses = WatchClient::new(channel(&target)).watch(requests).await.unwrap().into_inner();
-    let first = responses.map(Result::unwrap).filter(|it| it.canceled || !it.events.is_empty()).next().await.unwrap();
+    let first = first_response(&target, "key", start_revision).await;
     assert!(first.canceled && first.compact_revision > start_revision, "{first:?}");
 }

@@ -5,7 +5,7 @@ use lockstep_machine::{Context, Transaction};
 use lockstep_types::Failure;
 use prost::Message;
 
-use super::{Login, ROOT, Renewal, Settings, StoredUser, entry, store_role, token};
+use super::{Login, ROOT, Renewal, Settings, StoredUser, covers_keys, entry, store_role, token};
 use crate::layout::{ROLE, USER};
 use crate::pb::authpb::{Permission, Role, User};
 use crate::validate::require;
@@ -155,8 +155,7 @@ fn revoke_role(mut stored: StoredUser, role: &str, transaction: &mut Transaction
 /// Returns a role with a further permission. One for the same range is replaced.
 fn with_permission(view: View<'_>, request: &pb::AuthRoleGrantPermissionRequest) -> Result<Role, Error> {
     let granted @ Permission { key, range_end, .. } = request.perm.as_ref().ok_or(Error::PermissionNotGiven)?;
-    let is_range = matches!(**range_end, [] | [0]) || key < range_end;
-    require(!key.is_empty() && is_range, Error::InvalidAuthManagement)?;
+    require(covers_keys(granted), Error::InvalidAuthManagement)?;
     let mut role = view.role(request.name.as_bytes()).ok_or(Error::RoleNotFound)?;
     let permissions = &mut role.key_permission;
     let is_same = |it: &Permission| it.key == key && it.range_end == range_end;

@@ -22,7 +22,7 @@ pub use token::{Login, Renewal, Token};
 
 use crate::layout::{AUTH, ROLE, TOKEN, USER, fixed_numbers};
 use crate::limits::{ACCOUNT_BYTES_MAX, NAME_BYTES_MAX};
-use crate::pb::authpb::{Role, User};
+use crate::pb::authpb::{Permission, Role, User};
 use crate::{Error, Guard, View};
 
 /// The name of the user that authentication needs, and of the role that may do everything.
@@ -124,11 +124,13 @@ impl Accounts {
     /// Stores the accounts in a state that has none. Nothing is stored if there is nothing to protect or to keep, so
     /// that the state needs no higher feature level.
     pub(crate) fn load(self, transaction: &mut Transaction) -> Result<(), Failure> {
-        let Accounts { enabled, revision, users, roles } = self;
+        let Accounts { enabled, revision, users, mut roles } = self;
         if !enabled && users.is_empty() && roles.is_empty() {
             return Ok(());
         }
         users.into_iter().try_for_each(|user| StoredUser { user, since: 0 }.store(transaction))?;
+        // Replicas before release 0.1.3 would let an empty key stand for the lowest one.
+        roles.iter_mut().for_each(|role| role.key_permission.retain(covers_keys));
         roles.iter().try_for_each(|role| store_role(transaction, role))?;
         if enabled {
             change::check_root(View::Live(transaction.store()))?;
@@ -168,6 +170,12 @@ impl<'a> View<'a> {
         let Settings { enabled, revision, .. } = self.auth();
         Accounts { enabled, revision, users: self.users().map(|it| it.user).collect(), roles: self.roles().collect() }
     }
+}
+
+/// Returns whether a permission is for any key. A grant refuses all others, but etcd 3.4 has stored them, and every
+/// release of etcd ignores them.
+pub fn covers_keys(Permission { key, range_end, .. }: &Permission) -> bool {
+    !key.is_empty() && (matches!(**range_end, [] | [0]) || key < range_end)
 }
 
 fn entry(table: u8, name: &[u8]) -> Vec<u8> {

@@ -57,7 +57,7 @@ pub fn quote_key(key: &[u8]) -> String {
     format!("\"{}{rest}\"", key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii())
 }
 
-/// Collects leases and then keys. The state has no history: it is compacted at its revision.
+/// Collects leases and then keys. The state has no earlier history: it is compacted at its revision.
 ///
 /// Equal input gives an equal state, so an interrupted import of it can continue. After an error, drop the loader.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub struct Loader {
     batch: Vec<Entry>,
     batch_bytes: usize,
     leases: BTreeSet<i64>,
-    /// The number of keys so far for each `mod_revision`.
+    /// The number of events so far for each `mod_revision`.
     events: BTreeMap<i64, u32>,
     last_key: Bytes,
 }
@@ -83,7 +83,7 @@ impl Loader {
     }
 
     fn for_machine(name: &str, revision: i64) -> Result<Self, LoadError> {
-        // The deletes of the revision itself are unknown, so the intact history starts after it.
+        // Until the deletes of the revision itself are known, the intact history starts after it.
         let head = Head { revision, compacted: revision, retained: Position::after(revision), sweep_to: revision };
         let head = Head::decode(&head.encode()).ok_or_else(|| LoadError::Invalid(format!("revision {revision}")))?;
         let (genesis, machine) = (Genesis { machine: name.into(), ..Sandbox::genesis() }, Loading::default());
@@ -112,6 +112,24 @@ impl Loader {
         self.push(Entry::Lease { id, ttl, remaining: remaining.saturating_add(1).clamp(TTL_MIN, ttl) })
     }
 
+    /// Adds all keys that the revision itself has deleted, so that a watch can start at it. Call it at most once, and
+    /// before any key is added. It does nothing if one of the keys could not be stored.
+    ///
+    /// # Errors
+    /// An earlier entry exceeds a limit.
+    pub fn deletes(&mut self, keys: BTreeSet<Bytes>) -> Result<(), LoadError> {
+        if keys.iter().any(|key| !(1..=KEY_BYTES_MAX).contains(&key.len())) {
+            return Ok(());
+        }
+        let revision = self.revision;
+        let retained = Position::first(revision);
+        self.push(Entry::Head(Head { revision, compacted: revision, retained, sweep_to: revision }))?;
+        keys.into_iter().try_for_each(|key| {
+            let meta = Meta::after(None, self.next_position(revision));
+            self.push(Entry::Key { key, meta, value: Bytes::new() })
+        })
+    }
+
     /// Adds the next key in key order. If its lease was not added, the key gets one with that id and the minimum TTL.
     ///
     /// # Errors
@@ -121,9 +139,7 @@ impl Loader {
         if kv.lease != 0 && !self.leases.contains(&kv.lease) {
             self.lease(kv.lease, TTL_MIN, 0)?;
         }
-        let events = self.events.entry(kv.mod_revision).or_default();
-        let position = Position { revision: kv.mod_revision, index: *events };
-        *events += 1;
+        let position = self.next_position(kv.mod_revision);
         let pb::KeyValue { key, value, create_revision, version, lease, .. } = kv;
         let meta = Meta { position, create_revision, version, lease, ..Meta::default() };
         self.last_key = key.clone();
@@ -157,6 +173,12 @@ impl Loader {
     pub fn finish(mut self) -> Result<Executor, LoadError> {
         self.flush()?;
         Ok(self.executor)
+    }
+
+    fn next_position(&mut self, revision: i64) -> Position {
+        let events = self.events.entry(revision).or_default();
+        *events += 1;
+        Position { revision, index: *events - 1 }
     }
 
     fn check(&self, kv: &pb::KeyValue) -> Result<(), LoadError> {

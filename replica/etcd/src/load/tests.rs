@@ -22,6 +22,10 @@ fn imported(keys: Vec<pb::KeyValue>) -> Sandbox {
     let mut loader = Loader::for_machine(&Sandbox::genesis().machine, REVISION).unwrap();
     loader.lease(7, 60, 9).unwrap();
     keys.into_iter().for_each(|kv| loader.key(kv).unwrap());
+    import(loader)
+}
+
+fn import(loader: Loader) -> Sandbox {
     let mut sandbox = Sandbox::new(Arc::new(Etcd));
     sandbox.block(&[Command::SetFeatureLevel { level: FeatureLevel::IMPORTS }]);
     for step in Export::new(&loader.finish().unwrap()).steps() {
@@ -57,6 +61,45 @@ fn keys_are_readable_at_the_revision_and_not_before() {
     let head = view(&sandbox).head();
     assert!(Position::first(REVISION) < head.retained && head.retained <= Position::first(REVISION + 1));
     assert!(!head.is_compacting());
+}
+
+#[test]
+fn history_starts_at_the_revision_once_its_deletes_are_known() {
+    let with_deletes = |deleted: &[&str]| {
+        let mut loader = Loader::for_machine(&Sandbox::genesis().machine, REVISION).unwrap();
+        loader.deletes(deleted.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect()).unwrap();
+        loader.key(kv("d", [9, REVISION, 8], 0)).unwrap();
+        import(loader)
+    };
+    let oldest = |sandbox: &Sandbox| crate::watch::oldest_revision(&view(sandbox).head());
+    assert_eq!(oldest(&with_deletes(&[&"k".repeat(KEY_BYTES_MAX + 1)])), REVISION + 1);
+    let mut sandbox = with_deletes(&["gone"]);
+    let events = |sandbox: &Sandbox| {
+        Vec::from_iter(view(sandbox).events(Position::default()).map(|it| (it.key.to_vec(), it.meta.is_delete())))
+    };
+    assert_eq!(oldest(&sandbox), REVISION);
+    assert_eq!(events(&sandbox), [(b"gone".to_vec(), true), (b"d".to_vec(), false)]);
+    assert_eq!(read(&sandbox, REVISION), Ok(vec![kv("d", [9, REVISION, 8], 0)]));
+
+    let revision = put(&mut sandbox, "gone");
+    sandbox.call(Request::Compact { revision }.encode()).unwrap();
+    sandbox.advance(1000);
+    assert_eq!(events(&sandbox), [(b"d".to_vec(), false), (b"gone".to_vec(), false)]);
+    assert_eq!(read(&sandbox, 0).unwrap()[1], kv("gone", [revision, revision, 1], 0));
+}
+
+#[test]
+fn permissions_that_etcd_ignores_are_dropped() {
+    use crate::pb::authpb::{Permission, Role};
+    let permission =
+        |(key, end): (&'static str, &'static str)| Permission { key: key.into(), range_end: end.into(), perm_type: 2 };
+    let (ignored, valid) =
+        ([("", "\0"), ("", "b"), ("", ""), ("b", "a"), ("b", "b")], [("a", ""), ("a", "b"), ("c", "\0")]);
+    let role = Role { name: "app".into(), key_permission: ignored.into_iter().chain(valid).map(permission).collect() };
+    let mut loader = Loader::new(REVISION).unwrap();
+    loader.accounts(Accounts { roles: vec![role], ..Accounts::default() }).unwrap();
+    let state = loader.finish().unwrap();
+    assert_eq!(View::Live(state.store()).role(b"app").unwrap().key_permission, valid.map(permission));
 }
 
 #[test]

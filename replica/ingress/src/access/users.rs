@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_etcd::auth::ROOT;
+use lockstep_etcd::auth::{ROOT, covers_keys};
 use lockstep_etcd::pb::authpb::permission::Type;
 use lockstep_etcd::{Budget, Error, View};
 use lockstep_tls::Role;
@@ -49,7 +49,8 @@ impl Permissions {
         for role in &stored.user.roles {
             budget.examine()?;
             budget.hold(size_of::<String>() + role.len())?;
-            for permission in view.role(role.as_bytes()).into_iter().flat_map(|role| role.key_permission) {
+            let permissions = view.role(role.as_bytes()).into_iter().flat_map(|role| role.key_permission);
+            for permission in permissions.filter(covers_keys) {
                 budget.hold(RANGE_BYTES + permission.key.len() + permission.range_end.len())?;
                 let range = (permission.key.clone(), exclusive_end(&permission.key, &permission.range_end));
                 let kind = Type::try_from(permission.perm_type);
