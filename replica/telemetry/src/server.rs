@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{ALLOW, CONTENT_TYPE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, http};
@@ -75,8 +75,8 @@ impl Server {
 
 fn respond<B>(request: &Request<B>, registry: &Registry) -> http::Result<Response<String>> {
     let (status, content_type, body) = match request.uri().path() {
-        _ if request.method() != Method::GET => {
-            (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET is supported\n".into())
+        _ if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) => {
+            (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET, HEAD and OPTIONS are supported\n".into())
         }
         "/metrics" => {
             let mut page = String::new();
@@ -89,7 +89,7 @@ fn respond<B>(request: &Request<B>, registry: &Registry) -> http::Result<Respons
         "/" => (StatusCode::OK, TEXT, "Lockstep: try /metrics, /healthz or /readyz\n".into()),
         _ => (StatusCode::NOT_FOUND, TEXT, "not found; try /metrics, /healthz or /readyz\n".into()),
     };
-    Response::builder().status(status).header(CONTENT_TYPE, content_type).body(body)
+    Response::builder().status(status).header(CONTENT_TYPE, content_type).header(ALLOW, "GET, HEAD, OPTIONS").body(body)
 }
 
 #[cfg(test)]
@@ -136,6 +136,8 @@ mod tests {
             ("GET /readyz?verbose", 200, text, "\r\n\r\nok\n"),
             ("GET /metrics", 200, "application/openmetrics-text", "test_build_info{version=\"1.2.3\"} 1"),
             ("GET /", 200, text, "try /metrics, /healthz or /readyz\n"),
+            ("HEAD /readyz", 200, text, "content-length: 3\r\n"),
+            ("OPTIONS /readyz", 200, text, "allow: GET, HEAD, OPTIONS\r\n"),
             ("GET /x", 404, text, "not found"),
             ("POST /", 405, text, "only GET"),
             ("POST /x", 405, text, "only GET"),
