@@ -47,7 +47,8 @@ fn v7_requests_decode_and_yield_the_frozen_snapshot() {
         decode_body(&*Vec::leak(bytes)).unwrap().into_iter().map(decode).collect()
     });
 
-    let mut service = Service::at_latest_level();
+    let mut service = Service::new();
+    service.0.block(&[Command::SetFeatureLevel { level: FeatureLevel::CLOCKS }]);
     requests().into_iter().for_each(|(guard, request)| drop(service.guarded(guard, request).unwrap()));
     service.0.advance(3000);
     assert_eq!(service.view().lease_count(), 1);
