@@ -15,6 +15,8 @@ test("a malformed request fails with its cause", () => {
   assert.throws(() => sending({ body: "", json: null }), /both body and json/);
   assert.throws(() => sending({ headers: { count: 1 } }), /header count must be a string/);
   assert.throws(() => sending({ json: [Number.NaN] }), /json\[0\] is NaN/);
+  assert.throws(() => sending({ deadlineMs: "soon" }), /deadlineMs is soon/);
+  assert.throws(() => start({ migrate: (context) => context.cancelMessage(-1) }), /-1 is not the id of a message/);
 });
 
 test("json keeps a given content type", () => {
