@@ -43,7 +43,7 @@ test-status: ## shows which steps of make test-long are outstanding
 image: ## builds the container image as target/image.tar (and in Docker, if it is running)
 	@LOCKSTEP_IMAGE_PROFILE=$${LOCKSTEP_IMAGE_PROFILE:-shipping} tests/cluster/build-image
 
-dist: ## creates the CLI archive, the client libraries, the charts, install.yaml and checksums in target/dist; option: IMAGE=repository:tag
+dist: ## creates the CLI archive, the client libraries, the SDKs, the charts, install.yaml and checksums in target/dist; option: IMAGE=repository:tag
 	@LOCKSTEP_DIST_IMAGE='$(IMAGE)' packaging/dist
 
 ##@ Format and generate

@@ -78,7 +78,7 @@ jobs:
           name: files-${{ matrix.platform }}
           path: target/dist/*-${{ matrix.platform }}.tar.gz
           if-no-files-found: error
-      # The charts, the libraries and install.yaml do not depend on the platform.
+      # The charts, the libraries, the SDKs and install.yaml do not depend on the platform.
       - if: matrix.platform == 'linux-amd64'
         uses: actions/upload-artifact@v4
         with:
@@ -87,6 +87,7 @@ jobs:
             target/dist/*.tgz
             target/dist/install.yaml
             target/dist/lockstep?client-*
+            target/dist/lockstep?sdk-*
           if-no-files-found: error
 
   image:

@@ -1,14 +1,12 @@
 //! Builds a project and records the result in its resource file.
 
-use std::fs::{self, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use lockstep_wasm::Module;
 
+use crate::replace::replace;
 use crate::resource::Resource;
-use crate::{Error, Language, toolchain};
+use crate::{Error, Language, sdk, toolchain};
 
 /// The result of a build.
 #[derive(Clone, Debug)]
@@ -29,7 +27,8 @@ pub struct Built {
 /// Builds the project in `directory` as `NAME.wasm`, and sets the SHA-256 in its `service.yaml`.
 ///
 /// `NAME` is the name of the service, or that of the directory if there is no `service.yaml`. The toolchain's messages
-/// go to standard error. The first TypeScript or Python build installs tools in the user's cache directory.
+/// go to standard error, and so does a warning of an old SDK. The first TypeScript or Python build installs tools in the
+/// user's cache directory.
 ///
 /// # Errors
 /// The toolchain is missing or fails, its output is not a valid machine, or `service.yaml` has no SHA-256 to replace.
@@ -44,7 +43,10 @@ pub fn build(directory: &Path) -> Result<Built, Error> {
     };
     file_name.push(".wasm");
 
-    let component = toolchain::compile(language, &absolute)?;
+    let component = toolchain::compile(language, &absolute);
+    // The compiler's output would hide an earlier warning, and an old SDK may be the cause of its errors.
+    sdk::warning(language, &absolute).inspect(|warning| eprintln!("warning: {warning}"));
+    let component = component?;
     let sha256 = Module::from_file(&component).map_err(Error::invalid_machine)?.id().to_string();
 
     // The user may have edited the file during the build.
@@ -56,18 +58,4 @@ pub fn build(directory: &Path) -> Result<Built, Error> {
         replace(&resource_path, text.as_bytes()).map_err(Error::io("write", &resource_path))?;
     }
     Ok(Built { language, path, size: component.len(), sha256, resource: resource.map(|_| resource_path) })
-}
-
-/// Replaces a file atomically. It follows a symbolic link and keeps the permissions.
-fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
-    let directory = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
-    let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(0o666)).tempfile_in(directory)?;
-    if let Ok(metadata) = fs::metadata(&path) {
-        file.as_file().set_permissions(metadata.permissions())?;
-    }
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(&path)?;
-    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The ways in which creating or building a project can fail.
+//! The ways in which creating, updating or building a project can fail.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 
 use thiserror::Error;
 
-/// The reason why a project could not be created or built. The message includes the cause.
+/// The reason why a project could not be created, updated or built. The message includes the cause.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -34,6 +34,22 @@ pub enum Error {
     /// The directory has the files of two languages.
     #[error("cannot detect the project's language: it has both {0} and {1}")]
     AmbiguousLanguage(&'static str, &'static str),
+    /// The project links to its SDK, or has it as a package.
+    #[error("{0:?} is not a directory with a copy of the SDK; update the SDK where the project takes it from")]
+    NoSdkCopy(PathBuf),
+    /// An update would overwrite these files of the SDK's copy.
+    #[error(
+        "nothing was changed, because these files in lockstep/ have been edited: {}; --force replaces them, and saves \
+         yours under .lockstep/",
+        .0.join(", ")
+    )]
+    EditedSdk(Vec<String>),
+    /// An update would go back from this version.
+    #[error(
+        "nothing was changed, because the SDK in lockstep/ is version {0}, which is newer than this program; upgrade \
+         the program, or go back with --force"
+    )]
+    NewerSdk(String),
     /// A part of the toolchain is not installed.
     #[error("{what} is not installed; {remedy}")]
     MissingToolchain {

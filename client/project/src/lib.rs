@@ -1,4 +1,4 @@
-//! Creates and builds state machine projects, for `lockstep machine new` and `lockstep machine build`.
+//! Creates and builds state machine projects, for `lockstep machine new`, `build` and `update-sdk`.
 //!
 //! A project is a directory with the machine's source, a copy of its language's SDK in `lockstep/`, and a resource
 //! file.
@@ -16,8 +16,10 @@ mod language;
 mod pack;
 #[cfg(feature = "build")]
 mod preinitialize;
+mod replace;
 #[cfg(feature = "build")]
 mod resource;
+mod sdk;
 #[cfg(feature = "build")]
 mod source_map;
 mod template;
@@ -32,3 +34,4 @@ pub use create::{create, create_example};
 pub use error::Error;
 pub use example::Example;
 pub use language::Language;
+pub use sdk::{Updated, update_sdk};

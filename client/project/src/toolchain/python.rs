@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::{Requirement, cached, read, write};
-use crate::Error;
 use crate::world::World;
+use crate::{Error, Language, sdk};
 
 const COMPONENTIZE_VERSION: &str = "0.25.1";
 /// The time zones of a project that does not install its own.
@@ -15,14 +15,22 @@ const PYTHON: Requirement =
 const PIP: Requirement =
     Requirement { what: "pip", remedy: "run `python3 -m ensurepip`, or `apt install python3-pip` on Debian or Ubuntu" };
 
+/// componentize-py shows what a program prints only if it fails, so the SDK's warnings return in a file.
+const ENTRY: &str = r#"
+from lockstep import _component
+from lockstep._component import WitWorld
+
+for warning in getattr(_component, "WARNINGS", []):
+    with open(__file__ + ".warnings", "a", encoding="utf-8", errors="replace") as file:
+        file.write(f"warning: {warning}\n")
+"#;
+
 pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     let tools = package("componentize-py", COMPONENTIZE_VERSION, "")?;
-    let sdk = project.join("lockstep");
-    // Only an SDK for world 0.2.0 has this module.
-    let is_current = sdk.join("_messages.py").is_file();
-    let world = if is_current { World::V0_2 } else { World::V0_1 };
+    let sdk = project.join(sdk::locate(Language::Python, project));
+    let world = World::of_sdk(&sdk.join("_component.py"), ["on_answer", "answer_details"]);
     let wit = write(scratch, "machine.wit", &world.wit_for_sdk(&sdk.join("_stack.py")))?;
-    write(scratch, "lockstep_entry.py", "from lockstep._component import WitWorld\n")?;
+    write(scratch, "lockstep_entry.py", ENTRY)?;
     let component = scratch.join("component.wasm");
     let mut command = Command::new("python3");
     command.current_dir(project).env("PYTHONPATH", &tools).arg(tools.join("bin/componentize-py"));
@@ -35,11 +43,12 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     if sdk.is_symlink() {
         command.arg("--python-path").arg(sdk.canonicalize().map_err(Error::io("open", &sdk))?.join(".."));
     }
-    if is_current {
+    if world != World::V0_1 {
         // The SDK puts this subdirectory at the end of the search path, after the project's packages.
         command.arg("--python-path").arg(package("tzdata", TZDATA_VERSION, "lockstep_defaults")?);
     }
     PYTHON.run("componentize-py", command.arg("--output").arg(&component).arg("lockstep_entry"))?;
+    eprint!("{}", std::fs::read_to_string(scratch.join("lockstep_entry.py.warnings")).unwrap_or_default());
     read(&component)
 }
 

@@ -1,5 +1,6 @@
 //! Compiles a Rust project to a core module, and packs it.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,6 +11,8 @@ use crate::source_map::rust::{Library, replace_debug_information};
 use crate::{Error, pack};
 
 const TARGET: &str = "wasm32-unknown-unknown";
+/// The SDK's feature with which `put_json` decodes what it stores.
+const EXACT: &str = "exact-json";
 const RUST: Requirement = Requirement { what: "Rust", remedy: "install it from https://rustup.rs" };
 const STANDARD_LIBRARY: Requirement =
     Requirement { what: "Rust's WebAssembly target", remedy: "run `rustup target add wasm32-unknown-unknown`" };
@@ -26,14 +29,46 @@ pub fn compile(project: &Path) -> Result<Vec<u8>, Error> {
     // lack the paths of functions.
     cargo.args(["--config", "profile.release.debug='limited'", "--config", "profile.release.strip=false"]);
     let messages = RUST.output("cargo build", cargo.arg("--message-format=json-render-diagnostics"))?;
+    let messages = Vec::from_iter(messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()));
+    if messages.iter().any(is_inexact_sdk) && may_store_inexactly(&project.join("src")) {
+        eprintln!(
+            "warning: `put_json` can change a value whose type has `untagged`, `tag` or `flatten`; to refuse such a \
+             value, add \"{EXACT}\" to the features of lockstep-sdk in Cargo.toml"
+        );
+    }
     // Cargo reports the project's own library last.
-    let mut messages = messages.lines().rev().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let (module, message) = messages.find_map(|message| Some((module_path(&message)?, message))).ok_or_else(|| {
-        Error::invalid_machine("Cargo built no WebAssembly module; set `crate-type = [\"cdylib\"]` under [lib]")
-    })?;
+    let (module, message) =
+        messages.iter().rev().find_map(|message| Some((module_path(message)?, message))).ok_or_else(|| {
+            Error::invalid_machine("Cargo built no WebAssembly module; set `crate-type = [\"cdylib\"]` under [lib]")
+        })?;
     let [name, source] = ["name", "src_path"].map(|field| message["target"][field].as_str().unwrap_or_default());
     let library = Library { name, source: Path::new(source).strip_prefix(project).unwrap_or("src/lib.rs".as_ref()) };
     pack::pack(replace_debug_information(&read(&module)?, &library)?)
+}
+
+/// Returns whether Cargo reports an SDK that offers [`EXACT`], but was built without it.
+fn is_inexact_sdk(message: &Value) -> bool {
+    message["target"]["name"] == "lockstep"
+        && message["features"].as_array().is_some_and(|features| !features.contains(&EXACT.into()))
+        && message["manifest_path"]
+            .as_str()
+            .and_then(|it| fs::read_to_string(it).ok())
+            .is_some_and(|it| it.contains(EXACT))
+}
+
+/// Returns whether the source calls `put_json`, and has a type that serde decodes through a buffer.
+fn may_store_inexactly(directory: &Path) -> bool {
+    let (mut source, mut paths) = (String::new(), vec![directory.to_owned()]);
+    while let Some(path) = paths.pop() {
+        if path.extension().is_some_and(|it| it == "rs") {
+            source += &fs::read_to_string(&path).unwrap_or_default();
+        } else if !path.is_symlink() {
+            paths.extend(fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path()));
+        }
+    }
+    let attributes = source.split("#[serde(").skip(1).filter_map(|rest| rest.split(")]").next());
+    let mut words = attributes.flat_map(|attribute| attribute.split([',', '='])).map(str::trim);
+    source.contains(".put_json(") && words.any(|word| ["untagged", "tag", "flatten"].contains(&word))
 }
 
 fn module_path(message: &Value) -> Option<PathBuf> {

@@ -7,21 +7,24 @@ import { pathToFileURL } from "node:url";
 const [tools, witPath, output, webPackages] = process.argv.slice(2);
 const require = createRequire(join(tools, "package.json"));
 
-// A project keeps the copy of the SDK that it was created with.
-const runsPromises = existsSync("lockstep/promises.ts");
+const sdk = existsSync("lockstep") ? "lockstep" : "node_modules/lockstep-sdk";
+// The entry point has a made-up path in lockstep/.
+const isSdk = (file) => file.startsWith("lockstep/") || file.startsWith(`${sdk}/`);
+
+// A project may have an old SDK.
+const runsPromises = existsSync(`${sdk}/promises.ts`);
 if (!runsPromises) {
   console.error("warning: the SDK in lockstep/ is older than 0.1.2 and never runs the code after an `await`.");
-  console.error("Replace that directory with the one of a new project.");
 }
-const reportsStacks = existsSync("lockstep/stack.ts");
+const reportsStacks = existsSync(`${sdk}/stack.ts`);
 
 // The SDK comes first, so that the machine's top-level code finds `console` and `TextEncoder`. The dynamic import makes
 // esbuild move that code into a function, where it can compile a top-level `await`.
 const ENTRY = `
-import { register } from "./lockstep/component.ts";
-export { apply, migrate, onTimer, query } from "./lockstep/component.ts";
-${webPackages ? 'export { backfill, describe, onAnswer } from "./lockstep/component.ts";' : ""}
-${reportsStacks ? 'export { stack } from "./lockstep/stack.ts";' : ""}
+import { register } from "./${sdk}/component.ts";
+export { apply, migrate, onTimer, query } from "./${sdk}/component.ts";
+${webPackages ? `export { backfill, describe, onAnswer } from "./${sdk}/component.ts";` : ""}
+${reportsStacks ? `export { stack } from "./${sdk}/stack.ts";` : ""}
 ${runsPromises ? 'register(() => import("./machine.ts"));' : 'import machine from "./machine.ts"; register(machine);'}
 `;
 
@@ -77,7 +80,7 @@ async function link(web = { imports: [] }) {
       loader: "json",
     }));
   };
-  const contents = ENTRY + web.imports.map((path) => `import "./lockstep/web/${path}";`).join("");
+  const contents = ENTRY + web.imports.map((path) => `import "./${sdk}/web/${path}";`).join("");
   const { outputFiles } = await require("esbuild").build({
     stdin: { contents, resolveDir: process.cwd(), sourcefile: "lockstep/entry.js" },
     bundle: true,
@@ -98,12 +101,12 @@ async function link(web = { imports: [] }) {
 // Shows the program to the SDK's web/select.ts, and links it again if it needs web APIs.
 async function addWebApis(code) {
   const outfile = join(dirname(output), "select.mjs");
-  await require("esbuild").build({ entryPoints: ["lockstep/web/select.ts"], bundle: true, format: "esm", outfile });
+  await require("esbuild").build({ entryPoints: [`${sdk}/web/select.ts`], bundle: true, format: "esm", outfile });
   const map = new SourceMap(JSON.parse(Buffer.from(code.slice(code.lastIndexOf(",") + 1), "base64")));
   const tokens = [];
   const onToken = ({ type, value, loc: { start } }) => {
     const { originalSource: file, originalLine } = map.findEntry(start.line - 1, start.column);
-    if (!file || file.startsWith("lockstep/")) return;
+    if (!file || isSdk(file)) return;
     tokens.push({ kind: type.label, text: String(value ?? type.label), file, line: originalLine + 1 });
   };
   require("acorn").parse(code, { ecmaVersion: "latest", sourceType: "module", locations: true, onToken });
@@ -158,8 +161,8 @@ function functionNames(code, lines) {
 // memory counts when an instance starts.
 function compact(code, map) {
   const compactLine = (line, index) => {
-    const isSdk = map.findEntry(index, line.length).originalSource?.startsWith("lockstep/");
-    return isSdk ? line.replace(/^ +(\/\*\*.*\*\/$|\* .*(?<!\*\/)$)?/, "") : line;
+    const { originalSource = "" } = map.findEntry(index, line.length);
+    return isSdk(originalSource) ? line.replace(/^ +(\/\*\*.*\*\/$|\* .*(?<!\*\/)$)?/, "") : line;
   };
   return code.split("\n").map(compactLine).join("\n");
 }

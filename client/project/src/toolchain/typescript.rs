@@ -6,8 +6,8 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{Requirement, cached, read, write};
-use crate::Error;
 use crate::world::World;
+use crate::{Error, Language, sdk};
 
 const COMPILERS: &[&str] = &["componentize-qjs@0.5.0", "esbuild@0.28.2", "acorn@8.15.0"];
 /// The packages behind the SDK's directory `web`, with their dependencies.
@@ -26,14 +26,15 @@ const NODE: Requirement =
     Requirement { what: "Node.js with npm", remedy: "install version 20 or later from https://nodejs.org" };
 
 pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
-    let world = World::of_sdk(&project.join("lockstep/component.ts"), "onAnswer");
     let tools = install(&COMPILERS.join("-").replace('@', "-"), COMPILERS)?;
-    let web = (world != World::V0_1).then(|| install(WEB_DIRECTORY, WEB_PACKAGES)).transpose()?;
     if has_dependencies(project) && !project.join("node_modules").exists() {
         NODE.run("npm install", &mut npm_install(project))?;
     }
+    let sdk = project.join(sdk::locate(Language::TypeScript, project));
+    let world = World::of_sdk(&sdk.join("component.ts"), ["onAnswer", "answerDetails"]);
+    let web = (world != World::V0_1).then(|| install(WEB_DIRECTORY, WEB_PACKAGES)).transpose()?;
     let script = write(scratch, "build.mjs", include_str!("typescript.mjs"))?;
-    let wit = write(scratch, "machine.wit", &world.wit_for_sdk(&project.join("lockstep/stack.ts")))?;
+    let wit = write(scratch, "machine.wit", &world.wit_for_sdk(&sdk.join("stack.ts")))?;
     let component = scratch.join("component.wasm");
     NODE.run(
         "the TypeScript build",

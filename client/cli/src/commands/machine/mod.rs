@@ -2,7 +2,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | [`project`] | `new` and `build`, and the defaults that a project provides |
+//! | [`project`] | `new`, `build` and `update-sdk`, and the defaults that a project provides |
 //! | [`mod@test`] | `test` |
 //! | [`upload`] | `upload` and `activate` |
 //! | [`status`] | `status` |
@@ -51,6 +51,11 @@ Examples:
     /// Build the project's module, and write its hash into service.yaml.
     #[command(after_help = "Example:\n  lockstep machine build")]
     Build(project::BuildArgs),
+    /// Bring the project's copy of the SDK to the version of this program.
+    ///
+    /// If you have edited a file in lockstep/, the command changes nothing and exits with 3.
+    #[command(after_help = "Example:\n  lockstep machine update-sdk")]
+    UpdateSdk(project::UpdateArgs),
     /// Check on simulated replicas that the module is deterministic.
     ///
     /// The replicas execute the same requests with different batching, crashes and restarts from snapshots. The limits
@@ -95,7 +100,10 @@ impl MachineArgs {
             MachineCommand::Activate(args) => Some(&mut args.options.service),
             MachineCommand::Status(service) => Some(service),
             MachineCommand::CancelBackfill(args) => Some(&mut args.service),
-            MachineCommand::New(_) | MachineCommand::Build(_) | MachineCommand::Test(_) => None,
+            MachineCommand::New(_)
+            | MachineCommand::Build(_)
+            | MachineCommand::UpdateSdk(_)
+            | MachineCommand::Test(_) => None,
         }
     }
 
@@ -104,9 +112,11 @@ impl MachineArgs {
             MachineCommand::Upload(args) => Some(&mut args.options.token),
             MachineCommand::Activate(args) => Some(&mut args.options.token),
             MachineCommand::CancelBackfill(args) => Some(&mut args.token),
-            MachineCommand::New(_) | MachineCommand::Build(_) | MachineCommand::Test(_) | MachineCommand::Status(_) => {
-                None
-            }
+            MachineCommand::New(_)
+            | MachineCommand::Build(_)
+            | MachineCommand::UpdateSdk(_)
+            | MachineCommand::Test(_)
+            | MachineCommand::Status(_) => None,
         }
     }
 }
@@ -120,6 +130,7 @@ pub async fn run(args: MachineArgs) -> Result<(), CliError> {
     match args.command {
         MachineCommand::New(args) => project::new(&args, output),
         MachineCommand::Build(args) => project::build(&args, output),
+        MachineCommand::UpdateSdk(args) => project::update_sdk(&args, output),
         MachineCommand::Test(args) => test::run(&args, output),
         MachineCommand::Upload(args) => upload::upload(args, operator, output).await,
         MachineCommand::Activate(args) => upload::activate(args, operator, output).await,

@@ -1,4 +1,4 @@
-//! `lockstep machine new` and `lockstep machine build`, and the defaults that a project gives to other commands.
+//! `lockstep machine new`, `build` and `update-sdk`, and the defaults that a project gives to other commands.
 
 use std::path::{Path, PathBuf};
 
@@ -47,6 +47,17 @@ pub struct BuildArgs {
     directory: PathBuf,
 }
 
+/// Arguments of `machine update-sdk`.
+#[derive(Debug, Args)]
+pub struct UpdateArgs {
+    /// The project's directory.
+    #[arg(value_name = "DIR", default_value = ".")]
+    directory: PathBuf,
+    /// Also replace a newer SDK, and files that you have edited. The command saves those under .lockstep/.
+    #[arg(long)]
+    force: bool,
+}
+
 /// Creates a project.
 ///
 /// # Errors
@@ -68,7 +79,6 @@ pub fn new(NewArgs { name, language, example }: &NewArgs, output: Output) -> Res
 #[cfg(feature = "wasm")]
 pub fn build(args: &BuildArgs, output: Output) -> Result<(), CliError> {
     let built = lockstep_project::build(&args.directory).map_err(explain)?;
-    let shown = |path: &Path| path.strip_prefix(".").unwrap_or(path).display().to_string();
     let (path, resource) = (shown(&built.path), built.resource.as_deref().map(shown));
     let mut text = format!("built {path} ({} KiB) with the SHA-256 {}", built.size.div_ceil(1024), built.sha256);
     if let Some(resource) = &resource {
@@ -83,9 +93,45 @@ pub fn build(_: &BuildArgs, _: Output) -> Result<(), CliError> {
     Err(CliError::Usage(lockstep_wasm::NO_RUNTIME.to_owned()))
 }
 
+/// Updates a project's copy of the SDK.
+///
+/// # Errors
+/// Fails if the project has no copy, or if the update would lose edits or a newer version.
+pub fn update_sdk(args: &UpdateArgs, output: Output) -> Result<(), CliError> {
+    let updated = lockstep_project::update_sdk(&args.directory, args.force).map_err(explain)?;
+    let (version, backup) = (updated.version, updated.backup.as_deref().map(shown));
+    let mut text = match &updated.previous {
+        _ if updated.changed == 0 => format!("the SDK is already version {version}"),
+        Some(previous) if previous != version => format!("updated the SDK from version {previous} to {version}"),
+        _ => format!("updated the SDK to version {version}"),
+    };
+    if let Some(backup) = &backup {
+        text += &format!("\nsaved your edited {} in {backup}", updated.edited.join(", "));
+    }
+    if updated.changed > 0 {
+        text += &format!("\n\nNext:\n  {}\n  lockstep machine build", updated.language.test_command());
+    }
+    let value = json!({
+        "language": updated.language.name(),
+        "previous": updated.previous,
+        "version": version,
+        "changedFiles": updated.changed,
+        "editedFiles": updated.edited,
+        "backup": backup,
+    });
+    output.print(text.as_bytes(), &value)
+}
+
+fn shown(path: &Path) -> String {
+    path.strip_prefix(".").unwrap_or(path).display().to_string()
+}
+
 fn explain(error: Error) -> CliError {
     match error {
-        Error::InvalidName(_) | Error::Exists(_) | Error::NotAProject(_) => CliError::Usage(error.to_string()),
+        Error::InvalidName(_) | Error::Exists(_) | Error::NotAProject(_) | Error::NoSdkCopy(_) => {
+            CliError::Usage(error.to_string())
+        }
+        Error::EditedSdk(_) | Error::NewerSdk(_) => CliError::Unmet(error.to_string()),
         error => CliError::failed(error),
     }
 }
