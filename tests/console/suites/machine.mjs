@@ -40,6 +40,17 @@ export default async function (t) {
     await shows(column(page, 1), ["252", "1"]);
   });
 
+  await t.test("a timer is cancelled", async () => {
+    await run("timer a 3600000", "timer b 3600000");
+    await go(page, "Timers");
+    for (const names of [["a", "b"], ["b"]]) {
+      await shows(column(page, 1), names);
+      await press(all(page, "tbody tr").first(), "Cancel");
+      await agree(page, "Cancel timer");
+    }
+    await shows(all(page, ".list"), "No timers");
+  });
+
   await t.test("failing timers and jobs are filtered and retried", async () => {
     await run("put broken 1", `timer ${HOSTILE} 3600000`, "timer failing 0", "put m/1 bad", "backfill mark m/");
     await go(page, "Timers");

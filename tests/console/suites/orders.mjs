@@ -1,4 +1,4 @@
-// The forms, the timers and the outbox of the orders example.
+// The forms and the outbox of the orders example.
 import assert from "node:assert/strict";
 import { agree, all, column, eventually, field, go, polled, press, shows } from "../harness.mjs";
 
@@ -46,16 +46,6 @@ export default async function (t) {
     }
   });
 
-  await t.test("a timer is cancelled", async () => {
-    await go(page, "Timers");
-    for (const names of [["a", "b", "c"], ["b", "c"], ["c"]]) {
-      await shows(column(page, 1), names);
-      await press(all(page, "tbody tr").first(), "Cancel");
-      await agree(page, "Cancel timer");
-    }
-    await shows(all(page, ".list"), "No timers");
-  });
-
   await t.test("the overview counts the calls and failures of each route", async () => {
     await go(page, "Overview");
     const order = all(page, "tr").filter({ hasText: "order" });
@@ -82,7 +72,7 @@ export default async function (t) {
     await press(messages.first(), "Cancel");
     await agree(page, "Cancel message");
     await shows(messages, /^.*charges.*\n.*refunds.*$/);
-    assert.deepEqual([await status("a"), await status("b")], ["pending", "expired"]);
+    assert.deepEqual([await status("a"), await status("b")], ["pending", "refunding"]);
     await press(messages.first(), "Retry");
     await shows(page.locator("#toast"), /Retried message/);
     payments.status = 200;
