@@ -1,14 +1,14 @@
-"""An order service. It reserves stock, charges through a payment provider, and releases the stock after a timeout."""
+"""An order service. It reserves stock, charges through a payment provider, and refunds a charge in doubt."""
 
 from dataclasses import dataclass
 from typing import Literal
 
 from lockstep import Answer, Context, Machine, Rejection, dispatch
 
-PAYMENT_TIMEOUT_MS = 60_000
+PAYMENT_DEADLINE_MS = 60_000
 QUANTITY_MAX = PRICE_MAX = 1_000_000
 
-Status = Literal["pending", "paid", "declined", "expired"]
+Status = Literal["pending", "paid", "declined", "expired", "refunding", "refunded", "unresolved"]
 
 
 @dataclass
@@ -49,8 +49,17 @@ def place_order(context: Context, id: str, item: str, quantity: int) -> Order:
     order = Order(id, context.caller.name, item, quantity, quantity * stock.price, "pending")
     save(context, order)
     charge = {"order": id, "amount": order.amount}
-    context.send("payments", path="/charges", json=charge, order_key=id, tag=f"charge/{id}")
-    context.set_timer(id, PAYMENT_TIMEOUT_MS)
+    sent = context.send("payments", path="/charges", json=charge, tag=f"charge/{id}", deadline_ms=PAYMENT_DEADLINE_MS)
+    context.put_json(f"charge/{id}", sent)
+    return order
+
+
+def cancel(context: Context, id: str) -> Order:
+    """Stops the payment of a pending order, unless it is too late."""
+    order = get_order(context, id)
+    if order.status != "pending":
+        raise Rejection(f"order {id} is no longer pending")
+    context.cancel_message(context.get_json(f"charge/{id}"))
     return order
 
 
@@ -69,31 +78,27 @@ def get_order(context: Context, id: str) -> Order:
 
 def on_answer(context: Context, answer: Answer) -> None:
     kind, _, id = answer.tag.partition("/")
+    order = Order(**context.get_json(f"order/{id}"))
     if kind == "refund":
-        if not answer.ok:
-            context.log(f"the refund of order {id} failed: {answer.failure or answer.status}")
-    elif answer.ok:
-        settle(context, id, "paid")
+        # Even after a 404, the charge may still arrive. A person must then look at the provider's books.
+        order.status = "refunded" if answer.ok else "unresolved"
     else:
-        settle(context, id, "declined" if 400 <= answer.status < 500 else "expired")
-
-
-def on_timer(context: Context, id: str) -> None:
-    settle(context, id, "expired")
-
-
-def settle(context: Context, id: str, status: Status) -> None:
-    order = context.get_json(f"order/{id}", type=Order)
-    if order is None or order.status != "pending":
-        return
-    order.status = status
+        order.status = status_after_charge(answer)
+        context.delete(f"charge/{id}")
+        if order.status != "paid":
+            change_stock(context, order.item, order.quantity)
+        if order.status == "refunding":
+            context.send("payments", path="/refunds", json={"order": id}, tag=f"refund/{id}")
     save(context, order)
-    context.cancel_timer(id)
-    if status != "paid":
-        change_stock(context, order.item, order.quantity)
-    if status == "expired":
-        # The provider may have charged, or may still do so. The order key makes the refund follow the charge.
-        context.send("payments", path="/refunds", json={"order": id}, order_key=id, tag=f"refund/{id}")
+
+
+def status_after_charge(answer: Answer) -> Status:
+    if answer.ok:
+        return "paid"
+    if answer.uncertain:
+        # The provider may have charged, although the delivery has failed.
+        return "refunding"
+    return "expired" if answer.status == 0 else "declined"
 
 
 def change_stock(context: Context, item: str, change: int) -> Stock:
@@ -117,8 +122,7 @@ def check_quantity(quantity: int) -> None:
 
 
 machine = Machine(
-    apply=dispatch(restock=restock, order=place_order),
+    apply=dispatch(restock=restock, order=place_order, cancel=cancel),
     query=dispatch(stock=get_stock, status=get_order),
     on_answer=on_answer,
-    on_timer=on_timer,
 )

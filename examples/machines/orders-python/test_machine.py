@@ -27,11 +27,31 @@ class OrdersTest(unittest.TestCase):
         self.shop.answer(self.charge.id, 402)
         self.expect("declined", available=10)
 
-    def test_late_payment_is_refunded(self) -> None:
+    def test_order_that_never_reached_the_provider_expires_without_a_refund(self) -> None:
         self.shop.advance(60_000)
-        self.shop.answer(self.charge.id, 200)
         self.expect("expired", available=10)
-        self.assertEqual([message.path for message in self.shop.messages()], ["/refunds"])
+        self.assertEqual(self.shop.messages(), [])
+
+    def test_refusal_after_a_lost_response_is_refunded(self) -> None:
+        self.shop.lose_response(self.charge.id)
+        self.shop.answer(self.charge.id, 403)
+        self.expect("refunding", available=10)
+        [refund] = self.shop.messages()
+        self.assertEqual((refund.path, refund.json()), ("/refunds", {"order": "a"}))
+        self.shop.answer(refund.id, 200)
+        self.expect("refunded", available=10)
+
+    def test_refund_that_fails_leaves_the_order_to_a_person(self) -> None:
+        self.shop.fail(self.charge.id, "timed out")
+        self.shop.answer(self.shop.messages()[0].id, 404)
+        self.expect("unresolved", available=10)
+
+    def test_cancellation_comes_too_late_for_a_running_charge(self) -> None:
+        self.shop.begin_attempt(self.charge.id)
+        self.shop.call({"cancel": {"id": "a"}})
+        self.shop.advance(1_000)
+        self.shop.answer(self.charge.id, 200)
+        self.expect("paid", available=8)
 
     def test_other_customer_cannot_see_the_order(self) -> None:
         self.shop.caller = Caller("bob", "write")

@@ -64,7 +64,9 @@ class WitWorld:
         body: bytes,
         failure: str,
     ) -> None:
-        answer = Answer(id, destination, tag.decode(errors="replace"), status, headers, body, failure)
+        attempts, uncertain, last_status = HOST.answer_details()
+        fields = (id, destination, tag.decode(errors="replace"), status, headers, body, failure)
+        answer = Answer(*fields, uncertain=uncertain, attempts=attempts, last_status=last_status)
         _run(call, lambda context: _machine.on_answer(context, answer))
 
     def backfill(self, call: _Call, name: str, entry: tuple[bytes, bytes] | None) -> None:

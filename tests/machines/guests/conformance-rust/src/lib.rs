@@ -67,6 +67,9 @@ impl Machine for Conformance {
         let (header, body, failure) = (answer.header("X-Mock").unwrap_or(""), text(body), failure.unwrap_or_default());
         context
             .emit("answer", format!("{id}|{destination}|{tag}|{status}|{outcome}|{caller}|{header}|{body}|{failure}"));
+        if context.get("details").is_some() {
+            context.emit("details", format!("{}|{}|{}", answer.attempts, answer.uncertain, answer.last_status));
+        }
         if tag == "json" {
             context.emit("text", answer.json::<serde_json::Value>()?["text"].as_str().unwrap());
         }
@@ -174,6 +177,13 @@ fn send(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
         ["header", name, value] => context.send("payments", message.header(name, value)),
         ["body", text, _] => context.send("payments", message.body(text)),
         ["post", text, _] => context.send("payments", message.json(&json!({ "text": text })).tag("json")),
+        ["deadline", delay, key] => {
+            context.send("payments", message.order_key(key).deadline(Duration::from_millis(delay.parse().unwrap())))
+        }
+        ["stop", id, _] => {
+            context.cancel_message(id.parse().unwrap());
+            return Ok(None);
+        }
         _ => return read(context, op),
     };
     Ok(Some(id.to_string()))
