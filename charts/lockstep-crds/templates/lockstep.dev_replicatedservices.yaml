@@ -2602,6 +2602,54 @@ spec:
                               x-kubernetes-validations:
                               - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
                                 rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                            idempotency:
+                              description: >-
+                                Where the destination expects the idempotency key, and how long it remembers
+                                one.
+                              nullable: true
+                              properties:
+                                field:
+                                  description: >-
+                                    A field that the worker also adds to a JSON object or a form in the body, such
+                                    as idempotency_key.
+                                  maxLength: 63
+                                  nullable: true
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: >-
+                                      field must be a top-level name of letters, digits, '-' and '_', such as
+                                      idempotency_key
+                                    rule: self.matches('^[-_a-zA-Z0-9]+$')
+                                format:
+                                  description: |-
+                                    The form of the key. Plain: such as ls1-0a1b…-17, which is the default. Quoted: the same, with double quotes in
+                                    the header. UUID: one that derives from it.
+                                  enum:
+                                  - Plain
+                                  - Quoted
+                                  - UUID
+                                  type: string
+                                header:
+                                  description: The header for the key, such as PayPal-Request-Id. Defaults to Idempotency-Key.
+                                  maxLength: 63
+                                  nullable: true
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: header must consist of letters, digits, '-' and '_', such as PayPal-Request-Id
+                                    rule: self.matches('^[-_a-zA-Z0-9]+$')
+                                lifetime:
+                                  description: |-
+                                    The time for which the destination remembers a key. After that, the worker does not repeat an attempt that may
+                                    have acted, and the machine gets a failure. Use 0s for a destination that ignores keys. Defaults to 6h.
+                                  maxLength: 16
+                                  nullable: true
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: >-
+                                      lifetime must be 0s, or a whole number of up to six digits with the unit ms, s,
+                                      m or h; the default is 6h
+                                    rule: self == '0s' || self.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$')
+                              type: object
                             name:
                               description: The name that the machine passes to send.
                               maxLength: 63
@@ -2609,6 +2657,53 @@ spec:
                               x-kubernetes-validations:
                               - message: name must consist of letters, digits, '-', '_' and '.', such as payments
                                 rule: self.matches('^[-._a-zA-Z0-9]+$')
+                            oauth:
+                              description: >-
+                                Makes the worker get access tokens with OAuth client credentials, and send them
+                                as Authorization.
+                              nullable: true
+                              properties:
+                                authentication:
+                                  description: |-
+                                    How the token request carries the credentials. Basic: in Authorization, which is the default. Form: as the
+                                    parameters client_id and client_secret.
+                                  enum:
+                                  - Basic
+                                  - Form
+                                  type: string
+                                parameters:
+                                  additionalProperties:
+                                    type: string
+                                  description: Further parameters of the token request, such as scope or audience.
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - message: "the worker sets grant_type, and takes client_id and client_secret from the Secret: remove them from parameters"
+                                    rule: "!('grant_type' in self) && !('client_id' in self) && !('client_secret' in self)"
+                                secret:
+                                  description: >-
+                                    A Secret in this namespace with the keys client-id and client-secret. It needs
+                                    the same label as headersSecret.
+                                  maxLength: 253
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                    rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                                tokenUrl:
+                                  description: >-
+                                    The token endpoint, such as `https://api.example.com/v1/oauth2/token`.
+                                    tlsSecret applies to it too.
+                                  maxLength: 1024
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: >-
+                                      tokenUrl must be http:// or https:// with a host and optionally a port and a
+                                      path; a query belongs in parameters
+                                    rule: >-
+                                      self.matches('^https?://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:.]+\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[-._~%!$&()*+,;=:@/a-zA-Z0-9]*)?$')
+                              required:
+                              - secret
+                              - tokenUrl
+                              type: object
                             retry:
                               default:
                                 initialDelay: 1s
@@ -2628,7 +2723,7 @@ spec:
                                 maxAttempts:
                                   description: >-
                                     The number of attempts after which the worker gives up and tells the machine.
-                                    By default it never gives up.
+                                    By default there is no limit.
                                   format: int32
                                   nullable: true
                                   type: integer
@@ -2643,6 +2738,17 @@ spec:
                                   x-kubernetes-validations:
                                   - message: a delay must be a whole number with the unit ms, s, m or h, from 1ms to 24h
                                     rule: self.matches('^[1-9][0-9]{0,5}(ms|s|m|h)$') && duration(self) <= duration('24h')
+                                statuses:
+                                  description: The statuses to retry, in place of 408, 425, 429 and all from 500.
+                                  items:
+                                    format: int32
+                                    type: integer
+                                  maxItems: 200
+                                  nullable: true
+                                  type: array
+                                  x-kubernetes-validations:
+                                  - message: statuses must be from 400 to 599
+                                    rule: self.size() <= 200 && self.all(s, s >= 400 && s <= 599)
                               type: object
                               x-kubernetes-validations:
                               - message: initialDelay must not exceed maxDelay; their defaults are 1s and 5m
@@ -2695,6 +2801,8 @@ spec:
                           x-kubernetes-validations:
                           - message: "tlsSecret needs a url with https://: change the url, or remove tlsSecret"
                             rule: "!has(self.tlsSecret) || self.url.startsWith('https://')"
+                          - message: "a Lockstep service has its own rules for keys and statuses: remove idempotency and retry.statuses"
+                            rule: "!(has(self.idempotency) || has(self.retry) && has(self.retry.statuses)) || (has(self.type) ? self.type == 'HTTP' : !self.url.matches('^https?://[^/]*/v1/call(/|$)'))"
                         maxItems: 32
                         type: array
                         x-kubernetes-validations:
