@@ -291,6 +291,19 @@ fn token_is_read_however_it_was_saved_and_refusals_name_their_cause() {
 }
 
 #[test]
+fn token_that_is_called_invalid_once_is_tried_again() {
+    let (server, directory) = (Server::start(), TempDir::new().unwrap());
+    let file = directory.path().join("token");
+    fs::write(&file, "jwt").unwrap();
+    server.trust("jwt", HOUR);
+    let refusal =
+        std::sync::Mutex::new(Some(Reply::error(400, "InvalidIdentityToken", "the key could not be fetched")));
+    server.intercept(move |_| refusal.lock().unwrap().take());
+    ok(with_role(&server, &file).command(&["list"]));
+    assert_eq!((server.requests(), server.sessions()), (3, 1));
+}
+
+#[test]
 fn credentials_come_only_from_the_selected_source() {
     let (server, directory) = (Server::start(), TempDir::new().unwrap());
     let (file, url) = (directory.path().join("token"), server.url());
@@ -315,5 +328,5 @@ fn credentials_come_only_from_the_selected_source() {
     keys.push(("LOCKSTEP_S3_WORKLOAD_IDENTITY", "false"));
     ok(list(&keys));
     let methods: Vec<String> = server.seen().iter().map(|request| request.method.to_string()).collect();
-    assert_eq!((methods.join(" "), hosts(&server)), ("POST GET".to_owned(), ["127.0.0.1".to_owned()].into()));
+    assert_eq!((methods.join(" "), hosts(&server)), ("POST POST POST GET".to_owned(), ["127.0.0.1".to_owned()].into()));
 }

@@ -63,6 +63,25 @@ fn restore_across_a_gap_fails_unless_the_loss_is_accepted() {
 }
 
 #[test]
+fn second_restore_follows_the_successor_or_warns_of_it() {
+    let [first, second, following, plain] = [(); 4].map(|()| Service::key_value(1));
+    let store = Store::directory(&first.dir);
+    first.run(&["kv", "put", "colour", "blue"]);
+    let origin = ok(first.at(store.command(&["create", "--name", "one"])))["service"].take();
+    assert_eq!(ok(second.at(store.command(&["restore", "--name", "one"])))["warning"], Value::Null);
+    second.run(&["kv", "put", "colour", "red"]);
+    let successor = ok(second.at(store.command(&["create"])))["service"].take();
+
+    for options in [&["--service", text(&origin)][..], &[]] {
+        let restored = ok(following.at(store.command(&[&["restore", "--follow-successors"], options].concat())));
+        assert_eq!((&restored["sourceService"], &restored["warning"]), (&successor, &Value::Null));
+    }
+    let restored = ok(plain.at(store.command(&["restore", "--service", text(&origin)])));
+    assert!(text(&restored["warning"]).contains(text(&successor)), "{restored}");
+    assert_eq!([following.value("colour"), plain.value("colour")], ["red", "blue"]);
+}
+
+#[test]
 fn missing_end_of_the_archive_is_noticed() {
     let (source, target) = (Service::key_value(1), Service::key_value(1));
     let store = Store::directory(&source.dir);

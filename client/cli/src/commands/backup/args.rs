@@ -224,6 +224,10 @@ pub(super) struct RestoreArgs {
     /// ID of the service that was backed up. Needed only if several in the store match.
     #[arg(long = "service", value_name = "ID", value_parser = service_id)]
     pub stored_service: Option<ServiceId>,
+    /// Restore the newest state of the service or of one that has replaced it through earlier restores. It has no
+    /// effect with --name, --to-height or --to-time.
+    #[arg(long, env = "LOCKSTEP_FOLLOW_SUCCESSORS")]
+    pub follow_successors: bool,
     /// Restore the state after the block at this height.
     #[arg(long, value_name = "HEIGHT", value_parser = positive, conflicts_with = "to_time")]
     pub to_height: Option<u64>,

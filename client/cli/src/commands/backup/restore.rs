@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lockstep_backup::{BackupError, Catalog, Choice, Loaded, Point, Rebuilt, format_time};
-use lockstep_types::{Genesis, Height};
+use lockstep_backup::{BackupError, Catalog, Choice, Lineage, Loaded, Point, Rebuilt, Store, format_time};
+use lockstep_types::{Genesis, Height, ServiceId};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +20,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     let (store, name, options) = (args.store.open()?, args.name.as_ref(), &args.connection.options);
-    let mut catalogs = Catalog::read_all(&store, args.stored_service).await?;
+    let requested = match (args.to_height, args.to_time, name) {
+        (Some(height), ..) => Point::Height(Height::new(height)),
+        (_, Some(time), _) => Point::Time(time),
+        (.., Some(_)) => Point::Backup,
+        _ => Point::Newest,
+    };
+    let follows = args.follow_successors && requested == Point::Newest;
+    let mut catalogs = Catalog::read_all(&store, args.stored_service.filter(|_| !follows)).await?;
     let (rows, genesis) = find_target(options).await?;
     let new = genesis.service;
     let target = recover::target(&ServiceOptions { service_id: Some(new), ..options.clone() }, &args.connection.token)?;
@@ -28,15 +35,14 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     if catalogs.len() > 1 {
         catalogs.retain(|catalog| catalog.service != new);
     }
+    if follows {
+        let latest = Lineage::read(&store).await?.latest(&catalogs, args.stored_service)?.or(args.stored_service);
+        catalogs.retain(|catalog| latest.is_none_or(|latest| catalog.service == latest));
+    }
     let catalog = read::select(&store, catalogs, name)?;
     catalog.backups.iter().try_for_each(|backup| check_target(&backup.genesis, &genesis))?;
     let (source, allow_incomplete) = (catalog.service, args.loss.allow_incomplete);
-    let requested = match (args.to_height, args.to_time, name) {
-        (Some(height), ..) => Point::Height(Height::new(height)),
-        (_, Some(time), _) => Point::Time(time),
-        (.., Some(_)) => Point::Backup,
-        _ => Point::Newest,
-    };
+    let warning = if requested == Point::Newest { doubt(&store, &catalog, new).await } else { None };
     // An import can continue only with the state that it began with, although the store may have a newer one by now.
     let has_begun = rows.iter().filter_map(|row| row.restore.as_ref()).any(|restore| !restore.source.is_empty());
     let is_repeated = requested == Point::Newest && has_begun;
@@ -60,9 +66,12 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
     lockstep_backup::restore(&state, &target, args.numbering.get(), report)
         .await
         .map_err(|error| CliError::Failed(one_line(error.to_string())))?;
+    // The store may be read-only. Without the record, a later restore warns of the new service and does not follow it.
+    let _ = store.record_successor(source, new).await;
     let mut text = format!("restored service {source} at height {height} ({time}) as service {new}");
     text.extend(recover::pause_notice(&state));
     text.extend(damaged.iter().map(|error| format!("\nnot used: {}", one_line(error))));
+    text.extend(warning.iter().map(|warning| format!("\nwarning: {warning}")));
     let value = json!({
         "service": new.to_string(),
         "sourceService": source.to_string(),
@@ -70,8 +79,15 @@ pub(super) async fn run(args: RestoreArgs) -> Result<Printed, CliError> {
         "time": time,
         "backup": backup.as_str(),
         "damaged": damaged,
+        "warning": warning,
     });
     args.loss.judge((text, value), missing.as_deref(), "pass --allow-incomplete to accept that")
+}
+
+/// Says why the newest state of `source` may not be the newest data. The credentials need not cover other services.
+async fn doubt(store: &Store, source: &Catalog, target: ServiceId) -> Option<String> {
+    let catalogs = Catalog::read_all(store, None).await.ok()?;
+    Lineage::read(store).await.ok()?.doubt(&catalogs, source, target)
 }
 
 fn refuse(error: BackupError) -> CliError {

@@ -1,7 +1,8 @@
 //! `kubectl lockstep recover`: starts a new service from the surviving volumes of one that has lost its quorum.
 //!
 //! The plugin only reads the volumes ([`inspect`]) and creates a resource ([`successor`]). The operator does the rest,
-//! so the recovery continues if the plugin is interrupted after that. The old service is never changed.
+//! so the recovery continues if the plugin is interrupted after that. The old service is never changed, except that the
+//! chosen claim gets the label that lets the new service read it.
 
 mod inspect;
 mod successor;
@@ -9,11 +10,12 @@ mod successor;
 use std::time::Duration;
 
 use clap::Args;
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::{ListParams, PostParams};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
-use lockstep_api::resource::{FaultModel, ReplicatedService, RestorePhase};
+use lockstep_api::resource::{FaultModel, ReplicatedService, RestorePhase, consent_label};
 use lockstep_backup::recover;
+use serde_json::json;
 use successor::Successor;
 
 use crate::CliError;
@@ -114,6 +116,7 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     // The quorum may have returned while the user was reading.
     pods_without_quorum(access, old).await?;
     let resource = successor.restoring(&volumes[plan.chosen])?;
+    allow(access, &volumes[plan.chosen].path, &name).await?;
     let created = api.create(&PostParams::default(), &resource).await;
     let created = created.map_err(|error| refused("create replicatedservices", &access.namespace, &error))?;
     if created.spec.restore.is_none() {
@@ -128,6 +131,14 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
         print(&format!("delivery is paused; review the messages with `outbox list`, then run:\n  {resume}"))?;
     }
     print(&retirement(access, &old.name_any(), &name))
+}
+
+/// Lets the service with this name read a claim.
+async fn allow(access: &Access, claim: &str, service: &str) -> Result<(), CliError> {
+    let api = Api::<PersistentVolumeClaim>::namespaced(access.client.clone(), &access.namespace);
+    let patch = Patch::Merge(json!({"metadata": {"labels": {consent_label(service): "true"}}}));
+    let patched = api.patch(claim, &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(|error| refused("patch persistentvolumeclaims", &access.namespace, &error))
 }
 
 /// Holds the volumes against the genesis and the membership changes in the admin's Secret. The inspection pods cannot

@@ -53,6 +53,12 @@ impl Successor {
         if spec.fault_model == FaultModel::Byzantine {
             notes.push("The new service has a new admin key and genesis. Add the clients' keys again.".to_owned());
         }
+        let oci = spec.state_machine.wasm.as_ref().and_then(|wasm| wasm.oci.as_ref());
+        let has_secrets = spec.destinations().iter().any(|destination| destination.secrets().next().is_some());
+        if spec.backup.is_some() || has_secrets || oci.is_some_and(|oci| oci.pull_secret.is_some()) {
+            let label = resource::consent_label(&name);
+            notes.push(format!("Give the Secrets and the claim that the spec names the label {label}=true."));
+        }
         let resource = ReplicatedService::new(&name, spec);
         let invalid =
             |why: &str| CliError::Usage(format!("the new service is invalid: {why}; see --name and --replicas"));

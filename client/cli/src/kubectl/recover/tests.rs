@@ -125,12 +125,15 @@ async fn most_advanced_volume_of_the_service_becomes_a_new_service() {
     let writes = writes.lock().unwrap();
     let lines: Vec<&str> =
         writes.iter().map(|(line, _)| line.trim_end_matches(|it: char| "-012".contains(it))).collect();
-    assert_eq!(lines, [&["POST pods"; 3][..], &["DELETE inspect-data-kv"; 3], &["POST replicatedservices"]].concat());
+    let creation = ["PATCH data-kv", "POST replicatedservices"];
+    assert_eq!(lines, [&["POST pods"; 3][..], &["DELETE inspect-data-kv"; 3], &creation].concat());
+    let consent = json!({"metadata": {"labels": {"allow.lockstep.dev/kv-recovered": "true"}}});
+    assert_eq!(writes[6], ("PATCH data-kv-1".to_owned(), consent));
 
     let pod = writes.iter().map(|(_, pod)| &pod["spec"]).find(|pod| pod["nodeName"] == "node-1").unwrap();
     assert_eq!(pod["volumes"][0]["persistentVolumeClaim"], json!({"claimName": "data-kv-1", "readOnly": true}));
     assert_eq!(pod["securityContext"], json!({"supplementalGroups": [7]}));
-    let spec = &writes[6].1["spec"];
+    let spec = &writes[7].1["spec"];
     assert_eq!(spec["restore"], json!({"volume": {"claimName": "data-kv-1", "block": "b".repeat(64)}}));
     assert_eq!(spec["replicas"], 3);
 }

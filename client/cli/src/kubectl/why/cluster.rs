@@ -113,7 +113,7 @@ fn operator(state: &ClusterState, context: &Context) -> Option<Finding> {
     let Context { kubectl, helm, .. } = context;
     let (name, namespace) = (state.resource.name_any(), state.namespace());
     let latest = state.resource.metadata.generation.unwrap_or_default();
-    let observed = state.resource.status.as_ref().and_then(|status| status.observed_generation);
+    let observed = state.resource.status.as_ref().and_then(|status| status.observed_generation).filter(|it| *it > 0);
     let idle = |deployment: &&Deployment| {
         deployment.status.as_ref().and_then(|status| status.available_replicas).unwrap_or_default() == 0
     };

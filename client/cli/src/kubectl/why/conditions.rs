@@ -25,7 +25,8 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
         let (name, next) = (state.resource.name_any(), "wait; no action is needed");
         Finding::new(Severity::Note, Reason::Progressing, &name, progressing.message.clone(), next)
     });
-    let backups = status.condition("BackedUp").filter(|it| it.status != "True" && it.reason != "NoBackup").map(|it| {
+    let is_wait = |reason: &str| ["NoBackup", "WaitingForArchive"].contains(&reason);
+    let backups = status.condition("BackedUp").filter(|it| it.status == "False" && !is_wait(&it.reason)).map(|it| {
         let (name, next) = (state.resource.name_any(), "see docs/reference/troubleshooting.md#backups-and-restores");
         let (kubectl, namespace) = (&context.kubectl, state.namespace());
         let command = match it.reason.as_str() {
@@ -40,7 +41,11 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
         let next = "see docs/reference/troubleshooting.md#nodes-and-zones";
         Finding::new(Severity::Note, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
     });
-    degraded.into_iter().chain(backups).chain(placement).chain(progressing).collect()
+    let security = holds("SecurityWarning").map(|it| {
+        let next = "see docs/reference/troubleshooting.md#security";
+        Finding::new(Severity::Note, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
+    });
+    degraded.into_iter().chain(backups).chain(security).chain(placement).chain(progressing).collect()
 }
 
 fn of_degraded(
