@@ -124,6 +124,8 @@ pub enum Input {
     },
     /// The snapshot requested by [`Effects::install`] could not be fetched.
     InstallFailed,
+    /// The chain starts at a snapshot that no record of the log refers to. This must be the first input.
+    BaseUnlogged,
     /// Fences or unfences the replica. The host fences it while its state may have diverged
     /// (`docs/internals/protocol.md#divergence`).
     ///

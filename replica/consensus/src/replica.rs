@@ -252,6 +252,10 @@ impl Replica {
                 self.try_next_peer(now);
                 Ok(())
             }
+            Input::BaseUnlogged => {
+                self.log_base(&mut out);
+                Ok(())
+            }
             Input::Fence(fenced) => {
                 self.fenced = fenced;
                 Ok(())

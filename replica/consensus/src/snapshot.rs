@@ -105,6 +105,14 @@ impl Replica {
         self.acknowledge(out);
     }
 
+    /// Writes the record that an interrupted installation has left out, so that acknowledgements wait for it.
+    pub(crate) fn log_base(&mut self, out: &mut Effects) {
+        let base = self.chain.base();
+        if self.chain.head() == base {
+            self.base_record = self.persist(Record::Base(base), out);
+        }
+    }
+
     /// Compacts the chain below a height that a durable snapshot covers.
     pub(crate) fn compact(&mut self, height: Height) {
         let limit = if self.fenced { self.committed.height } else { self.applied.0 };

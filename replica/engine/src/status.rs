@@ -71,6 +71,10 @@ pub struct Status {
     pub stall: Option<String>,
     /// True while the state may be older than one that clients have seen here. Nothing may be served from it.
     pub is_rebuilding: bool,
+    /// True if the replica refuses the requests that need a leader, because it has had none for too long.
+    pub is_cut_off: bool,
+    /// True if it refuses linearizable reads, because its state will not be current soon.
+    pub refuses_reads: bool,
     /// The time that this replica would give to a block or a query.
     pub time: LogTime,
     /// The comparison of the wall clock with the time of the service.

@@ -70,6 +70,8 @@ pub enum Event {
     ExpressOpened(Slot),
     /// The connection from this peer has closed, and all of its messages have been passed in.
     PeerDisconnected(Slot),
+    /// A peer of the crash model has refused this replica, because a committed change has removed it.
+    Dismissed,
     /// The host could not send the [`PeerMessage::Forward`] with this id to this peer.
     Unsent(Slot, u64),
     /// Leadership should be transferred to this voter. `None` selects the most up-to-date voter.
@@ -141,6 +143,7 @@ impl<D: Disk> Engine<D> {
                 self.snapshots.on_peer_disconnected(peer);
                 self.notify(now, Notice::Disconnected(peer));
             }
+            Event::Dismissed => self.is_dismissed = true,
             Event::Unsent(to, id) => {
                 if let Some(requests) = self.model.requests() {
                     requests.on_forward_failed(to, id);

@@ -88,6 +88,8 @@ pub struct Engine<D: Disk> {
     is_fenced: bool,
     /// Whether reads were being refused at the last poll.
     refuses_reads: bool,
+    /// Whether a peer has reported this replica's removal, which its own log may never show.
+    is_dismissed: bool,
 
     boot_report: BootReport,
     limits: BatchLimits,

@@ -29,7 +29,7 @@ use crate::fence::{self, Fence, FenceError};
 use crate::identity::{Identity, IdentityError};
 use crate::links::Links;
 use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
-use crate::log::{Log, LogError, reservation, wal_id};
+use crate::log::{BaseKind, Log, LogError, reservation, wal_id};
 use crate::model::{Byzantine, Crash, Model, Notice};
 use crate::output::Outbox;
 use crate::receipts::Receipts;
@@ -184,10 +184,14 @@ impl<D: Disk> Engine<D> {
             snapshots_unchecked: false,
             is_fenced: false,
             refuses_reads: false,
+            is_dismissed: false,
             limits: options.batch_limits,
             election_timeout,
             window,
         };
+        if engine.log.base_kind() == BaseKind::Unreferenced {
+            engine.notify(now, Notice::BaseUnlogged);
+        }
         engine.find_extra_snapshots();
         engine.step_applied(now);
         engine.notify(now, Notice::Offer(offer));

@@ -18,7 +18,10 @@ impl<D: Disk> Engine<D> {
     pub fn status(&self, now: Moment) -> Status {
         let Progress { role, view, head, committed, applied, digest, divergences, snapshots: _, scrubbing: _ } =
             self.progress();
-        let diagnostics = self.model.diagnostics(now);
+        let mut diagnostics = self.model.diagnostics(now);
+        if self.is_dismissed {
+            diagnostics.standing = Standing::Removed;
+        }
         let (not_ready_code, not_ready) = self.not_ready(now, &diagnostics).unzip();
         let (requests, byzantine) = match &self.model {
             Model::Crash(crash) => (crash.requests.pending_count(), None),
@@ -61,6 +64,8 @@ impl<D: Disk> Engine<D> {
             feature_level: self.execution.summary().level,
             stall: self.execution.stall().map(ToString::to_string),
             is_rebuilding: self.is_rebuilding(),
+            is_cut_off: matches!(&self.model, Model::Crash(crash) if crash.requests.is_cut_off(now, &crash.consensus)),
+            refuses_reads: self.read_refusal().is_some(),
             time: self.clock.read(now).time,
             clock: self.clock.status(now, self.model.chain().log_time()),
             snapshots: self.snapshot_status(),

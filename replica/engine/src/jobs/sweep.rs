@@ -10,7 +10,7 @@ use lockstep_types::Digest;
 use lockstep_wal::Disk;
 
 use crate::snapshot_files::manifest::{
-    Manifest, Snapshot, chunk_digest, is_base_manifest, is_manifest, is_snapshot_file,
+    Manifest, Snapshot, chunk_digest, height_of, is_base_manifest, is_manifest, is_snapshot_file,
 };
 use crate::snapshot_files::{SnapshotError, inventory, with_context};
 
@@ -29,7 +29,7 @@ pub enum Sweep {
 /// The files that a sweep must keep.
 #[derive(Debug, Default)]
 pub struct Retained {
-    /// The names of manifest files.
+    /// The lines of the inventory, which include the names of the manifest files.
     pub manifests: BTreeSet<String>,
     /// The snapshots whose chunks are kept.
     pub snapshots: Vec<Arc<Snapshot>>,
@@ -87,9 +87,12 @@ fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
 
     let listed = with_context("list", "the data directory", disk.list())?;
     let candidates = listed.into_iter().filter(|file| is_snapshot_file(file) && !manifests.contains(file));
-    let (unused_manifests, mut rest): (Vec<String>, Vec<String>) =
+    let (mut unused_manifests, mut rest): (Vec<String>, Vec<String>) =
         candidates.partition(|file| is_manifest(file) || is_base_manifest(file));
     rest.retain(|file| !chunk_digest(file).is_some_and(is_retained));
+
+    // The newest goes first. Otherwise a crash could leave one without agreement as the lowest, and so as the log's base.
+    unused_manifests.sort_by_key(|file| std::cmp::Reverse(height_of(file)));
 
     // References are removed before their targets, so that a crash never leaves one dangling: first the inventory
     // entries, then the manifests, and the chunks in later jobs.

@@ -18,10 +18,8 @@ use super::records::{BASE, BLOCK, LEAD, TIMEOUT, read_reference};
 pub enum BaseKind {
     /// The base is the genesis, so the log is complete.
     Genesis,
-    /// A base record says that a peer's snapshot was installed at the base.
-    Installed,
-    /// The blocks up to the base are gone, and the head recorded in the log is on the base's chain.
-    Compacted,
+    /// The blocks up to the base are gone. The log has a base record for it, or its head is on the base's chain.
+    Logged,
     /// The blocks up to the base are gone, and nothing in the log refers to the base.
     Unreferenced,
 }

@@ -213,8 +213,7 @@ impl<D: Disk> Log<D> {
         let head_on_chain = metadata.head.is_some_and(|head| recovered.chain().holds(head));
         let base_kind = match base {
             BlockRef::GENESIS => BaseKind::Genesis,
-            _ if installed => BaseKind::Installed,
-            _ if head_on_chain => BaseKind::Compacted,
+            _ if installed || head_on_chain => BaseKind::Logged,
             // The log ends below this snapshot and every lower base is gone, so later starts must use this base too.
             _ => {
                 metadata.set_head(base);

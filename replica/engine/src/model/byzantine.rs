@@ -77,7 +77,7 @@ impl Byzantine {
             // The order of the proposers is fixed, so the target cannot be chosen.
             Notice::HandOver(_) => bft.hand_over(),
             // Each poll runs the timers, and checks whether a snapshot is still needed.
-            Notice::Tick | Notice::InstallFailed => {}
+            Notice::Tick | Notice::InstallFailed | Notice::BaseUnlogged => {}
         }
         self.apply_effects(cx);
         if moves_base {

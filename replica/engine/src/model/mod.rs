@@ -61,6 +61,7 @@ pub(crate) enum Notice {
     Offer(Option<SnapshotRef>),
     Installed { snapshot: SnapshotRef, log_time: LogTime, configuration: Configuration },
     InstallFailed,
+    BaseUnlogged,
     Compact(Height),
     Fence(bool),
     Disconnected(Slot),

@@ -8,6 +8,9 @@
 //! A command without a session is retried only if it is known not to have been proposed. Otherwise the client learns
 //! that the outcome is unknown.
 //!
+//! A request waits for an election. A replica that has been without a leader for longer is *cut off*, and refuses
+//! requests at its next scan. That short wait paces the clients that retry at once.
+//!
 //! The number and the size of pending requests are bounded. Excess requests are refused before they reach a log.
 //!
 //! | Module | Contents |
@@ -23,7 +26,7 @@ mod reads;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use lockstep_consensus::{Moment, ReadId, ReadOutcome};
+use lockstep_consensus::{Moment, ReadId, ReadOutcome, Standing};
 use lockstep_types::caller::without_caller;
 use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot};
 
@@ -42,7 +45,7 @@ use reads::Reads;
 
 /// Microseconds between two scans for expired and overdue requests.
 const SCAN_INTERVAL: u64 = 100_000;
-/// Microseconds that a request waits for a leader before it is refused.
+/// Microseconds for which a replica without a leader expects an election, and holds requests for it.
 const NO_LEADER_TIMEOUT: u64 = 3_000_000;
 
 /// All requests in progress on this replica.
@@ -55,6 +58,9 @@ pub(crate) struct Requests {
     leader: Option<Slot>,
     /// The time at which `leader` last changed.
     leader_since: Moment,
+    /// The last time at which an election became likely: the first poll, a change of `leader` or a new connection.
+    /// `None` stands for the next poll.
+    election_since: Option<Moment>,
     scan_at: Moment,
     /// The time of each peer's last message.
     heard_at: BTreeMap<Slot, Moment>,
@@ -71,6 +77,7 @@ impl Requests {
             reads: Reads::new(boot),
             leader: None,
             leader_since: Moment::default(),
+            election_since: None,
             scan_at: Moment::default(),
             heard_at: BTreeMap::new(),
             older_peers: BTreeSet::new(),
@@ -88,6 +95,11 @@ impl Requests {
 
     pub fn deadline(&self) -> Moment {
         if self.pending.is_empty() { NEVER } else { self.scan_at.min(self.reads.deadline()) }
+    }
+
+    /// Holds requests again for a while, because a peer that has just connected may complete a quorum.
+    pub fn expect_election(&mut self) {
+        self.election_since = None;
     }
 
     pub fn on_peer_connected(&mut self, peer: Slot, supported: FeatureLevel) {
@@ -145,12 +157,13 @@ impl Requests {
         self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
         let (leader, is_leader) = (consensus.leader(now), consensus.is_leader());
         if leader != self.leader {
-            (self.leader, self.leader_since, self.scan_at) = (leader, now, now);
+            (self.leader, self.leader_since, self.election_since, self.scan_at) = (leader, now, None, now);
             self.on_leader_changed(is_leader, out);
         }
+        self.election_since.get_or_insert(now);
         if now >= self.scan_at {
             self.scan_at = now.plus(SCAN_INTERVAL);
-            self.scan(now, out);
+            self.scan(now, consensus, out);
         }
 
         let Some(leader) = leader else {
@@ -203,21 +216,33 @@ impl Requests {
 
     /// Expires and retries requests. A periodic scan is cheaper than an index by deadline, which every request would
     /// have to update.
-    fn scan(&mut self, now: Moment, out: &mut Outbox) {
+    fn scan(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) {
         if self.pending.expire(now, out) {
             // Expired requests would otherwise pile up on a replica that cannot propose or is halted.
             self.reads.drop_closed(&self.pending);
             self.commands.drop_closed(&self.pending);
         }
         let RequestTiming { election, delay, .. } = self.timing;
-        let no_leader = NO_LEADER_TIMEOUT.max(election) + delay;
-        if self.leader.is_none() && now.since(self.leader_since) >= no_leader {
-            self.pending.refuse_undispatched(now, no_leader, out);
+        if self.is_cut_off(now, consensus) {
+            self.pending.refuse_undispatched(now, 0, out);
+        } else if self.leader.is_none() && now.since(self.leader_since) >= self.election_wait() {
+            // Connections that come and go must not hold a request for longer.
+            self.pending.refuse_undispatched(now, self.election_wait(), out);
         }
         // After this long, a follower agrees to replace its leader.
         let is_silent = |peer| self.heard_at.get(&peer).is_none_or(|at| now.since(*at) >= election / 2);
         self.pending.abandon_overdue(now, delay, self.leader, is_silent, out);
         self.reads.retry_overdue(now, delay, &mut self.pending);
+    }
+
+    fn election_wait(&self) -> u64 {
+        NO_LEADER_TIMEOUT.max(self.timing.election) + self.timing.delay
+    }
+
+    /// Returns whether this replica has no leader, and does not expect one soon.
+    pub fn is_cut_off(&self, now: Moment, consensus: &CrashConsensus) -> bool {
+        let is_overdue = self.election_since.is_some_and(|since| now.since(since) >= self.election_wait());
+        self.leader.is_none() && (is_overdue || consensus.diagnostics(now).standing == Standing::Removed)
     }
 
     // Commands.

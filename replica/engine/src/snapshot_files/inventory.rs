@@ -6,10 +6,13 @@
 //! A name is added after its file is written and removed before its file is deleted, so a crash never leaves a dangling
 //! name. The list may be incomplete, and a replica can run without it. The file is one sector that is overwritten in
 //! place, which works even on a full disk. It holds the format version, one line per name, zero padding and a digest.
+//!
+//! One line may be a [mark](stand_in_mark) instead of a name. Releases up to 0.1.2 report it once as a missing file.
 
 use std::collections::BTreeSet;
 use std::io;
 
+use lockstep_types::Height;
 use lockstep_types::limits::FORMAT_VERSION;
 use lockstep_wal::Disk;
 
@@ -21,6 +24,12 @@ pub const FILE: &str = "inventory";
 
 /// The size of the file without its digest. It fits 15 names, and at most four snapshots are kept.
 const BYTES: usize = 480;
+
+/// Returns the line which says that the log's base does not imply an agreement on the snapshot at this height.
+pub(crate) fn stand_in_mark(height: Height) -> String {
+    // It sorts before the names, so it is never the one that does not fit.
+    format!("awaits-quorum-{}", height.get())
+}
 
 /// Returns the listed file names. A file with a newer format counts as empty.
 ///

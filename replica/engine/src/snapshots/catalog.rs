@@ -8,6 +8,7 @@ use std::sync::Arc;
 use lockstep_types::{BlockRef, Digest, Height, SnapshotRef};
 
 use crate::jobs::Retained;
+use crate::snapshot_files::inventory;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
 
 /// The number of agreed snapshots that are retained.
@@ -28,6 +29,8 @@ pub(crate) struct Catalog {
     damaged: BTreeSet<Digest>,
     /// The lowest height whose manifest was damaged or missing at startup, until a new snapshot is added.
     lost_manifest: Option<Height>,
+    /// The snapshot at the log's base, if it only stands in for a lost one and no quorum has announced it since.
+    stand_in: Option<Height>,
     /// Whether only one agreed snapshot is retained, for lack of disk space.
     is_disk_tight: bool,
     /// The heights of the snapshots that only other members wanted. They do not count toward [`AGREED_KEPT`].
@@ -85,6 +88,8 @@ pub(super) struct Pruned {
     pub total: usize,
     /// Those that were dropped before a quorum agreed on them, only because there were too many.
     pub unagreed: usize,
+    /// The lowest of all those that no quorum is known to agree on.
+    pub lowest_unagreed: Option<Height>,
 }
 
 impl Entry {
@@ -219,6 +224,12 @@ impl Catalog {
         self.lost_manifest.is_some() || self.damaged.iter().any(|chunk| self.uses_chunk(*chunk))
     }
 
+    /// Returns the lines of the inventory.
+    pub(super) fn inventory(&self) -> BTreeSet<String> {
+        let stand_in = self.stand_in.filter(|height| self.has_height(*height)).map(inventory::stand_in_mark);
+        self.entries.iter().chain(&self.set_aside).map(Entry::file_name).chain(stand_in).collect()
+    }
+
     /// Returns whether startup found a manifest at or below `height` damaged or missing.
     pub(super) fn lost_manifest_up_to(&self, height: Height) -> bool {
         self.lost_manifest.is_some_and(|lost| lost <= height)
@@ -290,7 +301,14 @@ impl Catalog {
     pub(super) fn set_base_agreed(&mut self, base: BlockRef, agreed: bool) -> Option<SnapshotRef> {
         let entry = self.entries.iter_mut().find(|entry| entry.snapshot.manifest.block == base)?;
         entry.agreed = agreed;
+        self.stand_in = (!agreed).then_some(base.height);
         (agreed && entry.condition == Condition::Complete).then_some(entry.snapshot.reference)
+    }
+
+    /// Returns true once, when the snapshot that stood in for the log's base has become an agreed one.
+    pub(super) fn take_confirmed_stand_in(&mut self) -> bool {
+        let is_agreed = |height: &mut Height| self.entries.iter().any(|it| it.agreed && it.height() == *height);
+        self.stand_in.take_if(is_agreed).is_some()
     }
 
     /// Marks a snapshot that failed to load. It stays in the catalog, because the log may need it as its base.
@@ -317,11 +335,12 @@ impl Catalog {
     /// Drops the snapshots below the retention floor and the outdated extra ones, unless they are `in_use`. Then drops
     /// the excess over `max`.
     pub(super) fn prune(&mut self, max: usize, in_use: impl Fn(Height) -> bool) -> Pruned {
-        let (before, floor) = (self.entries.len(), self.retention_floor());
+        let floor = self.retention_floor();
         let newest = self.agreed().next_back().map_or(Height::ZERO, Snapshot::height);
         let is_outdated =
             |entry: &Entry| entry.height() < floor || (entry.height() < newest && self.extra.contains(&entry.height()));
-        self.entries.retain(|entry| !is_outdated(entry) || in_use(entry.height()));
+        let mut dropped: Vec<Entry> =
+            self.entries.extract_if(.., |entry| is_outdated(entry) && !in_use(entry.height())).collect();
         let mut unagreed = 0;
         while self.entries.len() > max {
             // Agreed snapshots support the log and the offer, and the newest snapshot may be agreed next. Any other one
@@ -329,9 +348,10 @@ impl Catalog {
             let spare = self.entries[..self.entries.len() - 1].iter().rposition(|entry| !entry.agreed);
             unagreed += usize::from(spare.is_some());
             let outdated = self.entries.iter().position(is_outdated);
-            self.entries.remove(spare.or(outdated).unwrap_or(0));
+            dropped.push(self.entries.remove(spare.or(outdated).unwrap_or(0)));
         }
-        Pruned { total: before - self.entries.len(), unagreed }
+        let lowest_unagreed = dropped.iter().filter(|entry| !entry.agreed).map(Entry::height).min();
+        Pruned { total: dropped.len(), unagreed, lowest_unagreed }
     }
 
     /// Drops the snapshots in a suspect range, except for agreed ones. A suspect log base is only marked, because the
@@ -397,7 +417,7 @@ impl Catalog {
         let all = || self.entries.iter().chain(&self.set_aside);
         let with_chunks = all().filter(|entry| entry.condition != Condition::ManifestOnly);
         Retained {
-            manifests: all().map(Entry::file_name).collect(),
+            manifests: self.inventory(),
             snapshots: with_chunks.map(|entry| Arc::clone(&entry.snapshot)).collect(),
             fetching,
             loose: std::mem::take(&mut self.loose),

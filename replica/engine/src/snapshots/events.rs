@@ -230,6 +230,7 @@ impl Snapshots {
         result: Result<(), SnapshotError>,
     ) {
         self.fetcher.return_loading(loading);
+        let is_installing = self.fetcher.is_installing();
         match (result, self.fetcher.transfer_mut()) {
             (Ok(()), transfer) => {
                 self.catalog.add_loose(chunks.iter().copied());
@@ -238,12 +239,13 @@ impl Snapshots {
                     transfer.on_stored(chunks);
                 }
             }
-            (Err(error), Some(_)) => {
+            (Err(error), Some(_)) if !is_installing => {
                 self.abort_fetch(now, Some(&error));
                 self.fetcher.back_off(now);
             }
-            // The transfer has ended for another reason in the meantime.
-            (Err(_), None) => {}
+            // The transfer has ended for another reason in the meantime. If the next one is being installed, only that
+            // job may end it, because a sweep would then remove its files.
+            (Err(_), _) => {}
         }
     }
 
@@ -318,6 +320,7 @@ impl Snapshots {
 
     pub fn on_swept(&mut self, now: Moment, swept: Swept, out: &mut Outbox) {
         let Swept { rest, removed, loose, error, manifests_remain } = swept;
+        self.sweeper.on_scanned();
         self.catalog.add_loose(loose);
         // A chunk that was stored after the sweep was planned may be among those that it removes.
         self.catalog.remove_loose(removed);

@@ -180,6 +180,8 @@ pub(crate) struct Snapshots {
     pins: Vec<Pinned>,
     pub holds: Holds,
 
+    /// The inventory at startup, unless it was lost.
+    listed_at_start: Option<BTreeSet<String>>,
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.
     unreported: Vec<Damage>,
@@ -366,6 +368,7 @@ impl Snapshots {
         // Snapshots that are dropped without agreement show that the others are slower. Taking fewer makes it more
         // likely to have some in common with them.
         (0..pruned.unagreed).for_each(|_| self.writer.slow_down());
+        pruned.lowest_unagreed.into_iter().for_each(|height| self.sweeper.add_unagreed(height));
         if pruned.total > 0 {
             self.sweeper.request();
         }

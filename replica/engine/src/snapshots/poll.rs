@@ -74,6 +74,10 @@ impl Snapshots {
         (0..kept_up).for_each(|_| self.writer.speed_up());
         // This replica is up to date, so no fetch is going to resume.
         self.sweeper.set_keep_loose(false);
+        if self.catalog.take_confirmed_stand_in() {
+            // The sweep removes its mark from the inventory.
+            self.sweeper.request();
+        }
         self.prune();
         true
     }
@@ -110,6 +114,11 @@ impl Snapshots {
         self.fetcher.take_abandoned().for_each(|loading| out.start_job(Job::Discard(Box::new(loading))));
         if !self.sweeper.is_running() {
             self.advance_transfer(now, consensus, out);
+        }
+        if self.writer.awaits_block(consensus.durable_height()) && self.delays_compaction() && self.is_log_too_long(log)
+        {
+            // The sweep waits for the write, the write for the log, and the log perhaps for the compaction.
+            self.writer.cancel();
         }
         // Until the log has durably recorded its new base, a restart needs the snapshots of the old one.
         if self.sweeper.is_due(now) && log.is_base_durable() {
@@ -212,7 +221,7 @@ impl Snapshots {
             return None;
         }
         let floor = self.catalog.retention_floor();
-        if floor <= consensus.log_base() {
+        if floor <= consensus.log_base() || self.delays_compaction() {
             return None;
         }
         if self.is_log_too_long(log) {
@@ -221,6 +230,10 @@ impl Snapshots {
         let floor = self.holds.heights(now).fold(floor, Height::min);
         let progress = consensus.config().members().filter_map(|(slot, _)| consensus.acknowledged(slot, now));
         Some(progress.filter(|(_, responsive)| *responsive).map(|(height, _)| height).fold(floor, Height::min))
+    }
+
+    fn delays_compaction(&self) -> bool {
+        self.sweeper.has_unagreed_below(self.catalog.retention_floor())
     }
 
     /// Returns whether the log must be compacted even if a replica could still use it.

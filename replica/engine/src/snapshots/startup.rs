@@ -64,6 +64,7 @@ impl Snapshots {
             sweeper: Default::default(),
             pins: Vec::new(),
             holds: super::Holds::default(),
+            listed_at_start: None,
             last_error: None,
             unreported: Vec::new(),
         };
@@ -102,10 +103,11 @@ impl Snapshots {
     /// Reports the manifests that are in the inventory but not among `files`.
     fn check_inventory(&mut self, disk: &impl Disk, files: &[String], must_exist: bool) {
         match inventory::load(disk) {
-            Ok(expected) => {
-                for file in expected.into_iter().filter(|file| !files.contains(file)) {
-                    self.record_lost_manifest(&file, &SnapshotError::Missing { file: file.clone() });
+            Ok(listed) => {
+                for file in listed.iter().filter(|file| manifest::is_snapshot_file(file) && !files.contains(file)) {
+                    self.record_lost_manifest(file, &SnapshotError::Missing { file: file.clone() });
                 }
+                self.listed_at_start = Some(listed);
             }
             Err(damage) => self.unreported.extend(must_exist.then_some(damage)),
         }
@@ -186,27 +188,23 @@ impl Snapshots {
     /// Agreement is not persisted, but the log base implies it, because only agreed snapshots are installed or used for
     /// compaction. A replica can therefore offer this snapshot even if all replicas have restarted or the others that
     /// agreed are gone.
+    ///
+    /// If a lower manifest is lost, the log may have been compacted for that one, and this one only stands in for it.
+    /// The inventory shows such a loss, and then keeps a mark until a quorum has announced the snapshot.
     pub fn on_log_opened(&mut self, base: BlockRef, base_kind: BaseKind) -> Option<SnapshotRef> {
         if self.catalog.drop_suspect(base) {
             self.sweeper.request();
         }
-        let agreed = match base_kind {
-            BaseKind::Installed => true,
-            // If a lower manifest is lost, the log may have been compacted for that one, and this one only stands in
-            // for it.
-            BaseKind::Compacted => !self.catalog.lost_manifest_up_to(base.height),
-            BaseKind::Genesis | BaseKind::Unreferenced => false,
-        };
+        let mark = inventory::stand_in_mark(base.height);
+        let is_unmarked = self.listed_at_start.take().is_some_and(|listed| !listed.contains(&mark));
+        let agreed = base_kind == BaseKind::Logged && is_unmarked && !self.catalog.lost_manifest_up_to(base.height);
         self.catalog.set_base_agreed(base, agreed)
     }
 
-    /// Adds all manifests to the inventory. This must wait until startup knows that no newer release owns the
+    /// Adds all manifests and the mark to the inventory. This must wait until startup knows that no newer release owns the
     /// directory.
     pub fn complete_inventory(&self, disk: &impl Disk) {
-        inventory::add(
-            disk,
-            self.catalog.manifests().map(|(manifest, condition)| condition.file_name(manifest)).collect(),
-        );
+        inventory::add(disk, self.catalog.inventory());
     }
 
     /// Explains why no snapshot yields a state that the log continues from.

@@ -88,6 +88,12 @@ impl Writer {
             Some(Attempt { waiting: Some(Box::new(write)), resume_at: None, progress, cancelled: false, report });
     }
 
+    /// Returns whether a write cannot begin because its block is above the `durable` height.
+    pub fn awaits_block(&self, durable: Height) -> bool {
+        let waiting = self.current.as_ref().filter(|it| it.progress.written == 0).and_then(|it| it.waiting.as_ref());
+        waiting.is_some_and(|write| write.block().height > durable)
+    }
+
     /// Releases the write for its next step, from the time `not_before` on.
     ///
     /// Its block must be durable in the local log. The other replicas may have committed the block without this one,

@@ -3,8 +3,8 @@
 
 use crate::scripted::{Host, PEER, from_peer, heartbeat, view};
 use lockstep_consensus::Message;
-use lockstep_engine::{Answer, Event, ForwardResult, PeerMessage, Refusal, Token};
-use lockstep_types::{BlockRef, Epoch, Outcome, Slot, block};
+use lockstep_engine::{Answer, BootReport, Event, ForwardResult, PeerMessage, Refusal, Token};
+use lockstep_types::{BlockRef, Epoch, Outcome, ReplicaId, Slot, block};
 
 fn read_index_requests(host: &Host) -> usize {
     host.sent.iter().filter(|message| matches!(message, PeerMessage::ReadIndex { .. })).count()
@@ -71,6 +71,34 @@ fn forward_reply_is_accepted_after_reconnect() {
     host.turn();
     assert_eq!(host.replies, [(Token(1), Answer::Outcome(outcome))]);
     assert_eq!(forwards(&host).len(), 1, "an answered request is not forwarded again");
+}
+
+#[test]
+fn replica_that_is_cut_off_holds_no_request_until_a_peer_returns() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut host = Host::following(folder.path());
+    let wait = |host: &mut Host, tenths: u32| {
+        for _ in 0..tenths {
+            host.now = host.now.plus(100_000);
+            host.turn();
+        }
+    };
+    host.deliver(Event::PeerDisconnected(PEER));
+    wait(&mut host, 40);
+    host.put(1);
+    host.get_within(2, 10_000);
+    wait(&mut host, 1);
+    let refused = |token| (Token(token), Answer::Refused(Refusal::NoLeader { never_proposed: true }));
+    assert_eq!(host.replies, [refused(1), refused(2)]);
+
+    // An election may follow a new connection.
+    let report = BootReport { boot: 1, nonce: 0, at_boot: Default::default() };
+    host.engine.admit_peer(host.now, ReplicaId::from_bytes([2; 16]), report).unwrap();
+    host.put(3);
+    wait(&mut host, 20);
+    assert_eq!(host.replies.len(), 2);
+    wait(&mut host, 12);
+    assert_eq!(host.replies[2..], [refused(3)]);
 }
 
 #[test]

@@ -4,9 +4,10 @@ use std::fs;
 
 use crate::group::volume::Condition;
 use crate::group::{Group, slot, with_laggard};
-use lockstep_engine::snapshot_files::manifest::is_manifest;
-use lockstep_engine::{EngineOptions, Event, Job, JobDone};
-use lockstep_types::Height;
+use lockstep_engine::snapshot_files::inventory;
+use lockstep_engine::snapshot_files::manifest::{Snapshot, is_manifest};
+use lockstep_engine::{EngineOptions, Event, Job, JobDone, PeerMessage, SnapshotError};
+use lockstep_types::{Epoch, Height};
 
 /// Runs a replica's jobs until the next one matches `is_target`. Leaves that job queued and the job runner paused.
 fn until_job(group: &mut Group, number: u32, what: &str, is_target: impl Fn(&Job) -> bool) {
@@ -65,6 +66,72 @@ fn interrupted_installation_completes_in_idle_service() {
 }
 
 #[test]
+fn late_failure_of_an_earlier_transfer_leaves_an_installation_its_files() {
+    let (mut group, laggard) = with_laggard();
+    group.until_quiescent();
+    group.up(laggard);
+    until_job(&mut group, laggard, "a store", |job| matches!(job, Job::StoreChunks { .. }));
+    group.set_disk(laggard, Condition::LowSpace);
+    let mut up = group.hosts.get_mut(&slot(laggard)).unwrap().up.take().expect("the replica is running");
+    let failure = up.jobs.pop_front().expect("the store").run(&*up.disk);
+    assert!(matches!(failure, JobDone::ChunksStored(_, _, Err(_))), "{failure:?}");
+    drop(up);
+    group.set_disk(laggard, Condition::default());
+
+    // A transfer that finds all its chunks on the disk installs at once, behind the jobs of its predecessor.
+    for _ in 0..2 {
+        group.down(laggard);
+        group.up(laggard);
+        until_job(&mut group, laggard, "the installation", |job| matches!(job, Job::Install(..)));
+    }
+    group.deliver(laggard, Event::Job(failure));
+    group.turn();
+    group.hosts.get_mut(&slot(laggard)).unwrap().jobs_paused = false;
+    group.until_equal();
+    (0..100).for_each(|_| group.turn());
+
+    let installed = group.status(laggard).snapshots.newest;
+    (1..=3).for_each(|number| group.down(number));
+    group.up(laggard);
+    assert!(installed.is_some() && group.status(laggard).snapshots.newest == installed);
+}
+
+#[test]
+fn block_of_an_interrupted_installation_is_logged_before_it_is_acknowledged() {
+    let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
+    let mut group = Group::start_with(3, EngineOptions { wal, ..EngineOptions::default() });
+    group.write_values(20, 1 << 19);
+    group.until_quiescent();
+    let laggard = group.follower();
+    group.down(laggard);
+    (0..1_000).for_each(|_| group.turn());
+    group.write(80);
+    let leader = group.leader().expect("there is a leader");
+    while group.status(leader).snapshots.agreed != Some(group.status(leader).head) {
+        group.write(1);
+        group.until_quiescent();
+    }
+    crash_during_installation(&mut group, laggard);
+    for file in group.files(laggard, is_manifest).iter().rev().skip(1) {
+        fs::remove_file(group.folder(laggard).join(file)).unwrap();
+    }
+
+    let head = group.status(leader).head;
+    let acknowledged = |group: &Group| group.status(leader).members[laggard as usize - 1].acknowledged;
+    group.hosts.get_mut(&slot(laggard)).unwrap().stalled = true;
+    group.up(laggard);
+    assert_eq!(group.status(laggard).head, head, "the snapshot is the only base");
+    (0..1_000).for_each(|_| group.turn());
+    assert!(acknowledged(&group) < Some(head), "the log has written nothing");
+    group.hosts.get_mut(&slot(laggard)).unwrap().stalled = false;
+    group.until("the block is acknowledged", |group| acknowledged(group) == Some(head));
+    group.down(laggard);
+    group.up(laggard);
+    group.write(1);
+    group.until_quiescent();
+}
+
+#[test]
 fn snapshot_waits_until_its_block_is_durable() {
     let mut group = Group::start(3);
     group.write(3);
@@ -105,6 +172,54 @@ fn snapshot_above_deleted_manifest_needs_new_agreement() {
     check_loss_of_oldest_manifest(fs::remove_file);
 }
 
+#[test]
+fn snapshot_above_manifest_that_is_lost_with_the_inventory_needs_new_agreement() {
+    check_loss_of_oldest_manifest(|file| {
+        fs::remove_file(file.with_file_name(inventory::FILE)).and(fs::remove_file(file))
+    });
+}
+
+#[test]
+fn snapshot_without_agreement_does_not_become_the_base_before_its_removal() {
+    let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
+    let mut group = Group::start_with(3, EngineOptions { wal, ..EngineOptions::default() });
+    let take_snapshot = |group: &mut Group, writes: u32, takers: &[u32]| {
+        let before = group.status(1).snapshots.newest;
+        (1..=3).for_each(|number| group.hosts.get_mut(&slot(number)).unwrap().full = true);
+        group.write_values(writes, 1 << 19);
+        group.until_equal();
+        (0..200).for_each(|_| group.turn());
+        takers.iter().for_each(|number| group.hosts.get_mut(&slot(*number)).unwrap().full = false);
+        group.write_values(1, 1 << 13);
+        group.until("r1 has a new snapshot", |group| group.status(1).snapshots.newest > before);
+        group.status(1).snapshots.newest
+    };
+    take_snapshot(&mut group, 0, &[1, 2, 3]);
+    // Only r1 takes the second one, which is in a later segment.
+    let lone = take_snapshot(&mut group, 10, &[1]);
+    take_snapshot(&mut group, 0, &[1, 2, 3]);
+    group.until_quiescent();
+    // The agreement on the fourth one outdates the first two. r1 stops before it has removed them.
+    let newest = take_snapshot(&mut group, 0, &[1]);
+    assert_eq!(group.files(1, is_manifest).len(), 4);
+    (0..200).for_each(|_| group.turn());
+    group.hosts.get_mut(&slot(1)).unwrap().jobs_paused = true;
+    let kept = group.manifests(1).pop().map(|manifest| Snapshot::new(manifest).reference).into_iter().collect();
+    let message = PeerMessage::Snapshots { kept, wants_reply: false, wants_snapshot: false };
+    group.deliver(1, Event::Peer { from: slot(2), epoch: Epoch::FIRST, message });
+    (0..200).for_each(|_| group.turn());
+    assert_eq!(group.status(1).snapshots.agreed, newest);
+
+    (1..=3).for_each(|number| group.down(number));
+    group.up(1);
+    assert_ne!(group.status(1).snapshots.agreed, lone);
+
+    group.hosts.get_mut(&slot(1)).unwrap().jobs_paused = false;
+    (2..=3).for_each(|number| group.hosts.get_mut(&slot(number)).unwrap().full = false);
+    (2..=3).for_each(|number| group.up(number));
+    group.until("the log is compacted", |group| Some(group.status(1).snapshots.log_begins_above) > lone);
+}
+
 /// Returns a stopped group with compacted logs, and the heights of r1's newest snapshot and log base.
 fn stopped_with_compacted_log() -> (Group, Option<Height>, Height) {
     let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
@@ -124,11 +239,22 @@ fn check_loss_of_oldest_manifest(lose: fn(std::path::PathBuf) -> std::io::Result
     assert_eq!(group.status(1).snapshots.agreed, Some(base));
     group.down(1);
     lose(group.folder(1).join(&group.files(1, is_manifest)[0])).unwrap();
-    group.up(1);
-    let snapshots = group.status(1).snapshots;
-    assert_eq!((snapshots.newest, snapshots.agreed, Some(snapshots.log_begins_above)), (newest, None, newest));
+    for _ in 0..3 {
+        group.down(1);
+        group.up(1);
+        let snapshots = group.status(1).snapshots;
+        assert_eq!((snapshots.newest, snapshots.agreed, Some(snapshots.log_begins_above)), (newest, None, newest));
+        // A failed write makes the replica remove what is left of the lost manifest.
+        let error = SnapshotError::Missing { file: "a chunk".to_owned() };
+        group.deliver(1, Event::Job(JobDone::NotTaken(error)));
+        (0..100).for_each(|_| group.turn());
+    }
     (2..=3).for_each(|number| group.up(number));
     group.until("a quorum agrees", |group| group.status(1).snapshots.agreed == newest);
+    (0..100).for_each(|_| group.turn());
+    (1..=3).for_each(|number| group.down(number));
+    group.up(1);
+    assert!(group.status(1).snapshots.agreed.is_some(), "the agreement outlasts a restart");
 }
 
 #[test]

@@ -152,7 +152,7 @@ impl Crash {
     ) -> Result<(), Rollback> {
         let (admitted, distrusted) = self.rollback.admit(now, replica, report, &self.consensus);
         self.discard_votes(now, distrusted, cx);
-        admitted
+        admitted.inspect(|()| self.requests.expect_election())
     }
 
     pub fn poll_rollback(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {

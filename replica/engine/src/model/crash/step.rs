@@ -38,6 +38,7 @@ impl Crash {
                 Input::Installed { snapshot, log_time, configuration }
             }
             Notice::InstallFailed => Input::InstallFailed,
+            Notice::BaseUnlogged => Input::BaseUnlogged,
             Notice::Compact(height) => Input::Compact(height),
             Notice::Fence(is_fenced) => Input::Fence(is_fenced),
             Notice::Disconnected(peer) => Input::Disconnected(peer),
