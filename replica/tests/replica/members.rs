@@ -231,6 +231,30 @@ async fn new_member_catches_up_from_a_snapshot() {
 }
 
 #[tokio::test]
+async fn new_member_finds_a_leader_that_is_not_among_its_peers() {
+    let mut service = Service::stopped(3);
+    for replica in &mut service.replicas {
+        replica.option(&format!("--advertise-peer={}", replica.peer_address()));
+        replica.start();
+    }
+    service.bootstrap().await;
+    let leader_index = service.leader().await;
+    let followers = [1, 2].map(|step| service.replicas[(leader_index + step) % 3].peer_address());
+    let newcomer = service.newcomer();
+    service.replicas[newcomer].option(&format!("--peers={}", followers.join(",")));
+    service.replicas[newcomer].start();
+    let slot = add(&service, newcomer).await;
+    change(&service, Change::Promote { slot }).await;
+
+    // A restarted leader has forgotten the new member's address, and a quorum now needs that member.
+    service.replicas[leader_index].kill();
+    service.replicas[leader_index].start();
+    service.leader().await;
+    service.replicas[(leader_index + 1) % 3].kill();
+    service.leader().await;
+}
+
+#[tokio::test]
 async fn removed_leader_steps_down_and_cannot_rejoin() {
     let mut service = Service::bootstrapped(3).await;
     let genesis = service.genesis.clone().expect("the service is bootstrapped");

@@ -266,6 +266,7 @@ impl<D: Disk> Core<D> {
                 Control::Job(done) => self.engine.handle(now, Event::Job(done)),
                 Control::Executed(done) => self.engine.handle(now, Event::Executed(done)),
                 Control::Measured(resources) => self.engine.handle(now, Event::Measured(resources)),
+                Control::Dismissed => self.engine.handle(now, Event::Dismissed),
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
                 Control::Change(change, expected, reply) => {
@@ -499,6 +500,8 @@ pub(crate) fn summary(status: &Status) -> Summary {
         feature_level: status.feature_level,
         is_ready: status.not_ready.is_none(),
         is_rebuilding: status.is_rebuilding,
+        is_cut_off: status.is_cut_off,
+        refuses_reads: status.refuses_reads,
         is_halted: status.divergence.as_ref().is_some_and(|divergence| divergence.state != StateDoubt::Over),
         is_stalled: status.stall.is_some(),
         has_full_key_table: status.symptoms.tables.keys_percent >= 100,

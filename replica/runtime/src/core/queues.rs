@@ -48,6 +48,8 @@ pub(crate) enum Control {
     Change(Change, Epoch, oneshot::Sender<Result<Height, Reject>>),
     /// Check a peer's boot report for a rollback. If there is none, record the feature level that the peer supports.
     CheckPeer(PeerProcess, oneshot::Sender<Result<(), Rollback>>),
+    /// A peer has reported that this replica was removed.
+    Dismissed,
     /// Return the engine's current status.
     Status(oneshot::Sender<Status>),
     /// Look up a session in the applied state.

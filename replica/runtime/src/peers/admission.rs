@@ -81,6 +81,14 @@ impl Admission {
         Ok(())
     }
 
+    /// Records an address that a member has advertised to a third one, unless that needs a proof. What a member has
+    /// told this replica itself takes precedence.
+    pub(super) fn admit_hearsay(&self, slot: Slot, address: &str) -> bool {
+        let Admission::Crash { advertised } = self else { return false };
+        lock(advertised).entry(address.to_owned()).or_insert(slot);
+        true
+    }
+
     /// Returns the members that may have this address.
     pub(super) fn advertisers_of(&self, address: &str) -> Vec<Slot> {
         match self {

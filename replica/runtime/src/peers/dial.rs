@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-use crate::core::PeerProcess;
+use crate::core::{Control, PeerProcess};
 use crate::peers::dns::{self, Listed};
 use crate::peers::hello_limit::HELLO_BYTES_MAX;
 use crate::peers::outbox::Drain;
@@ -129,7 +129,7 @@ enum StreamEnd {
 }
 
 /// Connects to an address repeatedly, for as long as it may belong to another member.
-async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: Source) {
+async fn maintain(process: &Arc<Process>, peers: &Peers, address: &str, mut source: Source) {
     let mut pause = BACKOFF_MIN;
     let mut last_error = String::new();
     let mut accused_before = false;
@@ -186,6 +186,10 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: S
                     process.retire(text);
                     return;
                 }
+                if let Some(running) = process.running().filter(|_| peers.is_dismissal(&status)) {
+                    // The core loop may have stopped already.
+                    let _ = running.core.control.send(Control::Dismissed);
+                }
                 // A refusal needs an operator's attention; a peer that is not up yet does not. Log each error once.
                 if text != last_error {
                     match status.code() {
@@ -207,7 +211,7 @@ async fn maintain(process: &Process, peers: &Peers, address: &str, mut source: S
 ///
 /// A stream with outdated certificates is replaced before it is closed. The peer thus sees no disconnect, which would
 /// start an election, and no message is lost.
-async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
+async fn stream(process: &Arc<Process>, peers: &Peers, address: &str) -> StreamEnd {
     let mut opened = match open(process, peers, address).await {
         Ok(opened) => opened,
         Err(status) => return StreamEnd::Failed(status),
@@ -242,7 +246,7 @@ async fn stream(process: &Process, peers: &Peers, address: &str) -> StreamEnd {
 }
 
 /// Opens a second stream to a peer process. It retries, because the peer may not have its new certificates yet.
-async fn reopen(process: &Process, peers: &Peers, address: &str, peer: PeerProcess) -> Opened {
+async fn reopen(process: &Arc<Process>, peers: &Peers, address: &str, peer: PeerProcess) -> Opened {
     loop {
         match open(process, peers, address).await {
             Ok(opened) if opened.remote == Remote::Member(peer) => return opened,
@@ -296,7 +300,7 @@ pub(super) async fn connect(
     Ok((client, link))
 }
 
-async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened, Status> {
+async fn open(process: &Arc<Process>, peers: &Peers, address: &str) -> Result<Opened, Status> {
     let running = process.running().ok_or_else(|| Status::unavailable("this replica is starting"))?;
     let (mut client, Link { key, lease }) = connect(process, address).await?;
     epochs::sync(running, &mut client).await?;
@@ -324,6 +328,7 @@ async fn open(process: &Process, peers: &Peers, address: &str) -> Result<Opened,
         Err(error @ HelloError::RolledBack { .. }) => return Err(Status::failed_precondition(error.to_string())),
         admitted => admitted?,
     };
+    hints::meet_members(process, &running.peers, &hello.member_addresses);
     Ok(Opened { remote, frames, hellos, lease })
 }
 

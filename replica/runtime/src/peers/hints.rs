@@ -1,21 +1,30 @@
-//! IP addresses of peers that are learned without DNS.
+//! Addresses of peers that are learned without DNS or `--peers`.
 //!
 //! A DNS cache can serve a moved member's old address for half a minute. A replica therefore states its own IP address
 //! when it connects to a peer, and the operator suggests the addresses of the pods. The source address of a connection
 //! would not do, because under a service mesh it is the proxy's. As for any address, only a Hello proves who has it.
+//!
+//! A new member's `--peers` may lack a member that is about to leave, and that one may lead. Each Hello therefore lists
+//! the addresses that the other members have advertised. Of two members that connect to a third, the later one learns
+//! of the earlier one and dials it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use lockstep_types::Slot;
+use lockstep_wire::v1;
 use tonic::Status;
 
 use crate::args::Args;
 use crate::core::PeerProcess;
+use crate::own_address::source_toward;
 use crate::peers::{Peers, dial};
 use crate::process::Process;
 
 /// The most addresses in one suggestion.
 const SUGGESTIONS_MAX: usize = 32;
+/// The longest DNS name with a port.
+const ADDRESS_BYTES_MAX: usize = 260;
 
 /// Returns the address at which the peer at `peer` can reach this replica, if this replica advertises a DNS name. An
 /// advertised IP address may be a deliberate detour, which must not be bypassed.
@@ -24,12 +33,7 @@ pub(super) fn direct_address(args: &Args, peer: &str) -> Option<SocketAddr> {
     if !args.peer_listen.ip().is_unspecified() {
         return Some(args.peer_listen);
     }
-    let peer: SocketAddr = peer.parse().ok()?;
-    let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-    // Connecting a UDP socket sends nothing. It makes the kernel choose the source address for this destination.
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(peer).ok()?;
-    Some(SocketAddr::new(socket.local_addr().ok()?.ip(), args.peer_listen.port()))
+    Some(SocketAddr::new(source_toward(peer.parse().ok()?)?, args.peer_listen.port()))
 }
 
 /// Dials the address that a verified member has stated, unless a stream to its process is open.
@@ -38,6 +42,22 @@ pub(super) fn follow(process: &Arc<Process>, peers: &Arc<Peers>, peer: &PeerProc
         && !peers.outbox(peer.slot).is_connected_to(peer.report.boot)
     {
         dial::dial_hint(process, peers, address);
+    }
+}
+
+/// Returns whether an advertised address is worth passing on.
+pub(super) fn is_plausible(address: &str) -> bool {
+    (1..=ADDRESS_BYTES_MAX).contains(&address.len())
+}
+
+/// Dials the members that a verified member has listed, unless they are connected.
+pub(super) fn meet_members(process: &Arc<Process>, peers: &Arc<Peers>, members: &[v1::MemberAddress]) {
+    for v1::MemberAddress { slot, peer_address } in members.iter().take(SUGGESTIONS_MAX) {
+        let slot = Slot::new(*slot);
+        let is_missing = slot != peers.slot() && peers.may_be_member(slot) && !peers.is_connected(slot);
+        if is_missing && is_plausible(peer_address) && peers.admission.admit_hearsay(slot, peer_address) {
+            dial::dial_back(process, peers, peer_address);
+        }
     }
 }
 

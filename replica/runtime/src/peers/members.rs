@@ -16,12 +16,14 @@ pub(crate) struct Members {
     /// and its slot assigned to another replica.
     committed: (Epoch, Slot),
     slots: BTreeMap<ReplicaId, Slot>,
+    /// Whether the newest configuration is settled.
+    is_settled: bool,
 }
 
 impl Members {
     pub fn of(newest: Configuration) -> Self {
         let slots = newest.members().map(|(slot, replica)| (replica, slot)).collect();
-        Members { committed: (newest.epoch(), newest.next_slot()), newest, slots }
+        Members { committed: (newest.epoch(), newest.next_slot()), newest, slots, is_settled: true }
     }
 
     /// Builds the set from the engine's status. A member stays in it until its removal is committed.
@@ -30,7 +32,13 @@ impl Members {
         let removing = membership.committed.members().filter(|(slot, _)| membership.newest.member(*slot).is_none());
         members.slots.extend(removing.map(|(slot, replica)| (replica, slot)));
         members.committed = (membership.committed.epoch(), membership.committed.next_slot());
+        members.is_settled = membership.settled && membership.committed.epoch() == membership.newest.epoch();
         members
+    }
+
+    /// Returns whether a slot's member was removed, and no election can need its vote any more.
+    pub fn has_dismissed(&self, slot: Slot) -> bool {
+        self.is_settled && self.newest.is_removed(slot)
     }
 
     pub fn newest(&self) -> &Configuration {

@@ -92,6 +92,7 @@ pub(crate) struct Addresses {
 struct PeerInfo {
     boot: u64,
     client_address: String,
+    peer_address: String,
 }
 
 /// The reason for refusing a peer stream.
@@ -180,7 +181,8 @@ impl Peers {
         admission: Admission,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let info = BTreeMap::from([(slot, PeerInfo { boot: report.boot, client_address: addresses.client.clone() })]);
+        let own = PeerInfo { boot: report.boot, client_address: addresses.client.clone(), ..PeerInfo::default() };
+        let info = BTreeMap::from([(slot, own)]);
         Peers {
             service,
             me,
@@ -347,8 +349,37 @@ impl Peers {
         if supported < level { Err(HelloError::Older { replica, supported, level }) } else { Ok(()) }
     }
 
+    /// Ends the incoming stream of a removed member. It may have missed the change, and learns of it only from a
+    /// refusal.
+    pub fn check_not_dismissed(&self, &PeerProcess { slot, replica, .. }: &PeerProcess) -> Result<(), HelloError> {
+        let is_dismissed = lock(&self.members).has_dismissed(slot);
+        if is_dismissed { Err(HelloError::Removed { replica, slot, service: self.service }) } else { Ok(()) }
+    }
+
+    /// Returns whether a peer that is trusted has refused this replica because of its removal. Only the text says so in
+    /// the refusals of earlier releases. It also names the replica, so no corrupted refusal can be mistaken for it.
+    pub fn is_dismissal(&self, refusal: &tonic::Status) -> bool {
+        let removed = HelloError::Removed { replica: self.me, slot: self.slot, service: self.service };
+        self.admission.trusts_peers() && refusal.message() == removed.to_string()
+    }
+
+    /// Returns the peer addresses that the other members have advertised, if a peer would believe them.
+    fn member_addresses(&self) -> Vec<v1::MemberAddress> {
+        if !self.admission.trusts_peers() {
+            return Vec::new();
+        }
+        let address = |(slot, info): (&Slot, &PeerInfo)| v1::MemberAddress {
+            slot: slot.get(),
+            peer_address: info.peer_address.clone(),
+        };
+        let mut addresses: Vec<_> = lock(&self.info).iter().map(address).collect();
+        addresses.retain(|it| hints::is_plausible(&it.peer_address) && self.may_be_member(Slot::new(it.slot)));
+        addresses
+    }
+
     /// Returns this replica's Hello.
     pub fn hello(&self) -> v1::PeerHello {
+        let member_addresses = self.member_addresses();
         v1::PeerHello {
             protocol_version: self.level().get().into(),
             service_id: wire::id_bytes(self.service.as_bytes()),
@@ -364,6 +395,7 @@ impl Peers {
             direct_address: String::new(),
             has_express_lane: true,
             express: Vec::new(),
+            member_addresses,
         }
     }
 
@@ -404,8 +436,8 @@ impl Peers {
         if let Remote::Member(peer @ PeerProcess { slot, replica, report, .. }) = remote {
             let result = core.check_peer(peer).await.map_err(|_| HelloError::Stopping)?;
             result.map_err(|rollback| HelloError::RolledBack { replica, rollback })?;
-            let info = PeerInfo { boot: report.boot, client_address: hello.client_address.clone() };
-            lock(&self.info).insert(slot, info);
+            let (client_address, peer_address) = (hello.client_address.clone(), hello.peer_address.clone());
+            lock(&self.info).insert(slot, PeerInfo { boot: report.boot, client_address, peer_address });
         }
         Ok(remote)
     }

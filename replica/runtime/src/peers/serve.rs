@@ -67,6 +67,7 @@ impl v1::peer_server::Peer for PeerService {
             caller.seat.pin();
             hints::follow(&self.process, &running.peers, &peer, &hello.direct_address);
             dial_back(&self.process, &running.peers, &hello.peer_address);
+            hints::meet_members(&self.process, &running.peers, &hello.member_addresses);
             let receiver = Receiver::new(peer, running);
             let process = Arc::clone(&self.process);
             running.peers.stream_opened(from, &arrivals);
@@ -178,6 +179,7 @@ impl Receiver {
             return Err(Status::aborted("a newer process of the same replica has connected"));
         }
         self.peers.check_peer(&self.peer)?;
+        self.peers.check_not_dismissed(&self.peer)?;
         let (limit, actual) = (self.peers.admission.frame_messages_max(), messages.len());
         if actual > limit {
             return Err(WireError::TooMany { field: "messages", limit, actual }.into());
