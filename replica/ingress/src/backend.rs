@@ -10,7 +10,9 @@ use lockstep_client::SavedReceipt;
 use lockstep_machine::{MachineKind, Transaction};
 use lockstep_replica_net::budget::Account;
 use lockstep_types::ServiceId;
-use lockstep_wire::Refusal;
+use lockstep_wire::v1::refusal::Reason;
+use lockstep_wire::{Refusal, limits};
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::gateway::Gateway;
 use crate::Ingress;
@@ -34,6 +36,40 @@ impl Backend {
         match self {
             Backend::Replica(ingress) => ingress.check_accepting(requested).map(|running| running.machine),
             Backend::Gateway(gateway) => gateway.accepting(requested),
+        }
+    }
+
+    /// Refuses a request whose headers name another service. An address can pass from one service to another.
+    #[inline]
+    pub fn check_service(&self, request: &HeaderMap) -> Result<(), Refusal> {
+        let Some(requested) = request.get(limits::SERVICE) else { return Ok(()) };
+        match self.service() {
+            Some(ours) if !ours.as_bytes().eq_ignore_ascii_case(requested.as_bytes()) => {
+                let (ours, requested) = (ours.as_bytes().escape_ascii(), requested.as_bytes().escape_ascii());
+                let message = format!("this address serves service {ours}, not {requested}; check the address");
+                Err(match self {
+                    Backend::Replica(ingress) => ingress.refuse(Reason::WrongService, message),
+                    Backend::Gateway(_) => {
+                        Refusal { reason: Reason::WrongService, message, never_proposed: true, leader: None }
+                    }
+                })
+            }
+            Some(_) => Ok(()),
+            // The replica could join a service before it has read the request.
+            None => self.accepting(None).and_then(|_| self.check_service(request)),
+        }
+    }
+
+    /// Adds the id of the service to the headers of a response, once it is known.
+    #[inline]
+    pub fn name_service(&self, response: &mut HeaderMap) {
+        response.extend(self.service().map(|id| (const { HeaderName::from_static(limits::SERVICE) }, id)));
+    }
+
+    fn service(&self) -> Option<HeaderValue> {
+        match self {
+            Backend::Replica(ingress) => ingress.running().map(|running| running.service_header.clone()),
+            Backend::Gateway(gateway) => Some(service_header(gateway.genesis().service)),
         }
     }
 
@@ -73,6 +109,10 @@ impl Backend {
             Backend::Gateway(gateway) => gateway.watch(after, prefix).await,
         }
     }
+}
+
+pub(crate) fn service_header(service: ServiceId) -> HeaderValue {
+    service.to_string().try_into().expect("an id consists of hexadecimal digits")
 }
 
 /// The context of one call.

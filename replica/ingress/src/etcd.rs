@@ -26,6 +26,7 @@ use tokio::time::sleep_until;
 
 use crate::access::Authorized;
 use crate::queue::{ClientRequest, ReplyTo, Sink};
+use crate::replica::Running;
 use crate::{Ingress, REQUEST_OVERHEAD};
 
 /// The most sessions of one replica for each kind of write. Further writes queue in the sessions.
@@ -205,7 +206,11 @@ impl Driver {
         let now = self.now();
         for (id, answer) in answers {
             let (index, attempt) = ((id >> ATTEMPT_BITS) as usize, AttemptId(id & ((1 << ATTEMPT_BITS) - 1)));
+            let lacks_leader = matches!(answer, engine::Answer::Refused(engine::Refusal::NoLeader { .. }));
             self.step(now, index, Input::Answered { id: attempt, answer: session_answer(answer) });
+            if lacks_leader && self.ingress.running().is_some_and(Running::is_removed) {
+                self.step(now, index, Input::Expire);
+            }
         }
     }
 

@@ -70,7 +70,8 @@ pub fn serve(
 impl Ingress {
     /// Follows the membership changes of a Byzantine service. The current history counts as a change.
     pub fn history(&self) -> Result<watch::Receiver<Arc<History>>, Status> {
-        self.for_admin()?;
+        // A removed replica can prove its removal, and so leads a client to the new members.
+        self.check_running(None).map_err(crate::errors::status)?;
         let crash_model = || Status::failed_precondition("this service has the crash fault model and signs nothing");
         self.replica.history().ok_or_else(crash_model)
     }

@@ -194,12 +194,12 @@ impl Ingress {
 
     /// Returns the running replica on behalf of an admin call.
     pub fn for_admin(&self) -> Result<&Running, Status> {
-        self.check_running(None).map_err(errors::status)
+        self.check_member(None).map_err(errors::status)
     }
 
     /// Waits until this replica has applied everything that was committed before this call.
     pub async fn barrier(&self, timeout: Duration) -> Result<&Running, Refusal> {
-        let running = self.check_running(None)?;
+        let running = self.check_member(None)?;
         self.submit(&self.account, Operation::Barrier, timeout, None).await.map(|_| running)
     }
 
@@ -229,11 +229,18 @@ impl Ingress {
     /// Checks that this replica is accepting requests and, if `requested` is given, that it belongs to that service.
     #[inline]
     pub fn check_accepting(&self, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
-        let running = self.check_running(requested)?;
+        let running = self.check_member(requested)?;
         restoring::check_restored(self, running).map(|()| running)
     }
 
     /// Like [`Self::check_accepting`], for the calls that a restore does not hold back.
+    #[inline]
+    fn check_member(&self, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
+        let running = self.check_running(requested)?;
+        if running.is_removed() { Err(self.removed()) } else { Ok(running) }
+    }
+
+    /// Like [`Self::check_member`], for the calls that a removed replica still answers, such as its status.
     pub fn check_running(&self, requested: Option<ServiceId>) -> Result<&Running, Refusal> {
         let running = self.running().ok_or_else(|| self.not_started())?;
         let ours = running.genesis.service;
@@ -294,6 +301,11 @@ impl Ingress {
         let deadline = self.clock.after(timeout);
         self.running().ok_or_else(|| self.stopping())?;
         let (bytes, mut reserved) = (bytes_of(&operation), None);
+        if let Operation::Command(_) = operation
+            && let Some(room) = account.room_for_write()
+        {
+            reserved = Some(self.wait(account, Pool::Responses, room, deadline).await?);
+        }
         let answer = loop {
             let charge = self.wait(account, Pool::Pending, bytes, deadline).await?;
             let ((reply, answer), room) = (oneshot::channel(), reserved.as_ref().map_or(0, Charge::bytes));
@@ -337,6 +349,12 @@ impl Ingress {
 
     fn not_started(&self) -> Refusal {
         self.refuse(Reason::NotStarted, format!("{}; retry, or try another replica", self.replica.not_running_reason()))
+    }
+
+    /// The reason is one after which the clients of every release try another replica.
+    fn removed(&self) -> Refusal {
+        let message = "this replica was permanently removed from its service; try another replica";
+        self.refuse(Reason::NotStarted, message.to_owned())
     }
 
     fn stopping(&self) -> Refusal {
@@ -396,7 +414,9 @@ impl Ingress {
     /// Builds and counts a refusal for a request that never reached the engine, and therefore no log.
     fn refuse(&self, reason: Reason, message: String) -> Refusal {
         self.replica.count_refusal(errors::reason_label(reason));
-        Refusal { reason, message, never_proposed: true, leader: self.replica.leader() }
+        // The caller must not follow a hint into another service.
+        let leader = self.replica.leader().filter(|_| reason != Reason::WrongService);
+        Refusal { reason, message, never_proposed: true, leader }
     }
 }
 

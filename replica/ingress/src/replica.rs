@@ -16,8 +16,10 @@ use lockstep_wire::v1::submit_response::Hint;
 use lockstep_wire::{Leader, StatusReport, Usage, v1};
 use tokio::sync::watch;
 use tonic::Status;
+use tonic::codegen::http::HeaderValue;
 
 use crate::admin::Operations;
+use crate::backend::service_header;
 use crate::observe::{ClientLoad, Scrape};
 use crate::queue::CoreStopped;
 use crate::verifier::FrameVerifier;
@@ -36,6 +38,9 @@ pub trait Replica: Operations {
 
     /// Returns the time since the last iteration of the core loop. It is zero before the engine has started.
     fn core_idle(&self) -> Duration;
+
+    /// Returns whether no client can connect, because the replica's certificate or an intermediate one has expired.
+    fn has_expired_certificate(&self) -> bool;
 
     /// Queues a read for the core thread. It is dropped unless the core loop is running.
     fn inspect(&self, inspection: Inspection);
@@ -120,6 +125,8 @@ pub struct Running {
     pub machine: MachineKind,
     /// The state that the core thread publishes.
     pub published: Published,
+    /// The id of the service, as the value of a header.
+    pub(crate) service_header: HeaderValue,
     /// Set in the Byzantine model.
     pub(crate) frame_verifier: Option<FrameVerifier>,
 }
@@ -133,7 +140,14 @@ impl Running {
         verifier: Option<Arc<Ed25519>>,
     ) -> io::Result<Self> {
         let frame_verifier = verifier.map(|verifier| FrameVerifier::start(genesis.service, verifier)).transpose()?;
-        Ok(Running { genesis, machine, published, frame_verifier })
+        let service_header = service_header(genesis.service);
+        Ok(Running { genesis, machine, published, service_header, frame_verifier })
+    }
+
+    /// Returns whether this replica knows that it was removed. Its state never changes again.
+    #[inline]
+    pub fn is_removed(&self) -> bool {
+        self.published.summary.borrow().standing == Standing::Removed
     }
 
     /// Returns whether the service runs uploaded code.
@@ -187,6 +201,10 @@ pub struct Summary {
     pub is_ready: bool,
     /// Whether the state may be older than one that clients have seen here. Nothing may be served from it.
     pub is_rebuilding: bool,
+    /// Whether the replica has had no leader for so long that it refuses the requests which need one.
+    pub is_cut_off: bool,
+    /// Whether it refuses linearizable reads, because its state will not be current soon.
+    pub refuses_reads: bool,
     /// Whether the replica has halted because its state may be wrong.
     pub is_halted: bool,
     /// Whether it cannot execute the state machine's code.

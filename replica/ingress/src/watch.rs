@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use crate::access::Access;
+use crate::access::{Access, Denial};
 use crate::replica::{Published, Stage};
 use crate::stream_health::StreamHealth;
 use crate::{Ingress, errors};
@@ -131,16 +131,20 @@ impl Watch {
             return Err(WatchError::Denied(FailureCode::NotAuthorized.into()));
         }
         let published = ingress.check_accepting(None).map_err(WatchError::Refused)?.published.clone();
+        if ingress.is_reserved(&[]) {
+            return Err(WatchError::Denied(Denial::Reserved.into()));
+        }
         let _permit = Arc::clone(&ingress.watchers).try_acquire_owned().map_err(|_| WatchError::TooManyWatchers)?;
         let charge = account.admit(Pool::Watches, WATCH_STREAM_BYTES).map_err(|_| WatchError::TooManyWatchers)?;
         ingress.metrics.watchers.inc();
         let (ingress, views) = (Arc::clone(ingress), published.views.clone());
         let mut watch =
             Watch { ingress, published, views, prefix, position: 0, health: StreamHealth::default(), charge, _permit };
-        watch.check_health()?;
+        let is_healthy = watch.check_health()?;
 
-        // The token may come from a replica that is ahead of this one, so only a barrier can show that it is wrong.
-        let has_token = |view: &MachineView| after.is_some_and(|after| after <= view.status().last_event);
+        // The token may come from a replica that is ahead of this one, so only a barrier can show that it is wrong. A
+        // barrier also waits for an election, and refuses the watch if this replica would deliver nothing new.
+        let has_token = |view: &MachineView| is_healthy && after.is_some_and(|after| after <= view.status().last_event);
         let view = match watch.published.view().filter(has_token) {
             Some(view) => view,
             None => watch.ingress.current_view(crate::timeout_of(0)).await.map_err(WatchError::Refused)?,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`serving`] | Requests through any replica, including during crashes and restarts |
 //! | [`admin`] | Bootstrap, admin tokens, leadership transfer, health and metrics |
+//! | [`health`] | What each health check reports when something is broken |
 //! | [`roles`] | Which certificate may make which call |
 //! | [`isolation`] | Sessions, idempotency keys and statuses of certificates with prefixes |
 //! | [`grpc`] | What gRPC clients expect: reflection, health by name, gzip, cancellation and backpressure |
@@ -29,6 +30,7 @@
 //! | [`backup`] | Reading snapshots and blocks for backups |
 //! | [`quota`] | The state quota, and volumes that fill up |
 //! | [`divergence`] | A replica whose state differs from the others' |
+//! | [`stages`] | Every API against a replica in each stage of its life |
 //! | [`startup`] | Startup failures and their messages |
 //! | [`shutdown`] | Graceful shutdown |
 //! | [`threads`] | A thread that panics or stalls |
@@ -57,6 +59,7 @@ mod events;
 mod format_v2;
 mod gateway;
 mod grpc;
+mod health;
 mod http;
 mod http2;
 mod idempotency;
@@ -74,6 +77,7 @@ mod serving;
 mod shutdown;
 mod signing;
 mod snapshots;
+mod stages;
 mod startup;
 mod threads;
 mod tls;

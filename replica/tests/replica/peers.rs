@@ -262,7 +262,7 @@ async fn rollback_refusal_must_repeat_to_retire() {
     }
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir(to).expect("create the directory");
     for file in std::fs::read_dir(from).expect("a folder") {
         let file = file.expect("a file");

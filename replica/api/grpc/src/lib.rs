@@ -21,12 +21,12 @@ mod key_value;
 mod machine;
 mod signed;
 
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use lockstep_replica_ingress::Ingress;
 use lockstep_replica_ingress::backend::Backend;
+use lockstep_replica_ingress::{Ingress, errors};
 use lockstep_replica_net::budget::Account;
 use lockstep_replica_net::messages::Messages;
 use lockstep_replica_port::{Answer, GrpcFrontEnd, PROBE_BYTES_MAX, Target};
@@ -64,6 +64,7 @@ pub fn front_end(ingress: &Arc<Ingress>) -> Box<dyn GrpcFrontEnd> {
     let streams = Arc::new(ClientService::new(ingress()));
     let most = limits::FRAME_BYTES_MAX;
     Box::new(Services {
+        backend: backend(),
         watches: MachineService { backend: backend() },
         client: ClientServer::from_arc(Arc::clone(&streams)).max_decoding_message_size(most),
         key_value: KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most),
@@ -87,6 +88,7 @@ pub fn with_health(routes: Routes, ingress: &Arc<Ingress>) -> Routes {
 
 /// The services. Calls bypass tonic's router where they can, because it allocates several times per call.
 struct Services {
+    backend: Backend,
     streams: Arc<ClientService>,
     watches: MachineService,
     client: ClientServer<ClientService>,
@@ -115,6 +117,11 @@ impl GrpcFrontEnd for Services {
     }
 
     fn call(&self, target: Target, request: Request<Body>) -> Answer {
+        if let Err(refusal) = self.backend.check_service(request.headers()) {
+            let mut response = errors::status(refusal).into_http();
+            self.backend.name_service(response.headers_mut());
+            return Box::pin(ready(Ok(response)));
+        }
         match target {
             Target::KeyValue => self.key_value.clone().call(request),
             Target::Machine => self.machine.clone().call(request),
