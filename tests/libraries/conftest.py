@@ -1,11 +1,12 @@
-"""Runs a test for each language, provides certificates, and prints the line that tests/run reads."""
+"""Runs a test for each language, provides a service and certificates, and prints the line that tests/run reads."""
 
 import ssl
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from processes import APPLICATION, DRIVERS, run
+from processes import APPLICATION, DRIVERS, PORT, Service, bank, run
 
 # test_python.py imports the installed library.
 sys.path.append(str(APPLICATION))
@@ -14,6 +15,12 @@ sys.path.append(str(APPLICATION))
 @pytest.fixture(params=DRIVERS)
 def language(request: pytest.FixtureRequest) -> str:
     return request.param
+
+
+@pytest.fixture(scope="session")
+def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
+    with bank(tmp_path_factory.mktemp("plain"), PORT, 3) as service:
+        yield service
 
 
 @pytest.fixture(scope="session")

@@ -17,12 +17,6 @@ from processes import APPLICATION, DRIVERS, PORT, Driver, Service, bank, eventua
 
 
 @pytest.fixture(scope="module")
-def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    with bank(tmp_path_factory.mktemp("plain"), PORT, 3) as service:
-        yield service
-
-
-@pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
     tls = {"clients": "Required", "clientCertificates": [{"secretName": it, "role": it} for it in ("read", "write")]}
     with bank(tmp_path_factory.mktemp("secure"), PORT + 40, 1, tls=tls) as service:
