@@ -139,7 +139,7 @@ pub const BUGS: &[Bug] = &[
     outbox_bug("queue-not-released", "an answer does not make the next message of its queue ready", "rule: outbox"),
     outbox_bug("answer-overtakes", "the handler gets the answers of one order key in any order", "rule: attempts"),
     outbox_bug("refusal-hides-attempt", "a refusal is the answer after an attempt that may have acted", "rule: attempts"),
-    outbox_bug("lost-attempt-forgotten", "the attempt of a killed worker counts as harmless", "rule: attempts"),
+    outbox_bug("overtaken-attempt-forgotten", "the attempt of a killed worker counts as harmless", "rule: attempts"),
     outbox_bug("untracked-message-certain", "a message without recorded attempts counts as unsent", "rule: attempts"),
     outbox_bug("stopped-message-sent", "an attempt begins after a cancellation or a deadline", "rule: attempts"),
     outbox_bug("stop-overtakes-attempt", "a cancelled message fails while an attempt is running", "rule: attempts"),

@@ -391,6 +391,7 @@ fn planted_bug_list_matches_the_hooks() {
         found.map(|(name, _)| name.to_owned()).collect()
     };
     let listed = names(&read(&list), "bug(\"");
+    assert_eq!(read(&list).matches("bug(\"").count(), listed.len(), "two planted bugs have the same name");
     assert!(listed.len() >= 30, "only {} bugs are planted", listed.len());
     let code = files(&[".rs"]).into_iter().filter(|file| *file != list && !file.ends_with("tidy.rs"));
     let planted: BTreeSet<String> = code.flat_map(|file| names(&read(&file), "planted!(\"")).collect();

@@ -297,7 +297,7 @@ impl System {
             if is_held_back || delivery.last.number.checked_add(1) != Some(id.number) {
                 return delivery.pending(is_held_back || delivery.running.is_some());
             }
-            if let Some((began, until)) = delivery.running.filter(|_| !planted!("lost-attempt-forgotten")) {
+            if let Some((began, until)) = delivery.running.filter(|_| !planted!("overtaken-attempt-forgotten")) {
                 delivery.uncertain_since.get_or_insert(began);
                 delivery.overtaken_until = delivery.overtaken_until.max(until);
             }
