@@ -91,7 +91,7 @@ fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
         candidates.partition(|file| is_manifest(file) || is_base_manifest(file));
     rest.retain(|file| !chunk_digest(file).is_some_and(is_retained));
 
-    // The newest goes first. Otherwise a crash could leave one without agreement as the lowest, and so as the log's base.
+    // The newest goes first. Otherwise a crash could leave one without agreement as the log's base.
     unused_manifests.sort_by_key(|file| std::cmp::Reverse(height_of(file)));
 
     // References are removed before their targets, so that a crash never leaves one dangling: first the inventory

@@ -201,8 +201,8 @@ impl Snapshots {
         self.catalog.set_base_agreed(base, agreed)
     }
 
-    /// Adds all manifests and the mark to the inventory. This must wait until startup knows that no newer release owns the
-    /// directory.
+    /// Adds all manifests and the mark to the inventory. This must wait until startup knows that no newer release owns
+    /// the directory.
     pub fn complete_inventory(&self, disk: &impl Disk) {
         inventory::add(disk, self.catalog.inventory());
     }
