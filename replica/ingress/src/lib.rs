@@ -160,6 +160,11 @@ impl Ingress {
         self.replica.started().await;
     }
 
+    /// Returns the time since the process started.
+    pub fn uptime(&self) -> Duration {
+        self.clock.uptime()
+    }
+
     /// Returns the current stage of shutdown.
     #[inline]
     pub fn stage(&self) -> Stage {
