@@ -30,6 +30,12 @@ fn reads_and_repairs(spec: Value) {
     fails(&mut app.command("state put b z --expect-absent"), 3, "nothing was changed");
     app.ok("state put b z --expect-value y");
     app.ok("state put --hex 00ff 80 --expect-absent");
+    app.call("put bill [0\t \t]");
+    for (flag, stored, said) in [("", "[1\t \t]", "kept the type bigint of value[0]"), ("--exact", "[1]", "dropped")] {
+        let stderr = app.command(&format!("state put bill [1] {flag}")).output().unwrap().stderr;
+        assert!(String::from_utf8_lossy(&stderr).contains(said), "{stderr:?}");
+        assert_eq!(app.json("state get bill")["value"], stored);
+    }
     app.ok("state delete a/1 --expect-value x");
     fails(&mut app.command("state delete a/1"), 3, "does not exist");
 

@@ -1,5 +1,7 @@
 //! `lockstep state`: reads and repairs the keys of a user's state machine.
 
+mod types;
+
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -70,6 +72,10 @@ enum StateCommand {
         /// Write only if the key does not exist.
         #[arg(long, conflicts_with = "Expect")]
         expect_absent: bool,
+        /// Write exactly these bytes. By default, JSON gets back the white space with which the old value marks a type,
+        /// such as a TypeScript bigint.
+        #[arg(long)]
+        exact: bool,
     },
     /// Delete a key, without the state machine's code. Exits with 3 if a condition is not met, or there is no such key.
     #[command(visible_alias = "del", after_help = "Example:\n  lockstep state delete order/17")]
@@ -146,15 +152,23 @@ pub async fn run(StateArgs { admin, output, hex, command }: StateArgs) -> Result
             if raw { print_raw(&value) } else { format.output.print(&format.block(&value), &fields) }
         }
         StateCommand::Scan(args) => scan(&connect(Access::Read).await?, args, format).await,
-        StateCommand::Put { key, value, expect, expect_absent } => {
+        StateCommand::Put { key, value, expect, expect_absent, exact } => {
             if value.uses_standard_input() && expect.expect_value_file.as_deref().is_some_and(input::is_standard_input)
             {
                 return Err(CliError::Usage("only one of the two values can come from standard input".to_owned()));
             }
             let (key, ServiceOptions { timeout, .. }) = (format.decode(key)?, &admin.service);
-            let (expected, value) = (expect.value(format)?, Some(value.read(format, REQUEST_BYTES_MAX, *timeout)?));
-            let change = Change { key, value, expected, expects_absent: expect_absent };
-            write(&connect(Access::Write).await?, change, format).await
+            let (expected, value) = (expect.value(format)?, value.read(format, REQUEST_BYTES_MAX, *timeout)?);
+            let state = connect(Access::Write).await?;
+            let old = match &expected {
+                None if !expect_absent => state.get(key.clone()).await.map_err(explain)?,
+                expected => expected.clone(),
+            };
+            let kept = types::keep(&old.unwrap_or_default(), &value, !exact);
+            let change = Change { key, value: Some(kept.value.into()), expected, expects_absent: expect_absent };
+            write(&state, change, format).await?;
+            kept.notes.iter().for_each(|note| eprintln!("lockstep: {note}"));
+            Ok(())
         }
         StateCommand::Delete { key, expect } => {
             let (key, expected) = (format.decode(key)?, expect.value(format)?);

@@ -1,0 +1,227 @@
+//! Keeps the types of a JSON record that has passed through a JSON tool.
+//!
+//! Two SDKs record a type in white space, which such a tool drops: TypeScript puts a tab, a space and a tab after a
+//! `bigint`, and Rust puts a space after a key such as `"7"` that is text. A repair puts those marks back, since they
+//! change nothing for another reader. A tool may also round a large integer, or write `1.0` as `1`. The user may have
+//! meant that, so a repair only warns of it.
+
+use std::collections::HashMap;
+
+use serde::de::IgnoredAny;
+
+const BIGINT_MARK: &str = "\t \t";
+const TEXT_KEY_MARK: &str = " ";
+/// The largest integer that a JavaScript number holds exactly.
+const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
+/// The most places that one message names.
+const PLACES_MAX: usize = 5;
+
+/// A new value with the marks of the old one.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Kept {
+    pub value: Vec<u8>,
+    /// Sentences for the user.
+    pub notes: Vec<String>,
+}
+
+/// A number, or a key that looks like a number or a boolean.
+struct Token<'a> {
+    text: &'a str,
+    end: usize,
+    mark: &'static str,
+    is_marked: bool,
+    path: String,
+    /// The path without indexes, which the similar parts of a record share.
+    pattern: String,
+}
+
+enum Step {
+    Index(usize),
+    Key(String),
+}
+
+fn is_integer(number: &str) -> bool {
+    !number.contains(['.', 'e', 'E'])
+}
+
+/// Returns nothing unless the value is JSON.
+fn tokens(value: &[u8]) -> Vec<Token<'_>> {
+    let Ok(json) = str::from_utf8(value) else { return Vec::new() };
+    if serde_json::from_str::<IgnoredAny>(json.trim_start_matches('\u{feff}')).is_err() {
+        return Vec::new();
+    }
+    let (mut tokens, mut steps, mut end) = (Vec::new(), Vec::new(), 0);
+    while let Some(first) = value.get(end) {
+        let start = end;
+        end += 1;
+        match first {
+            b'[' => steps.push(Step::Index(0)),
+            b'{' => steps.push(Step::Key(String::new())),
+            b']' | b'}' => _ = steps.pop(),
+            b',' => {
+                if let Some(Step::Index(index)) = steps.last_mut() {
+                    *index += 1;
+                }
+            }
+            b'"' => {
+                while value[end] != b'"' {
+                    end += if value[end] == b'\\' { 2 } else { 1 };
+                }
+                end += 1;
+                if json[end..].trim_start().starts_with(':') {
+                    let key: String = serde_json::from_str(&json[start..end]).unwrap_or_default();
+                    let is_ambiguous = key.parse::<i128>().is_ok() || key.parse::<bool>().is_ok();
+                    steps.pop();
+                    let pattern = place(&steps, false);
+                    steps.push(Step::Key(key));
+                    let (text, path, is_marked) =
+                        (&json[start..end], place(&steps, true), json[end..].starts_with(" :"));
+                    tokens.extend(is_ambiguous.then_some(Token {
+                        text,
+                        end,
+                        mark: TEXT_KEY_MARK,
+                        is_marked,
+                        path,
+                        pattern,
+                    }));
+                }
+            }
+            b'-' | b'0'..=b'9' => {
+                end += value[end..].iter().take_while(|byte| byte.is_ascii_digit() || b".eE+-".contains(byte)).count();
+                let (text, is_marked) = (&json[start..end], json[end..].starts_with(BIGINT_MARK));
+                let (path, pattern) = (place(&steps, true), place(&steps, false));
+                tokens.push(Token { text, end, mark: BIGINT_MARK, is_marked, path, pattern });
+            }
+            _ => {}
+        }
+    }
+    tokens
+}
+
+fn place(steps: &[Step], has_indexes: bool) -> String {
+    steps.iter().fold("value".to_owned(), |path, step| match step {
+        Step::Index(index) if has_indexes => format!("{path}[{index}]"),
+        Step::Index(_) => format!("{path}[]"),
+        Step::Key(key) if key.chars().all(|it| it.is_alphanumeric() || it == '_') => format!("{path}.{key}"),
+        Step::Key(key) => format!("{path}[{key:?}]"),
+    })
+}
+
+/// Compares a new value with the one that it replaces. With `restores`, it gets the marks that it lacks.
+pub fn keep(old: &[u8], new: &[u8], restores: bool) -> Kept {
+    let old = tokens(old);
+    let by_path: HashMap<_, _> = old.iter().map(|token| ((token.mark, &token.path), token)).collect();
+    let mut are_all_marked = HashMap::new();
+    for token in &old {
+        // A large integer is a bigint without a mark.
+        let is_bigint = is_integer(token.text) && token.text.parse().is_ok_and(|it: f64| it.abs() > SAFE_INTEGER_MAX);
+        if !is_bigint {
+            *are_all_marked.entry((token.mark, &token.pattern)).or_insert(true) &= token.is_marked;
+        }
+    }
+    let [mut bigints, mut keys, mut rounded, mut converted] = [const { Vec::new() }; 4];
+    let (mut value, mut copied) = (Vec::with_capacity(new.len()), 0);
+    for token in tokens(new) {
+        let before = by_path.get(&(token.mark, &token.path));
+        let was_marked = before.is_some_and(|before| before.is_marked)
+            || are_all_marked.get(&(token.mark, &token.pattern)) == Some(&true);
+        let is_key = token.mark == TEXT_KEY_MARK;
+        if was_marked && !token.is_marked && (is_key || is_integer(token.text)) {
+            if restores {
+                value.extend([&new[copied..token.end], token.mark.as_bytes()].concat());
+                copied = token.end;
+            }
+            if is_key { &mut keys } else { &mut bigints }.push(token.path);
+        } else if let Some(before) = before.filter(|before| !is_key && before.text != token.text)
+            && before.text.parse::<f64>() == token.text.parse()
+        {
+            let change = format!("{} ({} to {})", token.path, before.text, token.text);
+            match [before.text, token.text].map(is_integer) {
+                [true, true] => rounded.push(change),
+                [false, false] => {}
+                _ => converted.push(change),
+            }
+        }
+    }
+    value.extend(&new[copied..]);
+    let (verb, advice) = if restores { ("kept", "; --exact would not") } else { ("warning: dropped", "") };
+    let notes = [
+        sentence(&format!("{verb} the type bigint of "), &bigints, advice),
+        sentence(&format!("{verb} the mark of a text key at "), &keys, advice),
+        sentence(
+            "warning: a JSON tool may have rounded ",
+            &rounded,
+            "; a bigint or a 64-bit integer needs every digit",
+        ),
+        sentence(
+            "warning: the machine may read another type in ",
+            &converted,
+            ", since only one of them is an integer",
+        ),
+    ];
+    Kept { value, notes: notes.into_iter().flatten().collect() }
+}
+
+fn sentence(start: &str, places: &[String], end: &str) -> Option<String> {
+    let (named, others) = places.split_at(places.len().min(PLACES_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    (!named.is_empty()).then(|| format!("{start}{}{more}{end}", named.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `~` stands for the mark of a bigint.
+    fn kept(old: &str, new: &str, restores: bool) -> (String, String) {
+        let [old, new] = [old, new].map(|text| text.replace('~', BIGINT_MARK));
+        let Kept { value, notes } = keep(old.as_bytes(), new.as_bytes(), restores);
+        (String::from_utf8(value).unwrap().replace(BIGINT_MARK, "~"), notes.join("\n"))
+    }
+
+    #[test]
+    fn marks_return_to_their_places() {
+        for (old, new, expected) in [
+            ("5~", "6\n", "6~\n"),
+            (
+                r#"{"name":"an","due":0~,"n":1}"#,
+                r#"{"n":1, "name":"\"1:","due":-3}"#,
+                r#"{"n":1, "name":"\"1:","due":-3~}"#,
+            ),
+            (r#"{"é":1~}"#, "\u{feff}{\r\n  \"\\u00e9\": 1\r\n}", "\u{feff}{\r\n  \"\\u00e9\": 1~\r\n}"),
+            (
+                r#"[{"a":1~},{"a":99999999999999999999}]"#,
+                r#"[{"a":2},{"a":1},{"a":3~}]"#,
+                r#"[{"a":2~},{"a":1~},{"a":3~}]"#,
+            ),
+            ("[1~,2]", "[1,2,3]", "[1~,2,3]"),
+            (
+                r#"{"t":{"7" :1},"n":{"7":1}}"#,
+                r#"{"n":{"7":1},"t":{"7":1,"8":2}}"#,
+                r#"{"n":{"7":1},"t":{"7" :1,"8" :2}}"#,
+            ),
+        ] {
+            let (value, notes) = kept(old, new, true);
+            assert_eq!(value, expected);
+            assert!(notes.starts_with("kept the ") && notes.ends_with("--exact would not"), "{notes}");
+            let (value, notes) = kept(old, new, false);
+            assert!(value == new && notes.starts_with("warning: dropped the "), "{notes}");
+        }
+    }
+
+    #[test]
+    fn changed_spelling_of_a_number_is_a_warning() {
+        let (_, notes) = kept(r#"{"id":9007199254740993,"rate":1.0}"#, r#"{"id":9007199254740992,"rate":1}"#, true);
+        assert!(notes.contains("rounded value.id (9007199254740993 to 9007199254740992)"), "{notes}");
+        assert!(notes.contains("another type in value.rate (1.0 to 1)"), "{notes}");
+    }
+
+    #[test]
+    fn other_values_stay_as_they_are() {
+        for (old, new) in
+            [("1~", "1~"), ("1~", "one"), ("1~", "[1]"), ("[1~", "[1]"), ("[1,0.50]", "[2,0.5]"), ("", "")]
+        {
+            assert_eq!(kept(old, new, true), (new.to_owned(), String::new()));
+        }
+    }
+}
