@@ -46,6 +46,11 @@ def create(failures: Mapping[str, str]) -> list[str]:
 
     _stdlib.replace(PathFinder, "find_spec", _find_spec)
     _stdlib.replace(SourceFileLoader, "get_code", get_code)
+    # A library may be a single file, which is in no package's directory.
+    files = (
+        vars(it).get("__file__") or "" for name, it in _modules().items() if name.partition(".")[0] not in _PROVIDED
+    )
+    sources.update(path for path in files if path.endswith(".py") and os.path.isfile(path))
     return [
         *_omissions.beyond_limit(omitted_files, "data files", "read"),
         *_omissions.beyond_limit(omitted_modules, "modules", "import"),

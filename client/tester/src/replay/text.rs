@@ -263,7 +263,8 @@ fn traffic(f: &mut Formatter<'_>, traffic: &Traffic) -> fmt::Result {
 fn pending(f: &mut Formatter<'_>, pending: &Pending) -> fmt::Result {
     let Differences { differing, changes, .. } = &pending.differences;
     if pending.timers > 0 || !pending.messages.is_empty() || *differing > 0 {
-        writeln!(f, "\nPending:   {}, which the rehearsal fires", count(pending.timers, "timer", "timers"))?;
+        let fired = if pending.timers > 0 { ", which the rehearsal fires" } else { "" };
+        writeln!(f, "\nPending:   {}{fired}", count(pending.timers, "timer", "timers"))?;
     }
     for (destination, messages) in &pending.messages {
         let messages = count(*messages, "unanswered message", "unanswered messages");
