@@ -11,7 +11,7 @@ type Json = Record<string, unknown>;
 /** Makes the check of one keyword from its value, and from the schema that has it. */
 type Keyword = (argument: never, schema: Schema) => Check;
 
-/** The keywords that need more than the schema in which they stand. They are not published, since nothing checks them. */
+/** The keywords that need more than the schema in which they stand. Nothing checks or publishes them. */
 export const UNSUPPORTED = ["$ref", "$dynamicRef", "unevaluatedItems", "unevaluatedProperties"];
 
 const isNumber = (value: unknown): value is Numeric => typeof value === "number" || typeof value === "bigint";

@@ -27,8 +27,8 @@ pub struct Built {
 /// Builds the project in `directory` as `NAME.wasm`, and sets the SHA-256 in its `service.yaml`.
 ///
 /// `NAME` is the name of the service, or that of the directory if there is no `service.yaml`. The toolchain's messages
-/// go to standard error, and so does a warning of an old SDK. The first TypeScript or Python build installs tools in the
-/// user's cache directory.
+/// go to standard error, and so does a warning of an old SDK. The first TypeScript or Python build installs tools in
+/// the user's cache directory.
 ///
 /// # Errors
 /// The toolchain is missing or fails, its output is not a valid machine, or `service.yaml` has no SHA-256 to replace.

@@ -1,7 +1,7 @@
 //! Finds a project's SDK, and compares it with the one that this program has.
 //!
-//! A new project has a copy in `lockstep/`, so that it builds without a package registry. A TypeScript or Python project
-//! may have the SDK's package in its place.
+//! A new project has a copy in `lockstep/`, so that it builds without a package registry. A TypeScript or Python
+//! project may have the SDK's package in its place.
 
 mod manifest;
 mod update;

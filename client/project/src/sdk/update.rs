@@ -26,8 +26,8 @@ pub struct Updated {
     pub backup: Option<PathBuf>,
 }
 
-/// Brings the copy of the SDK in the project's `lockstep/` to the version of this program. Files that the user has added
-/// stay. With `force`, files that the user has edited are saved under `.lockstep/` and replaced.
+/// Brings the copy of the SDK in the project's `lockstep/` to the version of this program. Files that the user has
+/// added stay. With `force`, files that the user has edited are saved under `.lockstep/` and replaced.
 ///
 /// # Errors
 /// The project has no copy. Or, without `force`, the copy has edits or is newer. Nothing has been changed then. After a

@@ -118,13 +118,13 @@ macro_rules! scalars {
 }
 
 macro_rules! containers {
-    ($($method:ident($($name:ident: $type:ty),*) -> $state:ident, $levels:literal, $may_repeat:expr, $kind:expr;)*) => {$(
+    ($($method:ident($($name:ident: $type:ty),*) -> $state:ident, $levels:literal, $repeats:expr, $kind:expr;)*) => {$(
         type $state = Container<'a, S::$state>;
 
         fn $method(self, $($name: $type),*) -> Result<Self::$state, S::Error> {
             self.1.descend($levels)?;
             self.1.run.note($kind);
-            let keys = $may_repeat.then(BTreeSet::new);
+            let keys = $repeats.then(BTreeSet::new);
             let inner = self.0.$method($($name),*)?;
             Ok(Container { inner, at: self.1, count: 0, first_field: None, key: String::new(), keys })
         }

@@ -18,8 +18,8 @@ const CHECKABLE: RecursiveTransform<fn(&mut Schema)> = RecursiveTransform(scalar
 /// Builds the result of [`Machine::describe`](crate::Machine::describe).
 ///
 /// Each variant of an enum is a route, and its doc comment describes the route. The SDK rejects a request that
-/// breaks a constraint such as `#[schemars(range(min = 1))]`. A reply loses the fields that its declared type lacks, and
-/// fails the call if it does not fit otherwise.
+/// breaks a constraint such as `#[schemars(range(min = 1))]`. A reply loses the fields that its declared type lacks,
+/// and fails the call if it does not fit otherwise.
 #[must_use]
 pub struct Routes {
     description: Value,
