@@ -4,6 +4,7 @@ use lockstep_etcd::auth::{Change, ROOT};
 use lockstep_etcd::{Guard, Request, pb};
 use lockstep_fixtures::Fixtures;
 use lockstep_types::block::{decode_body, encode_body};
+use lockstep_types::{Command, FeatureLevel};
 
 use crate::auth::{grant_role, login, permit, token, user};
 use crate::{Service, format_v6};
