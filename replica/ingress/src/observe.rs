@@ -3,7 +3,8 @@
 //! - The replica is *live* while the core loop has run within the last ten seconds. That never depends on the consensus
 //!   state, because a lost quorum must not cause restarts.
 //! - It is *ready* while the engine reports ready (a caught-up voter with a recent leader and a working disk), the core
-//!   loop has run within the last two seconds, and the process is not shutting down.
+//!   loop has run within the last two seconds, its certificate is valid, and the process is not shutting down.
+//! - It is *serving* while it is ready and no restore holds clients back. The restore itself needs ready replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use tonic::Status;
 
 use crate::access::Access;
 use crate::replica::{Overview, Stage, Summary};
-use crate::restoring::restore_status;
+use crate::restoring::{is_restoring, restore_status};
 use crate::{Ingress, errors};
 
 /// The replica is not ready if the core loop has not run for this long. A healthy loop runs at least ten times per
@@ -108,9 +109,23 @@ pub struct EtcdSample {
 impl Ingress {
     /// Returns whether the replica should receive requests.
     pub fn is_ready(&self) -> bool {
-        self.stage() == Stage::Up
-            && self.replica.core_idle() < READY_TIMEOUT
-            && self.running().is_some_and(|running| running.published.summary.borrow().is_ready)
+        self.obstacle().is_none() && self.running().is_some_and(|running| running.published.summary.borrow().is_ready)
+    }
+
+    /// Returns whether the replica is ready, and passes requests to its state machine.
+    pub fn is_serving(&self) -> bool {
+        self.is_ready() && self.running().is_some_and(|running| !is_restoring(self, running))
+    }
+
+    /// Returns why the process is not ready, whatever its engine reports. The text completes "this replica".
+    pub fn obstacle(&self) -> Option<&'static str> {
+        if self.stage() > Stage::Up {
+            Some("is shutting down")
+        } else if self.replica.core_idle() >= READY_TIMEOUT {
+            Some("has an unresponsive core thread")
+        } else {
+            self.replica.has_expired_certificate().then_some("has an expired certificate")
+        }
     }
 
     /// Returns false if the core loop hangs, so that a restart could help.
@@ -118,9 +133,12 @@ impl Ingress {
         self.replica.core_idle() < LIVE_TIMEOUT
     }
 
-    /// Returns the last published summary, and as much as the caller may see of why the replica was not ready then.
+    /// Returns the last published summary, and as much as the caller may see of why the replica is not serving.
     pub fn readiness(&self, access: &Access) -> Result<(Summary, Option<String>), Refusal> {
-        self.replica.readiness(access.reads_all_keys()).ok_or_else(|| self.not_started())
+        let (summary, reason) = self.replica.readiness(access.reads_all_keys()).ok_or_else(|| self.not_started())?;
+        let restore = self.running().filter(|running| is_restoring(self, running));
+        let restore = restore.map(|_| "refuses requests until the service has been restored".to_owned());
+        Ok((summary, self.obstacle().map(str::to_owned).or(reason).or(restore)))
     }
 
     /// Asks the core thread for its progress and its members.

@@ -15,7 +15,7 @@ const PENDING_BYTES_MAX: usize = 32 << 20;
 /// The memory of a stream of watches or events, including that of its call.
 pub const WATCH_STREAM_BYTES: usize = 12 << 10;
 /// The streams that a connection may have beyond the watches for which there is memory.
-const SPARE_STREAMS: usize = 256;
+pub const SPARE_STREAMS: usize = 256;
 /// Up to this memory limit, a replica allows two connections for each MiB. Its fixed costs are covered then, and it
 /// allows six for each further MiB.
 const SMALL_MIB: usize = 512;
@@ -120,7 +120,7 @@ fn pool_bytes(client_bytes: usize, pool: Pool) -> usize {
         Pool::Buffers | Pool::Messages => part(2, 10),
         Pool::Calls => part(3, 8),
         Pool::Pending => part(1, 4).min(PENDING_BYTES_MAX),
-        Pool::Responses | Pool::Watches => part(4, 11),
+        Pool::Responses | Pool::Watches | Pool::Streams => part(4, 11),
     }
 }
 

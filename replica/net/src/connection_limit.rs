@@ -72,6 +72,11 @@ impl ConnectionLimit {
         self.open() == self.limit
     }
 
+    /// Returns whether more than half of the connections are in use.
+    pub fn is_crowded(&self) -> bool {
+        self.open() > self.limit / 2
+    }
+
     /// Explains the limit to a client.
     pub fn refusal(&self) -> String {
         format!("this replica is at its connection limit of {}; try another replica, or reuse connections", self.limit)

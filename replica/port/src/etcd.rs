@@ -10,7 +10,7 @@ use crate::http;
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The check that the replica can read its own state.
-pub const SERIALIZABLE_READ: &str = "serializable_read";
+const SERIALIZABLE_READ: &str = "serializable_read";
 /// The check that it can reach a leader.
 pub const LINEARIZABLE_READ: &str = "linearizable_read";
 /// The check that it is a voter.
@@ -29,6 +29,11 @@ pub fn is_stream(path: &str) -> bool {
             | "/etcdserverpb.Maintenance/Snapshot"
             | "/v3electionpb.Election/Observe"
     )
+}
+
+/// Returns the rest of a path that starts with a version of the JSON gateway.
+pub fn without_version(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
 /// Returns whether a path of gRPC or HTTP only reports the replica's health.

@@ -5,11 +5,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use lockstep_replica_ingress::errors::not_executed;
 use lockstep_replica_ingress::gateway::Gateway;
 use lockstep_replica_net::budget::{Account, Budget};
-use lockstep_replica_net::listen::{self, Seats};
+use lockstep_replica_net::listen::{self, Connection, Seats};
 use lockstep_replica_net::messages::{self, Messages};
 use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
@@ -44,6 +45,7 @@ pub fn serve(
     Box::pin(async move {
         let service = service_fn(move |request: Request<Body>| Arc::clone(&router).call(request));
         let connections = listen::connections(listener, Seats::new(CONNECTIONS_MAX, Counter::default()));
+        let connections = connections.map_ok(Connection::patient);
         let server = Server::builder().accept_http1(true).max_concurrent_streams(CALLS_MAX);
         let mut served = pin!(server.serve_with_incoming_shutdown(service, connections, gateway.stopped()));
         tokio::select! {

@@ -25,6 +25,7 @@ use lockstep_replica_net::listen::{
 };
 use lockstep_replica_net::transport::{Certified, Lease, LeaseState, Secured};
 use tokio::io::AsyncReadExt;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{unconstrained, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until, timeout};
 use tonic::Status;
@@ -35,6 +36,7 @@ use tonic::transport::server::Connected;
 use super::cork::{Cork, Corked};
 use super::inbox::Inboxes;
 use super::interrupt;
+use super::lasting::{Lifetime, NO_ROOM, Places, Wait};
 use super::respond::{Chunk, respond};
 use super::router::{Router, Target};
 use super::stream_limit::{FRAME_HEADER_BYTES, Room, StreamLimit};
@@ -108,6 +110,7 @@ pub(super) async fn serve(
         inboxes,
         windows,
         stream_limit,
+        places: Places::among(ingress.limits.streams as usize),
         open_calls,
         waiting_calls,
         pings,
@@ -214,6 +217,7 @@ struct Server {
     inboxes: Inboxes,
     windows: Windows,
     stream_limit: StreamLimit,
+    places: Places,
     /// Every open call holds a reference.
     open_calls: Arc<()>,
     /// The same for those that wait for their turn.
@@ -361,14 +365,23 @@ impl Server {
         let body = Body::new(self.inboxes.open(stream, &self.account));
         let mut request = interrupt::request(target, Request::from_parts(head, body), self.lease.as_ref());
         Access::attach(&self.router.ingress, self.identity.as_ref(), &mut request);
+        let lifetime = Lifetime::of(target, &request);
+        let Ok(place) = self.places.admit(lifetime, &mut request) else {
+            return refuse(sender, target, Status::unavailable(NO_ROOM));
+        };
         let (router, lease, open) = (Arc::clone(&self.router), self.lease.clone(), Arc::clone(&self.open_calls));
-        let call = Accepted { router, target, request, sender, lease, open };
-        if let Ok(charge) = self.account.admit(Pool::Calls, bytes) {
+        let call = Accepted { router, target, request, sender, lease, open, lifetime, place };
+        if lifetime == Lifetime::Channel {
+            match self.account.admit_stream(bytes) {
+                Ok(charge) => call.start(charge),
+                Err(Exhausted) => call.refuse(Status::unavailable(NO_ROOM)),
+            }
+        } else if let Ok(charge) = self.account.admit(Pool::Calls, bytes) {
             call.start(charge);
         } else if let Ok(waiting) = self.account.charge(Pool::Buffers, WAITING_CALL_BYTES + headers) {
             tokio::spawn(Box::new(call).start_in_turn(waiting, Arc::clone(&self.waiting_calls), bytes));
         } else {
-            call.refuse();
+            call.refuse(Exhausted.into());
         }
     }
 
@@ -402,6 +415,8 @@ struct Accepted {
     sender: SendResponse<Chunk>,
     lease: Option<Lease>,
     open: Arc<()>,
+    lifetime: Lifetime,
+    place: Option<OwnedSemaphorePermit>,
 }
 
 impl Accepted {
@@ -410,21 +425,26 @@ impl Accepted {
             _ = poll_fn(|cx| self.sender.poll_reset(cx)) => {}
             charge = waiting.account().wait(Pool::Calls, bytes) => match charge {
                 Ok(charge) => self.start(charge),
-                Err(Exhausted) => self.refuse(),
+                Err(Exhausted) => self.refuse(Exhausted.into()),
             }
         }
     }
 
-    fn refuse(self) {
+    fn refuse(self, status: Status) {
         self.router.ingress.count_overload();
-        refuse(self.sender, self.target, Exhausted.into());
+        refuse(self.sender, self.target, status);
     }
 
-    fn start(self, charge: Charge) {
-        let Accepted { router, target, request, sender, lease, open } = self;
+    fn start(self, mut charge: Charge) {
+        let Accepted { router, target, request, sender, lease, open, lifetime, place } = self;
+        let wait = (lifetime == Lifetime::MayWait).then(|| request.extensions().get::<Wait>().cloned()).flatten();
+        if let Some(wait) = &wait {
+            let empty = charge.account().empty_charge(Pool::Calls);
+            wait.hold(std::mem::replace(&mut charge, empty));
+        }
         // The future is large, and the runtime would move it several times.
         tokio::spawn(Box::pin(async move {
-            let account = charge.account().clone();
+            let (account, _kept) = (charge.account().clone(), (place, wait));
             let interruptible = |response| interrupt::response(target, response, lease.as_ref());
             let response = pin!(router.call(target, request, &account).map(interruptible));
             if let Err(error) = respond(target, response, sender, charge, open).await {

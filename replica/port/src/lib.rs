@@ -7,8 +7,10 @@
 //! | `http2` | One HTTP/2 connection: its calls, pings and shutdown |
 //! | `authority` | Accepting the irregular `:authority` of etcd's older clients |
 //! | `cork` | Combining its writes |
+//! | `idle` | Closing connections that send no request |
 //! | `inbox` | The unread part of a request body |
 //! | `interrupt` | Ending streams when the client's certificate is not valid any more |
+//! | `lasting` | Keeping long-lived requests from starving short ones |
 //! | `respond` | Sending a response, and ending calls whose client does not read |
 //! | `router` | The traits of the front ends, and the choice between them |
 //! | `stream_limit` | How many streams a client may open |
@@ -26,8 +28,10 @@ pub mod gateway;
 pub mod http;
 mod http2;
 pub mod idempotency;
+mod idle;
 mod inbox;
 mod interrupt;
+mod lasting;
 pub mod metadata;
 mod respond;
 mod router;
@@ -38,11 +42,14 @@ mod windows;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
+use http_body::Frame;
 use http_body_util::BodyExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use lockstep_replica_ingress::access::Access;
 use lockstep_replica_ingress::errors::not_executed;
 use lockstep_replica_ingress::replica::Stage;
@@ -54,19 +61,24 @@ use lockstep_tls::Port;
 use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
 use tonic::transport::server::Connected;
 
+use idle::IdleTimer;
+pub use lasting::Wait;
+use lasting::{Lifetime, NO_ROOM, NoPlace, Places};
 pub use respond::Resumable;
 pub use router::{Answer, EtcdFrontEnd, GrpcFrontEnd, HttpFrontEnd, PROBE_BYTES_MAX, Router, Target};
 
 /// The size limit of the headers of an HTTP/1 request, which is also that of the connection's buffers.
 const HTTP1_BUFFER_BYTES: usize = 32 << 10;
+/// The time within which those headers must arrive, and after which an idle connection [may be closed](idle).
+const HTTP1_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts a task that serves clients until the replica drains. It ends once all connections have closed.
+/// Starts a task that serves clients until the replica drains. It ends once all connections have closed, and their
+/// calls have left nothing to do.
 pub fn start(router: Router, tls: Option<Arc<Tls>>, listener: TcpListener) -> JoinHandle<()> {
     tokio::spawn(serve(Arc::new(router), tls, listener))
 }
@@ -75,7 +87,7 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
     let ingress = &router.ingress;
     // `ConnectionLimit` has already counted the connections that come here.
     let mut spare = Seats::new(ingress.limits.spare_connections, Counter::default());
-    let mut connections = JoinSet::new();
+    let (mut connections, places) = (JoinSet::new(), Places::among(ingress.limits.client_connections));
     let mut draining = pin!(ingress.reached(Stage::Draining));
     loop {
         let (stream, address) = tokio::select! {
@@ -91,16 +103,18 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
             connections.spawn(serve_connection(
                 Arc::clone(&router),
                 tls.clone(),
-                Connection::new(stream, address, seat),
+                places.clone(),
+                Connection::new(stream, address, seat).patient(),
             ));
         }
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
+    router.etcd.finished().await;
 }
 
-async fn serve_connection(router: Arc<Router>, tls: Option<Arc<Tls>>, connection: Connection) {
-    if let Err(error) = secure_and_serve(router, tls, connection).await {
+async fn serve_connection(router: Arc<Router>, tls: Option<Arc<Tls>>, places: Places, connection: Connection) {
+    if let Err(error) = secure_and_serve(router, tls, places, connection).await {
         tracing::debug!(%error, "client connection failed");
     }
 }
@@ -108,17 +122,22 @@ async fn serve_connection(router: Arc<Router>, tls: Option<Arc<Tls>>, connection
 async fn secure_and_serve(
     router: Arc<Router>,
     tls: Option<Arc<Tls>>,
+    places: Places,
     mut connection: Connection,
 ) -> Result<(), tower::BoxError> {
     let account = Account::at(&router.ingress.budget, Some(connection.connect_info().address.ip()));
     let (ingress, holder) = (Arc::clone(&router.ingress), account.clone());
     connection.judge_blocked_writes(move |waited| ingress.gives_up_on(&holder, waited));
+    let ingress = Arc::clone(&router.ingress);
+    let idle =
+        IdleTimer { received: connection.received(), is_crowded: Arc::new(move || ingress.connections.is_crowded()) };
+    unless_idle(&idle, connection.peek()).await?;
     // The boxes keep a connection from paying for the state of the handshake and of both protocols.
     let mut connection = match &tls {
         Some(tls) => Box::pin(tls.accept(Port::Clients, connection, refuse_plaintext)).await?,
         None => Secured::Plain(connection),
     };
-    let is_http2 = timeout(PREFACE_TIMEOUT, connection.is_http2()).await??;
+    let is_http2 = unless_idle(&idle, connection.is_http2()).await?;
     let Caller { address, identity, .. } = connection.connect_info();
     if let Some(identity) = &identity {
         tracing::debug!(%address, %identity, "accepted a client certificate");
@@ -127,32 +146,57 @@ async fn secure_and_serve(
     if is_http2 {
         Ok(Box::pin(http2::serve(router, connection, account)).await?)
     } else {
-        Ok(Box::pin(serve_http1(&router, connection, account)).await?)
+        Ok(Box::pin(serve_http1(&router, connection, account, &places, idle)).await?)
+    }
+}
+
+/// Waits for the first bytes of a connection, or of its first request.
+async fn unless_idle<T>(idle: &IdleTimer, read: impl Future<Output = std::io::Result<T>>) -> std::io::Result<T> {
+    tokio::select! {
+        biased;
+        result = read => result,
+        () = idle.timeout(PREFACE_TIMEOUT) => Err(std::io::ErrorKind::TimedOut.into()),
     }
 }
 
 /// Serves the HTTP API. HTTP/1 never reaches a gRPC service, because a web page could then post to it.
-async fn serve_http1(router: &Router, connection: Secured<Connection>, account: Account) -> hyper::Result<()> {
+async fn serve_http1(
+    router: &Router,
+    connection: Secured<Connection>,
+    account: Account,
+    places: &Places,
+    idle: IdleTimer,
+) -> hyper::Result<()> {
     let (caller, lease) = (connection.connect_info(), connection.lease().cloned());
     let (ingress, seat, account, lease) = (&router.ingress, &caller.seat, &account, lease.as_ref());
     let identity = caller.identity.as_ref();
     let service = service_fn(|mut request: Request<hyper::body::Incoming>| async move {
         Access::attach(ingress, identity, &mut request);
         let target = Target::of(&request);
-        let response = if target.is_for_operators() || ingress.connections.promote(seat) {
-            interrupt::response(target, router.serve_http(request.map(Body::new), account).await, lease)
+        let place = if target.is_for_operators() || ingress.connections.promote(seat) {
+            places.admit(Lifetime::of(target, &request), &mut request).map_err(|NoPlace| NO_ROOM.to_owned())
         } else {
-            let mut response = http::overloaded(ingress.connections.refusal());
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-            response
+            Err(ingress.connections.refusal())
+        };
+        let response = match &place {
+            Ok(_) => interrupt::response(target, router.serve_http(request.map(Body::new), account).await, lease),
+            Err(reason) => {
+                let mut response = http::overloaded(reason);
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                response
+            }
         };
         let account = account.clone();
-        let charged = |body: Body| body.map_frame(move |frame| frame.map_data(|bytes| account.hold(bytes)));
+        let hold = move |frame: Frame<Bytes>| {
+            // The body keeps the place.
+            let _place = &place;
+            frame.map_data(|bytes| account.hold(bytes))
+        };
+        let charged = |body: Body| body.map_frame(hold);
         Ok::<_, Infallible>(response.map(charged))
     });
     let mut builder = http1::Builder::new();
-    // hyper enforces its timeout for request headers only if it has a timer.
-    builder.timer(TokioTimer::new()).max_buf_size(HTTP1_BUFFER_BYTES);
+    builder.timer(idle).header_read_timeout(HTTP1_HEADER_TIMEOUT).max_buf_size(HTTP1_BUFFER_BYTES);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), service));
     tokio::select! {
         result = connection.as_mut() => return result,

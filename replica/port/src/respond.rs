@@ -99,10 +99,7 @@ pub(super) async fn respond(
     let (stream, body, is_resumable) = {
         let Some(response) = response.await else { return Ok(()) };
         let is_resumable = response.extensions().get::<Resumable>().is_some();
-        if is_resumable
-            || target == Target::Watch
-            || (matches!(target, Target::Http { .. }) && http::is_event_stream(&response))
-        {
+        if target == Target::Watch || (matches!(target, Target::Http { .. }) && http::is_event_stream(&response)) {
             // The pool for watches pays for the stream from now on.
             let _ = overhead.resize(0);
         }

@@ -84,7 +84,7 @@ impl Target {
     pub(crate) fn of<B>(request: &Request<B>) -> Self {
         let path = request.uri().path();
         if http::is_plain(request) {
-            return Target::Http { is_status: path == http::STATUS || etcd::is_status(path) };
+            return Target::Http { is_status: http::is_status(path) || etcd::is_status(path) };
         }
         match path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default() {
             ("lockstep.v1.KeyValue", _) => Target::KeyValue,
@@ -192,6 +192,9 @@ pub trait EtcdFrontEnd: Send + Sync {
 
     /// Returns the replica's page of metrics, which includes etcd's if the service has that machine.
     fn scrape(&self) -> BoxFuture<'_, String>;
+
+    /// Waits for the work that calls have left behind, such as the removal of a cancelled waiter's key.
+    fn finished(&self) -> BoxFuture<'_, ()>;
 }
 
 /// The front ends of a replica's client port.
@@ -213,6 +216,9 @@ impl Router {
         request: Request<Body>,
         account: &'a Account,
     ) -> BoxFuture<'a, Response<Body>> {
+        if let Some(location) = http::normalize(request.uri()).filter(|uri| self.etcd.serves_json(uri.path())) {
+            return Box::pin(std::future::ready(http::redirect(&location)));
+        }
         if self.etcd.serves_json(request.uri().path()) {
             return self.etcd.serve_json(request, account);
         }

@@ -30,13 +30,14 @@ pub fn start(ingress: &Ingress, routes: Routes, listener: TcpListener) {
 
 /// Returns the HTTP routes of the metrics port.
 pub fn routes(etcd: Arc<dyn EtcdFrontEnd>) -> Routes {
+    let options = || async { [(header::ALLOW, "GET, HEAD, OPTIONS")] };
     let page = move || {
         let etcd = Arc::clone(&etcd);
         async move { ([(header::CONTENT_TYPE, lockstep_telemetry::MEDIA_TYPE)], etcd.scrape().await) }
     };
     axum::Router::new()
-        .route("/metrics", axum::routing::get(page))
-        .route("/", axum::routing::get(|| async { "Lockstep replica; metrics are at /metrics\n" }))
+        .route("/metrics", axum::routing::get(page).options(options))
+        .route("/", axum::routing::get(|| async { "Lockstep replica; metrics are at /metrics\n" }).options(options))
         .fallback(|| async { (StatusCode::NOT_FOUND, "not found; metrics are at /metrics\n").into_response() })
         .into()
 }

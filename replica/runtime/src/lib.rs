@@ -12,6 +12,7 @@
 //! | `peers` | Streams to and from the other replicas |
 //! | `log_writer`, `job_runner` | The threads that sync the log and run slow disk jobs |
 //! | `machine`, `task_runner` | The service's state machine, and the thread that runs it |
+//! | `own_address` | The address of a replica that listens on all interfaces |
 //! | `key` | A Byzantine replica's key |
 //! | `resources`, `disk_probe` | Measurements of the memory and the volume, and of an idle disk that hangs |
 //! | `trace` | Debug logging of individual requests |
@@ -29,6 +30,7 @@ mod log_writer;
 mod machine;
 mod measured;
 mod metrics;
+mod own_address;
 mod peers;
 mod process;
 mod resources;

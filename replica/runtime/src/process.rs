@@ -38,7 +38,8 @@ pub(crate) struct Process {
     pub args: Args,
     pub clock: Clock,
     pub metrics: Arc<Metrics>,
-    pub client_address: String,
+    /// The address to which the client port is bound.
+    client_port: SocketAddr,
     pub disk: Arc<FileDisk>,
     pub disk_probe: DiskProbe,
     pub key: OwnKey,
@@ -95,7 +96,7 @@ impl Process {
         let process = Process {
             clock: Clock::start(),
             metrics,
-            client_address: args.client_address(bound),
+            client_port: bound,
             disk,
             disk_probe: DiskProbe::default(),
             transport: Transport::new(key.get().map(Arc::as_ref), tls.clone()),
@@ -226,12 +227,16 @@ impl Process {
         let (Some(genesis), Some(slot)) = (identity.genesis.clone(), identity.slot) else {
             return Err(no_member.into());
         };
-        let peer = self.args.advertise_peer.clone().unwrap_or_default();
-        let addresses = Addresses { client: self.client_address.clone(), peer };
         let segment_bytes = crate::resources::segment_bytes(self.args.segment_bytes, self.disk.size().ok());
         let wal = lockstep_wal::Options { segment_bytes };
         let snapshots = self.args.snapshots();
         let kind: MachineKind = genesis.machine.parse().map_err(StartError::from)?;
+        let mut client = self.args.client_address(self.client_port);
+        if client.is_empty() && kind == MachineKind::Etcd {
+            client = crate::own_address::guess(&self.args, self.client_port.port());
+            tracing::warn!(address = %client, "guessed the address for etcd's clients; set it with --advertise-client");
+        }
+        let addresses = Addresses { client, peer: self.args.advertise_peer.clone().unwrap_or_default() };
         if let (Some(tls), MachineKind::Etcd) = (&self.tls, kind) {
             tls.admit_etcd_clients(self.args.etcd_guests());
         }

@@ -93,6 +93,30 @@ async fn unread_responses_are_cancelled_when_others_need_the_memory() {
     assert_eq!(ended.expect("an error").expect_err("the window is closed").reason(), Some(h2::Reason::CANCEL));
 }
 
+#[tokio::test]
+async fn replies_to_writes_outlast_a_full_pool() {
+    let service = start().await;
+    let replica = &service.replicas[0];
+    // The comparison fails, so each reply has the large value. Together they exceed the memory for responses.
+    let write = v1::CompareAndSetRequest {
+        key: "large".into(),
+        expected: Some(v1::compare_and_set_request::Expected::ExpectedVersion(0)),
+        value: Bytes::new(),
+    };
+    let calls = connect(&replica.client_address(), 1 << 10).await;
+    let call = async |_| {
+        let path = "/lockstep.v1.KeyValue/CompareAndSet";
+        let response = begin(&calls, path, framed(&write).into(), true).await.0.await.expect("a response");
+        tonic::Status::from_header_map(response.headers()).map_or(Ok(response), |status| Err(status.to_string()))
+    };
+    let mut unread = Vec::new();
+    while metric(replica, "lockstep_client_memory_bytes").await < 23e6 {
+        unread.extend(join_all((0..4).map(call)).await.into_iter().map(|response| response.expect("a reply")));
+    }
+    replica.put("key", "value").await.expect("another client's write does not wait for them");
+    assert!(replica.memory_peak() < LIMIT / 2, "{} MiB", replica.memory_peak() >> 20);
+}
+
 fn patient<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(std::time::Duration::from_secs(180));

@@ -53,6 +53,8 @@ async fn reports(gateway: &Running, wanted: ServingStatus) {
         (response.expect("the gateway is up").into_inner().status() == wanted).then_some(())
     })
     .await;
+    let checked = crate::http::send_to(&gateway.address, "HEAD /v1/ready", &[], b"").await;
+    assert_eq!(checked.status, if wanted == ServingStatus::Serving { 200 } else { 503 });
 }
 
 #[tokio::test]

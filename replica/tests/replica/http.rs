@@ -190,9 +190,61 @@ async fn bad_request_gets_a_json_error_and_changes_nothing() {
     let broken = send(replica, "POST /v1/call", &["Transfer-Encoding: chunked"], b"9\r\nincrement\r\nzz\r\n").await;
     assert_eq!(broken.error().await, "400 invalid_request");
     let wrong = send(replica, "GET /v1/call", &[], b"").await;
-    assert_eq!((wrong.status, wrong.header("allow")), (405, Some("POST")));
+    assert_eq!((wrong.status, wrong.header("allow")), (405, Some("POST, OPTIONS")));
     assert!(wrong.json().await["message"].as_str().is_some_and(|message| message.contains("GET /v1/events")));
     assert_eq!(query(replica, "count").await, "0");
+}
+
+#[tokio::test]
+async fn every_route_answers_head_and_options() {
+    let service = with_probe(1).await;
+    let (clients, metrics) = (service.replicas[0].client_address(), service.replicas[0].metrics_address());
+    let routes = ["/v1/status", "/v1/ready", "/v1/openapi.json", "/v1/events"].map(|path| (&clients, path));
+    for (address, path) in routes.into_iter().chain([(&metrics, "/metrics"), (&metrics, "/")]) {
+        let options = send_to(address, &format!("OPTIONS {path}"), &[], b"").await;
+        assert_eq!((options.status, options.header("allow")), (200, Some("GET, HEAD, OPTIONS")), "{path}");
+        let get = send_to(address, &format!("GET {path}"), &[], b"").await;
+        let mut head = send_to(address, &format!("HEAD {path}"), &["Connection: close"], b"").await;
+        assert_eq!((head.status, head.header("content-type")), (200, get.header("content-type")), "{path}");
+        assert_eq!(head.header("content-length").is_some(), get.header("content-length").is_some(), "{path}");
+        assert_eq!(timeout(TIMEOUT, head.body.read(&mut [0])).await.expect("in time").ok(), Some(0), "{path}");
+
+        let stream = TcpStream::connect(address).await.expect("the replica is up");
+        let (client, connection) = h2::client::handshake(stream).await.expect("the port speaks HTTP/2");
+        tokio::spawn(connection);
+        let request = http::Request::head(format!("http://{address}{path}")).body(()).expect("a valid request");
+        let response = client.ready().await.expect("a connection").send_request(request, true).expect("a stream").0;
+        let mut body = response.await.expect("a response").into_body();
+        assert!(body.data().await.transpose().expect("no error").is_none_or(|data| data.is_empty()), "{path}");
+    }
+    let options = send_to(&clients, "OPTIONS /v1/call/name", &[], b"").await;
+    assert_eq!((options.status, options.header("allow")), (200, Some("POST, OPTIONS")));
+    assert_eq!(send_to(&clients, "HEAD /v1/call", &[], b"").await.status, 405);
+    assert_eq!(send_to(&clients, "OPTIONS /v1/call", &["Origin: https://site.example"], b"").await.status, 403);
+}
+
+#[tokio::test]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_idle_connections_stay_open_unless_the_port_is_crowded() {
+    let (roomy, mut crowded) = (Service::bootstrapped(1).await, Service::stopped(1));
+    crowded.replicas[0].option("--max-connections=3");
+    crowded.replicas[0].start();
+    crowded.bootstrap().await;
+    let idle = async |replica: &Replica| {
+        let response = send(replica, "HEAD /v1/ready", &[], b"").await;
+        [response.body.into_inner(), TcpStream::connect(replica.client_address()).await.expect("the replica is up")]
+    };
+    let (kept, closed) = (idle(&roomy.replicas[0]).await, idle(&crowded.replicas[0]).await);
+    let _others = crate::http2::idle_connections(crate::http2::PREFACE, crowded.replicas[0].client_address(), 1).await;
+    for mut connection in closed {
+        timeout(2 * TIMEOUT, connection.read_to_end(&mut Vec::new())).await.expect("in time").expect("a normal close");
+    }
+    for mut connection in kept {
+        connection.write_all(b"GET /v1/ready HTTP/1.1\r\nHost: replica\r\n\r\n").await.expect("the connection is open");
+        let mut start = [0; 12];
+        connection.read_exact(&mut start).await.expect("a response");
+        assert_eq!(&start, b"HTTP/1.1 200");
+    }
 }
 
 #[tokio::test]

@@ -155,7 +155,10 @@ impl Replica {
     /// Starts the replica inside a new process of this test binary, running the named test.
     pub fn start_hosted_by(&mut self, test: &str) {
         let mut command = Command::new(std::env::current_exe().expect("find the test binary"));
-        command.args(["--exact", test, "--nocapture"]).env_clear().env(HOSTED_OPTIONS, self.options.join("\n"));
+        command
+            .args(["--exact", test, "--nocapture", "--include-ignored"])
+            .env_clear()
+            .env(HOSTED_OPTIONS, self.options.join("\n"));
         self.spawn(&mut command);
     }
 

@@ -10,7 +10,7 @@ use std::{fs, thread};
 
 use clap::Parser;
 use lockstep_replica::Args;
-use lockstep_types::NotReadyCode;
+use lockstep_types::{Genesis, NotReadyCode};
 use lockstep_wire::v1::activate_code_response::State;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tracing::field::Field;
@@ -20,6 +20,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::admin::{health, metrics};
+use crate::health::{LIVE, readiness, shows};
 use crate::probe::{activate, call, exports, id_of, logs, query, upload, with_probe};
 use crate::service::{HOSTED_OPTIONS, Replica, Service, eventually};
 
@@ -99,39 +100,56 @@ async fn replica_reports_starting_while_it_opens_its_log() {
     replica.reports(None).await;
 }
 
+/// Blocks the core thread while the stall file exists.
+fn stall_core_thread(data: &Path, _: &str) {
+    if thread::current().name() == Some("core") {
+        let stall_file = data.with_extension(STALL_FILE);
+        tokio::spawn(async move {
+            loop {
+                // Poll for the file, which the test process creates.
+                tokio::time::sleep(Duration::from_millis(20)).await;
+                while stall_file.exists() {
+                    // Blocking the core thread is the injected fault.
+                    thread::sleep(Duration::from_millis(20));
+                }
+            }
+        });
+    }
+}
+
 #[tokio::test]
 async fn stalled_core_thread_is_not_ready() {
-    host_replica_if_asked(|data, _| {
-        if thread::current().name() == Some("core") {
-            let stall_file = data.with_extension(STALL_FILE);
-            tokio::spawn(async move {
-                loop {
-                    // Poll for the file, which the test process creates.
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                    while stall_file.exists() {
-                        // Blocking the core thread is the injected fault.
-                        thread::sleep(Duration::from_millis(20));
-                    }
-                }
-            });
-        }
-    })
-    .await;
+    host_replica_if_asked(stall_core_thread).await;
     let mut service = Service::stopped(1);
     service.replicas[0].start_hosted_by("threads::stalled_core_thread_is_not_ready");
-    service.bootstrap().await;
+    service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
     let replica = &service.replicas[0];
     readiness_becomes(replica, ServingStatus::Serving).await;
 
     let stall_file = replica.data.with_extension(STALL_FILE);
     fs::write(&stall_file, "").expect("modify the test directory");
     readiness_becomes(replica, ServingStatus::NotServing).await;
+    shows(replica, &[], &readiness()).await;
     let status = replica.reports(Some(NotReadyCode::Unresponsive)).await;
     assert!(status.not_ready.is_some_and(|reason| reason.contains("unresponsive core thread")));
 
     fs::remove_file(&stall_file).expect("modify the file");
     readiness_becomes(replica, ServingStatus::Serving).await;
     service.leader().await;
+}
+
+#[tokio::test]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_hung_core_thread_is_not_live() {
+    host_replica_if_asked(stall_core_thread).await;
+    let mut service = Service::stopped(1);
+    service.replicas[0].start_hosted_by("threads::long_case_hung_core_thread_is_not_live");
+    service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
+    service.leader().await;
+    let (replica, checks) = (&service.replicas[0], [&LIVE[..], &["GET /health?serializable=true"]].concat());
+    shows(replica, &checks, &[]).await;
+    fs::write(replica.data.with_extension(STALL_FILE), "").expect("create the file");
+    shows(replica, &[], &checks).await;
 }
 
 /// A hosted replica cannot compile, because the test binary does not act as the compiler's child process.

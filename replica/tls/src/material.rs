@@ -187,6 +187,15 @@ impl Material {
         &self.authorities
     }
 
+    /// Returns the time at which the first CA expires that a replica's certificate depends on: an intermediate one in
+    /// its chain, or the last of the trusted ones that vouch for that chain. `None` if the chain is not valid at `now`.
+    pub fn issuers_expiry(&self, now: SystemTime) -> Option<SystemTime> {
+        let expiry = |der: &CertificateDer<'_>| CertificateInfo::from_der(der).ok().map(|info| info.not_after);
+        let roots = self.any_holder.roots.issuers_of(&self.chain, unix_time(now));
+        let root = roots.into_iter().filter_map(expiry).max()?;
+        self.chain[1..].iter().filter_map(expiry).chain([root]).min()
+    }
+
     /// Returns the configuration for accepting connections on a port.
     pub fn server_config(&self, port: Port) -> Arc<ServerConfig> {
         Arc::clone(if port == Port::Peers { &self.for_peers } else { &self.for_clients })

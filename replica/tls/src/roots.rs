@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, Error, RootCertStore};
@@ -67,6 +67,18 @@ impl Roots {
     /// Returns true if this very certificate is trusted.
     pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
         self.certificates.iter().any(|trusted| trusted[..] == certificate[..])
+    }
+
+    /// Returns the trusted certificates that can vouch for a server's chain. Constraints are not considered.
+    pub fn issuers_of(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Vec<&CertificateDer<'static>> {
+        let vouches = |trusted: &CertificateDer<'_>| {
+            let (leaf, intermediates) = chain.split_first()?;
+            let anchor = webpki::anchor_from_trusted_cert(trusted).ok()?.to_owned();
+            let store = RootCertStore { roots: vec![TrustAnchor { name_constraints: None, ..anchor }] };
+            let leaf = ParsedCertificate::try_from(leaf).ok()?;
+            verify_server_cert_signed_by_trust_anchor(&leaf, &store, intermediates, now, self.algorithms.all).ok()
+        };
+        self.certificates.iter().filter(|trusted| vouches(trusted).is_some()).collect()
     }
 
     /// Verifies a chain. This does not check whom the certificate names.

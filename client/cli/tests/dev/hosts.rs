@@ -113,7 +113,10 @@ fn real_etcd_client_uses_a_service_on_hosts_as_the_page_shows() {
     site.check(&format!("! {as_admin} member remove 1"), &["Error: …`lockstep members`…"]);
     site.check("ssh root@192.0.2.3 'systemctl stop lockstep'", &[]);
     site.follow("## Replace a member");
+    let enable = ["user add root:secret", "user grant-role root root", "auth enable"];
+    site.check(&enable.map(|command| format!("{as_admin} {command}\n")).concat(), &["Authentication Enabled"]);
     site.follow("## Upgrade and renew certificates");
+    site.check("export ETCDCTL_USER=root:secret\netcdctl --endpoints 192.0.2.4:2379 get hello", &["world"]);
     site.follow("## Take backups");
     site.check("ssh root@192.0.2.1 'systemctl stop lockstep'; etcdctl --endpoints 192.0.2.4:2379 put a b", &["OK"]);
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use lockstep_etcd::pb;
+use lockstep_replica_ingress::replica::Member;
 use tonic::Status;
 
 use super::{Call, member_id};
@@ -16,21 +17,30 @@ impl Call {
         self.api.inspect(|_| ()).await?;
         // A port may accept both, and a client that follows these URLs keeps its credentials.
         let scheme = if self.access.uses_tls() { "https" } else { "http" };
+        let all = self.api.overview().await?.members;
         let mut members = Vec::new();
-        for member in self.api.overview().await?.members {
-            // etcd's clients skip a member without a name, which suits one that has not told this replica its address.
-            let (address, peer) = (member.client_address, member.peer_address);
+        for member in &all {
+            let (id, address) = (member_id(member.replica), address_of(member, &all));
+            // A check of the cluster's health tries every URL, so a voter without one would pass it. No connection
+            // reaches port 0. etcd's clients do not adopt the URL of a member without a name.
+            let unreachable = member.votes.then(|| format!("{scheme}://0.0.0.0:0/unknown-address-of-{id:x}"));
             members.push(pb::Member {
-                id: member_id(member.replica),
-                name: address.as_deref().map(name).unwrap_or_default().to_owned(),
-                peer_ur_ls: peer.iter().map(|peer| format!("http://{peer}")).collect(),
-                client_ur_ls: address.iter().map(|address| format!("{scheme}://{address}")).collect(),
+                id,
+                name: address.map(name).unwrap_or_default().to_owned(),
+                peer_ur_ls: member.peer_address.iter().map(|peer| format!("http://{peer}")).collect(),
+                client_ur_ls: Vec::from_iter(address.map(|address| format!("{scheme}://{address}")).or(unreachable)),
                 is_learner: !member.votes,
             });
         }
         members.sort_by_key(|member| member.id);
         Ok(pb::MemberListResponse { header: self.api.header(0), members })
     }
+}
+
+/// Returns a member's client address, unless it is disconnected and another member now answers there.
+fn address_of<'a>(member: &'a Member, all: &[Member]) -> Option<&'a str> {
+    let has_taken_over = |other: &Member| other.peer_address.is_some() && other.client_address == member.client_address;
+    member.client_address.as_deref().filter(|_| member.peer_address.is_some() || !all.iter().any(has_taken_over))
 }
 
 /// Returns the first label of a qualified host name, which is the pod's name, or else the whole address.
@@ -44,6 +54,19 @@ fn name(address: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dead_member_loses_its_address_to_a_successor() {
+        let member = |number: u8, address: &str, is_connected: bool| Member {
+            slot: lockstep_types::Slot::new(number.into()),
+            replica: lockstep_types::ReplicaId::from_bytes([number; 16]),
+            votes: true,
+            client_address: Some(address.to_owned()),
+            peer_address: is_connected.then(String::new),
+        };
+        let all = [member(1, "a:1", false), member(2, "b:1", false), member(3, "b:1", true)];
+        assert_eq!(all.each_ref().map(|member| address_of(member, &all)), [Some("a:1"), None, Some("b:1")]);
+    }
 
     #[test]
     fn member_is_named_after_its_pod_or_its_address() {

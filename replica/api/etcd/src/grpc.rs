@@ -39,7 +39,8 @@ impl EtcdApi {
                 .await
                 .and_then(|message| message.ok_or_else(|| Status::internal("the call has no request message")))
                 .inspect_err(|status| tally.fail(status))?;
-            let reply = call.unary(uri.path(), tally.request(message.bytes())).await;
+            let (message, _charge) = (message.bytes(), call.unless_waiting(message.charge));
+            let reply = call.unary(uri.path(), tally.request(message)).await;
             let Reply { first, rest } = tally.reply(reply)?;
             Ok(match rest {
                 None => encoded_response(stream::iter([Ok(first)]).boxed()),

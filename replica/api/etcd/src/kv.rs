@@ -10,8 +10,9 @@ use lockstep_replica_ingress::errors;
 use lockstep_session::{Outcome, Rejection};
 use lockstep_types::{Failure, FeatureLevel};
 use tokio::time::{Instant, sleep};
-use tonic::Status;
+use tonic::{Code, Status};
 
+use super::large_write::{LargeWrite, lost};
 use super::methods::decode;
 use super::state::measure;
 use super::{Call, refusal_status};
@@ -24,17 +25,23 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 const PAGED_READS_MAX: usize = 64;
 
 impl Call {
-    /// Authorizes and executes an operation. The response has a complete header.
+    /// Authorizes and executes an operation whose response is small. The response has a complete header.
     pub(super) async fn operation(&self, operation: Operation) -> Result<Response, Status> {
+        self.execute(operation).await?.map_err(|large| large.refuse())
+    }
+
+    /// Like [`Call::operation`], for any response. After the inner error, the caller must download it.
+    pub(super) async fn execute(&self, operation: Operation) -> Result<Result<Response, Box<LargeWrite>>, Status> {
         let body = self.authorize_operation(&operation).await?;
         let mut response = if lockstep_etcd::is_read_only(&operation) {
-            self.read(operation, body, usize::MAX).await??
+            Ok(self.read(operation, body, usize::MAX).await??)
         } else {
             let receipt = self.write(body).await?;
             self.render(operation, receipt).await?
         };
-        let header = lockstep_etcd::header_of(&mut response);
-        *header = self.api.header(header.map_or(0, |header| header.revision));
+        if let Ok(header) = response.as_mut().map(lockstep_etcd::header_of) {
+            *header = self.api.header(header.map_or(0, |header| header.revision));
+        }
         Ok(response)
     }
 
@@ -139,23 +146,32 @@ impl Call {
     }
 
     /// Returns the response to an executed operation.
-    async fn render(&self, operation: Operation, receipt: Receipt) -> Result<Response, Status> {
+    async fn render(
+        &self,
+        operation: Operation,
+        receipt: Receipt,
+    ) -> Result<Result<Response, Box<LargeWrite>>, Status> {
         if !lockstep_etcd::needs_history(&operation, &receipt) {
-            return Ok(lockstep_etcd::render(None, &operation, &receipt, &mut { Budget::INLINE })?);
+            return Ok(Ok(lockstep_etcd::render(None, &operation, &receipt, &mut { Budget::INLINE })?));
         }
+        // This replica has fallen behind or lost its state. As in etcd, clients treat the outcome as unknown.
         if !self.api.applied(receipt.height, self.timeout).await {
             return Err(Error::Timeout.into());
         }
+        let (revision, write) = (receipt.revision, Arc::new((operation, receipt)));
+        let shared = Arc::clone(&write);
         let render =
-            move |view: View<'_>, budget: &mut Budget| lockstep_etcd::render(Some(view), &operation, &receipt, budget);
-        // The write has taken effect, so the error must be one after which clients treat the outcome as unknown.
-        match Box::pin(self.read_state(render)).await {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(Error::ResponseTooLarge)) => Err(Status::unavailable(
-                "lockstep: the request was executed, but its response does not fit this replica's memory for responses",
-            )),
-            Ok(Err(_)) | Err(_) => Err(Error::Timeout.into()),
-        }
+            move |view: View<'_>, budget: &mut Budget| lockstep_etcd::render(Some(view), &shared.0, &shared.1, budget);
+        let rendered = match Box::pin(self.read_small(render)).await {
+            Ok(Ok(response)) => return Ok(Ok(response)),
+            Ok(Err(Error::ResponseTooLarge)) => Box::pin(self.render_large(write)).await,
+            Ok(Err(error)) => Err(error.into()),
+            Err(status) => Err(status),
+        };
+        rendered.map_err(|cause| match cause.code() {
+            Code::Unavailable => Error::Timeout.into(),
+            _ => lost(revision, &cause),
+        })
     }
 
     /// Answers a read. A range fails if it needs more than `bytes_max` of memory.
@@ -242,7 +258,7 @@ fn error_of(failure: &Failure) -> Result<Error, Status> {
 }
 
 /// Returns whether the client accepts a stale answer to a read.
-fn is_serializable(operation: &Operation) -> bool {
+pub(super) fn is_serializable(operation: &Operation) -> bool {
     match operation {
         Operation::RequestRange(range) => range.serializable,
         Operation::RequestTxn(txn) => {

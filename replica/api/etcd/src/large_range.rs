@@ -22,11 +22,11 @@ use super::Call;
 use super::methods::{Reply, encode};
 
 /// The memory up to which a response is built at once.
-const WHOLE_BYTES_MAX: usize = 4 << 20;
+pub(super) const WHOLE_BYTES_MAX: usize = 4 << 20;
 /// The size of a piece, without its last key.
-const PIECE_BYTES: usize = 256 << 10;
+pub(super) const PIECE_BYTES: usize = 256 << 10;
 /// The size limit of a protocol buffer, less room for the header.
-const RESPONSE_BYTES_MAX: usize = 2047 << 20;
+pub(super) const RESPONSE_BYTES_MAX: usize = 2047 << 20;
 /// The time for which every download keeps its frozen copy.
 const PIN_TIME_MIN: Duration = Duration::from_secs(10);
 /// The further time for those that get a permit.
@@ -49,8 +49,7 @@ impl Call {
     }
 
     async fn download(self, request: pb::RangeRequest) -> Result<Reply, Status> {
-        let (pin, released) = oneshot::channel();
-        let pinned = self.pin(while_permitted(Arc::clone(&self.api.readers.pins), released)).await?;
+        let (pinned, pin) = self.pin_for_download().await?;
         let range = RangeStream::new(request)?.with_chunks_of(PIECE_BYTES);
         let survey = move |view: View<'_>, budget: &mut Budget| {
             let newest = view.head().revision;
@@ -68,6 +67,12 @@ impl Call {
             Ok(Some((piece, (call, rest, pinned, pin))))
         });
         Ok(Reply { first, rest: Some((bytes, pieces.boxed())) })
+    }
+
+    /// Keeps a frozen copy until the sender is dropped, or until the download has taken too long.
+    pub(super) async fn pin_for_download(&self) -> Result<(Weak<FrozenStore>, oneshot::Sender<()>), Status> {
+        let (pin, released) = oneshot::channel();
+        Ok((self.pin(while_permitted(Arc::clone(&self.api.readers.pins), released)).await?, pin))
     }
 
     /// Keeps a frozen copy until `needed` completes, whether or not the client is reading.

@@ -22,7 +22,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Leader {
-    /// This replica has yet to catch up with its first leader. See [`starting`](super::starting).
+    /// This replica has yet to catch up with its first leader. See [`admission`](super::admission).
     Awaited,
     Known,
     BeingElected,
@@ -41,11 +41,6 @@ impl Leadership {
 
     pub fn is_starting(&self) -> bool {
         *self.0.borrow() == Leader::Awaited
-    }
-
-    /// Waits until the replica has started, or stops.
-    pub async fn started(&self) {
-        let _ = self.0.clone().wait_for(|leader| *leader != Leader::Awaited).await;
     }
 
     /// Waits until the leader is lost, or the replica stops.

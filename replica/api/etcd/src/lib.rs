@@ -9,22 +9,26 @@
 //! | `methods` | The choice of a handler |
 //! | `kv` | Ranges, puts, deletes, transactions and compaction |
 //! | `large_range` | Ranges that are read as the client downloads them |
+//! | `large_write` | The same for the responses to writes |
 //! | `range_stream` | Ranges in chunks |
 //! | `lease`, `elections` | Leases, and their restart by a new leader |
 //! | `auth`, `passwords`, `tokens` | Users, roles and logins |
 //! | `identity` | The user of a call, and that user's rights |
 //! | `concurrency`, `queue` | Locks and elections |
-//! | `cluster`, `maintenance` | Members, status, alarms and hashes |
+//! | `cluster`, `maintenance` | Members, status and hashes |
+//! | `alarms` | The alarm of a full store |
 //! | `snapshot` | Snapshot files |
 //! | `refusals` | The methods that are not served |
 //! | `leadership` | Calls that need a leader |
-//! | `starting` | Calls that arrive while the replica starts |
+//! | `admission` | Calls that arrive while the replica cannot serve |
 //! | `compactor` | Automatic compaction |
 //! | `watch` | A stream of watches |
 //! | `watch_hub` | The task that follows the store for all watches |
 //! | `tally`, `calls`, `key_count` | Measurements for etcd's metrics |
 //! | `state` | Reading this replica's state |
 
+mod admission;
+mod alarms;
 mod auth;
 mod calls;
 mod cluster;
@@ -37,6 +41,7 @@ mod json;
 mod key_count;
 mod kv;
 mod large_range;
+mod large_write;
 mod leadership;
 mod lease;
 mod maintenance;
@@ -46,7 +51,6 @@ mod queue;
 mod range_stream;
 mod refusals;
 mod snapshot;
-mod starting;
 mod state;
 mod tally;
 mod tokens;
@@ -66,9 +70,9 @@ use lockstep_replica_ingress::access::Access;
 use lockstep_replica_ingress::etcd::EtcdRequests;
 use lockstep_replica_ingress::observe::{EtcdSample, EtcdScrape, SAMPLE_TIMEOUT};
 use lockstep_replica_ingress::replica::{Running, Stage};
-use lockstep_replica_net::budget::Account;
+use lockstep_replica_net::budget::{Account, Charge};
 use lockstep_replica_net::messages;
-use lockstep_replica_port::{EtcdFrontEnd, metadata};
+use lockstep_replica_port::{EtcdFrontEnd, Wait, metadata};
 use lockstep_types::ReplicaId;
 use lockstep_wire::Refusal;
 use lockstep_wire::v1::refusal::Reason;
@@ -115,6 +119,10 @@ impl EtcdFrontEnd for FrontEnd {
     fn scrape(&self) -> BoxFuture<'_, String> {
         Box::pin(self.0.scrape())
     }
+
+    fn finished(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.waiters.gone())
+    }
 }
 
 /// The state that all etcd calls of a replica share.
@@ -129,6 +137,7 @@ struct EtcdApi {
     permissions: identity::PermissionCache,
     tokens: tokens::TokenCache,
     watches: watch_hub::Watches,
+    waiters: queue::Waiters,
     calls: LazyLock<Calls>,
     keys: key_count::KeyCount,
 }
@@ -146,6 +155,7 @@ impl EtcdApi {
             permissions: identity::PermissionCache::default(),
             tokens: tokens::TokenCache::default(),
             watches: watch_hub::Watches::default(),
+            waiters: queue::Waiters::default(),
             calls: LazyLock::new(tally::methods),
             keys: key_count::KeyCount::default(),
         });
@@ -229,6 +239,8 @@ struct Call {
     /// Whether the client prefers an error to waiting while there is no leader.
     needs_leader: bool,
     is_go_client: bool,
+    /// Set if the call may wait for other clients.
+    wait: Option<Wait>,
 }
 
 impl Call {
@@ -240,8 +252,16 @@ impl Call {
             account: account.clone(),
             timeout: metadata::timeout(headers),
             needs_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
-            is_go_client: headers.contains_key(starting::GO_CLIENT),
+            is_go_client: headers.contains_key(admission::GO_CLIENT),
+            wait: extensions.get().cloned(),
         }
+    }
+
+    /// Returns the charge of the call's request, unless the call may wait. The charge then ends when the wait begins.
+    fn unless_waiting(&self, charge: Charge) -> Option<Charge> {
+        let Some(wait) = &self.wait else { return Some(charge) };
+        wait.hold(charge);
+        None
     }
 
     /// Returns a call that this replica makes itself.

@@ -1,4 +1,4 @@
-//! The Maintenance service: status, alarms, hashes, defragmentation and the transfer of leadership. Each call concerns
+//! The Maintenance service: status, hashes, defragmentation and the transfer of leadership. Each call concerns
 //! the replica that serves it.
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use lockstep_etcd::{Budget, Error, KeyRange, Position, View, pb};
 use prost::Message;
 use tonic::Status;
 
+use super::alarms::is_full;
 use super::{Call, VERSION, member_id};
 
 const ALL_KEYS: KeyRange<'static> = KeyRange { key: &[0], end: &[0] };
@@ -19,6 +20,8 @@ impl Call {
         let member = |slot| status.members.iter().find(|member| member.slot == slot);
         let leader = status.summary.leader.and_then(member).map(|member| member_id(member.replica));
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let own_id = member_id(self.api.ingress.settings.replica);
+        let alarm = is_full(&status.usage).then(|| format!("memberID:{own_id} alarm:NOSPACE"));
         Ok(pb::StatusResponse {
             header: self.api.header(head.revision),
             version: VERSION.to_owned(),
@@ -32,20 +35,9 @@ impl Call {
             raft_term: status.summary.view.round,
             raft_index: status.committed.get(),
             raft_applied_index: status.summary.applied.get(),
-            errors: leader.is_none().then(|| Error::NoLeader.to_string()).into_iter().collect(),
+            errors: leader.is_none().then(|| Error::NoLeader.to_string()).into_iter().chain(alarm).collect(),
             downgrade_info: Some(pb::DowngradeInfo::default()),
         })
-    }
-
-    /// There are never any alarms, so a script that clears them succeeds.
-    pub(super) async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Status> {
-        if request.action() == pb::alarm_request::AlarmAction::Activate {
-            return Err(Status::unimplemented(
-                "lockstep: there are no alarms to raise; a full store accepts writes again after a compaction",
-            ));
-        }
-        let head = self.api.head().await?;
-        Ok(pb::AlarmResponse { header: self.api.header(head.revision), alarms: Vec::new() })
     }
 
     /// Waits until the memory of compacted events is free, so that a later status shows the smaller size.

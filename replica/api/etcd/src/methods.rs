@@ -20,7 +20,7 @@ const FREE_OPERATIONS: usize = 4;
 /// The encoded response of a unary method.
 pub(super) struct Reply {
     pub first: Bytes,
-    /// The size of the further pieces, and the pieces. Each consists of whole fields.
+    /// The size of the further pieces, and the pieces. Only a nested message may span several.
     pub rest: Option<(usize, Messages)>,
 }
 
@@ -33,8 +33,8 @@ impl From<Bytes> for Reply {
 impl Call {
     /// Serves a method that has one request and one response.
     pub(super) async fn unary(&self, path: &str, request: Bytes) -> Result<Reply, Status> {
-        if self.api.leadership.is_starting() {
-            Box::pin(self.await_start(path)).await?;
+        if !self.api.admits_all() {
+            Box::pin(self.admit(path, Some(&request))).await?;
         }
         self.api.running()?;
         if self.needs_leader {
@@ -53,12 +53,14 @@ impl Call {
             // The box keeps the rare methods out of the size of every call's task.
             _ => return Box::pin(self.other_unary(path, request)).await.map(Reply::from),
         };
-        Ok(Reply::from(match self.operation(operation).await? {
-            Response::ResponseRange(response) => encode(&response),
-            Response::ResponsePut(response) => encode(&response),
-            Response::ResponseDeleteRange(response) => encode(&response),
-            Response::ResponseTxn(response) => encode(&response),
-        }))
+        let large = match self.execute(operation).await? {
+            Ok(Response::ResponseRange(response)) => return Ok(encode(&response).into()),
+            Ok(Response::ResponsePut(response)) => return Ok(encode(&response).into()),
+            Ok(Response::ResponseDeleteRange(response)) => return Ok(encode(&response).into()),
+            Ok(Response::ResponseTxn(response)) => return Ok(encode(&response).into()),
+            Err(large) => large,
+        };
+        Box::pin(self.clone().download_response(large)).await
     }
 
     async fn other_unary(&self, path: &str, request: Bytes) -> Result<Bytes, Status> {
@@ -98,8 +100,8 @@ impl Call {
 
     /// Serves a method for which [`is_stream`] holds.
     pub(super) async fn stream(self, path: &str, requests: Messages) -> Result<Messages, Status> {
-        if self.api.leadership.is_starting() {
-            Box::pin(self.await_start(path)).await?;
+        if !self.api.admits_all() {
+            Box::pin(self.admit(path, None)).await?;
         }
         self.api.running()?;
         if !self.needs_leader {

@@ -13,7 +13,10 @@ use lockstep_etcd::pb::event::EventType;
 use lockstep_etcd::pb::range_request::{SortOrder, SortTarget};
 use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::{Error, Operation, Response, pb};
+use lockstep_replica_ingress::replica::Stage;
 use lockstep_replica_net::budget::{Charge, Pool};
+use lockstep_replica_port::Wait;
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -95,17 +98,48 @@ pub(super) struct Place {
     pub header: Option<pb::ResponseHeader>,
 }
 
+/// The waiters that may have a key which their clients do not know of. Each holds a receiver.
+#[derive(Default)]
+pub(super) struct Waiters(watch::Sender<()>);
+
+impl Waiters {
+    /// Waits until there is none. A key that a stopped replica has left behind would get the lock and keep it.
+    pub async fn gone(&self) {
+        self.0.closed().await;
+    }
+}
+
+/// What the tasks of a waiter hold.
+struct Holdings {
+    charge: Charge,
+    _counted: watch::Receiver<()>,
+}
+
 /// Removes a waiter's key when it is dropped, unless it has been disarmed.
-struct Withdrawal(Option<(Call, pb::TxnRequest, Charge)>);
+struct Withdrawal(Option<(Call, pb::TxnRequest, Holdings)>);
+
+impl Withdrawal {
+    /// Moves the waiter's memory to the pool for watches, so that it is not missing for the call that ends the wait.
+    fn charge_as_lasting(&mut self) -> Result<(), Status> {
+        if let Some((call, _, Holdings { charge, .. })) = &mut self.0 {
+            *charge = call.account.admit(Pool::Watches, charge.bytes()).map_err(|_| Wait::refusal())?;
+        }
+        Ok(())
+    }
+}
 
 impl Drop for Withdrawal {
     fn drop(&mut self) {
         // A call can also be dropped with its runtime, at exit.
-        if let (Some((call, delete, charge)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+        if let (Some((call, delete, holdings)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
             runtime.spawn(async move {
-                let _charge = charge;
-                if let Err(error) = call.txn(delete).await {
-                    tracing::debug!(%error, "could not remove a waiter's key; it ends with its lease");
+                let _holdings = holdings;
+                // The key outlasts an outage, because leases do not run out meanwhile.
+                while let Err(error) = call.txn(delete.clone()).await {
+                    if !is_outage(&error) {
+                        return tracing::debug!(%error, "could not remove a waiter's key; it ends with its lease");
+                    }
+                    sleep(OUTAGE_PAUSE).await;
                 }
             });
         }
@@ -121,13 +155,21 @@ impl Call {
         let sign = if lease < 0 { "-" } else { "" };
         let key: Bytes = [&*queue.prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into();
         let charge = self.account.charge(Pool::Calls, TASK_BYTES + key.len() + value.len())?;
+        let holdings = Holdings { charge, _counted: self.api.waiters.0.subscribe() };
         let put = pb::PutRequest { key, value, lease, prev_kv: true, ..Default::default() };
         // A write outlives a cancelled call. The task does too, and then drops the withdrawal.
-        let joining = Call { timeout: DETACHED_TIMEOUT, ..self.clone() }.join(put, queue.clone(), charge);
+        let joining = Call { timeout: DETACHED_TIMEOUT, wait: None, ..self.clone() }.join(put, queue.clone(), holdings);
         let (mut place, is_first, mut withdrawal) = tokio::spawn(joining).await.map_err(|_| Error::Stopped)??;
-        // As in etcd, `hasleader` concerns only the arrival of a unary call.
-        let waiter = Call { needs_leader: false, ..self.clone() };
-        let is_first = is_first || waiter.advance(queue, &mut place).await?;
+        let is_first = is_first || {
+            withdrawal.charge_as_lasting()?;
+            // As in etcd, `hasleader` concerns only the arrival of a unary call.
+            let waiter = Call { needs_leader: false, ..self.clone() };
+            tokio::select! {
+                biased;
+                () = self.api.ingress.reached(Stage::Draining) => return Err(Error::Stopped.into()),
+                is_first = waiter.advance(queue, &mut place) => is_first?,
+            }
+        };
         withdrawal.0.take();
         Ok(is_first.then_some(place))
     }
@@ -137,7 +179,7 @@ impl Call {
         self,
         put: pb::PutRequest,
         queue: Queue,
-        charge: Charge,
+        holdings: Holdings,
     ) -> Result<(Place, bool, Withdrawal), Status> {
         let (key, lease) = (put.key.clone(), put.lease);
         let first = pb::RangeRequest { keys_only: true, ..queue.first() };
@@ -149,7 +191,7 @@ impl Call {
             _ => written,
         };
         let is_first = found(&response).is_some_and(|first| first.key == key);
-        let withdrawal = Withdrawal(Some((self, queue.withdrawal(&key, created, written), charge)));
+        let withdrawal = Withdrawal(Some((self, queue.withdrawal(&key, created, written), holdings)));
         Ok((Place { key, lease, created, header: response.header }, is_first, withdrawal))
     }
 

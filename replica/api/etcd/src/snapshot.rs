@@ -47,9 +47,15 @@ struct Download {
 }
 
 impl Call {
-    /// Starts a download. The check of the caller has made this replica catch up, if it could. As in etcd, a replica
-    /// without a quorum hands out what it has, which may be all that is left.
+    /// Starts a download. Unlike etcd, a replica without a leader refuses it, because a scheduled backup would
+    /// otherwise keep succeeding with the same old state.
     pub(super) async fn snapshot(self) -> Result<Messages, Status> {
+        if !self.catch_up().await? {
+            return Err(Status::unavailable(
+                "lockstep: this replica reaches no leader, so its state may be old; try another replica, or use \
+                 `lockstep recover` if the quorum is lost for good",
+            ));
+        }
         let permit =
             timeout(PERMIT_WAIT_MAX, Arc::clone(&self.api.snapshots.0).acquire_owned()).await.map_err(|_| {
                 Status::resource_exhausted(format!(

@@ -13,6 +13,7 @@ use lockstep_etcd::watch::{Batch, NO_WATCH, Options, Read, ReadError, Step, Stre
 use lockstep_etcd::{Budget, Error, Guard, Head, KeyRange, View, pb};
 use lockstep_replica_net::budget::{Charge, Exhausted, Pool};
 use lockstep_replica_net::client_limits::WATCH_STREAM_BYTES;
+use lockstep_replica_port::Wait;
 use lockstep_tls::Role;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
@@ -45,6 +46,7 @@ impl Call {
     pub(super) fn watch(self, requests: Messages) -> Result<Messages, Status> {
         // New streams leave the reserve of the pool to watches. Clients retry a stream that is refused, but not a watch.
         let charge = self.account.admit(Pool::Watches, WATCH_STREAM_BYTES).map_err(|_| unavailable(FULL))?;
+        self.wait.iter().try_for_each(Wait::begin)?;
         let seat = (charge, Arc::clone(&self.api.watches.streams));
         self.api.start_watch_hub();
         let outage = self.api.watches.outage().boxed();

@@ -1,6 +1,6 @@
 //! The `grpc.health.v1` service, which Kubernetes probes, load balancers and gRPC clients call.
 //!
-//! [`Ingress::is_live`] and [`Ingress::is_ready`] define the two conditions that it reports.
+//! [`Ingress::is_live`], [`Ingress::is_ready`] and [`Ingress::is_serving`] define the conditions that it reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) enum Condition {
     Live,
     Ready,
-    /// The replica is ready and has the crash model.
+    /// The replica is serving and has the crash model.
     ReadyUnsigned,
     /// It also runs the key-value store.
     ReadyKeyValue,
@@ -51,18 +51,18 @@ pub(crate) enum Condition {
 /// The implementation of `grpc.health.v1.Health`.
 pub(crate) struct HealthService {
     ingress: Arc<Ingress>,
-    /// Changes when the liveness or the readiness does, and closes when the replica drains.
-    changes: watch::Receiver<[bool; 2]>,
+    /// Changes when one of the conditions does, and closes when the replica drains.
+    changes: watch::Receiver<[bool; 3]>,
 }
 
 impl HealthService {
     pub fn start(ingress: Arc<Ingress>) -> Self {
-        let (sender, changes) = watch::channel([true, false]);
+        let (sender, changes) = watch::channel([true, false, false]);
         let watched = Arc::clone(&ingress);
         tokio::spawn(async move {
             loop {
                 let stage = watched.stage();
-                let health = [watched.is_live(), watched.is_ready()];
+                let health = conditions(&watched);
                 sender.send_if_modified(|known| std::mem::replace(known, health) != health);
                 if stage >= Stage::Draining {
                     return;
@@ -83,7 +83,7 @@ impl Health for HealthService {
         let Some(condition) = condition(&request.get_ref().service) else {
             return Err(Status::not_found("unknown service; use the empty name or a name that reflection lists"));
         };
-        let status = status(&self.ingress, Some(condition), [self.ingress.is_live(), self.ingress.is_ready()]);
+        let status = status(&self.ingress, Some(condition), conditions(&self.ingress));
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 
@@ -91,7 +91,7 @@ impl Health for HealthService {
         let condition = condition(&request.get_ref().service);
         let start = (Arc::clone(&self.ingress), self.changes.clone(), None);
         let statuses = stream::unfold(start, move |(ingress, mut changes, sent)| async move {
-            let differs = |health: &[bool; 2]| Some(status(&ingress, condition, *health)) != sent;
+            let differs = |health: &[bool; 3]| Some(status(&ingress, condition, *health)) != sent;
             let health = *changes.wait_for(differs).await.ok()?;
             let status = status(&ingress, condition, health);
             Some((Ok(HealthCheckResponse { status: status.into() }), (ingress, changes, Some(status))))
@@ -109,15 +109,19 @@ fn condition(service: &str) -> Option<Condition> {
         .find_map(|(name, condition)| (name == service).then_some(condition))
 }
 
-fn status(ingress: &Ingress, condition: Option<Condition>, [live, ready]: [bool; 2]) -> ServingStatus {
+fn conditions(ingress: &Ingress) -> [bool; 3] {
+    [ingress.is_live(), ingress.is_ready(), ingress.is_serving()]
+}
+
+fn status(ingress: &Ingress, condition: Option<Condition>, [live, ready, serving]: [bool; 3]) -> ServingStatus {
     let is_serving = match condition {
         None => return ServingStatus::ServiceUnknown,
         Some(Condition::Live) => live,
         Some(Condition::Ready) => ready,
         Some(Condition::ReadyByzantine) => ready && ingress.settings.is_byzantine(),
         Some(Condition::ReadyUnsigned | Condition::ReadyKeyValue) if ingress.settings.is_byzantine() => false,
-        Some(Condition::ReadyUnsigned) => ready,
-        Some(Condition::ReadyKeyValue) => ready && ingress.running().is_some_and(|it| it.machine.is_key_value()),
+        Some(Condition::ReadyUnsigned) => serving,
+        Some(Condition::ReadyKeyValue) => serving && ingress.running().is_some_and(|it| it.machine.is_key_value()),
     };
     if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

@@ -16,7 +16,6 @@ mod named;
 mod openapi;
 mod receipts;
 
-use axum::http::header::ALLOW;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode};
 use futures::future::BoxFuture;
@@ -43,14 +42,16 @@ enum Route {
     Events,
     OpenApi,
     Status,
+    Ready,
 }
 
-const ROUTES: [(Method, &str, Route); 5] = [
+const ROUTES: [(Method, &str, Route); 6] = [
     (Method::POST, CALL, Route::Call),
     (Method::POST, QUERY, Route::Query),
-    (Method::GET, "/v1/events", Route::Events),
+    (Method::GET, http::EVENTS, Route::Events),
     (Method::GET, "/v1/openapi.json", Route::OpenApi),
     (Method::GET, http::STATUS, Route::Status),
+    (Method::GET, http::READY, Route::Ready),
 ];
 
 /// Returns the HTTP API of a replica or of a gateway.
@@ -68,7 +69,8 @@ impl HttpFrontEnd for HttpApi {
     fn serve<'a>(&'a self, request: Request<Body>, account: &'a Account) -> BoxFuture<'a, Response<Body>> {
         Box::pin(async move {
             let (request, body) = request.into_parts();
-            let response = self.route(&request, body, account).await.unwrap_or_else(ApiError::into_response);
+            let mut response = self.route(&request, body, account).await.unwrap_or_else(ApiError::into_response);
+            self.backend.name_service(response.headers_mut());
             http::with_common_headers(&request, response)
         })
     }
@@ -78,19 +80,28 @@ impl HttpApi {
     async fn route(&self, request: &Parts, body: Body, account: &Account) -> Result<Response<Body>, ApiError> {
         http::check_origin(request)
             .map_err(|reason| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", reason))?;
-        let (path, name) = named::split(request.uri.path());
+        let (path, name) = match request.uri.path() {
+            // This is HAProxy's default health check.
+            "/" | "*" if request.method == Method::OPTIONS => (http::READY, None),
+            path => named::split(path),
+        };
         let Some((method, _, route)) = ROUTES.into_iter().find(|(_, known, _)| *known == path) else {
             return Err(wrong_route(StatusCode::NOT_FOUND, "not_found", "no such path"));
         };
-        if request.method != method {
-            let error = wrong_route(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "wrong method for this path");
-            let mut response = error.into_response();
-            response.headers_mut().extend(method.as_str().parse().map(|method| (ALLOW, method)));
-            return Ok(response);
-        }
+        let route = match route {
+            Route::Status | Route::Ready if request.method == Method::OPTIONS => Route::Ready,
+            _ if request.method == Method::OPTIONS => return Ok(http::options(&method)),
+            route if http::serves(&method, &request.method) => route,
+            _ => {
+                let error =
+                    wrong_route(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "wrong method for this path");
+                return Ok(http::allow(&method, error.into_response()));
+            }
+        };
+        self.backend.check_service(&request.headers)?;
         let access = Access::of(&request.extensions);
         if let Backend::Replica(ingress) = &self.backend {
-            access.admit(ingress, path)?;
+            access.admit(ingress, if route == Route::Ready { http::STATUS } else { path })?;
         }
         match route {
             Route::Call | Route::Query | Route::Events | Route::OpenApi if self.backend.needs_signatures() => {
@@ -106,6 +117,7 @@ impl HttpApi {
                 Backend::Replica(ingress) => Self::status(ingress, access),
                 Backend::Gateway(gateway) => Ok(Self::gateway_status(gateway).await),
             },
+            Route::Ready => Ok(http::allow(&method, self.ready(access).await.unwrap_or_else(ApiError::into_response))),
         }
     }
 
@@ -147,6 +159,18 @@ impl HttpApi {
         Ok(response)
     }
 
+    /// Reports the field `ready` of the status as a status code, which is all that most load balancers look at.
+    async fn ready(&self, access: &Access) -> Result<Response<Body>, ApiError> {
+        let problem = match &self.backend {
+            Backend::Replica(ingress) => ingress.readiness(access)?.1,
+            Backend::Gateway(gateway) => gateway.machine_status().await.err(),
+        };
+        match problem {
+            Some(problem) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", problem)),
+            None => Ok(json_response(StatusCode::OK, &json!({ "ready": true }))),
+        }
+    }
+
     /// Describes this replica from its last published state, without asking the leader.
     fn status(ingress: &Ingress, access: &Access) -> Result<Response<Body>, ApiError> {
         let running = ingress.check_running(None)?;
@@ -156,7 +180,7 @@ impl HttpApi {
             "service": running.genesis.service.to_string(),
             "replica": status.slot.to_string(),
             "leader": status.leader.map(|leader| leader.to_string()),
-            "ready": ingress.is_ready(),
+            "ready": not_ready.is_none(),
             "not_ready": not_ready,
             "applied": status.applied.get(),
             "state_machine": running.genesis.machine,

@@ -47,7 +47,7 @@ const GROW_INTERVAL: Duration = Duration::from_millis(50);
 pub enum Pool {
     /// What an HTTP/2 client has sent ahead of its turn. It has arrived, so it cannot wait.
     Buffers,
-    /// Open calls, and the requests in flight on a stream.
+    /// Calls that end by themselves, and the requests in flight on a stream.
     Calls,
     /// Request messages, from their first byte.
     Messages,
@@ -57,10 +57,13 @@ pub enum Pool {
     Responses,
     /// Watches and their streams. They last, so they are refused rather than queued.
     Watches,
+    /// Other streams that stay open, such as those that carry requests or renew leases. They use the memory of
+    /// [`Pool::Watches`], but a connection has an allowance and a share for them that its watches cannot use up.
+    Streams,
 }
 
 impl Pool {
-    /// All pools.
+    /// All pools that have memory of their own.
     pub const ALL: [Pool; 6] =
         [Pool::Buffers, Pool::Calls, Pool::Messages, Pool::Pending, Pool::Responses, Pool::Watches];
 
@@ -70,13 +73,19 @@ impl Pool {
             Pool::Calls => 28 << 10,
             Pool::Buffers | Pool::Messages | Pool::Pending | Pool::Responses => 4 << 10,
             Pool::Watches => 0,
+            Pool::Streams => 32 << 10,
         }
+    }
+
+    /// Returns the index of the pool whose memory this one uses.
+    fn index(self) -> usize {
+        (if self == Pool::Streams { Pool::Watches } else { self }) as usize
     }
 
     /// Returns the multiple of the free memory up to which a connection gets more. With 1 it gets half of the pool.
     fn share_of_free(self) -> usize {
         match self {
-            Pool::Buffers | Pool::Calls | Pool::Watches => 7,
+            Pool::Buffers | Pool::Calls | Pool::Watches | Pool::Streams => 7,
             Pool::Messages | Pool::Pending | Pool::Responses => 1,
         }
     }
@@ -123,7 +132,7 @@ impl Budget {
     }
 
     fn ledger(&self, pool: Pool) -> MutexGuard<'_, Ledger> {
-        self.ledgers[pool as usize].lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledgers[pool.index()].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -133,7 +142,7 @@ pub struct Account(Arc<Holdings>);
 
 struct Holdings {
     budget: Arc<Budget>,
-    shares: [Share; Pool::ALL.len()],
+    shares: [Share; Pool::Streams as usize + 1],
     /// The bytes of messages that have arrived.
     arrivals: AtomicUsize,
     scans: Arc<Semaphore>,
@@ -231,6 +240,11 @@ impl Account {
         self.claim(pool, Claim::Started, bytes)
     }
 
+    /// Charges a new stream. A connection's first one beyond its allowance may use the reserve of the pool.
+    pub fn admit_stream(&self, bytes: usize) -> Result<Charge, Exhausted> {
+        self.claim(Pool::Streams, if self.held(Pool::Streams) == 0 { Claim::Started } else { Claim::New }, bytes)
+    }
+
     /// Charges new work when it is its turn.
     pub async fn wait(&self, pool: Pool, bytes: usize) -> Result<Charge, Exhausted> {
         self.wait_within(pool, bytes, WAIT_MAX).await
@@ -262,7 +276,7 @@ impl Account {
 
     /// Returns whether this connection is in the way in any pool but that of watches, which may stay idle.
     pub fn is_in_the_way(&self) -> bool {
-        let pools = [Pool::Buffers, Pool::Calls, Pool::Messages, Pool::Responses];
+        let pools = [Pool::Buffers, Pool::Calls, Pool::Messages, Pool::Responses, Pool::Streams];
         pools.into_iter().any(|pool| self.is_in_the_way_of(pool))
     }
 
@@ -369,7 +383,7 @@ impl Charge {
 
     /// Waits until the charge has grown or has the overdraft.
     async fn wait_to_grow(&mut self, bytes: usize) {
-        let mut overdraft = pin!(Arc::clone(&self.account.0.budget.overdrafts[self.pool as usize]).acquire_owned());
+        let mut overdraft = pin!(Arc::clone(&self.account.0.budget.overdrafts[self.pool.index()]).acquire_owned());
         while self.overdraft.is_none() {
             let permit = timeout(GROW_INTERVAL, &mut overdraft).await;
             if self.resize(bytes).is_ok() {

@@ -1,7 +1,8 @@
 //! Charges for responses, whose size is known only once they exist.
 //!
 //! A response holds its charge until the last reference to its bytes is dropped. A read whose response does not fit is
-//! discarded, and repeated when it is its turn. The reply to a write cannot be repeated, so it does not queue.
+//! discarded, and repeated when it is its turn. The reply to a write cannot be repeated, so it may exceed the pool.
+//! Further writes then wait before they are executed. The replies of one block are limited, which bounds the excess.
 
 use bytes::Bytes;
 
@@ -9,6 +10,8 @@ use super::{Account, Charge, Claim, Exhausted, Pool};
 
 /// Responses up to this size, which are the majority, are not counted. The charge for their call covers them.
 pub const SMALL_REPLY_BYTES: usize = 1 << 10;
+/// The room for which a write waits while the pool is exceeded. It is about the size of the largest reply.
+const WRITE_REPLY_BYTES: usize = 1 << 20;
 
 impl Account {
     /// Charges bytes that cannot be refused, even if they exceed the pool.
@@ -28,10 +31,12 @@ impl Account {
         self.attach(Claim::Started, reply)
     }
 
-    /// Charges the reply to a write, unless the pool is full.
-    #[inline]
-    pub fn hold_if_possible(&self, reply: Bytes) -> Option<Bytes> {
-        self.attach(Claim::Urgent, reply)
+    /// Returns the room that a write must reserve for its reply before it is executed, if any. A connection without
+    /// unread responses continues for longer, because the excess is not its doing.
+    pub fn room_for_write(&self) -> Option<usize> {
+        let ledger = self.0.budget.ledger(Pool::Responses);
+        let tolerated = if self.held(Pool::Responses) > 0 { ledger.limit } else { ledger.limit.saturating_mul(2) };
+        (ledger.used > tolerated).then_some(WRITE_REPLY_BYTES)
     }
 
     /// Returns the result of `read` once there is room for the size that it reports. The caller must have the response

@@ -121,3 +121,28 @@ async fn only_large_holders_are_in_the_way_and_only_of_others() {
         assert_eq!((large.is_in_the_way(), small.is_in_the_way()), (expected, false));
     }
 }
+
+#[test]
+fn writes_wait_once_their_replies_exceed_the_pool() {
+    let budget = Budget::new(|_| 1 << 20);
+    let (holder, bystander) = (Account::new(&budget), Account::new(&budget));
+    let (mut replies, mut waits) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        replies.push(holder.hold(vec![0; 1_000_000].into()));
+        waits.push([&holder, &bystander].map(|account| account.room_for_write().is_some()));
+    }
+    assert_eq!(waits, [[false, false], [true, false], [true, true]]);
+}
+
+#[test]
+fn streams_have_an_allowance_that_watches_cannot_take() {
+    let budget = Budget::new(|_| 1 << 20);
+    let account = Account::new(&budget);
+    let watches = account.charge(Pool::Watches, 1 << 20).unwrap();
+    let stream = account.admit_stream(32 << 10).unwrap();
+    assert!(account.admit_stream(1).is_err());
+    drop(watches);
+    let further = account.admit_stream(1000).unwrap();
+    assert_eq!((budget.used(Pool::Watches), budget.total_used()), (1000, 1000));
+    drop((stream, further));
+}

@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -71,8 +71,9 @@ pub struct Connection {
     caller: Caller,
     /// The bytes that [`Self::peek`] has read ahead.
     peeked: Bytes,
-    /// The timeout for the preface and the number of its bytes still missing. `None` once it has arrived.
-    preface: Option<(Pin<Box<Sleep>>, usize)>,
+    /// The timeout for the preface, if it has started.
+    preface_timeout: Option<Pin<Box<Sleep>>>,
+    received: Received,
     /// If a write is blocked, the time of its next check and the time for which it has waited.
     blocked: Option<(Pin<Box<Sleep>>, Duration)>,
     has_blocked_too_long: Box<dyn Fn(Duration) -> bool + Send + Sync>,
@@ -113,6 +114,17 @@ impl ReadLimit {
     }
 }
 
+/// The number of bytes that a connection has read. Clones share it.
+#[derive(Clone, Default)]
+pub struct Received(Arc<AtomicU64>);
+
+impl Received {
+    /// Returns the current number.
+    pub fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 impl Connection {
     /// Wraps an accepted socket that has got a seat.
     pub fn new(stream: TcpStream, address: SocketAddr, seat: Arc<Seat>) -> Self {
@@ -123,17 +135,29 @@ impl Connection {
         // A dual-stack socket reports an IPv4 caller in IPv6 notation.
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         let caller = Caller { address, seat, key: None, identity: None };
-        let preface = Some((Box::pin(sleep(PREFACE_TIMEOUT)), PREFACE_BYTES));
         Connection {
             stream,
             caller,
             peeked: Bytes::new(),
-            preface,
+            preface_timeout: Some(Box::pin(sleep(PREFACE_TIMEOUT))),
+            received: Received::default(),
             blocked: None,
             has_blocked_too_long: Box::new(|waited| waited >= WRITE_TIMEOUT),
             since_yield: 0,
             read_limit: None,
         }
+    }
+
+    /// Starts the timeout for the preface only with its first byte. HTTP/1 clients may connect long before they send.
+    #[must_use]
+    pub fn patient(mut self) -> Self {
+        self.preface_timeout = None;
+        self
+    }
+
+    /// Returns the count of the bytes that have been read.
+    pub fn received(&self) -> Received {
+        self.received.clone()
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
@@ -239,16 +263,14 @@ impl AsyncRead for Connection {
             return Poll::Ready(Ok(()));
         }
         let read = self.read_in_turn(cx, buf)?;
-        if let Some((timeout, missing)) = &mut self.preface {
-            match read {
-                Poll::Ready(bytes) if bytes >= *missing => self.preface = None,
-                Poll::Ready(bytes) => *missing -= bytes,
-                Poll::Pending => {
-                    ready!(timeout.as_mut().poll(cx));
-                    let message = "timed out waiting for the first request";
-                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
-                }
-            }
+        let bytes = if let Poll::Ready(bytes) = read { bytes as u64 } else { 0 };
+        let received = self.received.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if received >= PREFACE_BYTES as u64 {
+            self.preface_timeout = None;
+        } else if read.is_pending() && (received > 0 || self.preface_timeout.is_some()) {
+            ready!(self.preface_timeout.get_or_insert_with(|| Box::pin(sleep(PREFACE_TIMEOUT))).as_mut().poll(cx));
+            let message = "timed out waiting for the first request";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
         }
         read.map(|_| Ok(()))
     }

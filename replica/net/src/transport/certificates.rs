@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -35,6 +36,8 @@ pub struct Tls {
     pub(super) leases: Leases,
     /// The reason why the current files are not in use.
     pub(super) reload_error: Mutex<Option<String>>,
+    /// Whether the replica's own chain was valid at the last check.
+    pub(super) is_valid: AtomicBool,
     pub(super) metrics: TlsMetrics,
 }
 
@@ -74,6 +77,7 @@ impl Tls {
             etcd: OnceLock::new(),
             leases: Leases::default(),
             reload_error: Mutex::default(),
+            is_valid: AtomicBool::new(true),
             metrics: metrics.clone(),
         });
         tls.announce();
@@ -115,6 +119,11 @@ impl Tls {
     /// Returns the warnings about the expiry of the CAs and of the clients' certificates.
     pub fn warnings(&self, now: SystemTime) -> [Option<Warning>; 2] {
         [expiry::of_authorities(&self.certificates.current(), now), self.leases.client_warning(now)]
+    }
+
+    /// Returns whether no client can connect, because they need TLS and the replica's own chain has expired.
+    pub fn locks_clients_out(&self) -> bool {
+        self.clients.is_required && !self.is_valid.load(Ordering::Relaxed)
     }
 
     /// Returns whether a port refuses plaintext.

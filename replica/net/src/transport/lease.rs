@@ -101,7 +101,7 @@ impl Leases {
         let (state, lease) = watch::channel(LeaseState::Current);
         let infos: Vec<_> = chain.iter().filter_map(|der| CertificateInfo::from_der(der).ok()).collect();
         let expiries = infos.iter().map(|info| info.not_after).collect();
-        let client = infos.into_iter().next().filter(|_| holder.is_client());
+        let client = infos.into_iter().min_by_key(expiry::overdue_at).filter(|_| holder.is_client());
         let (chain, verified_with) = (chain.to_vec(), Arc::downgrade(material));
         let entry = Entry { state, holder, client, chain, verified_with, expiries, closes_at: None };
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).push(entry);

@@ -18,7 +18,7 @@ metrics! {
         certificate_start: Gauge = "tls_certificate_start_timestamp_seconds",
         /// Unix time at which this replica's certificate expires, or 0 if it has none
         certificate_expiry: Gauge = "tls_certificate_expiry_timestamp_seconds",
-        /// Unix time at which the last of the trusted CAs expires, or 0 if there is none
+        /// Unix time at which the first CA above this replica's certificate expires, or 0 if it has none
         ca_expiry: Gauge = "tls_ca_expiry_timestamp_seconds",
         /// Open client connections that do not use TLS
         pub plaintext_clients: Gauge = "client_connections_plaintext",
@@ -51,10 +51,9 @@ impl TlsMetrics {
     }
 
     pub(super) fn observe_certificates(&self, material: &Material) {
-        let last_ca = material.authorities().iter().map(|authority| authority.not_after).max();
         self.certificate_start.set(signed(unix_seconds(material.certificate().not_before)));
         self.certificate_expiry.set(signed(unix_seconds(material.certificate().not_after)));
-        self.ca_expiry.set(signed(last_ca.map_or(0, unix_seconds)));
+        self.ca_expiry.set(signed(material.issuers_expiry(SystemTime::now()).map_or(0, unix_seconds)));
     }
 
     /// Counts a failed handshake, and returns the total of its port.

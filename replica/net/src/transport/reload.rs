@@ -1,7 +1,10 @@
 //! The thread that reloads the certificate files and reviews the [leases](super::lease) of open connections.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+
+use lockstep_tls::{CertificateInfo, Material, TlsError};
 
 use super::certificates::Tls;
 
@@ -12,17 +15,16 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) fn start(tls: &Arc<Tls>) -> std::io::Result<()> {
     let tls = Arc::downgrade(tls);
     let run = move || {
-        let mut was_valid = true;
         loop {
             std::thread::sleep(INTERVAL);
             let Some(tls) = tls.upgrade() else { return };
             reload(&tls);
             let (material, time) = (tls.certificates.current(), SystemTime::now());
-            let validity = material.certificate().check_time(time);
+            let validity = check_chain(&material, time);
+            let was_valid = tls.is_valid.swap(validity.is_ok(), Ordering::Relaxed);
             if let (true, Err(error)) = (was_valid, &validity) {
                 tracing::error!(%error, "this replica's certificate is not valid; replace the files in --tls-dir");
             }
-            was_valid = validity.is_ok();
             let errors = tls.leases.review(&material, time, Instant::now());
             if let Some(error) = errors.first() {
                 tracing::info!(connections = errors.len(), %error, "closing connections with invalid certificates");
@@ -30,6 +32,12 @@ pub(super) fn start(tls: &Arc<Tls>) -> std::io::Result<()> {
         }
     };
     std::thread::Builder::new().name("certificates".to_owned()).spawn(run).map(drop)
+}
+
+/// Checks a chain that was valid when it was loaded. Only time can change that, so the signatures are rarely verified.
+fn check_chain(material: &Material, time: SystemTime) -> Result<(), TlsError> {
+    let is_current = |der| CertificateInfo::from_der(der).is_ok_and(|info| info.check_time(time).is_ok());
+    if material.chain().iter().all(|der| is_current(der)) { Ok(()) } else { material.check(time) }
 }
 
 fn reload(tls: &Tls) {

@@ -3,11 +3,13 @@
 //! The port answers some of them itself, when it is full or a certificate expires, and uses the HTTP API's errors.
 
 mod error;
+mod methods;
 mod origin;
+mod path;
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Request, Response, StatusCode, Version};
+use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http_body_util::Full;
@@ -16,7 +18,9 @@ use serde_json::Value;
 use tonic::body::Body;
 
 pub use error::ApiError;
+pub use methods::{allow, options, reads_health, serves};
 pub use origin::check as check_origin;
+pub(crate) use path::{normalize, redirect};
 
 use crate::metadata;
 
@@ -26,6 +30,15 @@ pub const JSON: &str = "application/json";
 pub const EVENT_STREAM: &str = "text/event-stream";
 /// The path of the HTTP API's status.
 pub const STATUS: &str = "/v1/status";
+/// The path of its health check.
+pub const READY: &str = "/v1/ready";
+/// The path of its events.
+pub const EVENTS: &str = "/v1/events";
+
+/// Returns whether a path of the HTTP API only reports the replica's health. HAProxy checks `/` by default.
+pub(crate) fn is_status(path: &str) -> bool {
+    matches!(path, STATUS | READY | "/")
+}
 
 /// Returns whether a request is not a gRPC call. HTTP/1 never reaches a gRPC service, because a web page could then
 /// post to it.
@@ -37,8 +50,11 @@ pub(crate) fn is_plain<B>(request: &Request<B>) -> bool {
     request.version() != Version::HTTP_2 || !is_grpc()
 }
 
-/// Adds the headers that every response has.
+/// Adds the headers that every response has, and removes the body if the request is for the headers alone.
 pub fn with_common_headers(request: &Parts, mut response: Response<Body>) -> Response<Body> {
+    if request.method == Method::HEAD {
+        *response.body_mut() = Body::empty();
+    }
     let headers = response.headers_mut();
     // Replies come from the user's code. A browser must not guess that one is a page or a script.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -70,7 +70,7 @@ pub struct Args {
     pub peers: Vec<String>,
 
     /// Client address to advertise, used to redirect clients to the leader. Defaults to --client-listen, unless that is
-    /// a wildcard address
+    /// a wildcard address. The Etcd machine then uses the host of the peer address, or else the host name
     #[arg(long, env = "LOCKSTEP_ADVERTISE_CLIENT", value_name = "HOST:PORT")]
     pub advertise_client: Option<String>,
 

@@ -109,7 +109,7 @@ impl Callers {
                     }
                     ReplyTo::Stream { .. } => Answer::Refused(Refusal::Overloaded),
                 },
-                // It was executed, so its outcome is unknown. A retry with a session or a key gets the result.
+                // It was executed. Only a stream gets here, and its client asks again in its session.
                 (Err(_), RequestKind::Command) => Answer::Refused(Refusal::Deadline { never_proposed: false }),
             };
             if traced {
@@ -140,9 +140,8 @@ impl Callers {
 fn charge_answer(caller: &Caller, answer: Answer) -> Result<Answer, usize> {
     let is_read = caller.kind == RequestKind::Read;
     let charge = |reply: Bytes| match &caller.reply {
-        ReplyTo::Call(call) if reply.len() <= 2 * call.room => Some(call.charge.account().hold(reply)),
-        ReplyTo::Call(call) if is_read => call.charge.account().hold_in_turn(reply),
-        ReplyTo::Call(call) => call.charge.account().hold_if_possible(reply),
+        ReplyTo::Call(call) if !is_read || reply.len() <= 2 * call.room => Some(call.charge.account().hold(reply)),
+        ReplyTo::Call(call) => call.charge.account().hold_in_turn(reply),
         ReplyTo::Stream { sink, .. } => sink.charge.account().hold_within_share(reply),
     };
     let hold = |reply: Bytes| {

@@ -101,6 +101,10 @@ impl Replica for Host {
         Duration::from_micros(self.process.running().map_or(0, idle))
     }
 
+    fn has_expired_certificate(&self) -> bool {
+        self.process.tls.as_ref().is_some_and(|tls| tls.locks_clients_out())
+    }
+
     fn inspect(&self, inspection: Inspection) {
         if let Some(running) = self.process.running() {
             // The caller notices that its inspection was dropped.

@@ -6,6 +6,7 @@ use lockstep_etcd::pb::v3electionpb::election_client::ElectionClient;
 use lockstep_etcd::pb::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
 use lockstep_etcd::pb::v3lockpb::lock_client::LockClient;
 use lockstep_etcd::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use rustix::process::Signal;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
@@ -65,6 +66,30 @@ async fn lock_passes_in_order_and_skips_waiters_that_have_left() {
     revoke(replica, 0x1c).await;
     assert_eq!(retry.await.expect("no panic").expect("the holder's lease has ended").key, "lock/1b");
     assert!(get(replica, "lock/1b").await.is_some());
+}
+
+#[tokio::test]
+async fn replica_that_stops_removes_the_keys_of_its_waiters() {
+    let mut service = start(3).await;
+    let leader = service.leader().await;
+    let (stopping, other) = (&service.replicas[(leader + 1) % 3], &service.replicas[leader]);
+    tokio::join!(grant(other, 1), grant(other, 2), grant(other, 3), grant(other, 4));
+    enqueue(other, 1).await.await.expect("no panic").expect("the lock is free");
+    let (waiter, cancelled) = (enqueue(stopping, 2).await, enqueue(stopping, 3).await);
+    let (mut elections, request) =
+        (ElectionClient::new(stopping.channel()), CampaignRequest { name: bytes("lock"), lease: 4, value: bytes("") });
+    let candidate = tokio::spawn(async move { elections.campaign(request).await });
+    eventually("the candidate waits", || get(other, "lock/4")).await;
+
+    stopping.signal(Signal::TERM);
+    cancelled.abort();
+    for status in [waiter.await.expect("no panic").unwrap_err(), candidate.await.expect("no panic").unwrap_err()] {
+        assert_eq!(status.message(), "etcdserver: server stopped");
+    }
+    assert!(service.replicas[(leader + 1) % 3].exited().await.success());
+    for key in ["lock/2", "lock/3", "lock/4"] {
+        assert_eq!(get(&service.replicas[leader], key).await, None, "{key}");
+    }
 }
 
 #[tokio::test]

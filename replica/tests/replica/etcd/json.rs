@@ -86,6 +86,50 @@ async fn base64_may_have_line_breaks_either_alphabet_and_no_padding() {
 }
 
 #[tokio::test]
+async fn numbers_are_exact_or_refused() {
+    let service = start(1).await;
+    let grant = async |id: &str| {
+        let body = format!(r#"{{"x": [1.5, 1e300, true, "1.0\"2e3"], "TTL": 6e2, "ID":{id}}}"#);
+        post(&service.replicas[0], "/v3/lease/grant", &[], body.as_bytes()).await.json().await
+    };
+    for (id, granted) in [("7.5878697345679e+18", "7587869734567900000"), ("-9007199254740993.0", "-9007199254740993")]
+    {
+        let lease = grant(id).await;
+        assert_eq!([&lease["ID"], &lease["TTL"]], [granted, "600"], "{lease}");
+    }
+    for id in ["9007199254740993.5", "-9223372036854775809", "9.223372036854775808e18", "1e", "1.0 1.0"] {
+        assert_eq!(grant(id).await["code"], 3, "{id}");
+    }
+}
+
+#[tokio::test]
+async fn gateway_answers_other_methods_and_irregular_requests_as_etcd_does() {
+    let service = start(1).await;
+    let replica = &service.replicas[0];
+    for request in ["HEAD /metrics", "HEAD /version", "HEAD /health", "OPTIONS /metrics", "OPTIONS /v3/kv/range"] {
+        assert_eq!(send(replica, request, &[], b"").await.status, 200, "{request}");
+    }
+    let wrong = post(replica, "/health", &[], b"").await;
+    assert_eq!((wrong.status, wrong.header("allow")), (405, Some("GET, HEAD, OPTIONS")));
+    let moved = post(replica, "//v3/kv/range", &[], b"").await;
+    assert_eq!((moved.status, moved.header("location")), (307, Some("/v3/kv/range")));
+    for rest in ["\0", "}", "\n;x"] {
+        let body = format!(r#"{{"key": "YQ=="}}{rest}"#);
+        assert_eq!(post(replica, "/v3/kv/range", &[], body.as_bytes()).await.status, 200, "{rest:?}");
+    }
+}
+
+#[tokio::test]
+async fn events_of_the_own_api_are_refused_while_clients_must_log_in() {
+    let service = start(1).await;
+    let replica = &service.replicas[0];
+    super::caller::Caller::anonymous(replica.channel()).protect().await;
+    assert_eq!(send(replica, "GET /v1/events", &[], b"").await.error().await, "403 permission_denied");
+    let refusal = replica.machine().watch(lockstep_wire::v1::WatchRequest::default()).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::PermissionDenied, "{refusal}");
+}
+
+#[tokio::test]
 async fn largest_value_is_stored_and_returned() {
     let service = start(1).await;
     let replica = &service.replicas[0];

@@ -52,6 +52,54 @@ async fn range_above_the_memory_for_responses_is_read_as_it_is_downloaded() {
 }
 
 #[tokio::test]
+async fn write_gets_a_response_above_the_memory_for_responses() {
+    let service = many_watchers::start(256 << 20).await;
+    let (replica, value) = (&service.replicas[0], "v".repeat(400_000));
+    let fill = async |keys: usize| {
+        for number in 0..keys {
+            put(replica, &format!("k{number:02}"), &value).await;
+        }
+    };
+    let mut kv = KvClient::new(replica.channel()).max_decoding_message_size(usize::MAX);
+    fill(50).await;
+    let deleted = kv.delete_range(pb::DeleteRangeRequest { prev_kv: true, ..delete_all() }).await;
+    let deleted = deleted.expect("the response arrives").into_inner();
+    assert_eq!((deleted.deleted, deleted.prev_kvs.len(), deleted.header.map(|it| it.revision)), (50, 50, Some(52)));
+    assert!(deleted.prev_kvs.iter().all(|kv| kv.value == value));
+
+    // The gateway converts messages that span pieces.
+    fill(6).await;
+    let txn = br#"{"success": [{"request_range": {"key": "aw==", "range_end": "bA==", "sort_order": "DESCEND"}},
+        {"request_txn": {"success": [{"request_delete_range": {"key": "aw==", "range_end": "bA==", "prev_kv": true}}]}}]}"#;
+    let (mut text, mut received) = (post(replica, "/v3/kv/txn", &[], txn).await, Vec::new());
+    while let chunk @ [_, ..] = &json::chunk(&mut text).await[..] {
+        received.extend_from_slice(chunk);
+    }
+    let txn: serde_json::Value = serde_json::from_slice(&received).expect("JSON");
+    let (range, inner) = (&txn["responses"][0]["response_range"], &txn["responses"][1]["response_txn"]);
+    let delete = &inner["responses"][0]["response_delete_range"];
+    assert!(txn["succeeded"] == true && range["count"] == "6" && delete["deleted"] == "6");
+    assert!(range["kvs"][0]["key"] == "azA1" && range["kvs"][0] == delete["prev_kvs"][5]);
+}
+
+#[tokio::test]
+async fn write_whose_response_no_message_can_hold_says_that_it_was_executed() {
+    let service = start(1).await;
+    let replica = &service.replicas[0];
+    for number in 0..20 {
+        put(replica, &format!("k{number}"), &"v".repeat(900_000)).await;
+    }
+    let all =
+        Operation::RequestRange(pb::RangeRequest { key: bytes("k"), range_end: bytes("l"), ..Default::default() });
+    let operations = std::iter::repeat_n(all, 127).chain([Operation::RequestPut(put_request("written", ""))]);
+    let success = operations.map(|operation| pb::RequestOp { request: Some(operation) }).collect();
+    let status =
+        KvClient::new(replica.channel()).txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap_err();
+    assert!(status.code() == tonic::Code::DataLoss && status.message().contains("executed at revision 22"), "{status}");
+    assert_eq!(get(replica, "written").await.map(|kv| kv.mod_revision), Some(22));
+}
+
+#[tokio::test]
 async fn large_delete_runs_on_the_execution_thread() {
     let mut service = start(3).await;
     let replica = &service.replicas[0];

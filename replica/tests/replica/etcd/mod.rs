@@ -8,6 +8,7 @@ mod differential;
 mod json;
 mod kv;
 mod large_requests;
+mod long_lived;
 mod many_watchers;
 mod metrics;
 mod outages;
@@ -26,12 +27,12 @@ use lockstep_types::Genesis;
 use crate::service::{Replica, Service};
 
 /// Starts a service with the etcd machine, and waits for a leader.
-async fn start(replicas: usize) -> Service {
+pub async fn start(replicas: usize) -> Service {
     Service::bootstrapped_with(replicas, |genesis| genesis.machine = Genesis::ETCD.to_owned()).await
 }
 
 /// The same with options for the replicas.
-async fn start_with(replicas: usize, options: &[&str]) -> Service {
+pub async fn start_with(replicas: usize, options: &[&str]) -> Service {
     let mut service = Service::stopped(replicas);
     for replica in &mut service.replicas {
         options.iter().for_each(|option| replica.option(option));
@@ -47,12 +48,12 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn put_request(key: &str, value: &str) -> pb::PutRequest {
+pub fn put_request(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest { key: bytes(key), value: bytes(value), ..Default::default() }
 }
 
 /// Puts a value, and returns the revision.
-async fn put(replica: &Replica, key: &str, value: &str) -> i64 {
+pub async fn put(replica: &Replica, key: &str, value: &str) -> i64 {
     let response = KvClient::new(replica.channel()).put(put_request(key, value)).await.expect("the put succeeds");
     response.into_inner().header.expect("a header").revision
 }

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | [`routes`] | The path of each method |
 //! | [`requests`] | Reading JSON messages from a request body |
+//! | [`numbers`] | Reading their numbers exactly |
 //! | [`text`] | Converting a response to JSON |
 //! | [`probes`] | `/version`, `/metrics`, `/health`, `/livez` and `/readyz` |
 
+mod numbers;
 mod probes;
 mod requests;
 mod routes;
@@ -24,7 +26,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use lockstep_machine::MachineKind;
 use lockstep_replica_ingress::access::{Denial, EXPLANATION};
 use lockstep_replica_net::budget::Account;
-use lockstep_replica_port::etcd::{JsonLines, Probe, error_json, is_stream};
+use lockstep_replica_port::etcd::{JsonLines, Probe, error_json, is_stream, without_version};
 use lockstep_replica_port::http::{self, JSON};
 use prost_reflect::MethodDescriptor;
 use tokio::task::yield_now;
@@ -39,9 +41,15 @@ use requests::Requests;
 use text::Text;
 
 impl EtcdApi {
-    /// Returns whether the JSON gateway serves a path. It serves none unless the service has the etcd machine.
+    /// Returns whether the JSON gateway serves a path. It serves none if the service has another machine.
     pub fn serves_json(&self, path: &str) -> bool {
-        self.has_machine() && (routes::without_version(path).is_some() || Probe::of(path).is_some())
+        if self.has_machine() {
+            return without_version(path).is_some() || Probe::of(path).is_some();
+        }
+        // An empty replica may be about to join such a service, and clients would take status 404 as final.
+        self.ingress.running().is_none()
+            && self.ingress.settings.stored_machine.is_none()
+            && without_version(path).is_some()
     }
 
     /// Returns whether the service has the etcd machine, even if the engine has not started.
@@ -72,6 +80,9 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
         return Ok(probes::answer(probe, &call, request).await);
     }
     let (path, method) = routes::find(request.uri.path()).ok_or_else(|| Status::not_found("Not Found"))?;
+    if request.method == Method::OPTIONS {
+        return Ok(http::options(&Method::POST));
+    }
     if request.method != Method::POST {
         return Err(Status::unimplemented("Method Not Allowed"));
     }
@@ -82,14 +93,15 @@ async fn route(call: Call, request: &Parts, body: Body) -> Result<Response<Body>
         return serve_stream(call, tally, path, method, requests).await;
     }
     // The message holds its charge until the call has its response.
-    let (message, _charge) = requests.only().await.inspect_err(|status| tally.fail(status))?;
+    let (message, charge) = requests.only().await.inspect_err(|status| tally.fail(status))?;
+    let _charge = call.unless_waiting(charge);
     unary_response(tally.reply(call.unary(path, tally.request(message)).await)?, &method, call.account.clone())
 }
 
 /// Converts a large response only as fast as the client reads it.
 fn unary_response(reply: Reply, method: &MethodDescriptor, account: Account) -> Result<Response<Body>, Status> {
     let (missing, input) = reply.rest.unwrap_or_else(|| (0, stream::empty().boxed()));
-    let mut text = Text::new(method.output(), account.hold(reply.first)).expecting(missing);
+    let mut text = Text::of_pieces(method.output(), account.hold(reply.first), missing);
     let first = text.next_piece()?;
     if text.is_done() {
         return Ok(http::response(StatusCode::OK, JSON, first));

@@ -3,32 +3,42 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use axum::http::header::ALLOW;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method, Response, StatusCode};
+use axum::http::{Method, Response, StatusCode};
+use futures::future::join_all;
 use lockstep_consensus::Standing;
-use lockstep_replica_port::etcd::{LINEARIZABLE_READ, NON_LEARNER, Probe, SERIALIZABLE_READ};
+use lockstep_etcd::Error;
+use lockstep_replica_port::etcd::{LINEARIZABLE_READ, NON_LEARNER, Probe};
 use lockstep_replica_port::http::{self, JSON};
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::alarms::is_full;
 use crate::{Call, VERSION};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The time for which a check of liveness waits for the block in progress.
+/// The time for which a check waits for the block in progress before it asks whether the core thread responds.
 const BLOCK_WAIT: Duration = Duration::from_millis(250);
 
+/// The decision that depends on a check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// Whether to restart the replica.
+    Liveness,
+    /// Whether to send it requests, or to go on with a rollout.
+    Readiness,
+}
+
 pub(super) async fn answer(probe: Probe, call: &Call, request: &Parts) -> Response<Body> {
-    if request.method != Method::GET {
-        let mut response = http::response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".into());
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-        return response;
-    }
     let parameters: Vec<_> = request.uri.query().unwrap_or_default().split('&').collect();
-    match probe {
+    let response = match probe {
+        _ if !http::reads_health(&request.method) => {
+            http::response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n".into())
+        }
+        Probe::Version | Probe::Metrics if request.method == Method::OPTIONS => http::options(&Method::GET),
         Probe::Version => {
             let versions = json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION });
             http::response(StatusCode::OK, JSON, versions.to_string().into())
@@ -37,65 +47,106 @@ pub(super) async fn answer(probe: Probe, call: &Call, request: &Parts) -> Respon
             let page = Box::pin(call.api.scrape()).await;
             http::response(StatusCode::OK, lockstep_telemetry::MEDIA_TYPE, page.into())
         }
-        Probe::Health => health(call, parameters.contains(&"serializable=true")).await,
-        // A failed liveness probe would restart the replica, and with it the rebuild.
-        Probe::Checks(_) if request.uri.path().starts_with("/livez") && is_rebuilding(call) => {
-            run_checks(call, &[], &parameters).await
+        Probe::Health => {
+            let problem = health(call, &parameters).await.err();
+            let status = status_of(problem.is_none());
+            let health = json!({ "health": problem.is_none().to_string(), "reason": problem.unwrap_or_default() });
+            http::response(status, JSON, health.to_string().into())
         }
-        Probe::Checks(names) => run_checks(call, names, &parameters).await,
-    }
-}
-
-async fn health(call: &Call, is_serializable: bool) -> Response<Body> {
-    let problem = if is_serializable || call.api.has_leader() {
-        let read = check(call, if is_serializable { SERIALIZABLE_READ } else { LINEARIZABLE_READ }).await;
-        read.err().map(|status| format!("RANGE ERROR:{}", status.message()))
-    } else {
-        Some("RAFT NO LEADER".to_owned())
+        Probe::Checks(names) => {
+            let purpose = if request.uri.path().starts_with("/livez") { Purpose::Liveness } else { Purpose::Readiness };
+            run_checks(call, names, purpose, &parameters).await
+        }
     };
-    let is_healthy = problem.is_none();
-    let health = json!({ "health": is_healthy.to_string(), "reason": problem.unwrap_or_default() });
-    http::response(status_of(is_healthy), JSON, health.to_string().into())
+    http::allow(&Method::GET, response)
 }
 
-async fn run_checks(call: &Call, names: &[&str], parameters: &[&str]) -> Response<Body> {
-    let (mut report, mut is_healthy) = (String::new(), true);
-    for name in names {
-        if parameters.iter().any(|parameter| parameter.strip_prefix("exclude=") == Some(name)) {
-            continue;
-        }
-        let result = check(call, name).await;
-        is_healthy &= result.is_ok();
-        report.push_str(&match result {
+/// Returns etcd's reason if the replica is not healthy.
+async fn health(call: &Call, parameters: &[&str]) -> Result<(), String> {
+    let read = if parameters.contains(&"serializable=true") {
+        read_state(call, Purpose::Liveness).await
+    } else if call.api.has_leader() {
+        check(call, LINEARIZABLE_READ, Purpose::Readiness).await
+    } else {
+        return Err("RAFT NO LEADER".to_owned());
+    };
+    let failed = |status: Status| format!("RANGE ERROR:{}", status.message());
+    read.map_err(failed)?;
+    if !parameters.contains(&"exclude=NOSPACE") && is_full(&call.api.overview().await.map_err(failed)?.usage) {
+        return Err("ALARM NOSPACE".to_owned());
+    }
+    Ok(())
+}
+
+async fn run_checks(call: &Call, names: &[&str], purpose: Purpose, parameters: &[&str]) -> Response<Body> {
+    let is_excluded = |name: &str| parameters.iter().any(|parameter| parameter.strip_prefix("exclude=") == Some(name));
+    let names: Vec<&str> = names.iter().copied().filter(|name| !is_excluded(name)).collect();
+    let results = join_all(names.iter().map(|name| check(call, name, purpose))).await;
+    let is_healthy = results.iter().all(Result::is_ok);
+    let mut report = String::new();
+    if !is_healthy || parameters.iter().any(|parameter| parameter.split('=').next() == Some("verbose")) {
+        report.extend(names.iter().zip(results).map(|(name, result)| match result {
             Ok(()) => format!("[+]{name} ok\n"),
             Err(status) => format!("[-]{name} failed: {}\n", status.message()),
-        });
+        }));
     }
     if is_healthy {
-        if !parameters.iter().any(|parameter| parameter.split('=').next() == Some("verbose")) {
-            report.clear();
-        }
         report.push_str("ok\n");
     }
     http::response(status_of(is_healthy), TEXT, report.into())
 }
 
-async fn check(call: &Call, name: &str) -> Result<(), Status> {
-    // This fails if the replica's state may be wrong, so it is also the check for corruption.
-    let mut inspection = pin!(call.api.inspect(|_| ()));
-    // A slow block has the state on all replicas at once. They are alive as long as their core threads respond.
-    while timeout(BLOCK_WAIT, &mut inspection).await.ok().transpose()?.is_none() {
-        let overview = call.api.overview().await?;
-        if name == SERIALIZABLE_READ && overview.is_responsive {
-            break;
-        }
+async fn check(call: &Call, name: &str, purpose: Purpose) -> Result<(), Status> {
+    // A restart would not help a replica that loads or rebuilds its state, or that waits for a restore.
+    if purpose == Purpose::Liveness && (call.api.running().is_err() || is_rebuilding(call)) {
+        return if call.api.ingress.is_live() { Ok(()) } else { Err(unresponsive()) };
     }
+    // This fails if the replica's state may be wrong, so it is also the check for corruption.
+    read_state(call, purpose).await?;
     match name {
-        LINEARIZABLE_READ if !call.api.has_leader() => Err(lockstep_etcd::Error::NoLeader.into()),
-        LINEARIZABLE_READ => call.barrier().await,
+        LINEARIZABLE_READ if !call.api.has_leader() => Err(Error::NoLeader.into()),
+        LINEARIZABLE_READ => {
+            call.barrier().await?;
+            check_ready(call).await
+        }
         NON_LEARNER if is_learner(call)? => Err(Status::unavailable("this replica is not a voter")),
         _ => Ok(()),
     }
+}
+
+/// Checks that the state can be read. A slow block has the state on all replicas at once, so a core thread that
+/// responds counts too.
+async fn read_state(call: &Call, purpose: Purpose) -> Result<(), Status> {
+    let (ingress, mut inspection) = (&call.api.ingress, pin!(call.api.inspect(|_| ())));
+    loop {
+        if let Ok(result) = timeout(BLOCK_WAIT, &mut inspection).await {
+            return result;
+        }
+        if call.api.overview().await?.is_responsive {
+            return Ok(());
+        }
+        if !(if purpose == Purpose::Liveness { ingress.is_live() } else { ingress.is_ready() }) {
+            return Err(unresponsive());
+        }
+    }
+}
+
+/// A replica can still read while it shuts down, while its disk is stalled, or while it does not vote because its log
+/// was damaged. Stopping the next replica could then cost the quorum.
+async fn check_ready(call: &Call) -> Result<(), Status> {
+    let (ingress, summary) = (&call.api.ingress, call.api.overview().await?.summary);
+    if ingress.obstacle().is_none() && (summary.is_ready || summary.standing == Standing::Standby) {
+        return Ok(());
+    }
+    let reason = ingress.readiness(&call.access).ok().and_then(|(_, reason)| reason);
+    Err(Status::unavailable(format!(
+        "lockstep: this replica is not ready{}",
+        reason.map_or_else(String::new, |it| format!(": {it}"))
+    )))
+}
+
+fn unresponsive() -> Status {
+    Status::unavailable("lockstep: this replica has an unresponsive core thread")
 }
 
 fn is_rebuilding(call: &Call) -> bool {

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::numbers;
 use crate::Messages;
 
 /// The maximum number of JSON values in a message. A transaction with three full lists has about 3,000.
@@ -85,9 +86,11 @@ impl Requests {
             return Ok((Bytes::new(), self.account.empty_charge(Pool::Messages)));
         }
         let message = self.read_message().await?;
-        if self.find_message().await? {
+        // Like etcd, this ignores further bytes, such as the NUL of a C string. A second request must not get lost.
+        if self.skip_space().await? == Some(b'{') {
             return Err(malformed("this method takes only one JSON object"));
         }
+        self.discard().await;
         Ok(message)
     }
 
@@ -100,18 +103,25 @@ impl Requests {
         }
     }
 
-    /// Skips white space and byte order marks. Returns false at the end of the body.
+    /// Skips to the start of a message. Returns false at the end of the body.
     async fn find_message(&mut self) -> Result<bool, Status> {
+        match self.skip_space().await? {
+            Some(b'{') => Ok(true),
+            Some(_) => Err(malformed("expected a JSON object")),
+            None => Ok(false),
+        }
+    }
+
+    /// Skips white space and byte order marks, and returns the next byte.
+    async fn skip_space(&mut self) -> Result<Option<u8>, Status> {
         while self.has_more().await? {
             let start = self.rest.iter().position(|byte| !b" \t\r\n\xef\xbb\xbf".contains(byte));
             self.rest.advance(start.unwrap_or(self.rest.len()));
-            match self.rest.first() {
-                Some(b'{') => return Ok(true),
-                Some(_) => return Err(malformed("expected a JSON object")),
-                None => {}
+            if let Some(byte) = self.rest.first() {
+                return Ok(Some(*byte));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     async fn read_message(&mut self) -> Result<(Bytes, Charge), Status> {
@@ -140,7 +150,7 @@ impl Requests {
         charge.grow(2 * json.len() + scanner.values * VALUE_BYTES).await?;
         let (descriptor, is_small) = (self.descriptor.clone(), charge.bytes() <= INLINE_BYTES_MAX);
         let convert = move || {
-            let message = parse(descriptor, json)?;
+            let message = parse(descriptor, if scanner.has_numbers { with_exact_numbers(&json) } else { json })?;
             charge.resize(message.len())?;
             Ok((message, charge))
         };
@@ -171,6 +181,7 @@ struct Scanner {
     depth: usize,
     /// An upper bound on the number of values so far.
     values: usize,
+    has_numbers: bool,
     is_in_string: bool,
     is_escaped: bool,
 }
@@ -185,10 +196,33 @@ impl Scanner {
             b'{' | b'[' => (self.depth, self.values) = (self.depth + 1, self.values + 1),
             b'}' | b']' => self.depth -= 1,
             b',' => self.values += 1,
+            b'0'..=b'9' => self.has_numbers = true,
             _ => {}
         }
         self.depth == 0
     }
+}
+
+/// Rewrites the [`numbers`] of a JSON object.
+fn with_exact_numbers(json: &[u8]) -> Vec<u8> {
+    let (mut exact, mut scanner, mut token_bytes) = (Vec::with_capacity(json.len()), Scanner::default(), 0);
+    for byte in json {
+        scanner.ends_with(*byte);
+        if !scanner.is_in_string && numbers::is_numeric(*byte) {
+            token_bytes += 1;
+        } else if token_bytes > 0 {
+            let start = exact.len() - std::mem::take(&mut token_bytes);
+            if let Some(number) = numbers::exact(&exact[start..]) {
+                exact.splice(start.., number.into_bytes());
+            }
+        }
+        exact.push(*byte);
+        // Only invalid JSON has more numbers than separators. The parser refuses it at the first of them.
+        if exact.len() > json.len() + (scanner.values + 1) * VALUE_BYTES {
+            break;
+        }
+    }
+    exact
 }
 
 /// Converts a JSON object to an encoded message. serde_json limits its nesting to 128 levels.

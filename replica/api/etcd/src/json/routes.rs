@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use lockstep_etcd::pb::FILE_DESCRIPTOR_SET;
+use lockstep_replica_port::etcd::without_version;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 /// The paths below `/v3/`, with their gRPC paths. They are the `google.api.http` options of etcd's definitions, which
@@ -64,11 +65,6 @@ const ROUTES: &[(&str, &str)] = &[
 /// etcd's descriptors. Only a replica that receives a JSON request decodes them.
 pub(super) static DESCRIPTORS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the generated descriptors are valid"));
-
-/// Returns the rest of a path that starts with a version of the API.
-pub(super) fn without_version(path: &str) -> Option<&str> {
-    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
-}
 
 /// Returns the gRPC path and the descriptor of the method at an HTTP path.
 pub(super) fn find(path: &str) -> Option<(&'static str, MethodDescriptor)> {

@@ -18,35 +18,34 @@ const PIECE_BYTES: usize = 32 << 10;
 pub(super) struct Text {
     /// The messages that enclose the next field, from the outermost to the innermost.
     objects: Vec<Object>,
-    /// The size of the outermost message's fields that have not been fed in yet.
-    missing: usize,
+    /// The encoding that has been fed in and not written. It may end within a message, but not within another field.
+    input: Bytes,
 }
 
 struct Object {
     descriptor: MessageDescriptor,
-    /// The encoded fields that have not been written yet.
-    rest: Bytes,
+    /// The size of the fields that have not been started.
+    left: usize,
     previous: Option<FieldDescriptor>,
 }
 
 impl Text {
     pub fn new(descriptor: MessageDescriptor, message: Bytes) -> Self {
-        Text { objects: vec![Object { descriptor, rest: message, previous: None }], missing: 0 }
+        Text::of_pieces(descriptor, message, 0)
     }
 
-    /// Announces further fields of this size.
-    pub fn expecting(self, missing: usize) -> Self {
-        Text { missing, ..self }
+    /// Starts a message of which `missing` bytes are fed in later.
+    pub fn of_pieces(descriptor: MessageDescriptor, input: Bytes, missing: usize) -> Self {
+        Text { objects: vec![Object { descriptor, left: input.len() + missing, previous: None }], input }
     }
 
     /// Returns whether the next piece needs a call of [`Text::feed`].
     pub fn wants_fields(&self) -> bool {
-        self.missing > 0 && matches!(&self.objects[..], [outermost] if outermost.rest.is_empty())
+        self.input.is_empty() && self.objects.last().is_some_and(|object| object.left > 0)
     }
 
     pub fn feed(&mut self, fields: Bytes) {
-        self.missing = self.missing.saturating_sub(fields.len());
-        self.objects[0].rest = fields;
+        self.input = fields;
     }
 
     pub fn is_done(&self) -> bool {
@@ -68,7 +67,7 @@ impl Text {
         }
         if self.wants_fields() {
             // An empty slice would keep its buffer charged during the wait for the next one.
-            self.objects[0].rest = Bytes::new();
+            self.input = Bytes::new();
         }
         Ok(())
     }
@@ -76,23 +75,29 @@ impl Text {
     /// Writes one field, or the end of a message.
     fn step(&mut self, out: &mut String) -> Option<()> {
         let object = self.objects.last_mut()?;
-        if object.rest.is_empty() {
+        if object.left == 0 {
             out.push_str(object.previous.as_ref().map_or("{}", |last| if last.is_list() { "]}" } else { "}" }));
             return self.objects.pop().map(drop);
         }
-        let (number, wire_type) = decode_key(&mut object.rest).ok()?;
+        let before = self.input.len();
+        let (number, wire_type) = decode_key(&mut self.input).ok()?;
         let field = object.descriptor.get_field(number)?;
         let kind = field.kind();
         object.start_value(field, out);
-        let varint = decode_varint(&mut object.rest).ok()?;
+        let varint = decode_varint(&mut self.input).ok()?;
+        object.left = object.left.checked_sub(before - self.input.len())?;
         if wire_type == WireType::Varint {
             out.push_str(&scalar(&kind, varint)?);
             return Some(());
         }
-        let length = usize::try_from(varint).ok().filter(|length| *length <= object.rest.len())?;
-        let bytes = object.rest.split_to(length);
+        let length = usize::try_from(varint).ok()?;
+        object.left = object.left.checked_sub(length)?;
+        if let Kind::Message(descriptor) = kind {
+            self.objects.push(Object { descriptor, left: length, previous: None });
+            return Some(());
+        }
+        let bytes = (length <= self.input.len()).then(|| self.input.split_to(length))?;
         match kind {
-            Kind::Message(descriptor) => self.objects.push(Object { descriptor, rest: bytes, previous: None }),
             Kind::String => out.push_str(&Value::from(String::from_utf8_lossy(&bytes)).to_string()),
             Kind::Bytes => {
                 out.push('"');
