@@ -83,6 +83,8 @@ pub struct EtcdScrape<'a> {
     pub sample: Option<EtcdSample>,
     /// The number of keys, if they have been counted in time.
     pub keys: Option<u64>,
+    /// The writes that arrived while the replica could not submit them.
+    pub held_writes: u64,
 }
 
 impl EtcdScrape<'_> {

@@ -89,6 +89,9 @@ impl Call {
                 return Ok(());
             }
         }
+        if matches!(path.rsplit('/').next(), Some("Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke")) {
+            api.held_writes.inc();
+        }
         let is_final = ingress.settings.is_retired || ingress.running().is_some_and(Running::is_removed);
         if api.has_machine() && !is_final && self.wait_until_serving(path, is_starting).await {
             return Ok(());

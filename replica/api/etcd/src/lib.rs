@@ -76,6 +76,7 @@ use lockstep_replica_port::{EtcdFrontEnd, Wait, metadata};
 use lockstep_types::ReplicaId;
 use lockstep_wire::Refusal;
 use lockstep_wire::v1::refusal::Reason;
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
@@ -140,6 +141,8 @@ struct EtcdApi {
     waiters: queue::Waiters,
     calls: LazyLock<Calls>,
     keys: key_count::KeyCount,
+    /// The writes that [`admission`] has held back or refused. They count as failed proposals.
+    held_writes: Counter,
 }
 
 impl EtcdApi {
@@ -158,6 +161,7 @@ impl EtcdApi {
             waiters: queue::Waiters::default(),
             calls: LazyLock::new(tally::methods),
             keys: key_count::KeyCount::default(),
+            held_writes: Counter::default(),
         });
         spawn_while_serving(ingress, elections::run(Arc::clone(&api)));
         if let Some(retention) = ingress.settings.etcd.compaction {
@@ -193,6 +197,7 @@ impl EtcdApi {
                 register_calls: Box::new(|registry| self.calls.register(registry)),
                 sample: sample.ok().flatten(),
                 keys: keys.ok().flatten(),
+                held_writes: self.held_writes.get(),
             })
         };
         self.ingress.scrape(own).await

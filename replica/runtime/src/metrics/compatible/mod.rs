@@ -12,6 +12,7 @@ mod peers;
 use lockstep_engine::Status;
 use lockstep_replica_ingress::observe::EtcdScrape;
 use lockstep_telemetry::{Rows, signed};
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
@@ -51,12 +52,10 @@ impl Metrics {
         ] {
             registry.register(name, help, gauge.clone());
         }
-        for (name, help, counter) in [
-            ("etcd_server_leader_changes_seen", "Leader changes observed by this replica", &self.leader_changes),
-            ("etcd_server_proposals_failed", "Failed attempts to commit a write", &self.commands_failed),
-        ] {
-            registry.register(name, help, counter.clone());
-        }
+        let help = "Leader changes observed by this replica";
+        registry.register("etcd_server_leader_changes_seen", help, self.leader_changes.clone());
+        let failed = ConstCounter::new(self.commands_failed.get() + scrape.held_writes);
+        registry.register("etcd_server_proposals_failed", "Failed attempts to commit a write", failed);
         let help = "Time to write and sync one log batch";
         registry.register("etcd_disk_wal_fsync_duration_seconds", help, self.wal_sync_seconds.clone());
         let written = ConstGauge::new(signed(self.wal_bytes.get()));
