@@ -1,8 +1,8 @@
 //! Keeps requests that last, such as watches and waits for a lock, from taking what short requests need.
 //!
 //! Both kinds use the streams of an HTTP/2 connection, the connections of HTTP/1, and memory. A request that lasts
-//! needs one of the [`Places`], of which there are fewer than streams or connections. Its memory comes from the pool for
-//! watches, and it is refused if either is missing. It could otherwise wait for a release that can never be sent.
+//! needs one of the [`Places`], of which there are fewer than streams or connections. Its memory comes from the pool
+//! for watches, and it is refused if either is missing. It could otherwise wait for a release that can never be sent.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -6,7 +6,7 @@
 //! in the line for the threads.
 //!
 //! A wrong password delays only its own connection. Clients behind a proxy share an address, so a pause in any other
-//! line would add up, and lock out the client with the right password. Clients that repeat an old password take no turn.
+//! line would add up, and lock out the client with the right password. A repeated wrong password takes no turn.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;

@@ -70,7 +70,8 @@ async fn write_gets_a_response_above_the_memory_for_responses() {
     // The gateway converts messages that span pieces.
     fill(6).await;
     let txn = br#"{"success": [{"request_range": {"key": "aw==", "range_end": "bA==", "sort_order": "DESCEND"}},
-        {"request_txn": {"success": [{"request_delete_range": {"key": "aw==", "range_end": "bA==", "prev_kv": true}}]}}]}"#;
+        {"request_txn": {"success": [
+            {"request_delete_range": {"key": "aw==", "range_end": "bA==", "prev_kv": true}}]}}]}"#;
     let (mut text, mut received) = (post(replica, "/v3/kv/txn", &[], txn).await, Vec::new());
     while let chunk @ [_, ..] = &json::chunk(&mut text).await[..] {
         received.extend_from_slice(chunk);
