@@ -145,7 +145,7 @@ print(set(Service(machine).query(None)))
         self.assertEqual(service.events[-1], ("text", b"kept"))
 
     def test_bad_deadline_or_id_names_its_cause(self) -> None:
-        late = Machine(migrate=lambda context: context.send("mail", deadline_ms=float("nan")))
+        late = Machine(migrate=lambda context: context.log(context.send("mail", deadline_ms=float("nan"))))
         self.assertRaisesRegex(Failure, "deadline_ms is NaN", Service, late, ["mail"])
         unknown = Machine(migrate=lambda context: context.cancel_message(-1))
         self.assertRaisesRegex(Failure, "-1 is not the id of a message", Service, unknown)
