@@ -26,11 +26,12 @@ pub fn store(scope: &Scope) -> String {
     format!("store: {{s3: {{bucket: backups, prefix: kv, endpoint: '{endpoint}', credentialsSecret: s3}}}}")
 }
 
-/// Creates the Secret that [`store`] names.
-pub async fn create_secret(scope: &Scope) -> Result {
+/// Creates the Secret that [`store`] names, for the service with this name.
+pub async fn create_secret(scope: &Scope, service: &str) -> Result {
     let id = format!("--from-literal=AWS_ACCESS_KEY_ID={}", KEYS[0]);
     let key = format!("--from-literal=AWS_SECRET_ACCESS_KEY={}", KEYS[1]);
-    scope.kubectl(&["create", "secret", "generic", "s3", &id, &key]).await.map(drop)
+    scope.kubectl(&["create", "secret", "generic", "s3", &id, &key]).await?;
+    scope.allow("secret/s3", service).await
 }
 
 /// Starts the server, and waits until it stores objects.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use lockstep_api::resource::consent_label;
 use tokio::fs;
 
 use crate::cluster::{Cluster, OPERATOR_NAMESPACE, items, text};
@@ -70,6 +71,11 @@ metadata:
     /// Runs kubectl in this namespace and fails if kubectl does.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         self.cluster.kubectl(&[&["--namespace", &self.namespace], arguments].concat()).await
+    }
+
+    /// Lets a service use a Secret or a claim.
+    pub async fn allow(&self, object: &str, service: &str) -> Result {
+        self.kubectl(&["label", object, &format!("{}=true", consent_label(service))]).await.map(drop)
     }
 
     /// Applies a manifest in this namespace and fails if it is rejected.

@@ -44,9 +44,9 @@ async fn back_up(scope: &Scope, store: &str) -> Result<Expected> {
     let client = ClientPod::start(&service, "load", &scope.cluster.nodes().await?[0]).await?;
     let settings = |schedule: &str| format!("  backup: {{{store}, schedule: '{schedule}', keep: 1, archive: true}}\n");
     service.change(&settings("* * * * *")).await?;
-    until_reason(&service, "BackedUp", "BackupStuck", "secret \"s3\" not found").await?;
-    let first = text(&backups(scope).await?[0], "/metadata/name");
-    s3::create_secret(scope).await?;
+    until_reason(&service, "BackedUp", "ConsentMissing", "secret/s3 is missing").await?;
+    s3::create_secret(scope, "kv").await?;
+    let first = text(&wait::until("a backup", WITHIN, async || backups(scope).await).await?[0], "/metadata/name");
     wait::until("a second backup that prunes the first", WITHIN, async || {
         let names: Vec<_> = backups(scope).await?.iter().map(|backup| text(backup, "/metadata/name")).collect();
         ensure!(!names.contains(&first), "the backups are {names:?}; {:?}", service.condition("BackedUp").await?);
@@ -104,7 +104,7 @@ async fn until_archived(service: &Service, pruned: &str) -> Result {
 }
 
 async fn restore(scope: &Scope, store: &str, expected: &Expected) -> Result {
-    s3::create_secret(scope).await?;
+    s3::create_secret(scope, "restored").await?;
     let service =
         Service::apply(scope, "restored", 1, &format!("  restore: {{{store}, toHeight: 999999999}}\n")).await?;
     until_reason(&service, "Degraded", "RestoreFailed", "to height 999999999").await?;
@@ -122,8 +122,10 @@ async fn restore(scope: &Scope, store: &str, expected: &Expected) -> Result {
     let before = service.pods().await?;
     service.change("").await?;
     service.until_ready(READY_WITHIN).await?;
-    let again = scope.try_apply(&service.manifest(&field)).await?;
-    ensure!(again.err.contains("cannot be added to an existing service"), "a second restore gives {again:?}");
+    service.change(&format!("  restore: {{{store}, toHeight: 1}}\n")).await?;
+    until_reason(&service, "Degraded", "RestoreRefused", "existed before").await?;
+    service.change(&field).await?;
+    service.until_ready(READY_WITHIN).await?;
     is_undisturbed(&service, &before).await
 }
 
@@ -134,7 +136,7 @@ async fn backups(scope: &Scope) -> Result<Vec<Value>> {
 }
 
 /// Waits until a condition has this reason, and a message that contains `part`.
-async fn until_reason(service: &Service, type_: &str, reason: &str, part: &str) -> Result {
+pub async fn until_reason(service: &Service, type_: &str, reason: &str, part: &str) -> Result {
     wait::until(&format!("{type_} with reason {reason}"), WITHIN, async || {
         let (_, found, message) = service.condition(type_).await?;
         ensure!(found == reason && message.contains(part), "it is {found}: {message}");

@@ -67,6 +67,7 @@ pub async fn run(scope: &Scope) -> Result {
         ("a name that is not a DNS label", manifest("a.b", 3, ""), rules::NAME_DNS.1),
         ("an invalid size", with("100Mi", "lots"), rules::SIZE_QUANTITY.1),
         ("an invalid service id", manifest("kv", 3, "  serviceId: abc"), rules::SERVICE_ID.1),
+        ("a label of the selector", manifest("kv", 3, "  labels: {app.kubernetes.io/name: shop}"), rules::LABELS.1),
         ("a reserved label", manifest("kv", 3, "  pod: {labels: {lockstep.dev/team: blue}}"), rules::POD_LABELS.1),
         (
             "a snapshot interval that is too small",

@@ -2,6 +2,7 @@
 
 mod all_at_once;
 mod backup;
+mod bad_commit;
 mod bad_image;
 mod bank;
 mod blocked;
@@ -16,9 +17,11 @@ mod edited;
 mod etcd;
 mod faults;
 mod full;
+mod gitops;
 mod handled;
 mod invalid;
 mod kubectl;
+mod labels;
 mod namespaced;
 mod node_lost;
 mod operator;
@@ -96,6 +99,27 @@ pub const TESTS: &[Test] = &[
         run: |scope, _| Box::pin(tutorial::run(scope)),
     },
     Test {
+        name: "gitops",
+        description: "one manifest survives two disasters and a prune, and a neighbour cannot copy its data",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(gitops::run(scope)),
+    },
+    Test {
+        name: "bad-commit",
+        description: "a missing image and missing code leave the worker and its destinations, and the revert heals",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(bad_commit::run(scope)),
+    },
+    Test {
+        name: "labels",
+        description: "a label that a policy starts to demand reaches the existing objects and new claims",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(labels::run(scope)),
+    },
+    Test {
         name: "ready",
         description: "a resource applied with kubectl becomes Ready, and the CLI works in a pod",
         suite: Suite::Long,
@@ -139,7 +163,7 @@ pub const TESTS: &[Test] = &[
     },
     Test {
         name: "budget",
-        description: "a pod with the replicas' labels is reported, and does not weaken the disruption budget",
+        description: "neither unready voters nor a pod with the replicas' labels weaken the disruption budget",
         suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(budget::run(scope)),

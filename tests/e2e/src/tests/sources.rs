@@ -68,12 +68,13 @@ async fn from_registry(service: &Service, code: &Code) -> Result {
     refused(service, code, &plain("absent"), "ArtifactMissing", "does not have").await?;
     refused(service, code, &oci("v2", ""), "RegistryUnreachable", "plainHttp").await?;
     refused(service, &Code(probe(9)), &plain("v2"), "HashMismatch", &code.sha256()).await?;
-    refused(service, code, &oci("v2", "plainHttp: true, pullSecret: pull"), "PullSecretInvalid", "not exist").await?;
+    refused(service, code, &oci("v2", "plainHttp: true, pullSecret: pull"), "PullSecretInvalid", "is missing").await?;
 
     let reference = registry::reference(scope, "v2");
     let server = format!("--docker-server={}", reference.split('/').next().unwrap_or_default());
     let create = ["create", "secret", "docker-registry", "pull", &server, "--docker-username=a", "--docker-password=b"];
     scope.kubectl(&create).await?;
+    scope.allow("secret/pull", &service.name).await?;
     service.until_active(code, 2).await?;
     serves(service, "2").await
 }
