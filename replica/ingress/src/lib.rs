@@ -419,9 +419,7 @@ impl Ingress {
     /// Builds and counts a refusal for a request that never reached the engine, and therefore no log.
     fn refuse(&self, reason: Reason, message: String) -> Refusal {
         self.replica.count_refusal(errors::reason_label(reason));
-        // The caller must not follow a hint into another service.
-        let leader = self.replica.leader().filter(|_| reason != Reason::WrongService);
-        Refusal { reason, message, never_proposed: true, leader }
+        Refusal { reason, message, never_proposed: true, leader: self.replica.leader() }
     }
 }
 
