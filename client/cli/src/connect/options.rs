@@ -39,7 +39,7 @@ pub struct ServiceOptions {
     #[arg(long, global = true, default_value = "10s", value_parser = duration, value_name = "DURATION")]
     pub timeout: Duration,
 
-    /// Expected service ID, as 32 hexadecimal digits. By default, any service is accepted.
+    /// Expected service ID, as 32 hexadecimal digits. The default is the service of most endpoints.
     #[arg(long, global = true, value_parser = service_id, value_name = "ID")]
     pub service_id: Option<ServiceId>,
 

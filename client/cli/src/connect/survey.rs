@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockstep_client::{AdminClient, AdminError, Epochs, Routes, Way};
-use lockstep_types::{FaultModel, Genesis, ReplicaId};
+use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
 use tokio::task::JoinSet;
 
 use crate::CliError;
@@ -108,13 +108,39 @@ fn displaced(rows: &[Row], advertised: &BTreeMap<ReplicaId, String>) -> Vec<Row>
 /// Surveys a service for a command that acts on it.
 ///
 /// # Errors
-/// Fails if no replica is reachable, or one belongs to an unexpected service.
+/// Fails if no replica is reachable, one belongs to an unexpected service, or it is unclear which service is meant.
 pub async fn survey_service(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
     // A hung replica must not use up the time that the command itself needs.
-    let rows = survey(service, service.timeout.min(STATUS_TIMEOUT) / 3).await?;
+    let mut rows = survey(service, service.timeout.min(STATUS_TIMEOUT) / 3).await?;
     check_reachable(&rows, &service.endpoints())?;
     check_service_id(&rows, service.service_id)?;
+    let services: BTreeSet<ServiceId> = rows.iter().filter_map(|row| row.status()?.service).collect();
+    if services.len() > 1 && !agreement::is_byzantine(&rows) {
+        keep_one_service(&mut rows, &resolve(service).await?.0)?;
+    }
     Ok(rows)
+}
+
+/// Treats a replica as unreachable unless it belongs to the service that most of the `endpoints` name, as the client
+/// library does. A command could otherwise act on the leader of another service.
+fn keep_one_service(rows: &mut [Row], endpoints: &[String]) -> Result<(), CliError> {
+    let mut votes: BTreeMap<ServiceId, usize> = BTreeMap::new();
+    for service in rows.iter().filter(|row| endpoints.contains(&row.address)).filter_map(|row| row.status()?.service) {
+        *votes.entry(service).or_default() += 1;
+    }
+    let most = votes.values().copied().max();
+    votes.retain(|_, count| Some(*count) == most);
+    let [ours] = Vec::from_iter(votes.into_keys())[..] else {
+        let message = "the endpoints belong to different services; list the replicas of only one (`lockstep status` \
+                       shows each replica's service)";
+        return Err(CliError::Usage(message.to_owned()));
+    };
+    for row in rows {
+        if let Some(other) = row.status().and_then(|status| status.service).filter(|service| *service != ours) {
+            *row = Row::new(row.address.clone(), None, Err(format!("it serves service {other}, not {ours}")));
+        }
+    }
+    Ok(())
 }
 
 /// Fails fast if `--service-id` is given and every endpoint is a replica of a different service. The client would
@@ -218,6 +244,21 @@ mod tests {
 
     use super::*;
     use crate::fixtures::{genesis, row};
+
+    #[test]
+    fn command_acts_on_the_service_of_most_endpoints() {
+        let of = |(number, service): (u32, u8)| {
+            let mut row = row(number, SnapshotsStatus::default());
+            row.response.as_mut().expect("a reachable replica").service = Some(ServiceId::from_bytes([service; 16]));
+            row
+        };
+        let rows = || [(1, 8), (2, 9), (3, 9), (4, 8), (5, 8)].map(of);
+        let endpoints = |count: usize| rows()[..count].iter().map(|row| row.address.clone()).collect::<Vec<_>>();
+        let mut kept = rows();
+        keep_one_service(&mut kept, &endpoints(3)).expect("two of three endpoints agree");
+        assert_eq!(kept.map(|row| row.status().is_some()), [false, true, true, false, false]);
+        assert!(matches!(keep_one_service(&mut rows(), &endpoints(2)), Err(CliError::Usage(_))));
+    }
 
     #[test]
     fn displaced_member_is_shown_at_its_address() {

@@ -340,8 +340,8 @@ fn describe_progress(slot: Slot, member: Option<&MemberStatus>, head: Height) ->
         None => "there is no leader, or the leader does not know the standby yet".to_owned(),
         Some(member) if member.connected => format!("it has acknowledged height {} of {head}", member.acknowledged),
         Some(_) => format!(
-            "{slot} is not connected to the leader; start it with --peers, and with --advertise-peer if the other \
-             replicas do not know its address"
+            "{slot} is not connected to the leader; start it with --peers that include the leader, and with \
+             --advertise-peer, and check that the two can reach each other's peer ports"
         ),
     }
 }

@@ -266,8 +266,19 @@ fn check_replica(
         found.push(Finding::new(Severity::Note, Reason::CatchingUp, name, message, next));
     } else if let Some(stalled) = machine::stalled(row, rows, context) {
         found.push(stalled);
+    } else if let Some((leader, _)) = view::leader(rows).filter(|_| is_cut_off(row, status)) {
+        let member = if standby { "the standby" } else { "the replica" };
+        let message = format!("{member} is not connected to the leader, {}", context.name(leader));
+        let next = if context.has_operator {
+            "if this persists, check that the two pods can reach each other's peer port (7401)"
+        } else {
+            "check that the two can reach each other's peer ports, and that each is in the other's --peers or has \
+             --advertise-peer"
+        };
+        found.push(problem(Reason::ReplicaNotReady, message, next));
     } else if standby {
-        let message = format!("standby (non-voting), {} blocks behind the leader", status.lag());
+        let lag = status.leader_head.map(|_| format!(", {} blocks behind the leader", status.lag()));
+        let message = format!("standby (non-voting){}", lag.unwrap_or_default());
         let next = match slot.filter(|_| !context.has_operator) {
             Some(slot) => format!("promote it once it has caught up: `lockstep members promote {slot}`"),
             None => "the operator promotes it once it has caught up".to_owned(),
@@ -289,6 +300,12 @@ fn check_replica(
         }
     }
     found
+}
+
+/// Returns whether a replica runs, and lacks nothing but a leader.
+fn is_cut_off(row: &Row, status: &ReplicaStatus) -> bool {
+    use NotReadyCode::{Joining, NoLeader, Standby};
+    status.leader.is_none() && matches!(row.not_ready_code, Some(NoLeader | Joining | Standby))
 }
 
 /// Returns a finding if the replica's state has diverged or is suspect. `replace` is the advice for replacing it.

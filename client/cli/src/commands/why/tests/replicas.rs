@@ -1,6 +1,6 @@
 //! Tests of the findings from replica statuses.
 
-use lockstep_client::{Divergence, Membership, Role, SnapshotFetch, StateDoubt};
+use lockstep_client::{Divergence, Membership, NotReadyCode, Role, SnapshotFetch, StateDoubt};
 use lockstep_types::{Change, Configuration, Height, ServiceId, Slot};
 use serde_json::json;
 
@@ -189,6 +189,26 @@ fn full_disk_is_told_apart_from_other_storage_errors() {
     assert!(first(&diagnose(full), Severity::Wrong, Reason::DiskFull).next.contains("free up space"));
     let nearly = "chunk-7 is not written: 9437184 bytes are free on the disk, of which 16777216 are kept for the log";
     first(&diagnose(nearly), Severity::Wrong, Reason::DiskFull);
+}
+
+#[test]
+fn member_without_contact_to_a_working_leader_is_a_problem() {
+    let known = |status: &mut lockstep_client::ReplicaStatus| {
+        status.membership = Some(Membership { configuration: with_standby(), height: Height::new(9), settled: true });
+    };
+    for (slot, code, member) in [(4, NotReadyCode::Joining, "standby"), (3, NotReadyCode::NoLeader, "replica")] {
+        let mut rows = [with(1, known), replica(2), replica(3), with(4, known)];
+        let cut_off = with(slot, |status| {
+            (status.leader, status.leader_head, status.not_ready) = (None, None, Some("is not ready".to_owned()));
+        });
+        rows[usize::from(slot) - 1] = Row { not_ready_code: Some(code), ..cut_off };
+        let diagnosis = local(&rows);
+        let finding = first(&diagnosis, Severity::Wrong, Reason::ReplicaNotReady);
+        assert!(
+            finding.message.starts_with(&format!("the {member} is not connected to the leader, r1")),
+            "{finding:?}"
+        );
+    }
 }
 
 #[test]
