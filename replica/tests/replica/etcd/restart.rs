@@ -95,6 +95,13 @@ async fn calls_wait_for_the_first_leader() {
     service.replicas[0].reports(Some(NotReadyCode::NoLeader)).await;
 
     let channel = service.replicas[0].channel();
+    let refusal = Caller::anonymous(channel.clone()).get("a/key", false).await;
+    assert!(refusal.as_ref().is_some_and(|it| it.contains("no leader since it started")), "{refusal:?}");
+    service.replicas[0].kill();
+    service.replicas[0].start();
+    service.replicas[0].reports(Some(NotReadyCode::NoLeader)).await;
+
+    let channel = service.replicas[0].channel();
     let (mut locks, mut elections) = (LockClient::new(channel.clone()), ElectionClient::new(channel.clone()));
     let (mut writes, mut reads) = (KvClient::new(channel.clone()), KvClient::new(channel.clone()));
     let lock = needing_leader(LockRequest { name: bytes("a/lock"), lease: 1 });
@@ -102,22 +109,17 @@ async fn calls_wait_for_the_first_leader() {
     let put = with("grpc-timeout", "60S", Request::new(put_request("a/key", "")));
     let range = pb::RangeRequest { key: bytes("a/key"), serializable: true, ..Default::default() };
     let range = with("grpc-timeout", "60S", Request::new(range));
-    let (lock, campaign, put, range, refusal) = tokio::join!(
+    // The calls arrive before the second replica has opened its log.
+    service.replicas[1].start();
+    let (lock, campaign, put, range) = tokio::join!(
         locks.lock(with("token", &token, lock)),
         elections.campaign(with("token", &token, campaign)),
         writes.put(with("token", &token, put)),
         reads.range(with("token", &token, range)),
-        async {
-            // The outage lasts until an ordinary call without a deadline has given up.
-            let refusal = Caller::anonymous(channel).get("a/key", false).await;
-            service.replicas[1].start();
-            refusal
-        }
     );
     assert_eq!(lock.unwrap().into_inner().key, "a/lock/1");
     assert_eq!(campaign.unwrap().into_inner().leader.unwrap().key, "a/election/1");
     assert!(put.is_ok() && range.is_ok(), "{put:?}, {range:?}");
-    assert!(refusal.as_ref().is_some_and(|it| it.contains("no leader since it started")), "{refusal:?}");
 }
 
 #[tokio::test]
