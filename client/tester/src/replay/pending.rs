@@ -75,6 +75,7 @@ fn unanswered(state: &Executor) -> Vec<Message> {
 
 /// The calls of one copy, and the number of timers or messages that have had none.
 type Tried = (Vec<Call>, u64);
+type Run = fn(&Probe, Sandbox, LogTime) -> Result<Tried, Unavailable>;
 
 impl Pending {
     /// `active` is the last state, and `upgraded` is the same after the activation of the new code. `fired` has the
@@ -98,8 +99,7 @@ impl Pending {
             }
             _ => None,
         };
-        let runs: [(fn(&Probe, Sandbox, LogTime) -> Result<Tried, Unavailable>, _); 2] =
-            [(fire_timers, fired), (fail_deliveries, Vec::new())];
+        let runs: [(Run, _); 2] = [(fire_timers, fired), (fail_deliveries, Vec::new())];
         for (run, earlier) in runs {
             let old = first_of_each_kind(run(probe, active.clone(), time)?.0);
             // With the same numbers and seeds, a call differs only if the code does.
