@@ -69,7 +69,7 @@ impl Plan {
             (self.clients.think, self.clients.burst, self.clients.in_flight) = (SECOND / 20, 3, 8);
             self.clients.count = 2;
         }
-        let restarts = random.pick(&[0, 0, 0, 5]);
+        let restarts = random.pick(&[0, 0, 0, 30]);
         if restarts > 0 && bulk == 0 {
             // The shortest lease reaches its limit only through restarts that follow its renewal by 10 s.
             (self.chaos, self.clients.think) = (2 * self.chaos, SECOND / 2);

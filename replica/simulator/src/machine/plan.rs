@@ -144,7 +144,7 @@ impl Plan {
             (100, FeatureLevel::CLOCKS, true),
             (100, FeatureLevel::CLOCKS, false),
         ]);
-        let has_old_worker = old_releases > 0 && random.percent(60);
+        let has_old_worker = random.percent(if old_releases > 0 { 60 } else { 25 });
         let delivery = DeliveryPlan {
             old_worker_until: if has_old_worker { random.between(self.chaos / 3, self.chaos) } else { 0 },
             concurrency: random.pick(&[2, 8]),

@@ -119,7 +119,7 @@ impl World {
         let Exchange { key, permit, is_broken, .. } = exchange;
         let (status, has_effect) = match self.random.below(10) {
             0 => (402, false),
-            1 if self.phase == Phase::Chaos => (500, self.random.percent(70)),
+            1 | 2 if self.phase == Phase::Chaos => (500, self.random.percent(70)),
             _ => (200, true),
         };
         self.trace.line(self.now, format_args!("the provider executes {key}: {status}, effect: {has_effect}"));

@@ -234,7 +234,13 @@ impl World {
             known.filter(|it| matches!(self.hosts[*it].state, State::Up { .. })).unwrap_or_else(|| self.victim());
         self.workload.workers[worker].target = Some(target);
         let (reply_to, is_read) = (self.await_reply(worker, pending), matches!(call, Call::Fetch));
+        let is_message = matches!(call, Call::Command(..));
         let call = Call::OfWorker(reply_to, Box::new(call));
+        if is_message && self.phase == Phase::Chaos {
+            // This copy may arrive after the next message of its lane.
+            let (delay, target) = (self.random.below(8 * self.plan.second), self.victim());
+            self.schedule(delay, WorkloadEvent::Arrive { target, call: call.clone() });
+        }
         match self.phase == Phase::Chaos && !is_read {
             true => self.send_call(0, target, call),
             false => self.schedule(0, WorkloadEvent::Arrive { target, call }),
