@@ -49,7 +49,7 @@ async fn ask(replica: &Replica, request: v1::PrepareCodeRequest) -> (State, Stri
     let mut client = ByzantineClient::new(replica.channel.clone());
     let (state, text) = match timeout(COMPILE_WAIT, client.prepare_code(request)).await {
         Ok(Ok(response)) => match response.get_ref().state() {
-            State::Failed => (State::Failed, format!("cannot compile the code: {}", response.get_ref().message)),
+            State::Failed => (State::Failed, format!("cannot run the code: {}", response.get_ref().message)),
             State::NotStored => (State::NotStored, "has not received the code yet".to_owned()),
             state => (state, "is compiling the code".to_owned()),
         },

@@ -437,6 +437,10 @@ impl Instance for Probed {
         result.map(drop)
     }
 
+    fn check_limits(&mut self, context: &Context) -> Result<(), FailureCode> {
+        self.probe.machine.instantiate(self.code.as_ref()).map_or(Ok(()), |mut it| it.check_limits(context))
+    }
+
     fn describe(&mut self, context: &Context, store: &Store) -> Result<Bytes, Failure> {
         self.record(CallKind::Description, &[], context, |instance, context| {
             (instance.describe(context, store), Effects::default(), 0)

@@ -39,7 +39,7 @@ use crate::model::validate::Service;
 pub use metadata::{POD_NAME_LABEL, meta, selector_text};
 use metadata::{int, replica_selector};
 pub use pod::template as pod_template;
-pub use pod::{CLIENT_PORT, CONTAINER, METRICS_PORT, PEER_PORT, TOKEN_KEY};
+pub use pod::{CLIENT_PORT, METRICS_PORT, PEER_PORT, TOKEN_KEY};
 pub use policy::network_policy;
 pub use set::{ClaimTemplate, claim_of, has_class};
 pub use tls::certificate_secret;

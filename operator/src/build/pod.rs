@@ -16,7 +16,7 @@ use lockstep_api::spec::PodOptions;
 use lockstep_types::FaultModel;
 
 use super::metadata::label_selector;
-use crate::model::object::{labels, with_user_labels};
+use crate::model::object::{REPLICA_CONTAINER, labels, with_user_labels};
 use crate::model::validate::{CLAIM, Service};
 
 /// The port for clients, admin calls and probes.
@@ -31,8 +31,6 @@ pub const TOKEN_KEY: &str = "token";
 /// The replica's default for `--retain-bytes`.
 const RETAIN_BYTES: u64 = 256 << 20;
 
-/// The name of the only container.
-pub const CONTAINER: &str = "replica";
 /// The user and group ID in the image. `fsGroup` gives this group access to the volume.
 const USER: i64 = 65532;
 const DATA: &str = "/data";
@@ -112,7 +110,7 @@ fn security_context(service: &Service) -> PodSecurityContext {
 
 fn container(service: &Service, resources: ResourceRequirements) -> Container {
     Container {
-        name: CONTAINER.to_owned(),
+        name: REPLICA_CONTAINER.to_owned(),
         image: Some(service.image.clone()),
         image_pull_policy: service.pull_policy.map(|policy| policy.to_string()),
         command: Some(vec!["/bin/lockstep-replica".to_owned()]),

@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 
 use super::command_pod::typed;
 use super::metadata::meta;
-use super::pod::{CONTAINER, METRICS_PORT, tls_variables};
+use super::pod::{METRICS_PORT, tls_variables};
 use crate::model::object::CERTIFICATE;
+use crate::model::object::REPLICA_CONTAINER;
 use crate::model::observed::tls::TlsMode;
 use crate::model::validate::Service;
 
@@ -25,7 +26,7 @@ const OPTIONAL: &str = "optional";
 impl TlsMode {
     /// Reads the settings of a pod or a template. Returns `None` if it has no certificates.
     pub fn read(pod: &PodSpec) -> Option<Self> {
-        let variables = pod.containers.iter().find(|container| container.name == CONTAINER)?.env.as_ref()?;
+        let variables = pod.containers.iter().find(|container| container.name == REPLICA_CONTAINER)?.env.as_ref()?;
         let value = |name: &str| variables.iter().find(|variable| variable.name == name)?.value.as_deref();
         value(DIRECTORY_VARIABLE)?;
         let volume = pod.volumes.iter().flatten().find(|volume| volume.name == VOLUME)?;

@@ -23,6 +23,8 @@ pub enum Refusal {
     },
     /// The service cannot use TLS as its spec asks.
     Tls(Problem),
+    /// The spec lowers the memory limit so far that one call could exhaust it. This is the message.
+    MemoryTooLow(String),
     /// The Secret holds no token.
     TokenMalformed,
     /// The Secret for the admin key of a new Byzantine service exists, but holds no key.
@@ -115,6 +117,7 @@ impl Refusal {
         match self {
             Refusal::NameTaken { .. } => Reason::NameTaken,
             Refusal::Tls(problem) => problem.reason,
+            Refusal::MemoryTooLow(_) => Reason::MemoryLimitTooLow,
             Refusal::TokenMalformed => Reason::TokenMalformed,
             Refusal::AdminKeyMalformed => Reason::AdminKeyMalformed,
             Refusal::AdminKeyMissing { .. } => Reason::AdminKeyMissing,
@@ -156,6 +159,9 @@ impl Refusal {
                 )
             }
             Refusal::Tls(problem) => problem.message.clone(),
+            Refusal::MemoryTooLow(shortage) => {
+                format!("the pods keep their memory limit, because with the new one {shortage}")
+            }
             Refusal::TokenMalformed => format!(
                 "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator creates a new one",
                 service.token_name()

@@ -19,8 +19,10 @@ use lockstep_types::Genesis;
 
 use super::decision::{Action, Decision};
 use super::readiness::not_ready;
+use super::refusal::Refusal;
 use super::wait::Wait;
 use crate::model::history::History;
+use crate::model::memory;
 use crate::model::observed::{Observed, Pod, Replica};
 use crate::model::validate::Service;
 
@@ -73,6 +75,10 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     outdated.retain(|ordinal| *ordinal < service.replicas && !observed.has_retired(*ordinal));
     if outdated.is_empty() {
         return None;
+    }
+    // Pods with such a limit get ready, so nothing else would stop this rollout.
+    if let Some(shortage) = memory::shortage(service, observed).filter(|_| memory::is_lowered(service, observed)) {
+        return Some(Decision::Refuse(Refusal::MemoryTooLow(shortage)));
     }
     let waiting = not_ready(service, observed, |ordinal| observed.is_ready(ordinal, genesis));
     let terminating = |ordinal: &usize| observed.pods[ordinal].terminating;

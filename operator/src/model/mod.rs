@@ -6,6 +6,7 @@ pub mod command_pod;
 pub mod consent;
 pub mod drift;
 pub mod history;
+pub mod memory;
 pub mod node;
 pub mod object;
 pub mod observed;

@@ -15,6 +15,8 @@ use serde_json::Value;
 
 use crate::model::validate;
 
+/// The name of the container that runs a replica.
+pub const REPLICA_CONTAINER: &str = "replica";
 /// The operator's field manager name, and the value of the label `app.kubernetes.io/managed-by`.
 pub const MANAGER: &str = "lockstep-operator";
 

@@ -71,6 +71,22 @@ async fn upgrade_under_load_fails_no_request() {
 }
 
 #[tokio::test]
+async fn code_that_could_exhaust_the_memory_of_a_replica_is_not_activated() {
+    let mut service = Service::stopped(1);
+    service.replicas[0].ulimit = Some(format!("-d {}", 2 << 20));
+    service.replicas[0].start();
+    service.bootstrap_with(|genesis| genesis.machine = lockstep_types::Genesis::WASM.to_owned()).await;
+    service.leader().await;
+    let (replica, id) = (&service.replicas[0], id_of(&probe(1)));
+    upload(replica, id, &probe(1)).await.expect("the upload succeeds");
+    let limits = Some(v1::CodeLimits { steps: 0, memory_bytes: 1 << 30 });
+    let request = v1::ActivateCodeRequest { sha256: lockstep_wire::machine::code_id_bytes(id), limits };
+    let refused = replica.admin().activate_code(with_token(request, TOKEN)).await.expect("an answer").into_inner();
+    assert_eq!(refused.state(), State::CompilationFailed);
+    assert!(refused.message.contains("has 2048 MiB of memory, but needs 2287 MiB"), "{}", refused.message);
+}
+
+#[tokio::test]
 async fn failed_migration_keeps_the_old_code() {
     let service = with_probe(1).await;
     let (replica, file) = (&service.replicas[0], failing_migration(2));

@@ -135,6 +135,32 @@ impl CodeLimits {
 }
 
 impl CodeLimits {
+    /// The memory that a replica needs without state and clients.
+    pub const PROCESS_BYTES: u64 = 32 << 20;
+    /// The most native stack that a call can use.
+    const CALL_STACK_BYTES: u64 = 128 << 20;
+
+    /// Returns the memory that one call can take with this memory limit. Besides its instance, that is its stack, or a
+    /// reply as large as the instance. Code that a compiler has written needs less than half of the stack.
+    pub fn call_bytes(memory_bytes: u64) -> u64 {
+        memory_bytes + Self::CALL_STACK_BYTES.max(memory_bytes + Self::CALL_STACK_BYTES / 2)
+    }
+
+    /// Describes the danger if one call, beside the smallest quota, could exhaust a replica with this much memory. All
+    /// replicas execute that call, and execute it again after a restart, so it would stop the service.
+    pub fn shortage(&self, replica_bytes: u64) -> Option<String> {
+        let needed = ((Self::PROCESS_BYTES + Self::call_bytes(self.memory_bytes)) * 16).div_ceil(15);
+        (replica_bytes < needed).then(|| {
+            format!(
+                "a replica has {} MiB of memory, but needs {} MiB for code that may use {} MiB, or one request could get \
+                 every replica killed; raise its memory limit, or lower the code's",
+                replica_bytes >> 20,
+                needed.div_ceil(1 << 20),
+                self.memory_bytes.div_ceil(1 << 20),
+            )
+        })
+    }
+
     /// Returns whether code could fail to start within these limits, because one is below the default or the `active` one.
     pub fn are_tight(&self, active: CodeLimits) -> bool {
         [active, CodeLimits::default()].iter().any(|it| self.steps < it.steps || self.memory_bytes < it.memory_bytes)

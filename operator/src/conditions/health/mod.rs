@@ -2,24 +2,21 @@
 //!
 //! The messages contain limits but no current figures, so they stay the same for as long as the problem does.
 //!
-//! A memory limit that is too low for the code is reported, not refused. A refusal would leave such an existing service
-//! unmanaged after an upgrade, and could not see a limit that a LimitRange adds.
+//! A memory limit that is too low for the code is reported here, so that such an existing service stays managed. The
+//! replicas refuse code that would get a service there, and a rollout refuses such a limit.
 
 use std::time::Duration;
 
-use lockstep_api::quantity::Amount;
 use lockstep_api::reason::Reason;
 use lockstep_client::{ConnectionLimitSource, StatusReport, Usage, WarningKind};
 
-use crate::build::CONTAINER;
+use crate::model::memory;
 use crate::model::observed::Observed;
 use crate::model::problem::{Problem, quoted};
 use crate::model::validate::Service;
 
 /// The time for which corruption is reported after it was found. The alerts use the same.
 const CORRUPTION_REPORTED_FOR: Duration = Duration::from_secs(3600);
-/// The stack memory that a call of WebAssembly code can touch before it exceeds its call depth.
-const GUEST_STACK_BYTES: u64 = 128 << 20;
 
 /// Returns the problems, most severe first.
 pub fn warnings(service: &Service, observed: &Observed) -> Vec<Problem> {
@@ -30,7 +27,7 @@ pub fn warnings(service: &Service, observed: &Observed) -> Vec<Problem> {
         (Reason::SnapshotsFailing, snapshots(service, observed)),
         (Reason::TimersFailing, timers(service, observed)),
         (Reason::ReplicaWarning, limits(service, observed)),
-        (Reason::MemoryLimitTooLow, memory(service, observed)),
+        (Reason::MemoryLimitTooLow, memory::shortage(service, observed)),
         (Reason::ForeignPods, lookalikes(observed)),
     ]
     .into_iter()
@@ -160,27 +157,6 @@ pub fn is_stalled(service: &Service, observed: &Observed, spare: usize) -> bool 
     let leader = observed.leader(genesis).filter(|_| observed.byzantine.is_none());
     ready_with(&[WarningKind::Progress, WarningKind::DiskStalled]).len() > spare
         || leader.is_some_and(|leader| ready_with(&[WarningKind::Progress]).contains(&leader))
-}
-
-/// Every replica executes the same request, and executes it again after a restart. A limit that one call can exceed
-/// therefore stops the whole service.
-fn memory(service: &Service, observed: &Observed) -> Option<String> {
-    let guest = service.code.as_ref()?.limits.memory_bytes;
-    let specified = service.pod.resources.as_ref().and_then(|resources| resources.limits.as_ref()?.get("memory"));
-    // A LimitRange can set a limit that the resource does not name.
-    let containers = observed.details.pods.values().flat_map(|pod| &pod.spec).flat_map(|spec| &spec.containers);
-    let mut own = containers.filter(|container| container.name == CONTAINER);
-    let limit = specified.or_else(|| own.find_map(|it| it.resources.as_ref()?.limits.as_ref()?.get("memory")))?;
-    let needed = guest.saturating_add(GUEST_STACK_BYTES);
-    (Amount::parse(&limit.0)?.bytes()? <= needed).then(|| {
-        format!(
-            "the pods' memory limit is {}, but one call may use {} including its stack, so one request can get every \
-             replica killed; raise the limit in spec.pod.resources to that plus the size of the state, or lower \
-             spec.stateMachine.wasm.limits.memory",
-            limit.0,
-            mebibytes(needed)
-        )
-    })
 }
 
 fn lookalikes(observed: &Observed) -> Option<String> {

@@ -97,10 +97,7 @@ fn memory_limit_must_exceed_the_guest_memory_and_its_stack() {
     let wasm = |pod: &str| service(&format!("{}\n  pod: {pod}\n", crate::features::code::fixtures::yaml("")));
     let limited =
         |memory: &str| degraded(wasm(&format!("{{resources: {{limits: {{memory: {memory}}}}}}}")), &observed(3));
-    assert_starts(
-        &limited("128Mi"),
-        "True MemoryLimitTooLow: the pods' memory limit is 128Mi, but one call may use 192",
-    );
+    assert_starts(&limited("128Mi"), "True MemoryLimitTooLow: a replica has 128 MiB of memory, but needs 239 MiB");
     assert_starts(&limited("256Mi"), "False AsExpected");
 
     let mut defaulted = observed(3);

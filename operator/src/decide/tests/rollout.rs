@@ -25,6 +25,21 @@ fn followers_go_first_and_the_leader_after_a_transfer() {
 }
 
 #[test]
+fn memory_limit_is_not_lowered_until_one_call_could_exhaust_it() {
+    let decision = |running: &str, wanted: &str| {
+        let pod = format!("pod: {{resources: {{limits: {{memory: {wanted}}}}}}}");
+        let service = with_genesis(service(&format!("{}\n  {pod}\n", crate::features::code::fixtures::yaml(""))));
+        let mut cluster = cluster(&service, &[(Ready, O), (Leader, O), (Ready, O)]);
+        let container = serde_json::json!({"name": "replica", "resources": {"limits": {"memory": running}}});
+        let pod = serde_json::from_value(serde_json::json!({"spec": {"containers": [container]}})).expect("a pod");
+        cluster.details.pods.insert(0, pod);
+        summary(&run(&service, &cluster))
+    };
+    assert_eq!(decision("1Gi", "128Mi"), "refuse MemoryLimitTooLow");
+    assert_eq!([decision("1Gi", "256Mi"), decision("128Mi", "128Mi")], ["evict 2"; 2]);
+}
+
+#[test]
 fn rollout_waits_until_the_updated_pod_is_stable() {
     let service = with_genesis(example());
     let just = |pods: &[(State, bool)], fresh: usize| {

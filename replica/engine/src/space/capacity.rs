@@ -3,14 +3,12 @@
 //! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
 //! enforce is no risk, and applying it would restrict services that work today.
 
-use lockstep_types::{Capacity, FeatureLevel};
+use lockstep_types::{Capacity, CodeLimits, FeatureLevel};
 
 use super::Resources;
 use crate::execution::Summary;
 
 const MIB: u64 = 1 << 20;
-/// The memory that a replica needs without state and clients.
-const PROCESS_BYTES: u64 = 32 * MIB;
 /// The upper bound of the automatic quota. A snapshot holds at least 16 GiB, which includes the tables and the code.
 const STATE_BYTES_MAX: u64 = 15 << 30;
 /// The log segments that a volume needs beside its snapshots: the active one and the reserve.
@@ -40,8 +38,11 @@ impl ReplicaCapacity {
         let third = |total: u64, fixed: u64| (total.saturating_sub(fixed) / 3).max(total / 16);
         let memory = resources.memory_bytes.unwrap_or(u64::MAX);
         let disk = if resources.disk_total_bytes == 0 { u64::MAX } else { resources.disk_total_bytes };
-        let state_bytes =
-            third(memory, PROCESS_BYTES + instance_memory_bytes).min(third(disk, LOG_SEGMENTS * segment_bytes));
+        // The largest call of a user's machine must also fit beside a full state.
+        let call_bytes = if instance_memory_bytes > 0 { CodeLimits::call_bytes(instance_memory_bytes) } else { 0 };
+        let state_bytes = third(memory, CodeLimits::PROCESS_BYTES + instance_memory_bytes)
+            .min(memory.saturating_sub(CodeLimits::PROCESS_BYTES + call_bytes).max(memory / 16))
+            .min(third(disk, LOG_SEGMENTS * segment_bytes));
         ReplicaCapacity {
             state_bytes: (state_bytes / MIB * MIB).clamp(MIB, STATE_BYTES_MAX),
             table_bytes: ((memory / 8).min(disk / 12) / MIB * MIB).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
@@ -121,6 +122,7 @@ mod tests {
         assert_eq!(in_mib(None, 1024, 64, 0), (256, 85));
         assert_eq!(in_mib(Some(256), 1024, 64, 0), (74, 32));
         assert_eq!(in_mib(Some(512), 10_240, 64, 64), (138, 64));
+        assert_eq!(in_mib(Some(256), 10_240, 64, 64), (32, 32));
         assert_eq!(in_mib(Some(4096), 100, 8, 0), (22, 8));
         assert_eq!(in_mib(Some(64), 1024, 64, 1024), (4, 8), "the guest's limit exceeds the memory");
     }

@@ -48,7 +48,7 @@ pub(crate) use express::Arrivals;
 pub(crate) use hello_limit::HelloLimit;
 pub(crate) use hints::suggest;
 pub(crate) use outbox::Outbox;
-pub(crate) use prepare::{ask_to_prepare, prepare_here, serve as serve_prepare};
+pub(crate) use prepare::{active_limits, ask_to_prepare, prepare_here, serve as serve_prepare};
 pub(crate) use serve::PeerService;
 
 use crate::core::{CoreHandle, PeerProcess};

@@ -21,12 +21,27 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The round trips that are added to it: for TCP, for TLS and for the call.
 const CALL_ROUND_TRIPS: u64 = 3;
 
+/// Returns the limits of the active code, if there is any.
+pub(crate) fn active_limits(running: &Running) -> Option<CodeLimits> {
+    let views = running.core.published.views.borrow();
+    let deployment = &views.as_ref()?.status().deployment;
+    deployment.active.map(|_| deployment.limits)
+}
+
 /// Makes this replica compile stored code, unless it has already done so. Never blocks.
 pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) -> Readiness {
     // Code is named by its hash, so a state that is being rebuilt has the right one too.
     let view = running.core.published.views.borrow().clone();
     let code = view.and_then(|view| view.code(id));
     let (Some(machine), Some(code)) = (&running.wasm, code) else { return Readiness::NotStored };
+    // A service that already runs this risk must still be able to deploy a fix.
+    let is_riskier = active_limits(running).is_none_or(|active| limits.memory_bytes > active.memory_bytes);
+    let memory = running.core.status.borrow().usage.resources.and_then(|resources| resources.memory_bytes);
+    if let Some(shortage) =
+        memory.or_else(lockstep_wasm::memory_limit).filter(|_| is_riskier).and_then(|it| limits.shortage(it))
+    {
+        return Readiness::Failed(shortage);
+    }
     match machine.prepare(&Code { limits, ..code }) {
         Preparation::Ready => Readiness::Ready,
         Preparation::Compiling => Readiness::Compiling,

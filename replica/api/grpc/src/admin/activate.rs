@@ -109,7 +109,7 @@ fn decide(
             Readiness::NotStored => waiting.push(format!("{slot} has not received the code yet")),
             Readiness::Unreachable => unreachable.push(format!("{slot} is unavailable")),
             Readiness::Failed(reason) => {
-                return Err(response(State::CompilationFailed, format!("{slot} cannot compile the code: {reason}")));
+                return Err(response(State::CompilationFailed, format!("{slot} cannot run the code: {reason}")));
             }
         }
     }
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn one_failed_voter_prevents_the_activation() {
-        let failed = Some((State::CompilationFailed, "r3 cannot compile the code: out of memory".to_owned()));
+        let failed = Some((State::CompilationFailed, "r3 cannot run the code: out of memory".to_owned()));
         assert_eq!(obstacle(Ready, [Compiling, Ready, Failed("out of memory".to_owned())]), failed);
     }
 }
