@@ -30,7 +30,6 @@ export { type Event, Failure, type Message };
 const START_MS = Date.UTC(2030, 0);
 const RETRY_MS = 5_000;
 const RETRY_DOUBLINGS_MAX = 6;
-const TIMERS_MAX = 1 << 18;
 const BACKFILLS_MAX = 16;
 const REPLY_BYTES_MAX = 1056 << 10;
 const WRITE_BYTES_MAX = 4 << 20;
@@ -305,7 +304,6 @@ export class Service {
     try {
       const result = outcome();
       const count = (kind: Job["kind"]) => [...transaction.jobs.values()].filter((job) => job.kind === kind).length;
-      transaction.require(count("timer") <= TIMERS_MAX, "too_many_timers");
       transaction.require(
         count("backfill") <= BACKFILLS_MAX,
         "trapped",

@@ -23,7 +23,7 @@ const BUSY_RETRIES: u32 = 6;
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The detail of a failure for lack of space for a new key.
-const KEYS_FULL: &str = "the table of idempotency keys is full; it grows with the memory limit and the volume";
+const KEYS_FULL: &str = "the table of idempotency keys is full, and this client has its share; the table grows with the memory limit and the volume";
 
 /// The context of one call.
 pub struct Call<'a> {
@@ -107,7 +107,7 @@ impl Call<'_> {
             Verdict::Decided(outcome) => return Ok(outcome),
             Verdict::Refused(refusal) => return Err(status(refusal)),
         };
-        let operation = self.access.attribute(canonical(operation));
+        let operation = self.access.attribute(self.ingress, self.account, canonical(operation));
         let submitted = self.ingress.submit(self.account, operation, self.timeout, self.request_id);
         match (submitted.await.map_err(status)?, denial) {
             (Outcome::Cancelled, Some(denial)) => Err(denial.into()),
@@ -159,7 +159,7 @@ impl Call<'_> {
         timeout: Duration,
         is_replayed: &mut bool,
     ) -> Result<Bytes, CallError> {
-        let operation = self.access.attribute(operation);
+        let operation = self.access.attribute(self.ingress, self.account, operation);
         let outcome;
         (outcome, *is_replayed) = (self.ingress.submit_marked(self.account, operation, timeout, self.request_id).await)
             .map_err(CallError::Refused)?;

@@ -162,7 +162,7 @@ impl Reader {
             match self.ingress.prepare(request) {
                 Ok((operation, timeout)) => {
                     let Some(operation) = self.screen(id, operation).await.map(crate::canonical) else { continue };
-                    let operation = self.access.attribute(operation);
+                    let operation = self.access.attribute(&self.ingress, &self.account, operation);
                     bytes += crate::bytes_of(&operation);
                     let deadline = self.ingress.clock.after(timeout);
                     requests.push((id, operation, deadline));

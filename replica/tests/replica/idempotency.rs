@@ -109,7 +109,7 @@ async fn first_key_raises_the_level_once_every_member_has_connected() {
     // From now on, this release and the previous one refuse each other.
     exports(&service.replicas[1], "lockstep_feature_level 2").await;
     let hello = peers::own_hello(&service, 1).await;
-    assert_eq!((hello.protocol_version, hello.supported_level), (2, 5));
+    assert_eq!((hello.protocol_version, hello.supported_level), (2, FeatureLevel::LATEST.get().into()));
     let old = v1::PeerHello { protocol_version: 1, supported_level: 0, ..hello };
     let refused = peers::call(&service.replicas[0], old).await.expect_err("an old release");
     assert_eq!(refused.code(), Code::FailedPrecondition);

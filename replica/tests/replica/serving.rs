@@ -1,7 +1,7 @@
 //! Tests of requests through any replica, including during crashes and restarts.
 
 use lockstep_types::kv::{KvReply, KvRequest};
-use lockstep_types::{Command, Height, Outcome, SessionId};
+use lockstep_types::{Command, FeatureLevel, Height, Outcome, SessionId};
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Answer, Operation, convert, v1};
 use rustix::process::Signal;
@@ -70,6 +70,30 @@ pub fn command(id: u64, command: Command) -> v1::Request {
 fn put(session: SessionId, sequence: u64, key: &str) -> Command {
     let body = KvRequest::Put { key: key.to_owned().into(), value: "value".into() }.encode();
     Command::Execute { session, sequence, acknowledged: 0, body }
+}
+
+#[tokio::test]
+async fn client_that_has_lost_a_session_to_a_flood_keeps_the_next_one() {
+    let mut service = Service::bootstrapped_with(1, |genesis| genesis.sessions_max = 8).await;
+    service.leader().await;
+    let (mut modest, mut greedy) = (Stream::open(&service.replicas[0]).await, Stream::open(&service.replicas[0]).await);
+    // The first loss makes the service raise its feature level.
+    for (first, is_evicted) in [(0, true), (100, false)] {
+        let session = modest.open_session(first).await;
+        version(&modest.ask(command(1, put(session, 1, "modest"))).await);
+        for nonce in first + 1..first + 20 {
+            let session = greedy.open_session(nonce).await;
+            version(&greedy.ask(command(1, put(session, 1, "greedy"))).await);
+        }
+        let answer = modest.ask(command(1, put(session, 2, "modest"))).await;
+        assert_eq!(answer == Answer::Outcome(Outcome::Evicted), is_evicted, "{answer:?}");
+        let replica = &service.replicas[0];
+        eventually("the service has shares", || async {
+            replica.put("other", "value").await.ok()?;
+            (replica.status_report().await?.machine?.feature_level >= FeatureLevel::DEADLINES).then_some(())
+        })
+        .await;
+    }
 }
 
 fn version(answer: &Answer) -> u64 {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::codec::{Reader, Writer};
 use crate::command::WITH_CALLER;
 use crate::ids::Digest;
+use crate::source::Source;
 
 /// What Lockstep knows about the rights of a [`Caller`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -93,8 +94,10 @@ impl Caller {
 }
 
 /// Splits what [`Caller::wrap`] has joined into the name, the role and the command. Other input is an anonymous command.
+/// It skips a [`Source`].
 #[inline]
 pub fn split(command: &[u8]) -> (&str, CallerRole, &[u8]) {
+    let (_, command) = Source::split(command);
     command.strip_prefix(&[WITH_CALLER]).and_then(split_fields).unwrap_or(("", CallerRole::Anonymous, command))
 }
 
@@ -105,7 +108,7 @@ fn split_fields(fields: &[u8]) -> Option<(&str, CallerRole, &[u8])> {
     Some((name, role, &fields[fields.len() - reader.remaining()..]))
 }
 
-/// Returns an encoded command without its caller.
+/// Returns an encoded command without its caller and its source.
 #[inline]
 pub fn without_caller(command: &[u8]) -> &[u8] {
     split(command).2

@@ -14,6 +14,7 @@
 //! | [`feature`] | [`FeatureLevel`], which switches on new commands and formats |
 //! | [`code`], [`machine`] | The code of a user's state machine, and a machine's events and status |
 //! | [`caller`] | [`Caller`], the verified sender of a request |
+//! | [`source`] | The client and the connection whose share of a table a command uses |
 //! | [`outbox`], [`control`] | A machine's messages to the outside, and the requests that deliver and manage them |
 //! | [`attempt`] | What a delivery worker and a service tell each other about each attempt |
 //! | [`inspect`] | The requests with which an admin reads and repairs a machine's state |
@@ -52,6 +53,7 @@ pub mod quota;
 pub mod readiness;
 pub mod route;
 pub mod snapshot;
+pub mod source;
 
 pub use block::{Block, BlockHeader, BlockRef};
 pub use caller::{Caller, CallerRole};

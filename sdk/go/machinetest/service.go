@@ -165,8 +165,6 @@ func (s *Service) execute(
 		return "", &Failure{"rejected", err.Error()}
 	case len(reply) > replyBytesMax:
 		return "", &Failure{Code: "reply_too_large"}
-	case len(t.tasks) > timersMax:
-		return "", &Failure{Code: "too_many_timers"}
 	case len(t.backfills()) > backfillsMax:
 		return "", &Failure{"trapped", "cannot start the backfill: only 16 may run at once"}
 	}

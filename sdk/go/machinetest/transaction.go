@@ -23,7 +23,6 @@ const (
 	topicBytesMax     = 128
 	payloadBytesMax   = 256 << 10
 	timerNameBytesMax = 1 << 10
-	timersMax         = 1 << 18
 	backfillsMax      = 16
 )
 

@@ -24,7 +24,6 @@ __all__ = ["Event", "Failure", "Message", "Service"]
 _START_MS = 1_893_456_000_000  # The start of the year 2030.
 _RETRY_MS = 5_000
 _RETRY_DOUBLINGS_MAX = 6
-_TIMERS_MAX = 1 << 18
 _BACKFILLS_MAX = 16
 _REPLY_BYTES_MAX = 1056 << 10
 _WRITE_BYTES_MAX = 4 << 20
@@ -244,7 +243,6 @@ class Service:
             result = _work.complete(context, handler)
             reply = to_bytes(result) if replies else b""
             transaction.require(len(reply) <= _REPLY_BYTES_MAX, "reply_too_large")
-            transaction.require(sum(kind == "timer" for kind, _ in transaction.tasks) <= _TIMERS_MAX, "too_many_timers")
             fits = len(self._backfills | transaction.backfills) <= _BACKFILLS_MAX
             transaction.require(fits, "trapped", "cannot start the backfill: only 16 may run at once")
         except KeyboardInterrupt:

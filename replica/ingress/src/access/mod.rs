@@ -20,14 +20,17 @@ mod sessions;
 mod status;
 mod users;
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_machine::operation::Operation;
+use lockstep_replica_net::budget::Account;
 use lockstep_replica_net::transport::Certified;
 use lockstep_tls::{Grant, Principal, Role};
 use lockstep_types::outbox::DeliveryKey;
-use lockstep_types::{Caller, Digest};
+use lockstep_types::source::Source;
+use lockstep_types::{Caller, Digest, FeatureLevel};
 use tonic::codegen::http::{Extensions, HeaderName, HeaderValue, Request};
 use tonic::metadata::MetadataMap;
 
@@ -38,6 +41,7 @@ pub(super) use sessions::{Cancellations, Screen, Verdict};
 pub use users::{Permissions, User};
 
 use crate::Ingress;
+use crate::replica::Running;
 use calls::Need;
 
 /// The metadata entry that tells the check of the admin token that the caller's certificate has the role admin.
@@ -121,9 +125,37 @@ impl Access {
         self.0.as_ref().map(|holder| &holder.certified.caller)
     }
 
-    /// Adds the caller to an operation for a user's machine. The built-in ones have no use for it.
+    /// Adds the caller and the source to an operation, as far as the service has a use for them.
     #[inline]
-    pub(super) fn attribute(&self, operation: Operation) -> Operation {
+    pub(super) fn attribute(&self, ingress: &Ingress, account: &Account, operation: Operation) -> Operation {
+        let has_shares = |running: &Running| {
+            running
+                .published
+                .views
+                .borrow()
+                .as_ref()
+                .is_some_and(|view| view.status().feature_level >= FeatureLevel::DEADLINES)
+        };
+        let needs_source = matches!(&operation, Operation::Command(command) if Source::matters_for(command))
+            && ingress.running().is_some_and(has_shares);
+        match self.with_caller(operation) {
+            Operation::Command(command) if needs_source => Operation::Command(self.source(account).wrap(&command)),
+            operation => operation,
+        }
+    }
+
+    fn source(&self, account: &Account) -> Source {
+        let mut hasher = DefaultHasher::new();
+        match self.caller() {
+            Some(caller) => caller.hash(&mut hasher),
+            None => account.address().hash(&mut hasher),
+        }
+        Source { client: hasher.finish() as u32, connection: account.number() }
+    }
+
+    /// Only a user's machine has a use for the caller.
+    #[inline]
+    fn with_caller(&self, operation: Operation) -> Operation {
         let runs_code = |holder: &&Holder| holder.ingress.running().is_some_and(|it| it.runs_code());
         let Some(Holder { certified, .. }) = self.0.as_ref().filter(runs_code) else { return operation };
         match operation {

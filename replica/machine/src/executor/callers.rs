@@ -1,5 +1,6 @@
 //! Tracks whose commands a block has, and keeps the callers of an application out of each other's sessions.
 
+use lockstep_types::source::Source;
 use lockstep_types::{Caller, CallerRole, Command, Digest, Outcome, SessionId};
 
 use super::Executor;
@@ -11,6 +12,10 @@ use crate::sessions::{Position, Verdict};
 pub(super) struct Callers {
     /// Each caller, and the index of its first work.
     pub changes: Vec<(usize, Caller)>,
+    /// The source of the current command.
+    pub source: Option<Source>,
+    /// The index of each work with an idempotency key and a source, and that source.
+    pub key_sources: Vec<(usize, Source)>,
     /// Whether a session without an owner goes to the caller that opens or uses it.
     pub own_sessions: bool,
     /// The digest of the current caller, once it was needed.
@@ -60,7 +65,6 @@ impl Executor {
             CloseSession { session } if !self.admit(session, &mut batch.callers) => {
                 return Verdict::Decided(Outcome::SessionClosed);
             }
-            CloseSession { session } => self.system.forget_owner(session),
             _ => {}
         }
         let verdict = self.filter_decoded(at, command, batch);

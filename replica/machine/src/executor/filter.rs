@@ -4,6 +4,7 @@ use bytes::Bytes;
 use lockstep_types::command::required_level;
 use lockstep_types::control::Control;
 use lockstep_types::limits::{BLOCK_COMMANDS_MAX, REQUEST_BYTES_MAX};
+use lockstep_types::source::Source;
 use lockstep_types::{Command, Digest, Invalid, Outcome, SessionId, caller};
 
 use super::Executor;
@@ -38,6 +39,7 @@ impl Executor {
         }
         let (name, role, encoded) = caller::split(command);
         batch.set_caller(name, role);
+        batch.callers.source = Source::split(command).0;
         match Command::decode(encoded) {
             Ok(command) if batch.callers.own_sessions || self.system.has_owners() => {
                 self.filter_owned(at, command, batch)
@@ -55,8 +57,11 @@ impl Executor {
         batch: &mut Batch<'a>,
     ) -> Verdict {
         match command {
-            Command::OpenSession { nonce } => Verdict::Decided(self.sessions.open(at, nonce)),
-            Command::CloseSession { session } => Verdict::Decided(self.sessions.close(at, session)),
+            Command::OpenSession { nonce } => Verdict::Decided(self.open_session(at, nonce, batch.callers.source)),
+            Command::CloseSession { session } => {
+                self.system.forget_session(session);
+                Verdict::Decided(self.sessions.close(at, session))
+            }
             Command::Execute { body, .. }
                 if body.len() > REQUEST_BYTES_MAX && body.len() > self.machine.request_bytes_max() =>
             {
@@ -70,7 +75,7 @@ impl Executor {
             }
             Command::Resolve { session, sequence } => self.sessions.resolve(at, session, sequence),
             Command::Plain { body } => batch.push(Work::Request(body), None),
-            Command::Idempotent { key, body } => batch.push(Work::Idempotent { key, request: body }, None),
+            Command::Idempotent { key, body } => batch.push_keyed(key, body, None),
             Command::Snapshot => Verdict::Decided(Outcome::SnapshotPoint { height: at.height }),
             Command::SetFeatureLevel { level } if level > self.system.level() => {
                 self.system.registers.level = level;
@@ -100,6 +105,14 @@ impl Executor {
             Command::Tick { .. } => MALFORMED,
         }
     }
+
+    pub(super) fn open_session(&mut self, at: Position, nonce: [u8; 16], source: Option<Source>) -> Outcome {
+        let outcome = self.sessions.open(at, nonce);
+        if let (Outcome::SessionOpened { session }, Some(source)) = (&outcome, source) {
+            self.system.set_source(*session, source);
+        }
+        outcome
+    }
 }
 
 /// The commands of a block that must be executed, each with its session and sequence number if it has them.
@@ -126,6 +139,11 @@ impl<'a> Batch<'a> {
         self.work.push(work);
         self.owners.push(owner);
         Verdict::Execute
+    }
+
+    pub fn push_keyed(&mut self, key: &'a [u8], request: &'a [u8], owner: Option<(SessionId, u64)>) -> Verdict {
+        self.callers.key_sources.extend(self.callers.source.map(|source| (self.work.len(), source)));
+        self.push(Work::Idempotent { key, request }, owner)
     }
 }
 

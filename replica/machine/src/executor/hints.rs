@@ -1,17 +1,19 @@
 //! Advice for the engine. No outcome depends on it, and replicas need not agree on it.
 
-use lockstep_types::{Command, FeatureLevel};
+use lockstep_types::caller::without_caller;
+use lockstep_types::{Command, FeatureLevel, Outcome};
 
 use super::run::Tally;
 use super::{Executor, TIMERS_PER_BLOCK};
 use crate::machine::Instance;
+use crate::sessions::Verdict;
 use crate::system::TICK_MAX;
 
 impl Executor {
     /// Returns whether the next block, which has these commands, is too much work for the consensus thread.
     pub fn is_slow(&self, commands: &[impl AsRef<[u8]>]) -> bool {
         // Both iterators are lazy, so they cost nothing for a machine without slow requests.
-        let decoded = commands.iter().filter_map(|command| Command::decode(command.as_ref()).ok());
+        let decoded = commands.iter().filter_map(|command| Command::decode(without_caller(command.as_ref())).ok());
         let mut requests = decoded.clone().filter_map(|command| match command {
             Command::Execute { body, .. } | Command::Plain { body } | Command::Idempotent { body, .. } => Some(body),
             _ => None,
@@ -34,9 +36,20 @@ impl Executor {
         self.missed_level = FeatureLevel::BASE;
     }
 
+    /// Asks for shares of the session table once a client has lost its session while the table is at least half full.
+    pub(super) fn note_lost_sessions(&mut self, verdicts: &[Verdict]) {
+        if self.system.level() < FeatureLevel::DEADLINES
+            && self.sessions.percent_used(self.quota().table_bytes()) >= 50
+            && verdicts.iter().any(|verdict| matches!(verdict, Verdict::Decided(Outcome::Evicted)))
+        {
+            self.missed_level = FeatureLevel::DEADLINES;
+        }
+    }
+
     pub(super) fn note_missed_level(&mut self, instance: Option<&dyn Instance>, tally: &Tally) {
         let for_timers = (!tally.failed_timers.is_empty()).then_some(FeatureLevel::CLOCKS);
-        let missed = instance.map(Instance::wanted_level).max(for_timers);
+        let for_shares = tally.met_full_table.then_some(FeatureLevel::DEADLINES);
+        let missed = instance.map(Instance::wanted_level).max(for_timers).max(for_shares);
         self.missed_level = self.missed_level.max(missed.unwrap_or_default());
     }
 }

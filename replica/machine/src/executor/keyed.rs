@@ -39,12 +39,16 @@ impl Run<'_> {
             (Recall::New, Some(arrival)) => {
                 request.map_or(failed(FailureCode::DiskFull), |request| self.receive(&arrival, digest, request))
             }
-            (Recall::New, None) => self.first_attempt(key, if self.is_application() { owned } else { digest }, request),
+            (Recall::New, None) => {
+                self.first_attempt(index, key, if self.is_application() { owned } else { digest }, request)
+            }
         }
     }
 
-    fn first_attempt(&mut self, key: &[u8], digest: Digest, request: Option<&[u8]>) -> Outcome {
-        if !self.system.make_space_for_key() {
+    fn first_attempt(&mut self, index: usize, key: &[u8], digest: Digest, request: Option<&[u8]>) -> Outcome {
+        let source = self.key_sources.binary_search_by_key(&index, |(at, _)| *at).ok().map(|at| self.key_sources[at].1);
+        if !self.system.make_space_for_key() && !source.is_some_and(|source| self.system.has_reserve_for(source)) {
+            self.tally.met_full_table = true;
             return failed(FailureCode::Busy);
         }
         let before = self.context.sequence;
@@ -52,7 +56,7 @@ impl Run<'_> {
         // A request that never reached the machine may be sent again with the same key. A refusal is final, because
         // the client is told that no copy of its request will be executed.
         if self.context.sequence != before || request.is_none() {
-            self.system.remember(key, digest, &outcome);
+            self.system.remember(key, digest, &outcome, source);
         }
         outcome
     }

@@ -30,6 +30,7 @@ use lockstep_types::{
     MachineStatus, Outcome, Quota, SessionId, planted,
 };
 
+use callers::Callers;
 use filter::{Batch, command_indices, merge_outcomes};
 pub use reader::{QueryState, StateReader};
 use run::{Activation, Instances, Run, Tally, Work};
@@ -278,7 +279,7 @@ impl Executor {
         mut verdicts: Vec<Verdict>,
         commands: &[impl AsRef<[u8]>],
     ) -> Applied {
-        let (results, tally) = self.execute(header, hash, instances, &batch.work, batch.callers.changes);
+        let (results, tally) = self.execute(header, hash, instances, &batch.work, batch.callers);
 
         // Cache the results, then evict. Evicting earlier would change how later commands of this block are filtered.
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
@@ -288,16 +289,17 @@ impl Executor {
         let evicted = if tally.import_began {
             self.sessions.evict_all()
         } else {
-            self.sessions.evict(self.quota().table_bytes())
+            self.sessions.evict(self.quota().table_bytes(), || self.system.session_sources())
         };
 
-        if self.system.has_owners() {
-            evicted.iter().for_each(|session| self.system.forget_owner(*session));
+        if self.system.knows_sessions() {
+            evicted.iter().for_each(|session| self.system.forget_session(*session));
             self.system.store.commit();
         }
         if self.is_byzantine() {
             signed::limit_duplicates(&mut verdicts, &results);
         }
+        self.note_lost_sessions(&verdicts);
         let recalled = command_indices(&verdicts, &tally.recalled);
         let (outcomes, cached) = merge_outcomes(verdicts, results);
         let answered_from_table = cached + tally.recalled.len() as u32;
@@ -360,7 +362,7 @@ impl Executor {
         hash: Digest,
         instances: Instances,
         work: &[Work<'_>],
-        callers: Vec<(usize, Caller)>,
+        callers: Callers,
     ) -> (Vec<Outcome>, Tally) {
         let block_seed = Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]);
         let context = Context { height: header.height, log_time: header.log_time, block_seed, ..self.context() };
@@ -372,13 +374,14 @@ impl Executor {
             service: self.origin.service,
             runs_code: self.machine.runs_code(),
             caller: Caller::ANONYMOUS,
+            key_sources: callers.key_sources,
             is_importing: self.system.is_importing(),
             context,
             transaction: Transaction::open(std::mem::take(&mut self.store)),
             system: &mut self.system,
             tally: Tally::default(),
         };
-        let results = run.execute(work, callers);
+        let results = run.execute(work, callers.changes);
         let Run { context, transaction, tally, instances, .. } = run;
         self.note_missed_level(instances.active.as_deref(), &tally);
         self.store = transaction.close();

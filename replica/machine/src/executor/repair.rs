@@ -40,7 +40,7 @@ impl Run<'_> {
         if self.context.sequence != before {
             // Clients that have filled the table must not keep an admin from repairing.
             self.system.make_space_for_key();
-            self.system.remember(&key, DIGEST, &result.clone().into());
+            self.system.remember(&key, DIGEST, &result.clone().into(), None);
         }
         result
     }

@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use lockstep_types::control::Control;
+use lockstep_types::source::Source;
 use lockstep_types::{
     Caller, Capacity, CodeId, CodeLimits, CodeUpload, Digest, FailedMigration, Failure, FailureCode, FeatureLevel,
     Height, ImportStep, Outcome, ServiceId, planted,
@@ -116,6 +117,8 @@ pub(super) struct Run<'a> {
     pub context: Context,
     /// The caller of the current work.
     pub caller: Caller,
+    /// The index of each work with an idempotency key and a source, and that source.
+    pub key_sources: Vec<(usize, Source)>,
     pub transaction: Transaction,
     pub system: &'a mut System,
     pub tally: Tally,
@@ -134,6 +137,8 @@ pub(super) struct Tally {
     pub recalled: Vec<usize>,
     pub failed_timers: Vec<FailedTimer>,
     pub import_began: bool,
+    /// Whether a call has failed because the table of keys or of timers was full.
+    pub met_full_table: bool,
 }
 
 impl Run<'_> {
@@ -339,6 +344,7 @@ impl Run<'_> {
             && !self.transaction.effects().is_empty()
             && let Err(failure) = self.commit_effects()
         {
+            self.tally.met_full_table |= failure.code == FailureCode::TooManyTimers;
             result = Err(failure);
         }
         if let (Err(failure), Some(instance)) = (&result, &mut self.instances.active) {

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use lockstep_proof::{AdminPin, Body, Frame, FrameParts, PublicKey, Request};
 use lockstep_types::control::{self, Control, Inquiry};
 use lockstep_types::limits::SESSION_WINDOW;
+use lockstep_types::source::Source;
 use lockstep_types::{
     BlockHeader, CallerRole, Capacity, Command, Configuration, Digest, Failure, FailureCode, FeatureLevel, Height,
     Outcome, ReplicaId, SessionId, planted,
@@ -196,13 +197,17 @@ impl Executor {
             return decided(Err(FailureCode::NotAuthorized));
         }
         let (needs_admin, freshness) = (request.needs_admin(), seen.unwrap_or_default());
+        // A session stands in for a connection, such as that of one gateway among several with the same key.
+        let connection = session_of(&request).map_or(0, |id| (id.height.get() as u32).rotate_left(16) ^ id.index);
+        batch.callers.source =
+            (self.system.level() >= FeatureLevel::DEADLINES).then_some(Source { client, connection });
         match request {
             // The nonce records the owner, so that no client can use or guess the session of another.
             Request::Command(Command::OpenSession { mut nonce }) => {
                 nonce[..owner.len()].copy_from_slice(&owner);
                 let is_stale = self.system.level() >= FeatureLevel::CLOCKS
                     && seen.is_some_and(|seen| self.sessions.is_stale_open(&nonce, seen));
-                Verdict::Decided(if is_stale { RETRY } else { self.sessions.open(at, nonce) })
+                Verdict::Decided(if is_stale { RETRY } else { self.open_session(at, nonce, batch.callers.source) })
             }
             Request::Command(
                 command @ (Command::CloseSession { .. } | Command::Execute { .. } | Command::Resolve { .. }),
@@ -211,7 +216,7 @@ impl Executor {
             Request::Command(_) | Request::ReportCapacity(_) => MALFORMED,
             Request::Keyed { session, sequence, acknowledged, key, body } => {
                 match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
-                    Verdict::Execute => batch.push(Work::Idempotent { key, request: body }, Some((session, sequence))),
+                    Verdict::Execute => batch.push_keyed(key, body, Some((session, sequence))),
                     verdict => verdict,
                 }
             }

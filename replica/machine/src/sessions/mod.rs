@@ -13,11 +13,12 @@ mod session;
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use lockstep_types::limits::SESSION_WINDOW;
+use lockstep_types::source::Source;
 use lockstep_types::{Height, Invalid, Outcome, SessionId};
 
 use planted::inject;
@@ -198,24 +199,27 @@ impl Sessions {
     ///   [`Sessions::newcomers_max`] of them, and then the least recently used.
     /// - If the cached replies are too large, it evicts the least recently used. Unused sessions have no replies.
     ///
-    /// `table_bytes` is a further limit on the cached replies.
-    pub fn evict(&mut self, table_bytes: u64) -> Vec<SessionId> {
+    /// In both cases, the sessions of a source that holds more than half of the table go first. `table_bytes` is a
+    /// further limit on the cached replies.
+    pub fn evict(&mut self, table_bytes: u64, sources: impl FnOnce() -> BTreeMap<SessionId, Source>) -> Vec<SessionId> {
         let (mut victims, reply_bytes_max) = (Vec::new(), self.reply_bytes_max.min(table_bytes));
         if !self.too_many() && self.reply_bytes <= reply_bytes_max {
             return victims;
         }
         // Sort the sessions only when a limit is exceeded. Maintaining an LRU order would slow down every request.
-        let mut newcomers = VecDeque::new();
+        let (sources, mut newcomers) = (sources(), BinaryHeap::new());
+        let modesty = self.modesty(&sources, reply_bytes_max);
         let mut used = BinaryHeap::with_capacity(self.live.len());
         for (session, live) in &self.live {
+            let modesty = modesty(sources.get(session));
             match live.last_use {
-                None => newcomers.push_back(*session),
-                Some(last_use) => used.push(Reverse((last_use, *session))),
+                None => newcomers.push(Reverse((modesty, *session))),
+                Some(last_use) => used.push(Reverse(((modesty, last_use), *session))),
             }
         }
         while self.too_many() {
             let victim = match newcomers.len() > self.newcomers_max() || used.is_empty() {
-                true => newcomers.pop_front(),
+                true => newcomers.pop().map(|Reverse((_, session))| session),
                 false => used.pop().map(|Reverse((_, session))| session),
             };
             let victim = victim.expect("every live session is a newcomer or used");
@@ -228,6 +232,30 @@ impl Sessions {
             victims.push(victim);
         }
         victims
+    }
+
+    /// Returns a function that ranks a source: 0 for a connection with more than half of a limit that is exceeded, 1 for
+    /// the other connections of such a client, and 2 for the rest. A lower threshold would evict the active sessions of
+    /// a large client before the abandoned ones of small clients.
+    fn modesty(
+        &self,
+        sources: &BTreeMap<SessionId, Source>,
+        reply_bytes_max: u64,
+    ) -> impl Fn(Option<&Source>) -> u8 + use<> {
+        let counts_sessions = self.too_many();
+        let half = if counts_sessions { self.sessions_max.into() } else { reply_bytes_max } / 2;
+        let mut holdings: BTreeMap<_, u64> = BTreeMap::new();
+        for (source, live) in sources.iter().filter_map(|(session, source)| Some((source, self.live.get(session)?))) {
+            let amount = if counts_sessions { 1 } else { live.answers.iter().map(Answer::bytes).sum() };
+            for connection in [None, Some(source.connection)] {
+                *holdings.entry((source.client, connection)).or_default() += amount;
+            }
+        }
+        holdings.retain(|_, held| *held > half);
+        move |source| {
+            let is_modest = |connection| source.is_none_or(|it| !holdings.contains_key(&(it.client, connection)));
+            u8::from(is_modest(None)) + u8::from(is_modest(source.map(|it| it.connection)))
+        }
     }
 
     /// Evicts all sessions, and returns them in order.

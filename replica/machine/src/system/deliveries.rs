@@ -211,9 +211,7 @@ impl System {
     }
 
     fn save(&mut self, record: &Record, delivery: &Delivery) {
-        let key = record.key(DELIVERIES);
-        self.totals.deliveries += u64::from(self.store.get(&key).is_none());
-        self.store.put(&key, &Writer::encode(|out| delivery.write(out)));
+        self.store.put(&record.key(DELIVERIES), &Writer::encode(|out| delivery.write(out)));
     }
 
     /// Puts a new message into the queue of its order key.
@@ -233,7 +231,6 @@ impl System {
     pub(super) fn forget_delivery(&mut self, record: &Record) {
         let Some(delivery) = self.decoded(&record.key(DELIVERIES), Delivery::read) else { return };
         self.store.delete(&record.key(DELIVERIES));
-        self.totals.deliveries -= 1;
         self.cancel_timer(&record.job().timer());
         let Some(queue) = delivery.turn else { return };
         self.store.delete(&key(TURNS, &[&queue, &record.message.key.id.to_be_bytes()]));
@@ -382,14 +379,11 @@ impl System {
         self.set_timer(&record.job().timer(), clock.saturating_sub(self.registers.clock).div_ceil(1000));
     }
 
-    /// Validates an entry of one of this module's tables, and adds it to the sums.
+    /// Validates an entry of one of this module's tables.
     pub(super) fn restore_delivery(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
         let is_valid = Reader::decode(value.clone(), |reader| match key {
             [UNTRACKED] => reader.array("id").map(|id| self.outbox.untracked.replace(u64::from_le_bytes(id)).is_none()),
-            [DELIVERIES, rest @ ..] => Delivery::read(reader).map(|_| {
-                self.totals.deliveries += 1;
-                is_numbered(rest)
-            }),
+            [DELIVERIES, rest @ ..] => Delivery::read(reader).map(|_| is_numbered(rest)),
             [TURNS, rest @ ..] => Ok(rest.len() == size_of::<(Queue, u64)>()),
             _ => Ok(false),
         });

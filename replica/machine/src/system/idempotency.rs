@@ -3,10 +3,15 @@
 //! The table maps each key to the digest of its request and to its outcome. Keys age by the service clock, which never
 //! runs faster than real time. A full table refuses new keys rather than forget a young one, because a client cannot
 //! tell that its key was forgotten.
+//!
+//! A full table has a *reserve*, so that the client which has filled it stops only itself. A [`Source`] may add a key
+//! while it holds less than is left of the reserve. However many take from it, some is thus left for the next.
 
 use bytes::Bytes;
+use imbl::OrdMap;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use lockstep_types::source::Source;
 use lockstep_types::{DecodeError, Digest, Failure, FailureCode, FeatureLevel, Outcome, planted};
 
 use super::{System, key, split_number};
@@ -19,6 +24,12 @@ pub(super) const BY_AGE: u8 = b'l';
 const KEY_OVERHEAD: u64 = 256;
 /// The maximum number of keys that one tick removes for their age.
 const EXPIRED_PER_TICK: usize = 1024;
+
+/// The reserve is this part of the table's size.
+const RESERVE_DIVISOR: u64 = 8;
+
+/// The size of the keys of each client, and of each of its connections.
+pub(super) type Holdings = OrdMap<(u32, Option<u32>), u64>;
 
 /// The factor by which young keys may exceed the usual size of the table, if all voters have the capacity.
 pub const KEY_GROWTH_MAX: u64 = 12;
@@ -56,6 +67,28 @@ impl System {
         true
     }
 
+    /// Returns whether a source may add a key to the full table. The first half of the reserve also serves the modest
+    /// connections of a greedy client, because all programs behind one address are one client.
+    pub fn has_reserve_for(&self, Source { client, connection }: Source) -> bool {
+        let (max, held) = (self.key_bytes_max(), |holder| self.key_holdings.get(&holder).copied().unwrap_or(0));
+        let reserve = max / RESERVE_DIVISOR;
+        let left = max.saturating_add(reserve).saturating_sub(self.totals.key_bytes);
+        held((client, None)) < left || held((client, Some(connection))) < left.saturating_sub(reserve / 2)
+    }
+
+    /// Adds the size of a key to the holdings of its source, or subtracts it if `sign` is -1. `holding` is what follows
+    /// the number in the key's entry by age.
+    fn count_holding(&mut self, holding: &[u8], sign: i64) {
+        let Some((Source { client, connection }, bytes)) = read_holding(holding) else { return };
+        for holder in [(client, None), (client, Some(connection))] {
+            let held = self.key_holdings.entry(holder).or_default();
+            *held = held.saturating_add_signed(sign * i64::from(bytes));
+            if *held == 0 {
+                self.key_holdings.remove(&holder);
+            }
+        }
+    }
+
     pub fn key_bytes_max(&self) -> u64 {
         let factor = if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
         self.retention.key_bytes.saturating_mul(factor).min(self.registers.quota.table_bytes())
@@ -79,7 +112,7 @@ impl System {
     }
 
     /// Stores the outcome of a new key.
-    pub fn remember(&mut self, name: &[u8], request: Digest, outcome: &Outcome) {
+    pub fn remember(&mut self, name: &[u8], request: Digest, outcome: &Outcome, source: Option<Source>) {
         let mut value = Writer::default();
         outcome.write(value.raw(request.as_bytes()));
         let value = value.finish();
@@ -88,7 +121,10 @@ impl System {
 
         self.registers.last_key += 1;
         let age = [&self.registers.clock.to_be_bytes(), name].concat();
-        self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes()]), &age);
+        let bytes = (key_bytes(name, &value) as u32).to_be_bytes();
+        let holding = source.map(|source| [&source.to_bytes()[..], &bytes].concat()).unwrap_or_default();
+        self.count_holding(&holding, 1);
+        self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes(), &holding]), &age);
     }
 
     /// Removes a bounded number of keys that have reached the maximum age, or the minimum age if the table has grown.
@@ -114,6 +150,7 @@ impl System {
             self.totals.key_bytes -= key_bytes(name, value);
             self.totals.keys -= 1;
         }
+        self.count_holding(by_age.get(1 + size_of::<u64>()..).unwrap_or_default(), -1);
         self.store.delete(&by_age);
         self.store.delete(&by_key);
         true
@@ -125,17 +162,28 @@ impl System {
         Ok(())
     }
 
+    pub(super) fn restore_age(&mut self, number: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        let is_known = |holding: &[u8]| {
+            holding.is_empty() || self.level() >= FeatureLevel::DEADLINES && read_holding(holding).is_some()
+        };
+        match (split_number(number), split_number(value)) {
+            (Some((_, holding)), Some((_, name))) if is_known(holding) && name.len() <= IDEMPOTENCY_KEY_BYTES_MAX => {
+                self.count_holding(holding, 1);
+                Ok(())
+            }
+            _ => Err("malformed age of an idempotency key"),
+        }
+    }
+
     fn count_key(&mut self, name: &[u8], value: &[u8]) {
         self.totals.keys += 1;
         self.totals.key_bytes += key_bytes(name, value);
     }
 }
 
-pub(super) fn check_age(number: &[u8], value: &[u8]) -> Result<(), &'static str> {
-    match (split_number(number), split_number(value)) {
-        (Some((_, [])), Some((_, name))) if name.len() <= IDEMPOTENCY_KEY_BYTES_MAX => Ok(()),
-        _ => Err("malformed age of an idempotency key"),
-    }
+fn read_holding(holding: &[u8]) -> Option<(Source, u32)> {
+    let (source, bytes) = holding.split_first_chunk()?;
+    Some((Source::from_bytes(*source), u32::from_be_bytes(bytes.try_into().ok()?)))
 }
 
 /// The key is stored in both tables.

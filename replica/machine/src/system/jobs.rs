@@ -82,10 +82,8 @@ impl System {
         self.store.get(&entry).map(|_| job)
     }
 
-    /// Returns an upper bound for the number of timers that belong to jobs.
     pub(super) fn job_count(&self) -> u64 {
-        let unhandled: u64 = self.outbox.backlogs.values().map(|backlog| backlog.unhandled).sum();
-        self.totals.backfills + self.totals.deliveries + unhandled
+        self.totals.backfills + self.outbox.backlogs.values().map(|backlog| backlog.unhandled).sum::<u64>()
     }
 
     pub fn backfill(&self, name: &str) -> Option<Progress> {

@@ -17,7 +17,7 @@
 //! | `deliveries` | `T` | The id of the last untracked message |
 //! | `events` | `e`, sequence number | Topic and payload |
 //! | `idempotency` | `k`, key | Digest of the request, and its outcome |
-//! | `idempotency` | `l`, number | Clock at the first use, and key |
+//! | `idempotency` | `l`, number, and any source and size | Clock at the first use, and key |
 //! | `import` | `i` | Source digest, parts done, parts, and whether the import has finished |
 //! | `import` | `i`, field | What a running import keeps between its steps |
 //! | `inbox` | `x`, stream | The time of its last message, and the digest of its caller |
@@ -30,6 +30,7 @@
 //! | `outbox` | `q`, destination, 0, ticket | Id |
 //! | `outbox` | `s`, destination, 0, id | The ticket or the kept answer, unless the message waits |
 //! | `owners` | `w`, session | Digest of the caller |
+//! | `owners` | `S`, session | Its source |
 //! | `retries` | `v`, code version, doublings, deadline, name | Empty |
 //! | `timers` | `t`, name | What precedes the name in `u` or `v` |
 //! | `timers` | `u`, deadline, name | Empty |
@@ -112,6 +113,7 @@ pub(crate) struct System {
     outbox: Outbox,
     /// The size of the results that the inbox keeps for each stream.
     senders: OrdMap<Stream, u64>,
+    key_holdings: idempotency::Holdings,
 }
 
 /// Sums over the tables. A snapshot does not store them.
@@ -128,7 +130,6 @@ struct Totals {
     /// The size of the outbox and the inbox.
     message_bytes: u64,
     backfills: u64,
-    deliveries: u64,
     owners: u64,
 }
 
@@ -142,6 +143,7 @@ impl System {
             import: None,
             outbox: Outbox::default(),
             senders: OrdMap::new(),
+            key_holdings: OrdMap::new(),
         }
     }
 
@@ -208,7 +210,7 @@ impl System {
             Some((&code::CHUNKS, rest)) => code::check(rest)?,
             Some((&events::EVENTS, rest)) => self.restore_event(rest, value)?,
             Some((&idempotency::BY_KEY, rest)) => self.restore_key(rest, value)?,
-            Some((&idempotency::BY_AGE, rest)) => idempotency::check_age(rest, value)?,
+            Some((&idempotency::BY_AGE, rest)) => self.restore_age(rest, value)?,
             Some((&import::IMPORT, rest)) => self.restore_import(rest, value)?,
             Some((&timers::BY_NAME, name)) => self.restore_timer(name, value)?,
             Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
@@ -217,6 +219,9 @@ impl System {
             Some((&code::DESCRIPTION, [])) => code::check_description(value)?,
             Some((&inbox::RESULTS, rest)) => self.restore_result(rest, value)?,
             Some((&jobs::BACKFILLS, name)) => self.restore_backfill(name, value)?,
+            Some((&owners::SOURCES, session)) if self.level() >= FeatureLevel::DEADLINES => {
+                owners::check_source(session, value)?
+            }
             Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
             Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {
                 self.restore_outbox(key, value)?;

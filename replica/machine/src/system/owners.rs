@@ -1,11 +1,17 @@
 //! The caller to whom each session of an application belongs. Session ids are easy to guess, and whoever uses a session
 //! can read its cached replies. The Byzantine model has the owner in the session's nonce instead.
+//!
+//! From feature level 6 on, a session of any machine also has a [`Source`], which decides only on its eviction.
 
-use lockstep_types::{Digest, SessionId};
+use std::collections::BTreeMap;
 
-use super::{System, key};
+use lockstep_types::source::Source;
+use lockstep_types::{Digest, FeatureLevel, Height, SessionId};
+
+use super::{System, key, split_number};
 
 pub(super) const OWNERS: u8 = b'w';
+pub(super) const SOURCES: u8 = b'S';
 
 impl System {
     pub fn has_owners(&self) -> bool {
@@ -13,20 +19,42 @@ impl System {
     }
 
     pub fn owner(&self, session: SessionId) -> Option<Digest> {
-        self.store.get(&entry_of(session))?.first_chunk().copied().map(Digest::from_bytes)
+        self.store.get(&entry_of(OWNERS, session))?.first_chunk().copied().map(Digest::from_bytes)
     }
 
     /// Gives a session that has no owner to a caller.
     pub fn claim(&mut self, session: SessionId, caller: Digest) {
         if self.runs_applications() {
-            self.store.put(&entry_of(session), caller.as_bytes());
+            self.store.put(&entry_of(OWNERS, session), caller.as_bytes());
             self.totals.owners += 1;
         }
     }
 
-    pub fn forget_owner(&mut self, session: SessionId) {
-        if self.has_owners() && self.store.delete(&entry_of(session)) {
+    /// Returns whether any session may have an owner or a source.
+    pub fn knows_sessions(&self) -> bool {
+        self.has_owners() || self.level() >= FeatureLevel::DEADLINES
+    }
+
+    pub fn set_source(&mut self, session: SessionId, source: Source) {
+        self.store.put(&entry_of(SOURCES, session), &source.to_bytes());
+    }
+
+    pub fn session_sources(&self) -> BTreeMap<SessionId, Source> {
+        let entries = self.under(&[SOURCES]).filter_map(|(session, source)| {
+            let (height, index) = split_number(session)?;
+            let session = SessionId { height: Height::new(height), index: u32::from_be_bytes(index.try_into().ok()?) };
+            Some((session, Source::from_bytes(*source.first_chunk()?)))
+        });
+        entries.collect()
+    }
+
+    /// Drops the owner and the source of a session that has ended.
+    pub fn forget_session(&mut self, session: SessionId) {
+        if self.has_owners() && self.store.delete(&entry_of(OWNERS, session)) {
             self.totals.owners -= 1;
+        }
+        if self.level() >= FeatureLevel::DEADLINES {
+            self.store.delete(&entry_of(SOURCES, session));
         }
     }
 
@@ -36,6 +64,10 @@ impl System {
     }
 }
 
-fn entry_of(session: SessionId) -> Vec<u8> {
-    key(OWNERS, &[&session.height.get().to_be_bytes(), &session.index.to_be_bytes()])
+pub(super) fn check_source(session: &[u8], source: &[u8]) -> Result<(), &'static str> {
+    if (session.len(), source.len()) == (12, 8) { Ok(()) } else { Err("malformed source of a session") }
+}
+
+fn entry_of(table: u8, session: SessionId) -> Vec<u8> {
+    key(table, &[&session.height.get().to_be_bytes(), &session.index.to_be_bytes()])
 }

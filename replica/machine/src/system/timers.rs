@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use lockstep_types::quota::ENTRY_OVERHEAD;
-use lockstep_types::{Failure, FailureCode};
+use lockstep_types::{Failure, FailureCode, FeatureLevel};
 
 use super::{System, key, retries, split_number};
 use crate::snapshot::COUNT_MAX;
@@ -16,7 +16,7 @@ use crate::snapshot::COUNT_MAX;
 pub(super) const BY_NAME: u8 = b't';
 pub(super) const BY_DEADLINE: u8 = b'u';
 
-/// The maximum number of timers.
+/// The maximum number of timers below feature level 6. From then on, only the quota bounds them, like any other data.
 pub const TIMERS_MAX: u64 = 1 << 18;
 /// The microseconds by which one tick can advance the clock while timers are set. A leader ticks more often than that,
 /// so a longer gap means that the service was unavailable.
@@ -89,7 +89,7 @@ impl System {
         let set = last.values().flatten().count() as u64;
         let replaced = last.keys().filter(|name| self.has_timer(name)).count() as u64;
         let count = self.totals.timers + set - replaced;
-        if count > TIMERS_MAX && count > TIMERS_MAX + self.job_count() {
+        if self.level() < FeatureLevel::DEADLINES && count > TIMERS_MAX && count > TIMERS_MAX + self.job_count() {
             return Err(FailureCode::TooManyTimers.into());
         }
         for (name, delay_ms) in last {

@@ -1,4 +1,4 @@
-//! Checks the outbox of feature level 6 against its frozen fixtures.
+//! Checks feature level 6 against its frozen fixtures.
 
 use bytes::Bytes;
 use lockstep_fixtures::Fixtures;
@@ -6,10 +6,13 @@ use lockstep_machine::{Executor, Sandbox};
 use lockstep_types::attempt::{AttemptId, Conclusion, Effect, Event, Report};
 use lockstep_types::block::{decode_body, encode_body};
 use lockstep_types::control::{Control, Cursor, Inquiry};
+use lockstep_types::source::Source;
 
 use crate::attempts::{application, begin, end, fail, response, succeed};
 use crate::format_v2::{check_damage, chunks, restore};
 use crate::format_v7::check_list;
+use crate::script::keyed;
+use crate::shares;
 
 /// Returns a service with a message in each state.
 fn deliveries() -> Sandbox {
@@ -24,9 +27,7 @@ fn deliveries() -> Sandbox {
     service
 }
 
-#[test]
-fn v8_deliveries_yield_the_frozen_state() {
-    let (frozen, service) = (Fixtures::of("v8", "deliveries"), deliveries());
+fn check_state(frozen: &Fixtures, service: &Sandbox) {
     let summary = |executor: &Executor| (executor.machine_status(), executor.digest());
     frozen.check(
         "snapshot",
@@ -34,6 +35,12 @@ fn v8_deliveries_yield_the_frozen_state() {
         |_| encode_body(&chunks(service.executor())).to_vec(),
         |bytes| summary(&restore(decode_body(Bytes::from(bytes)).unwrap()).unwrap()),
     );
+}
+
+#[test]
+fn v8_deliveries_yield_the_frozen_state() {
+    let (frozen, service) = (Fixtures::of("v8", "deliveries"), deliveries());
+    check_state(&frozen, &service);
 
     let (message, attempt) = (service.message("pay", 5).unwrap().0, AttemptId { number: 1, nonce: 1 });
     let events = [
@@ -54,7 +61,25 @@ fn v8_deliveries_yield_the_frozen_state() {
     frozen.finish();
 }
 
+/// Returns a service whose session and idempotency key have sources.
+fn sources() -> Sandbox {
+    let mut service = application();
+    shares::open(&mut service, (1, 2));
+    shares::from(&mut service, (3, 4), keyed("key", "count"));
+    service
+}
+
 #[test]
-fn damaged_deliveries_are_rejected_or_canonical() {
+fn v8_sources_yield_the_frozen_state() {
+    let frozen = Fixtures::of("v8", "sources");
+    check_state(&frozen, &sources());
+    let command = Source { client: 1, connection: 2 }.wrap(&keyed("key", "count").encode());
+    check_list(&frozen, "commands", vec![command], Bytes::clone, |bytes| bytes);
+    frozen.finish();
+}
+
+#[test]
+fn damaged_snapshots_are_rejected_or_canonical() {
+    check_damage(&sources());
     check_damage(&deliveries());
 }

@@ -133,7 +133,7 @@ fn young_keys_grow_the_table_up_to_the_capacity() {
     let fill = |service: &mut Sandbox| {
         (0..).take_while(|key| service.command(keyed(&format!("{key:02}"), "put a b")).is_ok()).count()
     };
-    assert_eq!((fill(&mut service), service.executor().wanted_level()), (2, FeatureLevel::CLOCKS));
+    assert_eq!((fill(&mut service), service.executor().wanted_level()), (2, FeatureLevel::DEADLINES));
     for (table_bytes, keys) in [(1400, 5), (1 << 30, 21)] {
         service.block(&[LEVEL_5, Command::SetCapacity { capacity: Capacity { table_bytes, ..crate::quota::AMPLE } }]);
         assert_eq!(fill(&mut service), keys);

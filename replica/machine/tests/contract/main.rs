@@ -20,5 +20,6 @@ mod renumbering;
 mod repairs;
 mod replays;
 mod script;
+mod shares;
 mod signed_levels;
 mod timers;

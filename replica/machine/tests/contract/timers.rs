@@ -103,7 +103,7 @@ fn timers_cannot_starve_requests() {
 }
 
 #[test]
-fn number_of_timers_is_bounded() {
+fn number_of_timers_is_bounded_below_level_6() {
     let mut service = service();
     for batch in 0..8 {
         let script: Vec<String> =
@@ -112,6 +112,9 @@ fn number_of_timers_is_bounded() {
     }
     assert_eq!(service.call("put a 1;after 1 one more"), Err(FailureCode::TooManyTimers.into()));
     assert_eq!(contents(&service), "");
+    let mut raised = service.clone();
+    raised.raise_level(service.executor().wanted_level());
+    raised.call("after 1 one more").unwrap();
     service.call("after 1 nothing new;cancel nothing 0.0;after 1 nothing 0.1").unwrap();
     service.block(&[tick(1000)]);
     assert_eq!(service.executor().machine_status().timers, TIMERS_MAX - TIMERS_PER_BLOCK as u64);

@@ -15,6 +15,7 @@ mod responses;
 mod tests;
 
 use std::future::poll_fn;
+use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::AtomicUsize;
@@ -147,6 +148,7 @@ struct Holdings {
     arrivals: AtomicUsize,
     scans: Arc<Semaphore>,
     address: Option<IpAddr>,
+    number: u32,
 }
 
 /// A connection's part of one pool.
@@ -185,6 +187,7 @@ impl Account {
             arrivals,
             scans: Semaphore::new(SCANS_MAX).into(),
             address,
+            number: RandomState::new().hash_one(()) as u32,
         }))
     }
 
@@ -197,6 +200,11 @@ impl Account {
     /// Returns the address of the client.
     pub fn address(&self) -> Option<IpAddr> {
         self.0.address
+    }
+
+    /// Returns a random number, by which all replicas can tell this connection from earlier and later ones.
+    pub fn number(&self) -> u32 {
+        self.0.number
     }
 
     /// Returns a number that no other open connection has.

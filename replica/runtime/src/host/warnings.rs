@@ -6,9 +6,11 @@ use lockstep_engine::{ClockStatus, Resources, Symptoms};
 use lockstep_machine::{MachineKind, TIMERS_MAX, Tables};
 use lockstep_replica_ingress::observe::ClientLoad;
 use lockstep_replica_net::budget::Pool;
+use lockstep_types::FeatureLevel;
 use lockstep_wire::{Warning, WarningKind};
 
-use crate::process::Process;
+use crate::peers::active_limits;
+use crate::process::{Process, Running};
 
 /// The use of a limit from which it is near.
 const NEAR_PERCENT: u64 = 90;
@@ -50,13 +52,19 @@ pub(super) fn current(process: &Process, load: &ClientLoad) -> Vec<Warning> {
         found.extend([progress(symptoms), sessions(symptoms), keys(&symptoms.tables), clock(&status.clock)]);
         let (what, limit) = match running.shared.machine {
             MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
+            _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::DEADLINES => {
+                ("timers", u64::MAX)
+            }
             MachineKind::KeyValue | MachineKind::KeyValueWithFaults | MachineKind::Wasm => ("timers", TIMERS_MAX),
         };
         found.push(count(WarningKind::Timers, what, symptoms.tables.timers, limit));
         if let Some(resources) = &status.usage.resources {
             // The status has a field of its own for a full disk.
             found.push(disk(resources, status.log_bytes, snapshot_bytes).filter(|_| !status.usage.disk_low));
-            found.extend([inodes(resources, snapshot_bytes), resources.memory_bytes.and_then(memory)]);
+            found.extend([
+                inodes(resources, snapshot_bytes),
+                resources.memory_bytes.and_then(|it| memory(it).or(memory_for_code(running, it))),
+            ]);
         }
     }
     found.into_iter().flatten().collect()
@@ -96,7 +104,7 @@ fn keys(tables: &Tables) -> Option<Warning> {
     let (percent, due) = (tables.keys_percent, tables.oldest_key_due?);
     let is_reached = percent >= 100 && due > 0;
     let message = match is_reached {
-        true => "the table of idempotency keys is full of recent keys, so calls with new keys fail as busy".to_owned(),
+        true => "the table of idempotency keys is full of recent keys, so new keys of the clients that hold them fail as busy".to_owned(),
         false => format!("recent keys fill {}% of the table of idempotency keys", percent.min(100)),
     };
     (percent >= KEYS_NEAR_PERCENT && due > -KEYS_MARGIN)
@@ -135,6 +143,12 @@ fn memory(limit_bytes: u64) -> Option<Warning> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let used = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.split_whitespace().next()?;
     count(WarningKind::Memory, "MiB of memory", used.parse::<u64>().ok()?.div_ceil(1024), limit_bytes >> 20)
+}
+
+/// The limit may have been lowered after the activation, or an earlier release may have accepted it.
+fn memory_for_code(running: &Running, limit_bytes: u64) -> Option<Warning> {
+    let shortage = active_limits(running)?.shortage(limit_bytes)?;
+    Some(Warning::new(WarningKind::Memory, false, shortage))
 }
 
 #[cfg(test)]

@@ -53,6 +53,8 @@ impl fmt::Display for RequestId {
     }
 }
 
+/// The first byte of [`Command::OpenSession`].
+pub(crate) const OPEN_SESSION: u8 = 1;
 /// The first byte of [`Command::Plain`].
 const PLAIN: u8 = 5;
 /// The first byte of [`Command::SetFeatureLevel`].
@@ -60,7 +62,7 @@ const SET_FEATURE_LEVEL: u8 = 7;
 /// The first byte of [`Command::Tick`].
 const TICK: u8 = 8;
 /// The first byte of [`Command::Idempotent`].
-const IDEMPOTENT: u8 = 9;
+pub(crate) const IDEMPOTENT: u8 = 9;
 /// The first byte of [`Command::ActivateCode`].
 const ACTIVATE_CODE: u8 = 11;
 /// The first bytes of the commands that [`FeatureLevel::MACHINES`] adds.
@@ -82,6 +84,8 @@ pub(crate) const WITH_CALLER: u8 = 17;
 pub(crate) const CONTROL: u8 = 18;
 /// The first byte of an [`Inquiry`](crate::control::Inquiry).
 pub(crate) const INQUIRY: u8 = 19;
+/// The first byte of a command that [names its source](crate::source).
+pub(crate) const WITH_SOURCE: u8 = 20;
 
 /// The maximum size of an encoded command.
 pub const COMMAND_BYTES_MAX: usize = LARGE_REQUEST_BYTES_MAX + 128;
@@ -210,7 +214,7 @@ impl Command {
     pub fn encode(&self) -> Bytes {
         let mut out = Writer::default();
         match self {
-            Command::OpenSession { nonce } => out.u8(1).raw(nonce),
+            Command::OpenSession { nonce } => out.u8(OPEN_SESSION).raw(nonce),
             Command::CloseSession { session } => session_fields(out.u8(2), *session),
             Command::Execute { session, sequence, acknowledged, body } => {
                 out = Writer::with_capacity(37 + body.len());
@@ -265,6 +269,7 @@ pub fn required_level(command: &[u8]) -> FeatureLevel {
         Some(tag) if MACHINE_COMMANDS.contains(tag) => FeatureLevel::MACHINES,
         Some(tag) if QUOTA_COMMANDS.contains(tag) => FeatureLevel::QUOTAS,
         Some(&IMPORT) => FeatureLevel::IMPORTS,
+        Some(&WITH_SOURCE) => FeatureLevel::DEADLINES,
         Some(&(WITH_CALLER | CONTROL)) => crate::control::required_level(without_caller(command)),
         _ => FeatureLevel::BASE,
     }
@@ -297,7 +302,7 @@ impl<B: ByteString> Command<B> {
     pub fn decode(bytes: B) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let command = match reader.u8("command")? {
-            1 => {
+            OPEN_SESSION => {
                 let mut nonce = [0; 16];
                 nonce.copy_from_slice(&reader.raw(16, "nonce")?);
                 Command::OpenSession { nonce }

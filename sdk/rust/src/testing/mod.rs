@@ -22,7 +22,6 @@ use crate::{Answer, Backfill, Caller, Context, Machine, Rejection, Role};
 /// The start of the year 2030.
 const START_MS: u64 = 1_893_456_000_000;
 const SYSTEM: Caller = Caller { name: String::new(), role: Role::System };
-const TIMERS_MAX: usize = 1 << 18;
 const BACKFILLS_MAX: usize = 16;
 const REPLY_BYTES_MAX: usize = 1056 << 10;
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -183,7 +182,6 @@ impl Service {
         let transaction = host.end();
         self.logs.extend(transaction.logs);
         let value = match result.map_err(|payload| payload.downcast::<Failure>()) {
-            Ok(Ok(_)) if transaction.pending.tasks.len() > TIMERS_MAX => Err(failure("too_many_timers", "")),
             Ok(Ok(_)) if transaction.pending.backfills.len() > BACKFILLS_MAX => {
                 Err(failure("trapped", "cannot start the backfill: only 16 may run at once"))
             }

@@ -121,7 +121,9 @@ impl Crash {
         if plan.capacity.is_some() {
             level = level.max(FeatureLevel::QUOTAS);
         }
-        if allows(state.wanted_level) { level.max(state.wanted_level) } else { level }
+        // The wish for level 6 may hide one for level 5, which members of the previous release can have.
+        let wanted = [state.wanted_level, state.wanted_level.min(FeatureLevel::CLOCKS)];
+        wanted.into_iter().find(|wanted| allows(*wanted)).map_or(level, |wanted| level.max(wanted))
     }
 
     /// Returns whether commands with callers must wait. Below feature level 5 the leader leaves callers out, so it
