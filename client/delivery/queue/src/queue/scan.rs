@@ -22,7 +22,9 @@ impl Queue {
     /// Drops the unsent messages, which an admin may have withdrawn, and scans from the start. No fetch may be running.
     pub fn rescan(&mut self, now: Instant) {
         let [first, retries] = std::mem::take(&mut self.unsent);
-        first.into_iter().for_each(|(ticket, _)| drop(self.records.remove(&ticket)));
+        for (ticket, _) in first {
+            self.records.remove(&ticket);
+        }
         retries.into_iter().for_each(|(ticket, _)| self.wait(ticket, now));
         (self.scanned, self.has_more, self.has_caught_up, self.rescan_at) = (0, true, false, None);
     }
