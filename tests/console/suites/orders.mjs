@@ -58,6 +58,8 @@ export default async function (t) {
     await shows(messages, /^(\d+readyPOST \/charges.*\n?){3}$/);
     await messages.first().getByRole("button").first().click();
     await shows(all(page, ".detail pre"), /"order": "a"/);
+    // This attempt makes the later cancellation uncertain.
+    await eventually(async () => assert(payments.bodies.some((body) => body.includes('"order":"b"'))));
     await press(page, "Pause delivery");
     await agree(page, "Pause delivery");
     await shows(all(page, ".bar .badge"), "paused");
