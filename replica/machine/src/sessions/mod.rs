@@ -234,9 +234,9 @@ impl Sessions {
         victims
     }
 
-    /// Returns a function that ranks a source: 0 for a connection with more than half of a limit that is exceeded, 1 for
-    /// the other connections of such a client, and 2 for the rest. A lower threshold would evict the active sessions of
-    /// a large client before the abandoned ones of small clients.
+    /// Returns a function that ranks a source: 2 unless its client holds more than half of a limit that is exceeded.
+    /// Otherwise it is 0 for a connection with more than half of that client's holdings, and 1 for the client's others.
+    /// A lower threshold would evict the active sessions of a large client before the abandoned ones of small clients.
     fn modesty(
         &self,
         sources: &BTreeMap<SessionId, Source>,
@@ -251,10 +251,11 @@ impl Sessions {
                 *holdings.entry((source.client, connection)).or_default() += amount;
             }
         }
-        holdings.retain(|_, held| *held > half);
         move |source| {
-            let is_modest = |connection| source.is_none_or(|it| !holdings.contains_key(&(it.client, connection)));
-            u8::from(is_modest(None)) + u8::from(is_modest(source.map(|it| it.connection)))
+            let held =
+                |connection| source.and_then(|it| holdings.get(&(it.client, connection))).map_or(0, |held| *held);
+            let (by_client, by_connection) = (held(None), held(source.map(|it| it.connection)));
+            if by_client > half { u8::from(by_connection <= by_client / 2) } else { 2 }
         }
     }
 
