@@ -95,8 +95,8 @@ def on_answer(context: Context, answer: Answer) -> None:
 def status_after_charge(answer: Answer) -> Status:
     if answer.ok:
         return "paid"
-    if answer.uncertain:
-        # The provider may have charged, although the delivery has failed.
+    if answer.uncertain or 300 <= answer.status < 400:
+        # The provider may have charged before the delivery failed, or before it sent a redirect.
         return "refunding"
     return "expired" if answer.status == 0 else "declined"
 

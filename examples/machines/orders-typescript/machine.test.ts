@@ -29,6 +29,12 @@ test("a paid order keeps its stock", () => {
   assertState(shop, "paid", 8);
 });
 
+test("a redirect leads to a refund", () => {
+  const shop = shopWithOrder();
+  shop.answer(1, 303);
+  assertState(shop, "refunding", 10);
+});
+
 test("a declined order releases its stock", () => {
   const shop = shopWithOrder();
   shop.answer(1, 402);

@@ -83,8 +83,8 @@ impl Machine for Orders {
             // Even after a 404, the charge may still arrive. A person must then look at the provider's books.
             ("refund", _) => "unresolved",
             (_, 200..300) => "paid",
-            // The provider may have charged, although the delivery has failed.
-            _ if answer.uncertain => "refunding",
+            // The provider may have charged before the delivery failed, or before it sent a redirect.
+            (_, status) if answer.uncertain || status / 100 == 3 => "refunding",
             (_, 0) => "expired",
             _ => "declined",
         };
