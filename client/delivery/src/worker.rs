@@ -64,7 +64,7 @@ struct Route {
 enum Event {
     Polled,
     Fetched(Vec<(usize, Fetch)>, Result<Page, MachineError>),
-    Attempted(usize, Attempt, Outcome, Duration),
+    Attempted(usize, Box<Attempt>, Outcome, Duration),
     Reported(usize, Batch, Result<Replies, MachineError>),
     Loaded(usize, Result<Secrets, String>, Result<Arc<Endpoint>, String>),
 }
@@ -206,7 +206,7 @@ impl Worker {
                     Next::Skipped(id, verdict) => self.note(index, id, verdict, None, now),
                     Next::Send(attempt) => drop(self.tasks.spawn(async move {
                         let outcome = endpoint.attempt(&attempt.message, now, attempt.timeout).await;
-                        Event::Attempted(index, attempt, outcome, now.elapsed())
+                        Event::Attempted(index, attempt.into(), outcome, now.elapsed())
                     })),
                 }
             }
@@ -257,7 +257,7 @@ impl Worker {
             }
             Event::Attempted(index, attempt, outcome, took) => {
                 let id = attempt.message.key.id;
-                let verdict = self.routes[index].queue.finish(attempt, outcome, now, rand::random());
+                let verdict = self.routes[index].queue.finish(*attempt, outcome, now, rand::random());
                 self.note(index, id, verdict, Some(took), now);
             }
             Event::Reported(index, batch, replies) => {

@@ -111,7 +111,10 @@ impl Queue {
                 let record = self.advance(ticket, Stage::Granted);
                 // The service may have measured the age as soon as the queue had asked.
                 let measured_at = if is_recorded { attempt.asked_at } else { now };
-                record.uncertain = uncertain_for_ms.map(|age| (Duration::from_millis(age), measured_at));
+                let reported = uncertain_for_ms.map(|age| (Duration::from_millis(age), measured_at));
+                // The service's clocks can lag behind the worker's, so the greater age counts.
+                let ages = record.uncertain.into_iter().chain(reported);
+                record.uncertain = ages.max_by_key(|(age, at)| *age + now.saturating_duration_since(*at));
                 (record.count, record.is_recorded) = (count, is_recorded);
                 self.granted.push_back(*attempt);
             }
