@@ -78,7 +78,7 @@ impl Executor {
             Command::Idempotent { key, body } => batch.push_keyed(key, body, None),
             Command::Snapshot => Verdict::Decided(Outcome::SnapshotPoint { height: at.height }),
             Command::SetFeatureLevel { level } if level > self.system.level() => {
-                self.system.registers.level = level;
+                self.system.raise_level(level);
                 // The snapshot has the new format, which keeps an older release from starting on this data.
                 Verdict::Decided(Outcome::SnapshotPoint { height: at.height })
             }

@@ -4,7 +4,7 @@
 //! The invariant is that a failure is *certain* only if no attempt can have acted. A worker begins each attempt here
 //! before it sends, so an attempt counts as uncertain from then until that worker reports otherwise. Messages that a
 //! worker may have sent without such a record are *untracked*, and always uncertain: those from before the feature
-//! level or a restore, and all that exist while a worker of an earlier release reports answers.
+//! level or a restore, and all that exist while the worker may be of an earlier release.
 //!
 //! Each message has at most one timer, that of its [job](super::Job::Answer). [`System::schedule`] sets it.
 
@@ -178,6 +178,16 @@ impl System {
     /// Returns whether the feature level has this module's tables.
     pub fn tracks_attempts(&self) -> bool {
         self.level() >= FeatureLevel::DEADLINES
+    }
+
+    /// Raises the feature level. If the service has had destinations without this module's tables, its worker may be of
+    /// an earlier release. Tracking then starts only when a worker records an attempt.
+    pub fn raise_level(&mut self, level: FeatureLevel) {
+        let may_have_earlier_worker = !self.tracks_attempts() && self.declaration().is_some();
+        self.registers.level = level;
+        if may_have_earlier_worker {
+            self.stop_tracking();
+        }
     }
 
     /// Tracks the messages from now on, unless the service does so already.

@@ -12,14 +12,16 @@ use lockstep_types::{Caller, FailureCode, FeatureLevel, Invalid, Outcome};
 use crate::outbox::{answer, declare, restart};
 use crate::quota::set_quota;
 use crate::renumbering::restore;
-use crate::script::events;
+use crate::script::{deploy, events, service_without_code};
 
 /// The milliseconds within which an attempt is over.
 const WITHIN: u32 = 30_000;
 
 pub fn application() -> Sandbox {
-    let mut service = crate::outbox::application();
+    let mut service = service_without_code();
+    deploy(&mut service, "application").unwrap();
     service.raise_level(FeatureLevel::DEADLINES);
+    service.control(&declare("worker")).unwrap();
     service
 }
 
@@ -214,15 +216,27 @@ fn message_that_another_worker_may_have_sent_is_uncertain() {
     let mut service = crate::outbox::application();
     service.call("send pay").unwrap();
     service.raise_level(FeatureLevel::DEADLINES);
-    service.call("send pay;send pay;send pay").unwrap();
     service.advance(4_000);
     assert_eq!(begin(&mut service, 1, 1), Reply::Granted { count: 1, uncertain_for_ms: Some(4_000) });
+    service.call("send pay;send pay;send pay").unwrap();
     (1..=2).for_each(|id| refuse(&mut service, id, 1));
     service.control(&answer(&message(&service, 4), "nothing")).unwrap();
     refuse(&mut service, 3, 1);
     service.call("send pay").unwrap();
     refuse(&mut service, 5, 1);
     assert_eq!(after(&mut service, 0), "uncertain-1-after-1 refused-2 uncertain-3-after-1 refused-5");
+}
+
+#[test]
+fn upgraded_service_assumes_an_earlier_worker_until_one_records_an_attempt() {
+    let mut service = crate::outbox::application();
+    service.raise_level(FeatureLevel::DEADLINES);
+    restart(&mut service);
+    service.call("send pay;send pay;deadline 1 1000").unwrap();
+    assert_eq!(after(&mut service, 1_000), "uncertain-1-after-0");
+    begin(&mut service, 2, 1);
+    service.call("send pay;deadline 3 1000").unwrap();
+    assert_eq!(after(&mut service, 1_000), "uncertain-1-after-0 unsent-3-after-0");
 }
 
 #[test]

@@ -163,6 +163,9 @@ impl MachineModel {
         (self.steps, self.log_time) = (0, log_time);
         for command in &commands {
             if let Ok(Command::SetFeatureLevel { level }) = Command::decode(&**command) {
+                if self.level < FeatureLevel::DEADLINES && level >= FeatureLevel::DEADLINES {
+                    self.application.has_unrecorded_worker = self.application.declaration.is_some();
+                }
                 self.level = self.level.max(level);
             }
         }
