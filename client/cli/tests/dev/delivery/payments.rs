@@ -31,8 +31,9 @@ fn connect(runtime: &Runtime, app: &App) -> Client {
 fn answers_agree_with_the_books_of_each_kind_of_provider() {
     const ORDERS: usize = 30;
     let (key_lifetime, token_lifetime) = (Duration::from_secs(3600), Duration::from_millis(300));
-    let providers = [Like::Stripe, Like::PayPal, Like::Square, Like::GitHub]
-        .map(|like| Provider::new(Rules { like, key_lifetime, token_lifetime, fault_percent: 20 }));
+    let providers = [Like::Stripe, Like::PayPal, Like::Square, Like::GitHub].map(|like| {
+        Provider::new(Rules { like, key_lifetime, token_lifetime, slow: Duration::from_millis(60), fault_percent: 20 })
+    });
     let destinations: Vec<_> =
         providers.iter().enumerate().map(|(index, it)| it.destination(&format!("p{index}"))).collect();
     let (app, runtime) = (App::new(single(), &destinations), Runtime::new().unwrap());
@@ -139,8 +140,8 @@ fn long_payments_of_the_order_example_agree_with_the_provider() {
     const ORDERS: usize = 10_000;
     const KILLS: usize = 10;
     let (key_lifetime, token_lifetime) = (Duration::from_secs(8), Duration::from_secs(3));
-    let (app, provider) =
-        (shop(), Provider::new(Rules { like: Like::All, key_lifetime, token_lifetime, fault_percent: 5 }));
+    let rules = Rules { like: Like::All, key_lifetime, token_lifetime, slow: Duration::from_secs(2), fault_percent: 5 };
+    let (app, provider) = (shop(), Provider::new(rules));
     let mut dev = Dev::run(&mut command_of("app/service.yaml".as_ref(), &app.dir, app.base, &[]));
     dev.wait_for("ready after");
     write_client(&app, "secrets");

@@ -38,6 +38,8 @@ pub struct Rules {
     pub like: Like,
     pub key_lifetime: Duration,
     pub token_lifetime: Duration,
+    /// How long a slow request runs. A retry meets it only if that is longer than the worker's delay.
+    pub slow: Duration,
     /// The percentage of requests that meet each kind of fault.
     pub fault_percent: u32,
 }
@@ -177,7 +179,7 @@ impl Books {
             }
         };
         let is_slow = self.has("slow");
-        let until = now + Duration::from_millis(if is_slow { 60 } else { 0 });
+        let until = if is_slow { now + self.rules.slow } else { now };
         self.keys.insert(key, (now, until, if is_broken && stores_errors { 500 } else { status }));
         response(
             if is_slow {
