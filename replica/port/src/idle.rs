@@ -5,6 +5,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ const IDLE_MAX: Duration = Duration::from_secs(7200);
 /// The interval at which a connection that is beyond its grace period is judged.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The source of the timeouts of one connection. hyper takes it as the timer for the headers of a request.
+/// The source of the timeouts of one connection.
 #[derive(Clone)]
 pub(crate) struct IdleTimer {
     pub received: Received,
@@ -38,9 +39,23 @@ impl IdleTimer {
     }
 }
 
-impl hyper::rt::Timer for IdleTimer {
+/// hyper's timer for the headers of each request. The first request has already begun, because its start has told the
+/// protocol.
+pub(crate) struct HeaderTimer {
+    idle: IdleTimer,
+    is_first: AtomicBool,
+}
+
+impl From<IdleTimer> for HeaderTimer {
+    fn from(idle: IdleTimer) -> Self {
+        HeaderTimer { idle, is_first: true.into() }
+    }
+}
+
+impl hyper::rt::Timer for HeaderTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn hyper::rt::Sleep>> {
-        Box::pin(self.timeout(duration))
+        let begun = self.is_first.swap(false, Ordering::Relaxed).then(Instant::now);
+        Box::pin(IdleTimeout { begun, ..self.idle.timeout(duration) })
     }
 
     fn sleep_until(&self, deadline: std::time::Instant) -> Pin<Box<dyn hyper::rt::Sleep>> {

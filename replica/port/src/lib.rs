@@ -66,7 +66,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
 use tonic::transport::server::Connected;
 
-use idle::IdleTimer;
+use idle::{HeaderTimer, IdleTimer};
 pub use lasting::Wait;
 use lasting::{Lifetime, NO_ROOM, NoPlace, Places};
 pub use respond::Resumable;
@@ -131,13 +131,13 @@ async fn secure_and_serve(
     let ingress = Arc::clone(&router.ingress);
     let idle =
         IdleTimer { received: connection.received(), is_crowded: Arc::new(move || ingress.connections.is_crowded()) };
-    unless_idle(&idle, connection.peek()).await?;
+    unless_idle(&router, &idle, connection.peek()).await?;
     // The boxes keep a connection from paying for the state of the handshake and of both protocols.
     let mut connection = match &tls {
         Some(tls) => Box::pin(tls.accept(Port::Clients, connection, refuse_plaintext)).await?,
         None => Secured::Plain(connection),
     };
-    let is_http2 = unless_idle(&idle, connection.is_http2()).await?;
+    let is_http2 = unless_idle(&router, &idle, connection.is_http2()).await?;
     let Caller { address, identity, .. } = connection.connect_info();
     if let Some(identity) = &identity {
         tracing::debug!(%address, %identity, "accepted a client certificate");
@@ -151,11 +151,16 @@ async fn secure_and_serve(
 }
 
 /// Waits for the first bytes of a connection, or of its first request.
-async fn unless_idle<T>(idle: &IdleTimer, read: impl Future<Output = std::io::Result<T>>) -> std::io::Result<T> {
+async fn unless_idle<T>(
+    router: &Router,
+    idle: &IdleTimer,
+    read: impl Future<Output = std::io::Result<T>>,
+) -> std::io::Result<T> {
     tokio::select! {
         biased;
         result = read => result,
         () = idle.timeout(PREFACE_TIMEOUT) => Err(std::io::ErrorKind::TimedOut.into()),
+        _ = router.ingress.reached(Stage::Draining) => Err(std::io::ErrorKind::ConnectionAborted.into()),
     }
 }
 
@@ -196,7 +201,7 @@ async fn serve_http1(
         Ok::<_, Infallible>(response.map(charged))
     });
     let mut builder = http1::Builder::new();
-    builder.timer(idle).header_read_timeout(HTTP1_HEADER_TIMEOUT).max_buf_size(HTTP1_BUFFER_BYTES);
+    builder.timer(HeaderTimer::from(idle)).header_read_timeout(HTTP1_HEADER_TIMEOUT).max_buf_size(HTTP1_BUFFER_BYTES);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), service));
     tokio::select! {
         result = connection.as_mut() => return result,

@@ -104,7 +104,8 @@ async fn long_tls_connections_that_stall_are_closed() {
     let service = ca.start(1, &[]);
     let replica = &service.replicas[0];
     replica.up().await;
-    // These stall before the first byte, in the handshake, and after the answer to plaintext.
+    // The first one is merely idle, and stays while the replica has enough connections. The others stall in the
+    // handshake, after the answer to plaintext, and within their first request.
     let mut plain = Vec::new();
     for start in [&b""[..], b"\x16\x03\x01\x01", PREFACE] {
         plain.extend(idle_connections(start, replica.client_address(), 1).await);
@@ -113,9 +114,15 @@ async fn long_tls_connections_that_stall_are_closed() {
     for protocols in [vec![b"h2".to_vec()], Vec::new()] {
         let mut config = ClientConfig::clone(&presenting(&ca.client_files(Role::Read)));
         config.alpn_protocols = protocols;
-        secured.push(connect_tls(&replica.client_address(), Arc::new(config)).await.expect("TLS is accepted"));
+        let mut stream = connect_tls(&replica.client_address(), Arc::new(config)).await.expect("TLS is accepted");
+        stream.write_all(b"PRI").await.expect("the connection is open");
+        secured.push(stream);
     }
-    exports(replica, "lockstep_client_connections 0").await;
+    for stream in &mut secured {
+        let ended = timeout(2 * TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
+        assert!(ended.is_ok(), "a connection with a partial request stayed open");
+    }
+    exports(replica, "lockstep_client_connections 1").await;
     exports(replica, "lockstep_tls_handshake_failures_total{port=\"clients\"} 2").await;
 }
 

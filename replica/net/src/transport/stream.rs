@@ -62,7 +62,8 @@ impl Secured<Connection> {
         match self {
             Secured::Plain(connection) => Ok(connection.peek().await?.starts_with(START)),
             Secured::Tls(stream, _) => match stream.get_ref().1.alpn_protocol() {
-                Some(protocol) => Ok(protocol == b"h2"),
+                Some(b"h2") => Ok(true),
+                Some(_) => stream.fill_buf().await.map(|_| false),
                 None => Ok(stream.fill_buf().await?.starts_with(START)),
             },
         }
