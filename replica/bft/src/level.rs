@@ -106,7 +106,7 @@ impl Replica {
             || self.has_waited(level, margin)
     }
 
-    /// Returns true if the patience of a live quorum that supports `level` ended `margin` ago.
+    /// Returns true if a live quorum has supported `level` for `margin` longer than it must wait for the other members.
     fn has_waited(&self, level: FeatureLevel, margin: u64) -> bool {
         let wait = if self.level.is_founder { margin } else { WAIT_FOR_ALL.saturating_add(margin) };
         let live = self.config().voters().keys().filter(|voter| self.progress(**voter).is_some());

@@ -122,7 +122,7 @@ impl Wait {
     /// Takes a place and releases the held memory. The caller must have charged it to the pool for watches.
     ///
     /// # Errors
-    /// There is no place.
+    /// All places for long-lived requests are taken.
     pub fn begin(&self) -> Result<(), Status> {
         let mut state = self.state();
         if state.place.is_none() {
