@@ -50,7 +50,7 @@ impl Endpoint {
         let mut urls = [&destination.url].into_iter().chain(oauth.map(|oauth| &oauth.token_url));
         let tls = urls.any(|url| url.starts_with("https:")).then(|| secrets.tls.clone());
         Ok(Endpoint {
-            connections: Connections::new(tls, policy.timeout)?,
+            connections: Connections::new(tls, policy.first_timeout(Duration::ZERO).unwrap_or(policy.timeout))?,
             tokens: oauth.map(|oauth| Tokens::new(oauth, &secrets.oauth)).transpose()?,
             redactor: Redactor::new(secrets.headers.values().map(String::as_str))?,
             policy,

@@ -62,6 +62,13 @@ impl Policy {
         (self.initial_delay / self.concurrency as u32).max(retry_after.unwrap_or_default()).min(SPACING_MAX)
     }
 
+    /// Returns the time that an attempt may take if the queue asked for it this long ago and no earlier one has acted, or
+    /// `None` if it is too late. Another worker may have begun the next attempt since, so this one must arrive before
+    /// that key expires. Without a lifetime, no attempt follows one that is running.
+    pub fn first_timeout(&self, waited: Duration) -> Option<Duration> {
+        self.timeout_at(Some(waited).filter(|_| self.key_lifetime != Some(Duration::ZERO)))
+    }
+
     /// Returns the time that an attempt may take if the first one that may have acted is this old, or `None` if none may
     /// start. The last tenth of a key's lifetime is a margin for a request that is slow to arrive.
     pub(crate) fn timeout_at(&self, uncertain_for: Option<Duration>) -> Option<Duration> {

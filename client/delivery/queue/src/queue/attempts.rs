@@ -134,9 +134,14 @@ impl Queue {
         let mut attempt = self.granted.pop_front()?;
         let record = self.advance(attempt.ticket, Stage::Running);
         let (count, uncertain_for) = (record.count, record.uncertain_for(now));
-        let timeout = self.policy.timeout_at(uncertain_for.filter(|_| !planted!("expired-key-repeated")));
+        let waited = now.saturating_duration_since(attempt.asked_at);
+        let timeout = match uncertain_for {
+            _ if attempt.message.request.is_safe() || planted!("expired-key-repeated") => Some(self.policy.timeout),
+            Some(age) => self.policy.timeout_at(Some(age)),
+            None => self.policy.first_timeout(waited),
+        };
         let conclusion = match timeout {
-            _ if now > attempt.asked_at + GRANT_VALIDITY => {
+            _ if waited > GRANT_VALIDITY || (timeout.is_none() && uncertain_for.is_none()) => {
                 Conclusion::Retry("the service was too slow to record the attempt".to_owned())
             }
             // The end of the last attempt was never reported.

@@ -209,6 +209,20 @@ fn key_expires_while_no_worker_runs() {
     }
 }
 
+/// Another worker may begin an attempt at any time, and the destination forgets its key one lifetime later.
+#[test]
+fn first_attempt_ends_before_the_key_of_a_later_one_can_expire() {
+    for (lifetime, delay, timeout) in [(5, 0, Some(5)), (5, 2, Some(3)), (5, 5, None), (0, 2, Some(30))] {
+        let mut world = World::new(1);
+        world.queue.policy.key_lifetime = Some(seconds(lifetime));
+        world.fetch();
+        world.exchange(true);
+        world.now += seconds(delay);
+        assert_eq!(world.start().pop().map(|attempt| attempt.timeout), timeout.map(seconds), "{lifetime} {delay}");
+        assert!(world.answers.is_empty());
+    }
+}
+
 #[test]
 fn late_grant_is_not_used() {
     let mut world = World::new(1);
