@@ -5,12 +5,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockstep_delivery_queue::Verdict;
-use lockstep_telemetry::Server;
+use lockstep_telemetry::{Readiness, Server};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+
+/// Why a worker is not ready. Its log has the cause, which the unauthenticated port does not show.
+pub(crate) const CANNOT_FETCH: &str = "cannot fetch messages";
+pub(crate) const CANNOT_REPORT: &str = "cannot report answers";
 
 const PREFIX: &str = "lockstep_delivery";
 /// The limit of the server's connections, so that they cannot take the file descriptors that delivery needs.
@@ -24,6 +28,7 @@ pub struct Metrics {
     duration: Family<Labels, Histogram>,
     usable: Family<Labels, Gauge>,
     pub(crate) service_errors: Counter,
+    pub(crate) readiness: Readiness,
 }
 
 /// The series of one destination.
@@ -37,7 +42,10 @@ pub struct Series {
 
 impl Metrics {
     pub(crate) fn new() -> Self {
+        let readiness = Readiness::default();
+        readiness.set(Some(CANNOT_FETCH));
         Metrics {
+            readiness,
             attempts: Family::default(),
             duration: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 4.0, 9))),
             usable: Family::default(),
@@ -54,13 +62,14 @@ impl Metrics {
         Series { answered, retried, given_up, duration, usable }
     }
 
-    /// Serves `/metrics` and `/healthz` in the background, and returns the address. The worker counts as healthy while
-    /// it runs, because a restart would repair neither the service nor a destination.
+    /// Serves `/metrics`, `/healthz` and `/readyz` in the background, and returns the address. The worker counts as
+    /// healthy while it runs, because a restart would repair neither the service nor a destination. It is ready while
+    /// the service takes its requests.
     ///
     /// # Errors
     /// Fails if the address is not available.
     pub fn serve(&self, address: SocketAddr) -> io::Result<SocketAddr> {
-        let server = Server::bind(address, CONNECTIONS_MAX)?;
+        let server = Server::bind(address, CONNECTIONS_MAX)?.with_readiness(self.readiness.clone());
         let address = server.address()?;
         tokio::spawn(server.serve(self.registry()));
         Ok(address)

@@ -19,7 +19,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::endpoint::{Endpoint, policy};
-use crate::metrics::{Metrics, Series};
+use crate::metrics::{CANNOT_FETCH, CANNOT_REPORT, Metrics, Series};
 use crate::secrets::Secrets;
 
 /// The pause after the service has failed a request.
@@ -42,6 +42,8 @@ pub struct Worker {
     /// Whether the service may have changed since the last fetch began.
     is_stale: bool,
     is_fetching: bool,
+    /// Whether the last fetch has succeeded.
+    can_fetch: bool,
     is_polling: bool,
     /// The revision of the last long poll.
     polled: u64,
@@ -57,6 +59,8 @@ struct Route {
     /// `None` while a Secret is unusable. The messages then wait, and use up no attempts.
     endpoint: Option<Arc<Endpoint>>,
     is_reporting: bool,
+    /// Whether the service has taken the last report.
+    can_report: bool,
     series: Series,
 }
 
@@ -80,7 +84,8 @@ impl Worker {
         let route = |destination: &Destination| {
             let (queue, series) =
                 (Queue::new(policy(destination)?, rand::random(), Instant::now()), metrics.series(&destination.name));
-            Ok(Route { destination: destination.clone(), queue, endpoint: None, is_reporting: false, series })
+            let destination = destination.clone();
+            Ok(Route { destination, queue, endpoint: None, is_reporting: false, can_report: true, series })
         };
         Ok(Worker {
             outbox,
@@ -90,6 +95,7 @@ impl Worker {
             page: Page::default(),
             is_stale: true,
             is_fetching: false,
+            can_fetch: false,
             is_polling: false,
             polled: 0,
             metrics,
@@ -239,21 +245,23 @@ impl Worker {
             self.handle(event.expect("a task of the worker has panicked"), Instant::now());
             next = self.tasks.try_join_next();
         }
+        let cannot_report = self.routes.iter().any(|route| !route.can_report).then_some(CANNOT_REPORT);
+        self.metrics.readiness.set(if self.can_fetch { cannot_report } else { Some(CANNOT_FETCH) });
     }
 
     fn handle(&mut self, event: Event, now: Instant) {
         match event {
             Event::Polled => (self.is_polling, self.is_stale) = (false, true),
             Event::Fetched(fetches, Ok(page)) => {
-                self.is_fetching = false;
+                (self.is_fetching, self.can_fetch) = (false, true);
                 self.distribute(fetches, page, now);
             }
             Event::Fetched(_, Err(error)) => {
                 // A worker that is cut off would not learn of a pause, or of its successor's progress.
-                self.is_fetching = false;
+                (self.is_fetching, self.can_fetch) = (false, false);
                 self.routes.iter_mut().for_each(|route| route.queue.rescan(now));
                 self.metrics.service_errors.inc();
-                self.warn("cannot fetch messages".to_owned(), &error.to_string(), now);
+                self.warn(CANNOT_FETCH.to_owned(), &error.to_string(), now);
             }
             Event::Attempted(index, attempt, outcome, took) => {
                 let id = attempt.message.key.id;
@@ -262,12 +270,12 @@ impl Worker {
             }
             Event::Reported(index, batch, replies) => {
                 let (route, error) = (&mut self.routes[index], replies.as_ref().err().map(MachineError::to_string));
-                route.is_reporting = false;
+                (route.is_reporting, route.can_report) = (false, error.is_none());
                 let has_room = route.queue.reported(batch, replies.unwrap_or(Replies::Lost), now);
                 if error.is_some() || !has_room {
                     self.metrics.service_errors.inc();
                     let cause = error.as_deref().unwrap_or("the service is busy or above its quota");
-                    self.warn("cannot report answers".to_owned(), cause, now);
+                    self.warn(CANNOT_REPORT.to_owned(), cause, now);
                 }
             }
             Event::Loaded(index, secrets, endpoint) => {

@@ -10,12 +10,15 @@ use serde_json::json;
 use crate::build;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
-use crate::model::command_pod::{age, is_pending, last_error, start_problem};
+use crate::model::command_pod::{age, is_pending, is_unready, last_error, start_problem};
 use crate::model::drift;
 use crate::model::object::{HASH, annotation, controller, with_user_labels};
 use crate::model::observed::OVERDUE_AFTER;
 use crate::model::problem::quoted;
 use crate::model::validate::Service;
+
+/// The cause for a pod whose readiness probe fails.
+pub const UNREADY: &str = "its pod runs, but cannot use the service; see kubectl logs";
 
 /// The state of the Deployment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +146,7 @@ pub fn problem(found: &Deployment, pod: Option<&Pod>, warning: Option<&str>, now
         return conditions.find(|condition| condition.type_ == "ReplicaFailure")?.message.as_deref().map(quoted);
     };
     let overdue = || quoted(warning.unwrap_or("its pod is not available; see kubectl describe pod"));
-    let known = start_problem(pod).or_else(|| last_error(pod));
+    let known =
+        start_problem(pod).or_else(|| is_unready(pod, now).then(|| UNREADY.to_owned())).or_else(|| last_error(pod));
     known.or_else(|| (age(&pod.metadata, now) > OVERDUE_AFTER).then(overdue))
 }

@@ -28,6 +28,13 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
     pod.status.as_ref()?.container_statuses.iter().flatten().find(|container| container.name == CONTAINER)
 }
 
+/// Returns true if the command has had time to start, and runs without being ready.
+pub fn is_unready(pod: &Pod, now: &Time) -> bool {
+    let started =
+        container(pod).filter(|it| !it.ready).and_then(|it| it.state.as_ref()?.running.as_ref()?.started_at.as_ref());
+    started.is_some_and(|started| started.0 + START_GRACE < now.0)
+}
+
 /// Returns how the command has ended, if it has.
 pub fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
     container(pod)?.state.as_ref()?.terminated.as_ref()

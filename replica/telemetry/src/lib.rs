@@ -16,7 +16,7 @@ use prometheus_client::registry::Registry;
 pub use declare::{Labels, Rows, seconds, signed, unexported};
 pub use listen::listen;
 pub use page::assert_matches_golden;
-pub use server::Server;
+pub use server::{Readiness, Server};
 
 /// The media type of the output of [`prometheus_client::encoding::text::encode`].
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -6,7 +6,7 @@
 use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper::header::{ALLOW, CONTENT_TYPE};
@@ -27,9 +27,25 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// A port for metrics and probes. The probes succeed for as long as the process runs.
+/// What keeps a process from doing its work. Its clones share that state, which starts as ready.
+#[derive(Clone, Debug, Default)]
+pub struct Readiness(Arc<Mutex<Option<&'static str>>>);
+
+impl Readiness {
+    /// Lets `/readyz` fail with this text, or succeed if there is none.
+    pub fn set(&self, obstacle: Option<&'static str>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = obstacle;
+    }
+
+    fn obstacle(&self) -> Option<&'static str> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A port for metrics and probes. `/healthz` succeeds for as long as the process runs.
 #[derive(Debug)]
 pub struct Server {
+    readiness: Readiness,
     listener: TcpListener,
     connections_max: usize,
     connection_timeout: Duration,
@@ -43,7 +59,18 @@ impl Server {
     /// The address is not available.
     pub fn bind(address: SocketAddr, connections_max: usize) -> io::Result<Self> {
         let listener = TcpListener::from_std(crate::listen(address)?)?;
-        Ok(Server { listener, connections_max, connection_timeout: CONNECTION_TIMEOUT })
+        Ok(Server {
+            readiness: Readiness::default(),
+            listener,
+            connections_max,
+            connection_timeout: CONNECTION_TIMEOUT,
+        })
+    }
+
+    /// Makes `/readyz` follow this state.
+    #[must_use]
+    pub fn with_readiness(self, readiness: Readiness) -> Self {
+        Server { readiness, ..self }
     }
 
     /// Returns the address of the port.
@@ -65,15 +92,15 @@ impl Server {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let registry = Arc::clone(&registry);
-            let service = service_fn(move |request| ready(respond(&request, &registry)));
+            let (registry, readiness) = (Arc::clone(&registry), self.readiness.clone());
+            let service = service_fn(move |request| ready(respond(&request, &registry, &readiness)));
             let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
             connections.spawn(timeout(self.connection_timeout, connection));
         }
     }
 }
 
-fn respond<B>(request: &Request<B>, registry: &Registry) -> http::Result<Response<String>> {
+fn respond<B>(request: &Request<B>, registry: &Registry, readiness: &Readiness) -> http::Result<Response<String>> {
     let (status, content_type, body) = match request.uri().path() {
         _ if !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS) => {
             (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET, HEAD and OPTIONS are supported\n".into())
@@ -85,7 +112,11 @@ fn respond<B>(request: &Request<B>, registry: &Registry) -> http::Result<Respons
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
             }
         }
-        "/healthz" | "/readyz" => (StatusCode::OK, TEXT, "ok\n".into()),
+        "/healthz" => (StatusCode::OK, TEXT, "ok\n".into()),
+        "/readyz" => match readiness.obstacle() {
+            None => (StatusCode::OK, TEXT, "ok\n".into()),
+            Some(obstacle) => (StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{obstacle}\n")),
+        },
         "/" => (StatusCode::OK, TEXT, "Lockstep: try /metrics, /healthz or /readyz\n".into()),
         _ => (StatusCode::NOT_FOUND, TEXT, "not found; try /metrics, /healthz or /readyz\n".into()),
     };

@@ -28,7 +28,7 @@ pub struct DeliverArgs {
     /// without a restart.
     #[arg(long, value_name = "DIR")]
     secrets: Option<PathBuf>,
-    /// Address on which to serve /metrics and /healthz.
+    /// Address on which to serve /metrics, /healthz and /readyz.
     #[arg(long, value_name = "IP:PORT")]
     metrics_listen: Option<SocketAddr>,
     #[command(flatten)]

@@ -13,7 +13,7 @@ use super::key::KeySecret;
 use super::{secrets, waiting};
 use crate::build::METRICS_PORT;
 use crate::build::command_pod::{self, CommandPod, typed};
-use crate::cluster::deployment::{Companion, Health};
+use crate::cluster::deployment::{Companion, Health, UNREADY};
 use crate::cluster::namespace::Cluster;
 use crate::cluster::report;
 use crate::features::tls;
@@ -68,6 +68,8 @@ pub async fn reconcile(
     match WORKER.reconcile(cluster, desired, &report::now()).await? {
         Health::Absent | Health::Running => Ok(()),
         Health::Starting => Err(starting()),
+        // What keeps the service from answering is the better explanation.
+        Health::Down(cause) if cause == UNREADY && !obstacles.is_empty() => Ok(()),
         Health::Down(cause) => {
             let message = format!("the worker {} is down: {cause}", WORKER.name(service));
             Err(Problem { reason: Reason::WorkerDown, message })
@@ -138,11 +140,12 @@ fn add_destinations(pod: &mut CommandPod, secrets: &[&str]) {
 /// Lets Prometheus watch the worker, and Kubernetes replace it.
 fn add_supervision(pod: &mut CommandPod) {
     pod.add_option("metrics-listen", &format!("0.0.0.0:{METRICS_PORT}"));
-    let get = json!({"path": "/healthz", "port": METRICS_PORT});
-    let probe = |period: i32| typed(json!({"httpGet": get, "periodSeconds": period, "timeoutSeconds": 5}));
+    let probe = |path: &str, period: i32| {
+        typed(json!({"httpGet": {"path": path, "port": METRICS_PORT}, "periodSeconds": period, "timeoutSeconds": 5}))
+    };
     let container = &mut pod.0.containers[0];
     container.ports = typed(json!([{"name": "metrics", "containerPort": METRICS_PORT, "protocol": "TCP"}]));
-    (container.readiness_probe, container.liveness_probe) = (probe(2), probe(10));
+    (container.readiness_probe, container.liveness_probe) = (probe("/readyz", 2), probe("/healthz", 10));
     for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         let toleration =
             json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": LOST_NODE_SECONDS});

@@ -215,12 +215,15 @@ fn delivers_once_declared(app: &App, identity: &str, declare: &str) {
     let address = worker.wait_for("serving metrics on").rsplit(' ').next().unwrap().to_owned();
     worker.wait_for("cannot fetch messages");
     assert!(http_get(&address, "/healthz").contains(" 200 "));
+    let readiness = http_get(&address, "/readyz");
+    assert!(readiness.contains(" 503 ") && readiness.contains("cannot fetch messages"), "{readiness}");
 
     app.ok(declare);
     assert_eq!(["a", "b"].map(|body| app.call(&format!("send pay - key {body}"))), ["1", "2"]);
     mock.requests(1);
     barrier.wait();
     mock.requests(2);
+    assert!(http_get(&address, "/readyz").contains(" 200 "));
     let page = http_get(&address, "/metrics");
     assert!(page.contains(r#"lockstep_delivery_attempts_total{destination="pay",result="answered"} 1"#), "{page}");
     worker.signal(Signal::TERM);

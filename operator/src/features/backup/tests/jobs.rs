@@ -74,4 +74,6 @@ fn archiver_is_down_if_it_exits_or_stays_unavailable() {
     assert_eq!(problem(&exited(1, r#"{"error": "access denied"}"#), "08:00:05").as_deref(), Some("access denied"));
     let pending = pod("Pending", json!({}));
     assert_eq!((problem(&pending, "08:00:05"), problem(&pending, "08:02")), (None, Some("no node".into())));
+    let unready = pod("Running", json!({"running": {"startedAt": at("08:01")}}));
+    assert_eq!(problem(&unready, "08:01:35").as_deref(), Some(deployment::UNREADY));
 }
