@@ -6,13 +6,13 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use lockstep_client::{
     AdminClient, AdminError, Client, ClientError, ClientOptions, Code, Credentials, SignedAdmin, SignedAdminError,
 };
 use lockstep_machine::{Executor, Export};
 use lockstep_types::import::STEPS_PER_CALL_MAX;
-use lockstep_types::{Digest, FeatureLevel, ImportRefusal, ImportReply, ImportStep, ServiceId};
+use lockstep_types::{CodeLimits, Digest, FeatureLevel, ImportRefusal, ImportReply, ImportStep, ServiceId};
 use thiserror::Error;
 
 /// The pause after a failed call.
@@ -113,6 +113,19 @@ pub enum RestoreError {
     /// The state has no versions to raise.
     #[error("failed to restore: only the versions of a key-value service can be raised")]
     NoVersions,
+    /// One call of the state's code could exhaust a replica, and would do so again after each restart.
+    #[error(
+        "failed to restore: a replica has {} MiB of memory, but the restored code needs {} MiB, or one request could \
+         get every replica killed; raise the replicas' memory limit",
+        available_bytes >> 20,
+        needed_bytes.div_ceil(1 << 20)
+    )]
+    TooLittleMemory {
+        /// The memory of that replica.
+        available_bytes: u64,
+        /// The memory that it needs.
+        needed_bytes: u64,
+    },
     /// A call failed, and repeating it would not help.
     #[error("failed to restore: {0}")]
     Call(String),
@@ -130,7 +143,8 @@ pub enum RestoreError {
 /// receives the number of imported parts and their total number.
 ///
 /// # Errors
-/// See [`RestoreError`]. A service that has data, another machine or another import is left unchanged.
+/// See [`RestoreError`]. A service that has data, another machine, another import or too little memory is left
+/// unchanged.
 pub async fn restore(
     state: &Executor,
     target: &Target,
@@ -140,6 +154,7 @@ pub async fn restore(
     if state.import_state().is_running() {
         return Err(RestoreError::Incomplete);
     }
+    check_memory(state, target).await?;
     // A machine of the base level has no watches, so it can also be restored into an older release.
     let skips = numbering == Numbering::Skip && state.machine().initial_level() > FeatureLevel::BASE;
     let export = match numbering {
@@ -179,6 +194,35 @@ pub async fn restore(
     }
     let service = importer.service.expect("a reply names the service");
     Ok(Restored { service, source: export.source(), parts })
+}
+
+/// Refuses code that the replicas would not activate for lack of memory. Restored timers may call it at once.
+async fn check_memory(state: &Executor, target: &Target) -> Result<(), RestoreError> {
+    if state.machine_status().deployment.active.is_none() {
+        return Ok(());
+    }
+    let (mut importer, started) = (Importer::new(target, 0)?, Instant::now());
+    let reports = loop {
+        let replicas = Vec::from_iter(target.options.endpoints.iter().map(|_| importer.connect()));
+        let mut results = join_all(replicas.into_iter().map(|replica| async { replica?.status_report().await })).await;
+        if results.iter().any(Result::is_ok) {
+            break Vec::from_iter(results.into_iter().flatten());
+        }
+        if let Some(Err(error)) = results.pop() {
+            CallError::from(error).pause(started, target.options.timeout).await?;
+        }
+    };
+    let mut limits = Vec::from_iter(reports.iter().filter_map(|report| report.usage?.memory_bytes));
+    limits.sort_unstable();
+    // A faulty replica must not prevent the restore.
+    let liars = if importer.signed.is_some() { limits.len().saturating_sub(1) / 3 } else { 0 };
+    let needed_bytes = CodeLimits::replica_bytes(state.instance_memory_bytes());
+    match limits.get(liars) {
+        Some(&available_bytes) if available_bytes < needed_bytes => {
+            Err(RestoreError::TooLittleMemory { available_bytes, needed_bytes })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the quota of the new service, or the largest number if it reports none.

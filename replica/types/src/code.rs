@@ -146,10 +146,15 @@ impl CodeLimits {
         memory_bytes + Self::CALL_STACK_BYTES.max(memory_bytes + Self::CALL_STACK_BYTES / 2)
     }
 
+    /// Returns the memory that a replica needs for one call with this memory limit, beside the smallest quota.
+    pub fn replica_bytes(memory_bytes: u64) -> u64 {
+        ((Self::PROCESS_BYTES + Self::call_bytes(memory_bytes)) * 16).div_ceil(15)
+    }
+
     /// Describes the danger if one call, beside the smallest quota, could exhaust a replica with this much memory. All
     /// replicas execute that call, and execute it again after a restart, so it would stop the service.
     pub fn shortage(&self, replica_bytes: u64) -> Option<String> {
-        let needed = ((Self::PROCESS_BYTES + Self::call_bytes(self.memory_bytes)) * 16).div_ceil(15);
+        let needed = Self::replica_bytes(self.memory_bytes);
         (replica_bytes < needed).then(|| {
             format!(
                 "a replica has {} MiB of memory, but needs {} MiB for code that may use {} MiB, or one request could get \

@@ -20,6 +20,8 @@ pub struct Usage {
     pub disk_total_bytes: u64,
     /// True if the volume has so little free space that the service refuses writes that do not shrink the state.
     pub disk_low: bool,
+    /// The memory that the replica's process may use, if it is known. Release 0.1.2 and older do not report it.
+    pub memory_bytes: Option<u64>,
 }
 
 impl Usage {
@@ -47,6 +49,7 @@ impl From<Usage> for v1::Usage {
             disk_free_bytes: usage.disk_free_bytes,
             disk_total_bytes: usage.disk_total_bytes,
             disk_low: usage.disk_low,
+            memory_bytes: usage.memory_bytes,
         }
     }
 }
@@ -61,6 +64,7 @@ impl From<v1::Usage> for Usage {
             disk_free_bytes: usage.disk_free_bytes,
             disk_total_bytes: usage.disk_total_bytes,
             disk_low: usage.disk_low,
+            memory_bytes: usage.memory_bytes,
         }
     }
 }

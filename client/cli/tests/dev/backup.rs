@@ -440,6 +440,42 @@ fn long_backup_includes_code_and_replays_its_calls() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow: tests/run backups"]
+fn long_backup_is_not_restored_into_replicas_that_its_code_could_exhaust() {
+    use lockstep_client::AdminClient;
+    use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
+
+    let (code, dir) = (lockstep_guests::probe(1), TempDir::new().unwrap());
+    fs::write(dir.path().join("bank.wasm"), &code).unwrap();
+    let hash = lockstep_wasm::Module::from_file(&code).unwrap().id().to_string();
+    let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash);
+    let resource = resource.replace("replicas: 3", "replicas: 1");
+    let source = Service::of(&resource.replace("# oci", "limits: {memory: 1Gi}\n      # oci"), dir, &[]);
+    let store = Store::directory(&source.dir);
+    source.run(&["call", "increment"]);
+    ok(source.at(store.command(&["create"])));
+
+    let target = Service::of(&resource, TempDir::new().unwrap(), &["--await-restore"]);
+    let limit_memory = |current: Option<u64>| {
+        let [replica] = target.dev.children()[..] else { panic!("there is one replica") };
+        let maximum = getrlimit(Resource::Data).maximum;
+        prlimit(Some(replica), Resource::Data, Rlimit { current, maximum }).unwrap();
+        until("the replica reports its limit", || {
+            let report = tokio::runtime::Runtime::new().unwrap().block_on(async {
+                AdminClient::connect(&format!("127.0.0.1:{}", target.base), None).unwrap().status_report().await
+            });
+            ((report.ok()?.usage?.memory_bytes? == 2 << 30) == current.is_some()).then_some(())
+        });
+    };
+    limit_memory(Some(2 << 30));
+    fails(target.at(store.command(&["restore"])), 1, "has 2048 MiB of memory, but the restored code needs 2287 MiB");
+    limit_memory(None);
+    ok(target.at(store.command(&["restore"])));
+    assert_eq!(target.run(&["call", "increment"])["reply"], "2");
+}
+
+#[test]
 #[ignore = "slow, and needs faketime: tests/run backups"]
 fn long_backup_from_a_host_whose_clock_is_ahead_does_not_misdate_later_writes() {
     let (source, target) = (Service::key_value(1), Service::key_value(1));

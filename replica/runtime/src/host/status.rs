@@ -201,6 +201,7 @@ fn usage(status: &engine::Status) -> Usage {
     usage.quota_automatic = status.usage.quota_automatic;
     usage.capacity_bytes = status.usage.capacity_bytes;
     usage.disk_low = status.usage.disk_low;
+    usage.memory_bytes = status.usage.resources.and_then(|it| it.memory_bytes).or_else(lockstep_wasm::memory_limit);
     if let Some(resources) = status.usage.resources.filter(|resources| resources.disk_total_bytes > 0) {
         (usage.disk_free_bytes, usage.disk_total_bytes) = (resources.disk_free_bytes, resources.disk_total_bytes);
     }
