@@ -3217,6 +3217,27 @@ spec:
                         description: True if the store's volume has little space left.
                         type: boolean
                     type: object
+                  check:
+                    description: |-
+                      Without an archiver, a Job lists the store every five minutes. This is its result, if that is newer than the
+                      last backup.
+                    nullable: true
+                    properties:
+                      backupLost:
+                        description: >-
+                          True if the store can be read, but the newest verified backup is missing or
+                          damaged.
+                        type: boolean
+                      checkTime:
+                        description: The time of the check.
+                        format: date-time
+                        nullable: true
+                        type: string
+                      error:
+                        description: What is wrong with the store.
+                        nullable: true
+                        type: string
+                    type: object
                   lastBackup:
                     description: The name in the store of the newest verified backup.
                     nullable: true

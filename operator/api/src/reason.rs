@@ -75,6 +75,8 @@ reasons! {
         PodsStuck: "Pods cannot start, for example because the image cannot be pulled, or do not terminate."
             => "Follow the message. For a [lost node](../operations/manage.md#recover-from-a-lost-node), delete \
                 the Node object.",
+        TrialFailed: "A pod with the new image and settings does not start, so the only replica keeps the old ones."
+            => "Correct or revert the spec. The message names the [trial pod](operator.md#trial-pods).",
         PodsRejected: "The API server rejects a pod or a claim, for example because of a ResourceQuota or a policy."
             => "Change the resource or the policy. The operator retries within a minute.",
         ForeignPods: "Pods that are not replicas have the replicas' labels."
@@ -103,7 +105,7 @@ reasons! {
             => "Follow the message. `why` shows the figures.",
         TimersFailing: "A timer handler of the state machine fails."
             => "Run `why` for the error, and upgrade the code.",
-        MemoryLimitTooLow: "The pods' memory limit is below what one call of the WebAssembly code may use."
+        MemoryLimitTooLow: "The pods' memory limit is below their state, or what one call of the code may use."
             => "Raise that limit, or lower the code's.",
         CorruptionRepaired: "A replica found corrupt files within the last hour, and repairs them by itself."
             => "[Check the disk](runbooks.md#lockstepfiledamaged).",
@@ -197,6 +199,8 @@ reasons! {
             => "Do not rely on this backup. Check the store, or raise the memory limit if the message says so.",
         PruneFailed: "The newest backup is verified, but older ones could not be removed."
             => "Let the credentials delete objects. The next scheduled backup prunes again.",
+        StoreDamaged: "The store cannot be read, or no longer has the newest verified backup."
+            => "Repair the store or its credentials. With a schedule, the operator then replaces a lost backup.",
         ArchiverDown: "The pod that archives blocks does not start, or keeps exiting."
             => "Fix the error in the message. Kubernetes restarts the pod.",
         ArchiveStale: "The archive in the store is more than two minutes old, or cannot be read."
@@ -264,8 +268,8 @@ reasons! {
             => "[Create and label it](../operations/delivery.md#add-a-destination).",
         WorkerKeyRevoked: "A Byzantine service no longer accepts the key of its delivery worker."
             => "[Replace the key](../operations/delivery.md#replace-the-workers-credentials).",
-        WorkerDown: "The delivery worker's pod does not start, or keeps exiting."
-            => "Fix the error in the message. Kubernetes restarts the pod.",
+        WorkerDown: "The delivery worker's pod does not start, keeps exiting, or cannot reach the replicas."
+            => "Fix the error in the message or in the pod's log. Kubernetes restarts the pod.",
     }
     "Normal states" {
         AllReplicasReady: "All voters are ready and their pods are up to date.",

@@ -96,7 +96,9 @@ mod tests {
         let (id, time) = ("a".repeat(32), "2027-01-15T08:00:00.000Z");
         let names: Vec<String> = (0..1000).map(|number| format!("{}-{number}", "n".repeat(70))).collect();
         let heights = vec![json!({"service": id, "fromHeight": u64::MAX, "toHeight": u64::MAX}); 100];
-        let archives = json!([{"service": id, "archivedUntil": time, "chainFromHeight": u64::MAX}]);
+        let archives = json!([{
+            "service": id, "archivedUntil": time, "newestBackupHeight": u64::MAX, "chainFromHeight": u64::MAX,
+        }]);
         let listing = json!({
             "archives": archives, "backups": names, "ranges": heights, "gaps": heights, "chain": heights,
             "unreadable": names, "storeNearlyFull": true,

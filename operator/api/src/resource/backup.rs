@@ -80,6 +80,26 @@ pub struct BackupSummary {
     /// The age of the archive, which a Job reads from the store every five minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
+    /// Without an archiver, a Job lists the store every five minutes. This is its result, if that is newer than the
+    /// last backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<StoreCheck>,
+}
+
+/// The result of the last check of the store.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct StoreCheck {
+    /// The time of the check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check_time: Option<Time>,
+    /// True if the store can be read, but the newest verified backup is missing or damaged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backup_lost: bool,
+    /// What is wrong with the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// The result of the last check of the archive.

@@ -21,7 +21,7 @@ mod wasm;
 
 pub use crate::parse::{Parsed, parse_destinations, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
-pub use backup::{ArchiveStatus, BACKUP_OF_LABEL, BackupSettings, BackupSummary};
+pub use backup::{ArchiveStatus, BACKUP_OF_LABEL, BackupSettings, BackupSummary, StoreCheck};
 pub use client_limits::ClientLimits;
 pub use consensus::ConsensusSettings;
 pub use destination::{

@@ -1,7 +1,7 @@
 //! The current status of a `ReplicatedService`. The doc comments become the field descriptions in the CRD.
 //!
 //! The status holds no value that changes continuously, such as a log height, so a steady service causes no writes to
-//! the API server. The exception is the check of an archive, every five minutes.
+//! the API server. The exception is the check of a store, every five minutes.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::KubeSchema;

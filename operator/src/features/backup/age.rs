@@ -1,9 +1,7 @@
-//! Reads the age of a service's archive from its store, with a Job that lists it every few minutes.
+//! Reads the age of a service's archive from its store, with a [`listing`].
 //!
 //! A running archiver proves nothing: it may be retrying, or writing segments to which no backup leads. The listing
 //! shows what a restore would find, and works with the images of earlier releases too.
-
-use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -11,22 +9,15 @@ use lockstep_api::resource::{ArchiveStatus, BackupSettings};
 use serde_json::Value;
 
 use super::archiver::Archiver;
-use super::job::{self, Found, Progress};
+use super::job::Found;
+use super::listing::{self, Next};
 use super::plan::Step;
-use super::task::Task;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
-use crate::model::object::controller;
 use crate::model::validate::Service;
 
-/// The time between two checks, and the time that one may take.
-const CHECK_INTERVAL: Duration = Duration::from_secs(300);
-/// The time between two checks while the archive is stale.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The age above which the archive is stale. The archiver uploads every ten seconds.
 const STALE_SECONDS: i64 = 120;
-/// The time after which Kubernetes deletes a Job that was left behind.
-const LEFT_JOB_SECONDS: i32 = 600;
 
 fn job_name(service: &Service) -> String {
     format!("{}-archive-age", service.name)
@@ -49,31 +40,16 @@ pub async fn check(
     cluster.carry_out(&[], step.into_iter().collect()).await
 }
 
-/// Returns the change to the Job. Its result enters `status`, and a later reconcile that finds it there deletes it.
+/// Returns the change to the Job, or records its result in `status`.
 pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveStatus>, now: &Time) -> Option<Step> {
-    let (name, checked) = (job_name(service), status.as_ref().and_then(|status| status.check_time.clone()));
-    let Some(job) = job else {
-        let interval = if status.as_ref().and_then(problem).is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
-        let is_due = checked.is_none_or(|checked| now.0.duration_since(checked.0).unsigned_abs() >= interval);
-        let (store, id) = (&service.backup.as_ref()?.store, service.recorded.as_ref()?.service.to_string());
-        let (owner, task) = (service.owner.clone(), Task::List { store, service: &id });
-        return is_due.then(|| Step::Start(Box::new(job::build(service, name, owner, &task, Some(LEFT_JOB_SECONDS)))));
-    };
-    if controller(&job.metadata).is_none_or(|owner| owner.uid != service.owner.uid) {
-        status.get_or_insert_default().error = Some(format!("Job {name} belongs to something else; delete it"));
-        return None;
-    }
-    let began = job.metadata.creation_timestamp.clone()?;
-    if checked.as_ref() == Some(&began) {
-        return Some(Step::DeleteJob(name));
-    }
-    let listed = match &job.progress {
-        Progress::Succeeded(report) => Ok(report),
-        Progress::Failed(cause) => Err(cause.as_str()),
-        Progress::Unreported => Err(job::UNREPORTED),
-        _ if job.age < CHECK_INTERVAL => return None,
-        Progress::Stuck { cause, .. } | Progress::Retrying(cause) => Err(cause.as_str()),
-        Progress::Running => Err("it did not end in time"),
+    let last = (status.as_ref().and_then(|it| it.check_time.as_ref()), status.as_ref().and_then(problem).is_some());
+    let (began, listed) = match listing::next(service, &job_name(service), job, last, now) {
+        Next::Step(step) => return step,
+        Next::Blocked(error) => {
+            status.get_or_insert_default().error = Some(error);
+            return None;
+        }
+        Next::Record(began, listed) => (began, listed),
     };
     let status = status.get_or_insert_default();
     match listed {
@@ -90,7 +66,7 @@ pub fn plan(service: &Service, job: Option<&Found>, status: &mut Option<ArchiveS
             status.chain_from_height = report["archives"][0]["chainFromHeight"].as_i64();
             status.store_nearly_full = report["storeNearlyFull"] == true;
         }
-        Err(cause) => status.error = Some(format!("Job {name} cannot read the store: {cause}")),
+        Err(error) => status.error = Some(error),
     }
     status.age_seconds = status.archived_until.as_ref().map(|until| began.0.duration_since(until.0).as_secs().max(0));
     status.check_time = Some(began);

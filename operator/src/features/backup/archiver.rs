@@ -12,6 +12,7 @@ pub use crate::cluster::deployment::Health as Archiver;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
 use crate::conditions::AVAILABLE;
+use crate::model::consent;
 use crate::model::validate::Service;
 
 const ARCHIVER: Companion = Companion { component: "archiver", label: BACKUP_OF_LABEL, min_ready_seconds: 30 };
@@ -52,7 +53,20 @@ pub async fn reconcile(cluster: &Cluster<'_>, access: &Access, now: &Time) -> Re
     let mut desired = build(service).filter(|_| access.obstacle.is_none());
     if is_wanted && !is_withdrawn && (desired.is_none() || !has_backup(service)) {
         let runs = |it: &Deployment| it.status.as_ref().is_some_and(|status| status.available_replicas > Some(0));
-        desired = ARCHIVER.existing(cluster).await?.filter(|it| desired.is_none() || runs(it)).or(desired);
+        if let Some(existing) = ARCHIVER.existing(cluster).await?.filter(|it| desired.is_none() || runs(it))
+            && !has_lost_consent(cluster, &existing).await?
+        {
+            desired = Some(existing);
+        }
     }
     ARCHIVER.reconcile(cluster, desired, now).await
+}
+
+/// Returns true if the claim or the Secret of an archiver's store, which the spec may no longer name, refuses it.
+async fn has_lost_consent(cluster: &Cluster<'_>, archiver: &Deployment) -> Result<bool, Error> {
+    let Some(object) = archiver.spec.as_ref().and_then(|spec| pod::shared(spec.template.spec.as_ref()?)) else {
+        return Ok(false);
+    };
+    let refuses = |found| !consent::is_given(&cluster.service.name, &found) && !object.is_exempt(cluster.service);
+    Ok(cluster.shared(object).await?.is_some_and(refuses))
 }

@@ -1,4 +1,5 @@
-//! Plans a backup between the times of the schedule, after the store or the settings of its pods have changed.
+//! Plans a backup between the times of the schedule, after the store or the settings of its pods have changed, or the
+//! store has lost the newest backup.
 //!
 //! Without it, a new store would stay empty, and a corrected mistake would show, until the next time in the schedule.
 //! Each scheduled backup records the settings that it was created for, so the same settings get one attempt.
@@ -20,6 +21,9 @@ pub fn due(service: &Service, backups: &[Backup], now: &Time) -> Option<Backup> 
     let was_tried = last.is_some_and(|last| annotation(&last.metadata, HASH) == annotation(&next.metadata, HASH));
     let has_missed =
         last.and_then(|last| last.status.as_ref()).is_some_and(|it| !it.verified || !plan::is_in(it, &settings.store));
-    let is_proven = health::is_proven(settings, &health::summary(service, settings, backups, now));
-    (!was_tried && (has_missed || !is_proven)).then_some(next)
+    let summary = health::summary(service, settings, backups, now);
+    let is_untried = !was_tried && (has_missed || !health::is_proven(settings, &summary));
+    // A replacement that fails is not repeated either.
+    let is_lost = summary.check.is_some_and(|check| check.backup_lost) && !has_missed;
+    (is_untried || is_lost).then_some(next)
 }

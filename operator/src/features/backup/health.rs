@@ -46,6 +46,7 @@ pub fn is_proven(settings: &BackupSettings, summary: &BackupSummary) -> bool {
 
 fn forget(summary: &mut BackupSummary) {
     (summary.last_backup, summary.last_backup_time, summary.store, summary.archive) = (None, None, None, None);
+    summary.check = None;
 }
 
 /// Disregards the backups that went to `store` before its claim was created.
@@ -82,6 +83,8 @@ pub fn summary(service: &Service, settings: &BackupSettings, backups: &[Backup],
     let verified: Vec<_> =
         own(service, settings, backups).into_iter().map(|it| it.1).filter(|it| it.verified).collect();
     if let Some(newest) = verified.first().filter(|newest| newest.start_time >= summary.last_backup_time) {
+        // A verification is newer evidence than any check before it.
+        summary.check.take_if(|_| summary.last_backup != newest.backup_name);
         (summary.last_backup, summary.last_backup_time) = (newest.backup_name.clone(), newest.start_time.clone());
         summary.store = summary.store.or_else(|| newest.store.clone());
     }
@@ -128,6 +131,7 @@ pub fn assess(
     };
     let is_unchecked = settings.archive && summary.archive.is_none() && !service.is_stopped();
     let problems = [
+        (Reason::StoreDamaged, summary.check.as_ref().and_then(|check| check.error.clone())),
         (Reason::BackupOverdue, overdue.map(|due| format!("{newest}; another was due at {}", due.0))),
         (Reason::ArchiverDown, archiver.map(|cause| format!("blocks are not archived: {cause}"))),
         (Reason::ArchiveStale, summary.archive.as_ref().and_then(age::problem)),

@@ -3,7 +3,8 @@
 //! The work is done by Jobs that run `lockstep backup` from the service's image, so the operator never holds a state
 //! or reads the storage credentials. Each `ReplicatedServiceBackup` goes through up to four Jobs ([`plan`]), whose
 //! results are their pods' termination messages ([`job`]). The [`schedule`] and [`catch_up`] only create such
-//! resources. A further Job reads the [`age`] of the archive. No pod gets a store without [`access`] to it.
+//! resources. A further Job checks the [`age`] of the archive, or else the [`store`]. No pod gets a store without
+//! [`access`] to it.
 //!
 //! The image may be of an earlier release, so a command gets a newer option only if a newer field asks for it.
 //!
@@ -18,12 +19,14 @@ mod catch_up;
 mod cluster;
 mod health;
 mod job;
+mod listing;
 mod plan;
 mod pod;
 pub mod restore;
 mod retention;
 mod schedule;
 pub(super) mod status;
+mod store;
 mod task;
 pub mod watch;
 
@@ -134,6 +137,7 @@ async fn run(cluster: &Cluster<'_>, is_available: bool, now: &Time, state: &mut 
         // Until then, the archiver may be that of the former store.
         if health::is_proven(settings, summary) {
             age::check(cluster, &archiver, &mut summary.archive, now).await?;
+            store::check(cluster, &backups, summary, now).await?;
         }
         Ok(Some(health::assess(&service, settings, summary, &backups, archiver.problem(), now)))
     };

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, PodTemplateSpec, SecretKeySelector};
+use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, PodSpec, PodTemplateSpec, SecretKeySelector};
 use lockstep_api::resource::{BACKUP_OF_LABEL, S3Store, WorkloadIdentity};
 use lockstep_types::FaultModel;
 use serde_json::json;
 
 use super::task::{Task, VOLUME};
 use crate::build::command_pod::{self, CommandPod, typed};
+use crate::model::consent::Shared;
 use crate::model::restore;
 use crate::model::validate::Service;
 
@@ -32,6 +33,14 @@ pub fn template(service: &Service, task: &Task<'_>) -> PodTemplateSpec {
         add_admin(&mut pod, service);
     }
     pod.finish(service, labels(service))
+}
+
+/// Returns the claim or the Secret through which a pod of [`template`] reaches its store.
+pub fn shared(pod: &PodSpec) -> Option<Shared<'_>> {
+    let claim = pod.volumes.iter().flatten().find_map(|volume| volume.persistent_volume_claim.as_ref());
+    let mut variables = pod.containers.iter().flat_map(|container| container.env.iter().flatten());
+    let keys = variables.find_map(|variable| variable.value_from.as_ref()?.secret_key_ref.as_ref());
+    claim.map(|claim| Shared::Claim(&claim.claim_name)).or(keys.map(|keys| Shared::Secret(&keys.name)))
 }
 
 /// Gives the pod access to the task's store or surviving volume.

@@ -189,7 +189,7 @@ pub fn plan(service: &Service, observed: &Observed, found: Option<&Found>) -> (R
         // A Job can be left from the spec before a correction.
         _ if restore.manual => (await_user(service, observed), own.map(|_| Change::Delete)),
         (Some(_), None) => {
-            let message = format!("Job {} belongs to something else; delete it", job_name(service));
+            let message = format!("Job {} belongs to something else; delete it if nothing needs it", job_name(service));
             (Report::stuck(RestorePhase::Pending, message), None)
         }
         _ => import(service, observed, restore, own),

@@ -76,6 +76,7 @@ impl Listing {
         json!({
             "service": self.all.service.to_string(),
             "archivedUntil": self.intact.archived_until().map(format_time),
+            "newestBackupHeight": self.intact.backups.iter().map(|backup| backup.height().get()).max(),
             "chainFromHeight": current.map(|heights| heights.start().get()),
         })
     }

@@ -16,7 +16,7 @@ use crate::features::security;
 const VOLUME: &str = "backup: {store: {volume: {claimName: shared}}, schedule: '@daily', archive: true}";
 
 /// Returns a server with these backups and objects, by the end of their paths. It accepts every write.
-fn serving(objects: &[(&'static str, Value)], backups: &[Backup]) -> FakeApi {
+pub fn serving(objects: &[(&'static str, Value)], backups: &[Backup]) -> FakeApi {
     let (objects, backups) = (objects.to_vec(), json!({"metadata": {}, "items": backups}));
     FakeApi::new(move |method: &str, path: &str| match objects.iter().find(|(end, _)| path.ends_with(end)) {
         _ if method != "GET" && path.contains("backups") => Reply::Ok(json!(manual("written", "1"))),
@@ -188,5 +188,18 @@ async fn service_of_an_earlier_release_keeps_only_the_buckets_of_its_backups() {
         run(&api, &service).await;
         let (_, written) = api.requests().into_iter().find(|(line, _)| line.starts_with("PUT")).expect("a status");
         assert_eq!(written["status"]["phase"], json!(phase));
+    }
+}
+
+#[tokio::test]
+async fn archiver_of_a_former_store_stops_when_that_withdraws_its_consent() {
+    for (field, name) in [(VOLUME, "/shared"), ("backup: {S3, schedule: '@daily', archive: true}", "/keys")] {
+        let (mut service, archiver) = backed_up(field);
+        service.backup = with(&VOLUME.replace("shared", "missing")).backup;
+        for (user, written) in [("kv", &[][..]), ("shop", &["DELETE deployments/kv-archiver"])] {
+            let api = serving(&[(name, allowing(user)), ("-archiver", archiver.clone())], &[]);
+            run(&api, &service).await;
+            assert_eq!(writes(&api), written, "{name} allows {user}");
+        }
     }
 }

@@ -8,6 +8,7 @@ mod lifecycle;
 mod pods;
 mod restore;
 mod schedule;
+mod store;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::backup::{BackupSpec, ReplicatedServiceBackup as Backup};
