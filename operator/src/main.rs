@@ -10,7 +10,7 @@
 //! | [`runtime`] | watches the cluster and runs the reconciles |
 //! | [`observe`], [`apply`] | read the state of a service; carry out an action |
 //! | [`state`] | what the process remembers about a service |
-//! | [`features`] | TLS, the NetworkPolicy, the quota, code, delivery, backups, restores and zones |
+//! | [`features`] | TLS, the NetworkPolicy, trials, the quota, code, delivery, backups, restores and zones |
 //! | [`cluster`] | calls to the API server and to replicas |
 //! | [`conditions`] | computes the status |
 //! | [`decide`] | chooses the next action |
@@ -34,6 +34,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use kube::runtime::events::{Recorder, Reporter};
 use kube::{Client, Config};
+use lockstep_telemetry::Readiness;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing_subscriber::EnvFilter;
@@ -48,6 +49,7 @@ use crate::model::validate::Defaults;
 use crate::runtime::args::{Args, LogFormat};
 use crate::runtime::controller;
 use crate::runtime::lease::Lease;
+use crate::runtime::readiness::Needs;
 
 /// The maximum number of open connections to the port for metrics and probes.
 const METRICS_CONNECTIONS_MAX: usize = 256;
@@ -107,7 +109,13 @@ async fn run(args: Args) -> Result<ExitCode, String> {
     let client = client_of(config.clone())?;
     config.default_retry = false;
     let metrics = Metrics::default();
-    tokio::spawn(server.serve(metrics.registry()));
+    let lease_namespace = args.lease_namespace.as_deref().or(args.namespace.as_deref());
+    let lease_namespace = lease_namespace.unwrap_or(client.default_namespace()).to_owned();
+    let lease = (!args.no_leader_election).then(|| (lease_namespace.clone(), args.lease_name.clone()));
+    let readiness = Readiness::default();
+    readiness.set(Some("the operator is starting"));
+    tokio::spawn(Needs { client: client.clone(), namespace: args.namespace.clone(), lease }.watch(readiness.clone()));
+    tokio::spawn(server.with_readiness(readiness).serve(metrics.registry()));
 
     let identity = args.identity.clone().unwrap_or_else(|| format!("lockstep-operator-{:08x}", rand::random::<u32>()));
     let reporter = Reporter { controller: object::MANAGER.to_owned(), instance: Some(identity.clone()) };
@@ -141,12 +149,10 @@ async fn run(args: Args) -> Result<ExitCode, String> {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let namespace =
-        args.lease_namespace.or(args.namespace.clone()).unwrap_or_else(|| client.default_namespace().to_owned());
-    let lease = Lease::new(client.clone(), &namespace, &args.lease_name, &identity);
+    let lease = Lease::new(client.clone(), &lease_namespace, &args.lease_name, &identity);
     tokio::select! {
         () = stopped(stopping.clone()) => return Ok(ExitCode::SUCCESS),
-        () = lease.acquire() => tracing::info!(%namespace, name = %args.lease_name, "holding the lease"),
+        () = lease.acquire() => tracing::info!(namespace = %lease_namespace, name = %args.lease_name, "holding the lease"),
     }
     metrics.set_leader(true);
     tokio::select! {

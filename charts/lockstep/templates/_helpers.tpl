@@ -87,8 +87,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch{{ if $enforced }}, delete{{ end }}]
-# Unhealthy pods are deleted. Healthy pods are evicted, which respects disruption budgets. Pods and claims are
-# created only as dry runs, which show whether admission would reject them.
+# Unhealthy pods are deleted. Healthy pods are evicted, which respects disruption budgets. Dry runs of pods and
+# claims show whether admission would reject them, and a trial pod shows whether a new image starts.
 - apiGroups: [""]
   resources: [pods]
   verbs: [list, watch, create, delete]

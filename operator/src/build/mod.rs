@@ -17,6 +17,7 @@ mod policy;
 pub mod restore;
 mod set;
 mod tls;
+pub mod trial;
 mod zones;
 
 use std::collections::BTreeMap;

@@ -38,7 +38,8 @@ fn describe(service: &Service, observed: &Observed, id: ReplicaId) -> String {
         return format!("replica {id} signed conflicting votes; its volume is gone, so the operator replaces it");
     };
     format!(
-        "replica {id} in {} signed conflicting votes; cordon its node if that may be compromised, then replace it: {}",
+        "replica {id} in {} signed conflicting votes; cordon its node if that may be compromised, and once the other \
+         replicas are ready, replace it: {}",
         service.pod_name(ordinal),
         service.replace_command(ordinal)
     )

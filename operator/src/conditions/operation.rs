@@ -126,6 +126,7 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
                 _ if !bootstrapped => OperationKind::Bootstrap,
                 Wait::Rolling(_)
                 | Wait::Stabilizing(_)
+                | Wait::Trial(_)
                 | Wait::NoLeader
                 | Wait::Unsettled
                 | Wait::NoSpareVoter(..)

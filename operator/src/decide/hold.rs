@@ -1,4 +1,4 @@
-//! Holds back the steps that need usable certificates.
+//! Holds back the steps that need usable certificates, or a template that is known to start.
 
 use super::decision::{Action, Decision};
 use super::refusal::Refusal;
@@ -7,27 +7,31 @@ use crate::model::object::Kind;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
 
-/// The reason why a service cannot use TLS as its spec asks.
+/// The reason why a service cannot use the pod template that its spec asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Block {
     /// This Secret of a former resource is about to be deleted.
     Former(String),
-    /// An administrator must act.
+    /// An administrator must correct the certificates.
     Problem(Problem),
+    /// The trial of the template has not ended. It may have met this obstacle.
+    Untried(Option<String>),
+    /// The trial has shown this.
+    TrialFailed(String),
 }
 
-/// The state of a service whose certificates are unusable.
+/// The state of such a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
     /// What is wrong.
     pub cause: Block,
-    /// True if the template mounts a Secret with which no replica can start.
+    /// True if a replica may be unable to start with the template.
     pub prevents_restarts: bool,
 }
 
 impl Hold {
-    /// Returns the decision that takes the place of `next`, if that needs usable certificates or would call the service
-    /// converged without them.
+    /// Returns the decision that takes the place of `next`, if that needs the template of the spec or would call the
+    /// service converged without it.
     pub(super) fn instead_of(&self, next: &Decision, observed: &Observed) -> Option<Decision> {
         let is_held = match next {
             Decision::Converged => true,
@@ -38,6 +42,8 @@ impl Hold {
         is_held.then(|| match self.cause.clone() {
             Block::Former(name) => Decision::Wait(Wait::FormerObject { kind: Kind::Secret, name, overdue: false }),
             Block::Problem(problem) => Decision::Refuse(Refusal::Tls(problem)),
+            Block::Untried(obstacle) => Decision::Wait(Wait::Trial(obstacle)),
+            Block::TrialFailed(finding) => Decision::Refuse(Refusal::TrialFailed(finding)),
         })
     }
 }

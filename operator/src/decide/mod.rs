@@ -33,7 +33,8 @@
 //! - A pod whose claim is being deleted is kept, and no genesis is recorded while there is one. The exception is the
 //!   operator's own interrupted replacement, which is completed once the other voters form a quorum.
 //! - A pod that does not respond is deleted only once it is confirmed down ([`liveness`]).
-//! - A ready voter is not restarted into a template whose certificate is unusable ([`hold`]).
+//! - A ready voter is not restarted into a template whose certificate is unusable, and the only voter not into one that
+//!   has not passed a trial ([`hold`]).
 //! - Stopping a service changes no membership and deletes no claim.
 //! - An object is adopted only if it has no controller and has this resource's labels.
 //!
@@ -90,7 +91,7 @@ pub fn sizing(service: &Service, observed: &Observed) -> Sizing {
 }
 
 /// Returns the next step for `service`, whose objects should be `desired`. `fresh` becomes the service ID if the
-/// decision is to record a new genesis. A `hold` replaces a step that needs usable certificates.
+/// decision is to record a new genesis. A `hold` replaces a step that needs a usable template.
 pub fn decide(
     service: &Service,
     desired: &[Object],
@@ -110,7 +111,8 @@ pub fn decide(
         Some(decision) => with_claim_maintenance(service, observed, history, decision),
         None => decide_pods(service, observed, history, fresh),
     };
-    hold.and_then(|hold| hold.instead_of(&next, observed)).unwrap_or(next)
+    let held = hold.and_then(|hold| hold.instead_of(&next, observed));
+    held.map_or(next, |held| with_claim_maintenance(service, observed, history, held))
 }
 
 fn applies_only_client_service(service: &Service, decision: &Decision) -> bool {

@@ -23,8 +23,10 @@ pub enum Refusal {
     },
     /// The service cannot use TLS as its spec asks.
     Tls(Problem),
-    /// The spec lowers the memory limit so far that one call could exhaust it. This is the message.
+    /// The spec lowers the memory limit so far that the state or one call could exhaust it. This is the message.
     MemoryTooLow(String),
+    /// The only replica would not start with the new template. This is what its trial has shown.
+    TrialFailed(String),
     /// The Secret holds no token.
     TokenMalformed,
     /// The Secret for the admin key of a new Byzantine service exists, but holds no key.
@@ -118,6 +120,7 @@ impl Refusal {
             Refusal::NameTaken { .. } => Reason::NameTaken,
             Refusal::Tls(problem) => problem.reason,
             Refusal::MemoryTooLow(_) => Reason::MemoryLimitTooLow,
+            Refusal::TrialFailed(_) => Reason::TrialFailed,
             Refusal::TokenMalformed => Reason::TokenMalformed,
             Refusal::AdminKeyMalformed => Reason::AdminKeyMalformed,
             Refusal::AdminKeyMissing { .. } => Reason::AdminKeyMissing,
@@ -162,6 +165,10 @@ impl Refusal {
             Refusal::MemoryTooLow(shortage) => {
                 format!("the pods keep their memory limit, because with the new one {shortage}")
             }
+            Refusal::TrialFailed(finding) => format!(
+                "the only replica keeps running with its old image and settings, because the new ones do not start: \
+                 {finding}; correct or revert the spec"
+            ),
             Refusal::TokenMalformed => format!(
                 "Secret {} has no key \"token\"; delete the Secret and the pods, and the operator creates a new one",
                 service.token_name()
@@ -241,17 +248,19 @@ impl Refusal {
             Refusal::VolumeBeingDeleted { claims: deleting_claims } => {
                 let pods: Vec<_> = deleting_claims.iter().map(|ordinal| service.pod_name(*ordinal)).collect();
                 let (claims, pods) = (claims(&mut deleting_claims.iter().copied()).join(", "), pods.join(", "));
+                let keep = "first set persistentVolumeReclaimPolicy: Retain on its PersistentVolume";
                 if service.recorded.is_none() {
                     format!(
                         "volume claim {claims} is being deleted and will disappear with pod {pods}, so the service is \
-                         not bootstrapped on it; delete pod {pods}, and Kubernetes recreates both"
+                         not bootstrapped on it; if the volume holds an earlier service, {keep}; delete pod {pods}, \
+                         and Kubernetes recreates both with an empty volume"
                     )
                 } else {
                     format!(
                         "volume claim {claims} is being deleted and its data will be lost when pod {pods} is deleted, \
-                         so no pod is replaced or stopped; leave pod {pods} running; to keep the data, first set \
-                         persistentVolumeReclaimPolicy: Retain on its PersistentVolume; to give up this replica, \
-                         delete pod {pods}"
+                         so no pod is replaced or stopped; leave pod {pods} running; to keep the data, {keep}; to give \
+                         up a replica, delete pod {pods}, one at a time and only while the condition FaultTolerant is \
+                         true"
                     )
                 }
             }

@@ -12,6 +12,8 @@
 //! pod. In a Byzantine service, that pod may be faulty instead. The rollout therefore continues past one
 //! [straggler](Observed::straggler), but only while a quorum stays ready.
 //!
+//! A single voter has no pod to spare, so a [`Hold`](super::hold::Hold) keeps it until a trial pod has started.
+//!
 //! Unhealthy pods are not always updated first. Without a quorum, a replica that was ready before may be the one that
 //! the quorum needs, so it does not get a template that has failed elsewhere.
 
@@ -76,8 +78,8 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if outdated.is_empty() {
         return None;
     }
-    // Pods with such a limit get ready, so nothing else would stop this rollout.
-    if let Some(shortage) = memory::shortage(service, observed).filter(|_| memory::is_lowered(service, observed)) {
+    // Pods with such a limit get ready, or at least pass a trial, so nothing else would stop this rollout.
+    if let Some(shortage) = memory::lowered_too_far(service, observed) {
         return Some(Decision::Refuse(Refusal::MemoryTooLow(shortage)));
     }
     let waiting = not_ready(service, observed, |ordinal| observed.is_ready(ordinal, genesis));

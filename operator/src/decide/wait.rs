@@ -32,6 +32,8 @@ pub enum Wait {
     Rolling(PodReasons),
     /// A rollout needs these updated pods to stay ready for [`MIN_READY`].
     Stabilizing(Vec<usize>),
+    /// A rollout needs a trial pod to start before it replaces the only voter. That pod may have met this obstacle.
+    Trial(Option<String>),
     /// A rollout needs to know the leader.
     NoLeader,
     /// A rollout needs the last membership change to settle.
@@ -74,6 +76,7 @@ impl Wait {
             Wait::FormerObject { .. } => Some("check the object's finalizers"),
             Wait::Kubernetes => Some("check kube-controller-manager"),
             Wait::EvictionBlocked(_) => Some("check for a second budget that selects the replicas"),
+            Wait::Trial(_) => Some("correct the spec, or delete the replica's pod to replace it without a trial"),
             Wait::Growing(_) => Some("check that the storage driver supports expansion"),
             _ => None,
         }
@@ -88,6 +91,7 @@ impl Wait {
             | Wait::Starting(_)
             | Wait::Rolling(_)
             | Wait::Stabilizing(_)
+            | Wait::Trial(_)
             | Wait::NoLeader
             | Wait::Unsettled
             | Wait::NoSpareVoter(..)
@@ -109,9 +113,12 @@ impl Wait {
             Wait::FormerObject { .. } => Reason::WaitingForDeletion,
             Wait::Kubernetes => Reason::WaitingForPods,
             Wait::Starting(_) => Reason::ReplicasStarting,
-            Wait::Rolling(_) | Wait::Stabilizing(_) | Wait::NoLeader | Wait::Unsettled | Wait::NoSpareVoter(..) => {
-                Reason::Rolling
-            }
+            Wait::Rolling(_)
+            | Wait::Stabilizing(_)
+            | Wait::Trial(_)
+            | Wait::NoLeader
+            | Wait::Unsettled
+            | Wait::NoSpareVoter(..) => Reason::Rolling,
             Wait::EvictionBlocked(_) => Reason::EvictionHeldBack,
             Wait::ReplacementRejected(..) => Reason::PodsRejected,
             Wait::Stopping(_) => Reason::Stopping,
@@ -140,6 +147,10 @@ impl Wait {
                 "replacing pods one by one; waiting until {} has been ready for {} s",
                 names(pods.iter().map(|ordinal| service.pod_name(*ordinal))),
                 MIN_READY.as_secs()
+            ),
+            Wait::Trial(obstacle) => format!(
+                "the only replica keeps running until a trial pod has started with the new image and settings{}",
+                obstacle.as_ref().map(|obstacle| format!("; {obstacle}")).unwrap_or_default()
             ),
             Wait::NoLeader => "replacing pods one by one; waiting until a leader is known".to_owned(),
             Wait::Unsettled => {

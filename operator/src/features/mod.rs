@@ -5,8 +5,8 @@
 //! wait for progress, and returns a [`Report`](crate::conditions::Report) for the status. A failed write becomes a part
 //! of that report. Only [`tls`] can end the reconcile, after a failed read or a conflict.
 //!
-//! No feature changes a pod, a claim or a member. One that must hold such a change back gives the decision an input, as
-//! [`tls`] does. The exception is [`labels`], which touches no data.
+//! No feature changes a replica's pod, a claim or a member. One that must hold such a change back gives the decision an
+//! input, as [`tls`] and [`trial`] do. The exception is [`labels`], which touches no data.
 
 pub mod backup;
 pub mod code;
@@ -16,6 +16,7 @@ pub mod network_policy;
 mod quota;
 mod security;
 pub mod tls;
+mod trial;
 mod zones;
 
 use std::time::{Duration, Instant};
@@ -25,6 +26,7 @@ use lockstep_api::resource::ReplicatedService;
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
+use crate::decide::hold::Hold;
 use crate::decide::{self, Decision};
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
@@ -37,6 +39,7 @@ pub struct Features {
     /// The Secrets that hold certificates. The observation needs them to call the replicas.
     pub tls: tls::Store,
     policy: network_policy::Policy,
+    trial: trial::Trial,
     code: code::Driver,
     delivery: delivery::Delivery,
     backup: backup::State,
@@ -48,6 +51,8 @@ pub struct Features {
 /// The reports of [`Features::prepare`].
 pub struct Prepared {
     pub tls: tls::Step,
+    /// What keeps the pods from getting the template of the spec.
+    pub hold: Option<Hold>,
     pub policy: Option<Problem>,
     pub labels: Option<Problem>,
 }
@@ -71,13 +76,19 @@ impl Features {
         resource: &ReplicatedService,
         service: &Service,
         observed: &Observed,
+        now: Instant,
     ) -> Result<Prepared, Error> {
         let tls = tls::step(context, resource, service, observed, &mut self.tls).await?;
         if !decide::owns_objects(service, observed) {
-            return Ok(Prepared { tls, policy: None, labels: None });
+            return Ok(Prepared { hold: tls.hold.clone(), tls, policy: None, labels: None });
         }
         let policy = self.policy.step(context, service).await;
-        Ok(Prepared { tls, policy, labels: labels::step(&Cluster { context, service }, observed).await })
+        let cluster = Cluster { context, service };
+        let hold = match &tls.hold {
+            Some(hold) if hold.prevents_restarts => Some(hold.clone()),
+            other => self.trial.step(&cluster, observed, now).await.or(other.clone()),
+        };
+        Ok(Prepared { tls, hold, policy, labels: labels::step(&cluster, observed).await })
     }
 
     /// Steps the features that work on a running service.

@@ -1,8 +1,9 @@
-//! Compares the replicas' memory limit with what one call of their code can take.
+//! Compares the replicas' memory limit with their state, and with what one call of their code can take.
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use lockstep_api::quantity::Amount;
+use lockstep_client::Usage;
 
 use crate::model::object::REPLICA_CONTAINER;
 use crate::model::observed::Observed;
@@ -28,8 +29,15 @@ pub fn shortage(service: &Service, observed: &Observed) -> Option<String> {
     Some(format!("{shortage}; see spec.pod.resources and spec.stateMachine.wasm.limits.memory"))
 }
 
-/// Returns whether the spec has a lower limit than a pod that runs now.
-pub fn is_lowered(service: &Service, observed: &Observed) -> bool {
-    let has_more = |wanted| observed.details.pods.values().any(|pod| limit_of(pod).is_none_or(|bytes| bytes > wanted));
-    specified(service).is_some_and(has_more)
+/// Describes the danger if the spec has a lower limit than a pod that runs now, and that limit is too low.
+pub fn lowered_too_far(service: &Service, observed: &Observed) -> Option<String> {
+    let is_lower = |new: &u64| observed.details.pods.values().any(|pod| limit_of(pod).is_none_or(|old| old > *new));
+    let limit = specified(service).filter(is_lower)?;
+    let outgrows = |usage: Option<Usage>| usage.is_some_and(|usage| usage.state_bytes > limit);
+    let is_outgrown = match &observed.byzantine {
+        Some(facts) => outgrows(facts.usage),
+        None => observed.details.reports.values().any(|report| outgrows(report.usage)),
+    };
+    let state = || "a replica could not hold the state; see spec.pod.resources".to_owned();
+    shortage(service, observed).or_else(|| is_outgrown.then(state))
 }

@@ -189,12 +189,15 @@ pub enum Invalid {
          --cascade=orphan, which keeps its volumes, and create it again with spec.serviceId"
     )]
     Genesis(String),
-    /// The operator's role does not cover this namespace. Unlike the other errors, this one is retried.
+    /// The operator's role does not cover this namespace. This error is retried.
     #[error(
         "the operator may not read Secrets in the namespace {0}, so it does not manage this service; add the namespace \
          to the chart's value secretNamespaces"
     )]
     SecretsForbidden(String),
+    /// The operator keeps failing to read the service's objects, with this error. It is retried too.
+    #[error("the operator cannot observe this service: {0}")]
+    Unobserved(String),
 }
 
 impl Invalid {
@@ -204,6 +207,7 @@ impl Invalid {
             Invalid::Spec(_) => Reason::InvalidSpec,
             Invalid::Genesis(_) => Reason::GenesisUnreadable,
             Invalid::SecretsForbidden(_) => Reason::SecretsForbidden,
+            Invalid::Unobserved(_) => Reason::ActionFailed,
         }
     }
 }

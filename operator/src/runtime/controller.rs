@@ -28,7 +28,7 @@ use crate::runtime::reconcile::{Outcome, reconcile};
 use crate::state::ServiceState;
 
 /// A resource that may fail to deserialize. Without the guard, one malformed resource would break the whole watch.
-type Guarded = DeserializeGuard<ReplicatedService>;
+pub(super) type Guarded = DeserializeGuard<ReplicatedService>;
 
 /// The delay while Kubernetes or the replicas are working on something.
 const SOON: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ fn target(resource: &Guarded) -> Target {
     }
 }
 
-fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
+pub(super) fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,
 {

@@ -4,4 +4,5 @@ pub mod args;
 pub mod controller;
 pub mod lease;
 mod operator;
+pub mod readiness;
 pub mod reconcile;

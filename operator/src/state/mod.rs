@@ -128,6 +128,11 @@ impl ServiceState {
         (self.last_error, self.failures) = (None, 0);
     }
 
+    /// Returns the number of consecutive failed reconciles.
+    pub fn failures(&self) -> u32 {
+        self.failures
+    }
+
     /// Records that a reconcile failed, and returns the number of consecutive failures.
     pub fn reconcile_failed(&mut self) -> u32 {
         self.failures = self.failures.saturating_add(1);

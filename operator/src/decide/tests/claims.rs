@@ -276,3 +276,14 @@ fn volumes_grow_unless_a_pod_can_be_replaced() {
         ],
     );
 }
+
+/// The claims may be the only copies, also before a resource has adopted them.
+#[test]
+fn advice_on_a_claim_that_is_being_deleted_saves_its_data_first() {
+    let advice = |service: &Service| Refusal::VolumeBeingDeleted { claims: vec![0] }.describe(service);
+    let [adopting, running] = [of_size(1), with_genesis(of_size(1))].map(|service| advice(&service));
+    for message in [&adopting, &running] {
+        assert!(message.find("Retain").is_some_and(|at| Some(at) < message.find("delete pod")), "{message}");
+    }
+    assert!(running.contains("while the condition FaultTolerant is true"), "{running}");
+}

@@ -25,6 +25,32 @@ fn followers_go_first_and_the_leader_after_a_transfer() {
 }
 
 #[test]
+fn memory_limit_is_not_lowered_below_the_state() {
+    let decision = |wanted: &str| {
+        let yaml = include_str!("../../../../examples/kv.yaml").replace("replicas: 3", "replicas: 1");
+        let service = with_genesis(service(&format!("{yaml}  pod: {{resources: {{limits: {{memory: {wanted}}}}}}}")));
+        let mut cluster = cluster(&service, &[(Leader, O)]);
+        let mut report = lockstep_client::StatusReport::new(lockstep_client::ReplicaStatus::unborn(id(0), 1), None);
+        report.usage.get_or_insert_default().state_bytes = 300 << 20;
+        cluster.details.reports.insert(0, report);
+        cluster.details.pods.insert(0, Default::default());
+        summary(&run(&service, &cluster))
+    };
+    assert_eq!([decision("256Mi"), decision("1Gi")], ["refuse MemoryLimitTooLow", "evict 0"]);
+}
+
+#[test]
+fn held_rollout_does_not_hold_the_maintenance_of_claims() {
+    let service = with_genesis(of_size(1));
+    let mut cluster = cluster(&service, &[(Leader, O)]);
+    cluster.claims.get_mut(&0).expect("a claim").owners.insert(service.owner.uid.clone(), "ReplicatedService".into());
+    let reason = lockstep_api::reason::Reason::CertificateInvalid;
+    let cause = hold::Block::Problem(crate::model::problem::Problem { reason, message: String::new() });
+    cluster.hold = Some(Hold { cause, prevents_restarts: true });
+    assert_eq!(summary(&run(&service, &cluster)), "disown 0");
+}
+
+#[test]
 fn memory_limit_is_not_lowered_until_one_call_could_exhaust_it() {
     let decision = |running: &str, wanted: &str| {
         let pod = format!("pod: {{resources: {{limits: {{memory: {wanted}}}}}}}");

@@ -26,7 +26,8 @@ impl KeySecret {
         let (service, name) = (cluster.service, cluster.service.delivery_key_name());
         let Some(found) = cluster.get::<Secret>(&name).await? else { return Ok(KeySecret { key: None, found: None }) };
         if matches!(Ownership::of(service, &found.metadata), Ownership::Foreign | Ownership::Former) {
-            let message = format!("Secret {name} exists and does not belong to this resource; delete it");
+            let message =
+                format!("Secret {name} exists and does not belong to this resource; delete it if nothing needs it");
             return Err(Problem { reason: Reason::NameTaken, message });
         }
         let entry = |name: &str| found.data.as_ref().and_then(|data| data.get(name)).map_or(&[][..], |it| &it.0);

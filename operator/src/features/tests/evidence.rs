@@ -98,6 +98,10 @@ impl World {
         self.decision = Decision::Wait(Wait::Rolling(vec![(2, None)]));
     }
 
+    fn await_trial(&mut self, decision: Decision) {
+        (self.pod(0).revision, self.decision) = ("old".into(), decision);
+    }
+
     fn fence(&mut self) {
         self.pod(2).replica.as_mut().expect("a replica").not_ready = Some(NotReadyCode::Diverged);
         self.decision = Decision::Wait(Wait::NotReady(vec![(2, None)]));
@@ -159,6 +163,8 @@ const SERVICES: &[Case] = &[
     ("voters are missing", |w| w.service.replicas = 5, "Ready", PENDING),
     ("the image does not run", |w| w.roll_to_a_stuck_pod(false), "Ready FaultTolerant", FAILED),
     ("a pod waits for a node", |w| w.roll_to_a_stuck_pod(true), "Ready FaultTolerant", PENDING),
+    ("a trial runs", |w| w.await_trial(Decision::Wait(Wait::Trial(None))), "Ready", PENDING),
+    ("a trial fails", |w| w.await_trial(Decision::Refuse(Refusal::TrialFailed("the cause".into()))), "Ready", FAILED),
     ("objects are applied", |w| w.decision = Decision::Act(Action::Apply(vec![])), "Ready", PENDING),
     ("an object is being deleted", |w| w.decision = former_service(), "Ready", PENDING),
     ("a name is taken", |w| w.decision = taken_service(), "Ready", FAILED),
@@ -189,6 +195,7 @@ const SERVICES: &[Case] = &[
     ("the archive is unchecked", |w| w.backups = Reason::WaitingForArchive, "BackedUp", PENDING),
     ("the store is missing", |w| w.backups = Reason::ConsentMissing, "BackedUp", FAILED),
     ("a backup fails", |w| w.backups = Reason::BackupFailed, "BackedUp", FAILED),
+    ("the store loses a backup", |w| w.backups = Reason::StoreDamaged, "BackedUp", FAILED),
     ("the store fills up", |w| w.backups = Reason::StoreNearlyFull, "BackedUp", HEALTHY),
     ("it is stopped", |w| w.decision = Decision::Wait(Wait::Stopped), "Ready Available FaultTolerant", STOPPED),
     ("it is invalid", |w| w.is_invalid = true, "Ready Available FaultTolerant CodeActive Delivering BackedUp", FAILED),

@@ -3,6 +3,7 @@
 mod evidence;
 mod labels;
 mod security;
+mod trial;
 
 use crate::model::validate::Service;
 use crate::model::validate::tests::{genesis, service};

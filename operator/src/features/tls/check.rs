@@ -49,7 +49,12 @@ impl Holder {
     ) -> Result<Self, String> {
         let secret = secrets.get(name).ok_or("it does not exist")?;
         let missing = "the bundle does not exist or is empty";
-        let holder = Holder::trusting(secret, bundle.map(|it| store::bundle(secrets, it).ok_or(missing)).transpose()?)?;
+        let bundle = bundle.map(|it| store::bundle(secrets, it).ok_or(missing)).transpose()?;
+        // The pods mount a bundle without the consent of its owner, so it may hold only what is public.
+        if bundle.is_some_and(|pem| String::from_utf8_lossy(pem).contains("PRIVATE KEY-----")) {
+            return Err("the bundle contains a private key".to_owned());
+        }
+        let holder = Holder::trusting(secret, bundle)?;
         let found = holder.material.identity();
         if found != identity {
             return Err(format!("its certificate has the URI {found}, but needs {identity}"));
@@ -131,6 +136,12 @@ pub fn replica(service: &Service, secrets: &Secrets, now: SystemTime) -> Result<
     holder(secrets, &settings.replica_secret, settings.trust_bundle.as_ref(), &settings.replica_identity(), now)
 }
 
+/// Checks that the admin's Secret has an admin certificate of this service.
+pub fn admin(service: &Service, secrets: &Secrets, now: SystemTime) -> Result<Holder, Unusable> {
+    let settings = &service.tls;
+    holder(secrets, &settings.admin_secret, settings.trust_bundle.as_ref(), &settings.admin_identity(), now)
+}
+
 /// Checks the delivery worker's certificate, and returns the name of its Secret.
 pub fn worker_certificate<'a>(service: &'a Service, secrets: &Secrets, now: SystemTime) -> Result<&'a str, Problem> {
     let unnamed = || invalid("the delivery worker needs a certificate; set spec.tls.secrets.delivery".into()).problem;
@@ -153,7 +164,7 @@ pub fn secrets(service: &Service, seen: &Seen, secrets: &Secrets, now: SystemTim
     let (settings, identity) = (&service.tls, service.tls.admin_identity());
     let (replica_name, admin_name) = (&settings.replica_secret, &settings.admin_secret);
     let replica = replica(service, secrets, now)?;
-    let admin = holder(secrets, admin_name, settings.trust_bundle.as_ref(), &identity, now)?;
+    let admin = admin(service, secrets, now)?;
     calls(service, admin_name, &admin, &replica, now)?;
     // The admin certificate in use stands for the running pods: it has their CAs, and they accept it. Another bundle
     // alone is always safe, because the pods keep the certificates that have just been checked against it.

@@ -63,7 +63,7 @@ impl Report for Step {
         draft.status.tls = self.status.clone();
         let blocking = match self.hold.as_ref().map(|hold| &hold.cause) {
             Some(Block::Problem(problem)) => Some(problem),
-            Some(Block::Former(_)) | None => None,
+            Some(Block::Former(_) | Block::Untried(_) | Block::TrialFailed(_)) | None => None,
         };
         let unreported = blocking.filter(|_| !matches!(draft.decision, Decision::Refuse(Refusal::Tls(_))));
         let others = self.problems.iter().filter(|problem| Some(*problem) != blocking);
@@ -133,6 +133,8 @@ fn assess(service: &Service, observed: &Observed, secrets: &Secrets, plan: Plan,
         if status.clients != TlsLevel::Plaintext {
             (status.admin_secret, status.trust_bundle) = match before.admin_secret.filter(|_| block.is_some()) {
                 Some(admin) => (Some(admin), before.trust_bundle),
+                // Backup pods mount this Secret, so it must not be that of another service.
+                None if block.is_some() && check::admin(service, secrets, now).is_err() => (None, None),
                 None => (Some(service.tls.admin_secret.clone()), service.tls.trust_bundle.clone()),
             };
         }

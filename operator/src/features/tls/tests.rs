@@ -157,6 +157,30 @@ fn wrong_secret_of_the_user_does_not_reach_the_template() {
     assert!(step.problems[0].message.contains("last tenth"), "{:?}", step.problems);
 }
 
+/// Backup pods mount the Secret that the status names, and run an image that the resource's author chooses.
+#[test]
+fn admin_secret_of_another_service_does_not_reach_the_status() {
+    let now = SystemTime::now();
+    let neighbour = crate::model::tls_settings::Settings::read("apps", "shop", None, false).expect("settings");
+    let mut secrets = issued(&example(), now);
+    secrets.extend(issued(&Service { name: "shop".into(), tls: neighbour, ..example() }, now));
+    let observed = running(3, mode(false, true), Contact::Tls);
+    for (admin, expected) in [("shop.lockstep-admin", None), ("kv.lockstep-admin", Some("kv.lockstep-admin"))] {
+        let service = with_tls(&format!("{{secrets: {{replica: missing, admin: {admin}}}}}"));
+        let status = assess(&service, &observed, &secrets, Plan::default(), now).status.expect("a status");
+        assert_eq!(status.admin_secret.as_deref(), expected);
+    }
+}
+
+#[test]
+fn bundle_with_a_private_key_does_not_reach_the_template() {
+    let (mut secrets, observed) = (own_secrets(SystemTime::now()), running(3, None, Contact::Plaintext));
+    let combined = ["ca.crt", "tls.key"].map(|file| store::entry(&secrets["own"], file).expect("a file")).concat();
+    secrets.extend([store::bundle_entry(&bundle(), combined)]);
+    let (step, _) = reconcile(&mut with_bundle(), &observed, &secrets);
+    assert!(step.mode.is_none() && refusal(&step).contains("private key"), "{}", refusal(&step));
+}
+
 #[test]
 fn unusable_secret_holds_a_rollout() {
     let observed = running(3, mode(false, true), Contact::Tls);

@@ -34,6 +34,7 @@ use crate::apply::{Applied, Executor};
 use crate::build;
 use crate::cluster::context::Context;
 use crate::cluster::error::Error;
+use crate::cluster::namespace::explain;
 use crate::cluster::{introductions, read, report};
 use crate::conditions::{self, Report};
 use crate::decide::{self, Action, Decision, Wait};
@@ -45,6 +46,9 @@ use crate::observe;
 use crate::observe::obstacles::{self, Obstacles};
 use crate::runtime::operator::Target;
 use crate::state::ServiceState;
+
+/// The failed reconciles through which the last status stays. With their backoff, they take about 15 seconds.
+const FAILURES_TOLERATED: u32 = 5;
 
 /// The result of a reconcile that did not fail.
 #[derive(Debug, PartialEq, Eq)]
@@ -93,12 +97,8 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     };
 
     // 3. Observe. A pod may have responded during a failed observation, so its misses are not consecutive any more.
-    let observed = observe::observe(context, &service, state).await;
-    if let Err(Error::SecretForbidden(_)) = &observed {
-        state.reset_failure_detector();
-        report_invalid(context, target, &resource, &Invalid::SecretsForbidden(namespace.clone())).await?;
-    }
-    let observed = observed.inspect_err(|_| state.reset_failure_detector())?;
+    let observed = observe::observe(context, &service, state).await.inspect_err(|_| state.reset_failure_detector());
+    let observed = report_unobserved(context, target, &resource, state.failures(), observed).await?;
     introductions::send(&observed);
     introductions::resend_genesis(&service, &observed);
 
@@ -108,13 +108,15 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let history = state.history(&observed, context.rollouts().is_full(uid, now), now);
 
     // 5. Build.
-    let Prepared { tls, policy, labels } = state.features.prepare(context, &resource, &service, &observed).await?;
+    let prepared = state.features.prepare(context, &resource, &service, &observed, now).await;
+    let Prepared { tls, hold, policy, labels } =
+        report_unobserved(context, target, &resource, state.failures(), prepared).await?;
     let sizing = decide::sizing(&service, &observed);
     let desired = build::build(&service, sizing, observed.stateful_set(), tls.mode.as_ref());
 
     // 6. Decide.
     let fresh = ServiceId::from_bytes(rand::random());
-    let decision = decide::decide(&service, &desired, &observed, &history, tls.hold.as_ref(), fresh);
+    let decision = decide::decide(&service, &desired, &observed, &history, hold.as_ref(), fresh);
     tracing::debug!(service = %name, %namespace, %decision, "decided");
 
     // 7. Admit.
@@ -180,6 +182,22 @@ async fn report_invalid(
     let status = conditions::invalid(&previous, resource.metadata.generation, invalid, &report::now());
     context.metrics.set_ready(&target.namespace, &target.name, false);
     report::status(context, resource, status).await
+}
+
+/// Passes on the `result` of reading the cluster. After a lasting error, the conditions no longer have any evidence.
+async fn report_unobserved<T>(
+    context: &Context,
+    target: &Target,
+    resource: &ReplicatedService,
+    failures: u32,
+    result: Result<T, Error>,
+) -> Result<T, Error> {
+    let invalid = match &result {
+        Err(Error::SecretForbidden(_)) => Invalid::SecretsForbidden(target.namespace.clone()),
+        Err(error) if failures >= FAILURES_TOLERATED && !error.is_conflict() => Invalid::Unobserved(explain(error)),
+        Ok(_) | Err(_) => return result,
+    };
+    report_invalid(context, target, resource, &invalid).await.and(result)
 }
 
 /// Finds what blocks the service's pods and claims, or the wait in `decision`.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::client_pod::ClientPod;
+use crate::cluster::items;
 use crate::scope::Scope;
 use crate::service::{READY_WITHIN, Service};
 use crate::{Result, ensure, wait};
@@ -43,4 +44,37 @@ pub async fn run(scope: &Scope) -> Result {
     others().await?;
     client.until_more(WRITES, WITHIN).await?;
     client.stop().await.map(drop)
+}
+
+/// The only replica keeps running while an image or a setting fails its trial, and gets a template that passes.
+pub async fn single(scope: &Scope) -> Result {
+    let service = Service::start(scope, "kv", 1).await?;
+    let before = service.pods().await?.remove(0).uid;
+    let is_kept = async || -> Result {
+        let pods = service.pods().await?;
+        ensure!(pods.iter().any(|pod| pod.uid == before && pod.ready), "the only replica was replaced");
+        Ok(())
+    };
+    for (bad, finding) in [
+        (BAD, "cannot pull image localhost/lockstep:absent"),
+        ("  pod: {resources: {requests: {cpu: 500}}}\n", "cannot be scheduled"),
+    ] {
+        service.change(bad).await?;
+        wait::until(finding, WITHIN, async || {
+            let (_, _, message) = service.condition("Ready").await?;
+            ensure!(message.contains(finding), "Ready says {message:?}");
+            Ok(())
+        })
+        .await?;
+        is_kept().await?;
+    }
+    service.change("").await?;
+    service.until_ready(READY_WITHIN).await?;
+    is_kept().await?;
+
+    service.change("  logLevel: debug\n").await?;
+    service.until_ready(READY_WITHIN).await?;
+    ensure!(is_kept().await.is_err(), "the replica has its old template");
+    ensure!(items(&scope.get(&["pods"]).await?).len() == 1, "a trial pod is left");
+    Ok(())
 }

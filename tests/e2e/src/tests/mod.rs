@@ -197,6 +197,13 @@ pub const TESTS: &[Test] = &[
         run: |scope, _| Box::pin(bad_image::run(scope)),
     },
     Test {
+        name: "trial",
+        description: "the only replica of a service is replaced only after a pod has started with the new template",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(bad_image::single(scope)),
+    },
+    Test {
         name: "unary",
         description: "plain unary puts succeed through the Service and through port-forwards",
         suite: Suite::Long,

@@ -226,6 +226,25 @@ async fn failed_observation_restarts_the_failure_detector() {
 }
 
 #[tokio::test]
+async fn service_that_cannot_be_observed_for_long_is_not_ready() {
+    let (resource, mut state) = (new_service().remove(RESOURCE).expect("the resource"), ServiceState::default());
+    let api = FakeApi::new(move |_: &str, path: &str| match path {
+        _ if path.starts_with(RESOURCE) => Reply::Ok(resource.clone()),
+        _ if path.contains("/pods") => Reply::Forbidden,
+        _ if path.contains("/persistentvolumeclaims?") => Reply::Ok(json!({"metadata": {}, "items": []})),
+        _ => Reply::NotFound,
+    });
+    for failures in 0..=5 {
+        run(&api, &mut state).await.expect_err("the pods cannot be listed");
+        assert_eq!(writes(&api).len(), usize::from(failures == 5), "after {failures} failures");
+        state.reconcile_failed();
+    }
+    let ready = &writes(&api)[0].1["status"]["conditions"][0];
+    assert_eq!([&ready["type"], &ready["status"]], ["Ready", "False"]);
+    assert!(ready["message"].as_str().is_some_and(|it| it.contains("failed to list pods")), "{ready}");
+}
+
+#[tokio::test]
 async fn deleted_invalid_or_unreadable_resource_is_not_acted_on() {
     let edited = |pointer: &str, field: &str, value: Value| {
         let mut store = new_service();
