@@ -66,7 +66,7 @@ type Answer struct {
 	Body    []byte
 	// Failure is the reason why the delivery has failed.
 	Failure string
-	// Uncertain tells whether the delivery has failed, and the destination may have acted all the same.
+	// Uncertain tells whether the destination may have acted, although the answer is a failure or a redirect.
 	Uncertain bool
 	// Attempts is the number of attempts.
 	Attempts int

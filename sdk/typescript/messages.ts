@@ -82,7 +82,7 @@ class MessageAnswer {
   readonly body: Uint8Array;
   /** Why the delivery has failed. */
   readonly failure: string | undefined;
-  /** Whether the delivery has failed, and the destination may have acted all the same. */
+  /** Whether the destination may have acted, although the answer is a failure or a redirect. */
   readonly uncertain?: boolean;
   /** The number of attempts. */
   readonly attempts?: number;

@@ -11,7 +11,7 @@ use reqwest::header::AUTHORIZATION;
 use crate::connections::{Broken, Connections};
 use crate::oauth::{Token, Tokens};
 use crate::redact::Redactor;
-use crate::request::Template;
+use crate::request::{Template, key_form};
 use crate::secrets::Secrets;
 
 /// A destination with one version of its Secrets, and the connections to it.
@@ -33,6 +33,7 @@ pub fn policy(destination: &Destination) -> Result<Policy, String> {
         max_delay: retry.max_delay()?,
         max_attempts: retry.max_attempts.map(i32::unsigned_abs),
         key_lifetime: destination.key_lifetime()?,
+        key_form: key_form(destination),
         statuses: retry.statuses.as_ref().map(|all| all.iter().filter_map(|it| u16::try_from(*it).ok()).collect()),
         is_lockstep: destination.is_lockstep(),
         has_credentials: destination.headers_secret.is_some() || destination.oauth.is_some(),
@@ -50,7 +51,7 @@ impl Endpoint {
         let mut urls = [&destination.url].into_iter().chain(oauth.map(|oauth| &oauth.token_url));
         let tls = urls.any(|url| url.starts_with("https:")).then(|| secrets.tls.clone());
         Ok(Endpoint {
-            connections: Connections::new(tls, policy.first_timeout(Duration::ZERO).unwrap_or(policy.timeout))?,
+            connections: Connections::new(tls, policy.timeout_max())?,
             tokens: oauth.map(|oauth| Tokens::new(oauth, &secrets.oauth)).transpose()?,
             redactor: Redactor::new(secrets.headers.values().map(String::as_str))?,
             policy,

@@ -13,6 +13,8 @@ use serde::de::IgnoredAny;
 use crate::secrets::Secret;
 
 const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
+/// The header in which a machine can give a message a key of its own. It does not leave the worker.
+const OWN_KEY: HeaderName = HeaderName::from_static("lockstep-idempotency-key");
 pub const FORM: &str = "application/x-www-form-urlencoded";
 
 /// What all requests to a destination share.
@@ -23,6 +25,16 @@ pub struct Template {
     has_secrets: bool,
     key_header: HeaderName,
     idempotency: Idempotency,
+    is_lockstep: bool,
+}
+
+/// Returns a digest of the settings that decide whether a destination sees the same key again. No release may change it.
+pub fn key_form(destination: &Destination) -> u32 {
+    let Idempotency { header, field, format, .. } = destination.idempotency.clone().unwrap_or_default();
+    let header = header.map_or(KEY_HEADER.to_string(), |name| name.to_ascii_lowercase());
+    let format = [format == Some(KeyFormat::Quoted), format == Some(KeyFormat::Uuid)].map(u8::from);
+    let digest = Digest::of_parts(&[&format, header.as_bytes(), &[0], field.unwrap_or_default().as_bytes()]);
+    u32::from_le_bytes(*digest.as_bytes().first_chunk().expect("32 bytes"))
 }
 
 impl Template {
@@ -44,6 +56,7 @@ impl Template {
             secret_headers,
             key_header,
             idempotency,
+            is_lockstep: destination.is_lockstep(),
         })
     }
 
@@ -55,11 +68,12 @@ impl Template {
             resolve(&self.base, &request.path).ok_or("the request is not for a URL under that of the destination")?;
         let mut built = Request::new(request.method.parse().map_err(|_| invalid())?, url);
         let has_body = matches!(*built.method(), Method::POST | Method::PUT | Method::PATCH);
-        let (headers, key) = (built.headers_mut(), self.key_text(key));
+        let headers = built.headers_mut();
         for (name, value) in &request.headers {
             let name: HeaderName = name.parse().map_err(|_| invalid())?;
             headers.append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
         }
+        let key = self.key_text(key, headers.remove(OWN_KEY))?;
         let body = match &self.idempotency.field {
             Some(field) if !request.body.is_empty() => with_field(&request.body, headers, field, &key)?,
             _ => request.body.clone(),
@@ -80,15 +94,22 @@ impl Template {
     }
 
     /// No release may change the text of a key, or a retry after an upgrade would act again.
-    fn key_text(&self, key: &DeliveryKey) -> String {
+    fn key_text(&self, key: &DeliveryKey, own: Option<HeaderValue>) -> Result<String, String> {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
+        let key = match own.as_ref().map(|own| own.to_str().unwrap_or_default()) {
+            None => key.to_string(),
+            Some(_) if self.is_lockstep => return Err(format!("a Lockstep destination takes no {OWN_KEY}")),
+            Some(own) if (1..=128).contains(&own.len()) && own.bytes().all(is_plain) => own.to_owned(),
+            Some(_) => return Err(format!("{OWN_KEY} must have 1 to 128 letters, digits and characters of -_.:/")),
+        };
         if self.idempotency.format != Some(KeyFormat::Uuid) {
-            return key.to_string();
+            return Ok(key);
         }
-        let mut bytes: [u8; 16] = *Digest::of(key.to_string().as_bytes()).as_bytes().first_chunk().expect("32 bytes");
+        let mut bytes: [u8; 16] = *Digest::of(key.as_bytes()).as_bytes().first_chunk().expect("32 bytes");
         // Validators ask for version 4, and a digest is as good as random.
         (bytes[6], bytes[8]) = (bytes[6] & 0x0f | 0x40, bytes[8] & 0x3f | 0x80);
         let hex = format!("{:032x}", u128::from_be_bytes(bytes));
-        [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+        Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
     }
 }
 
@@ -186,6 +207,32 @@ mod tests {
         assert_eq!(body(&[("Content-Type", FORM)], "a=1").unwrap(), "a=1&k=KEY");
         assert_eq!(body(&[], "").unwrap(), "");
         assert!(body(&[], "[1]").unwrap_err().contains("neither a JSON object nor a form"));
+    }
+
+    #[test]
+    fn machine_can_choose_the_key() {
+        let own = |idempotency, key| sent(idempotency, &[("Lockstep-Idempotency-Key", key)], "{}");
+        let (headers, body) = own(r#"{"field":"k"}"#, "order/7").unwrap();
+        assert_eq!((&headers[KEY_HEADER], &*body), (&HeaderValue::from_static("order/7"), r#"{"k":"order/7"}"#));
+        assert!(!headers.contains_key(OWN_KEY));
+        let uuids = ["a", "a", "b"].map(|key| own(r#"{"format":"UUID"}"#, key).unwrap().0[KEY_HEADER].clone());
+        assert!(uuids[0].len() == 36 && uuids[0] == uuids[1] && uuids[1] != uuids[2]);
+        for key in ["", "a\"b", "a&b", "é"] {
+            assert!(own("null", key).unwrap_err().contains("1 to 128"), "{key}");
+        }
+    }
+
+    #[test]
+    fn key_form_follows_only_what_the_destination_sees() {
+        let form = |idempotency| {
+            let mut destination = Destination::new("a", "http://127.0.0.1");
+            destination.idempotency = serde_json::from_str(idempotency).unwrap();
+            key_form(&destination)
+        };
+        assert_eq!(form(r#"{"header":"Idempotency-Key","lifetime":"1h"}"#), form("null"));
+        for other in [r#"{"header":"A"}"#, r#"{"field":"a"}"#, r#"{"format":"UUID"}"#, r#"{"format":"Quoted"}"#] {
+            assert_ne!(form(other), form("null"), "{other}");
+        }
     }
 
     #[test]

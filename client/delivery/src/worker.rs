@@ -12,8 +12,9 @@ use lockstep_client::MachineError;
 use lockstep_client::outbox::Outbox;
 use lockstep_delivery_queue::{Attempt, Batch, Fetch, Next, Outcome, Queue, Replies, Verdict};
 use lockstep_types::LogTime;
+use lockstep_types::attempt::{self, AttemptId, Report};
 use lockstep_types::control::{Cursor, Page};
-use lockstep_types::outbox::MessageState;
+use lockstep_types::outbox::{DeliveryKey, MessageState, Stream};
 use rand::seq::SliceRandom;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, sleep_until, timeout};
@@ -28,6 +29,8 @@ const SERVICE_PAUSE: Duration = Duration::from_millis(250);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// The interval at which the Secrets are read.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the worker announces itself until the service takes that.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest time between two lines about the same kind of failure.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -66,6 +69,7 @@ struct Route {
 
 /// The end of a task. Each `usize` is the index of a route.
 enum Event {
+    Announced,
     Polled,
     Fetched(Vec<(usize, Fetch)>, Result<Page, MachineError>),
     Attempted(usize, Box<Attempt>, Outcome, Duration),
@@ -112,6 +116,7 @@ impl Worker {
     /// Delivers until `stop` completes. Running attempts and their reports then get up to `grace`.
     pub async fn run(mut self, stop: impl Future, grace: Duration) {
         (0..self.routes.len()).for_each(|index| self.load(index, None));
+        self.announce();
         let mut stop = pin!(stop);
         loop {
             let now = Instant::now();
@@ -153,6 +158,20 @@ impl Worker {
                     _ => sleep(SECRETS_INTERVAL).await,
                 }
             }
+        });
+    }
+
+    /// Tells the service that this worker records its attempts, by a report about no message. An upgraded service would
+    /// otherwise take its first messages for uncertain, because an earlier worker might have sent them.
+    fn announce(&mut self) {
+        let Some(destination) = self.routes.first().map(|route| route.destination.name.clone()) else { return };
+        let (outbox, key) = (self.outbox.clone(), DeliveryKey::new(Stream::default(), u64::MAX, None));
+        let report = Report { destination, key, attempt: AttemptId::default(), event: attempt::Event::begin(0) };
+        self.tasks.spawn(async move {
+            while !matches!(outbox.report(vec![report.clone()]).await, Ok(Some(_))) {
+                sleep(ANNOUNCE_INTERVAL).await;
+            }
+            Event::Announced
         });
     }
 
@@ -251,6 +270,7 @@ impl Worker {
 
     fn handle(&mut self, event: Event, now: Instant) {
         match event {
+            Event::Announced => {}
             Event::Polled => (self.is_polling, self.is_stale) = (false, true),
             Event::Fetched(fetches, Ok(page)) => {
                 (self.is_fetching, self.can_fetch) = (false, true);

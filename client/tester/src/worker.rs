@@ -22,6 +22,7 @@ pub(crate) fn report(sandbox: &Sandbox, message: &Message, answer: &Answer) -> O
         (Ok(response), _) if is_lockstep || response.status / 100 == 2 => {
             (Effect::Possible, Conclusion::Result(response))
         }
+        (Ok(response), _) if response.status / 100 == 3 => (Effect::Possible, Conclusion::Refusal(response)),
         (Ok(response), _) if response.status < 500 => (Effect::None, Conclusion::Refusal(response)),
         (Ok(response), _) => {
             (Effect::Possible, Conclusion::GiveUp(format!("status {}", response.status), Some(response)))
@@ -31,7 +32,7 @@ pub(crate) fn report(sandbox: &Sandbox, message: &Message, answer: &Answer) -> O
         (Err(reason), AnswerKind::Final) => (Effect::Possible, Conclusion::GiveUp(reason, None)),
     };
     let report = |event| Report { destination: message.destination.clone(), key: message.key, attempt, event };
-    Some(Control::Report([Event::Begin(0), Event::End(effect, conclusion)].map(report).into()))
+    Some(Control::Report([Event::begin(0), Event::End(effect, conclusion)].map(report).into()))
 }
 
 /// Begins attempts that do not end. Deadlines and cancellations wait for those, so only an answer ends a delivery.
@@ -59,7 +60,7 @@ impl Staller {
                 *ticket = *last;
                 for (message, _) in &page {
                     if let Some(attempt) = next_attempt(sandbox, message) {
-                        sandbox.report(message, attempt, Event::Begin(u32::MAX));
+                        sandbox.report(message, attempt, Event::begin(u32::MAX));
                     }
                 }
             }
@@ -73,7 +74,7 @@ fn records_attempts(sandbox: &Sandbox) -> bool {
 
 /// The service refuses the number 0, and names the last attempt unless the message is stopped.
 fn next_attempt(sandbox: &mut Sandbox, message: &Message) -> Option<AttemptId> {
-    match sandbox.report(message, AttemptId::default(), Event::Begin(0)) {
+    match sandbox.report(message, AttemptId::default(), Event::begin(0)) {
         Reply::Pending { number, .. } => Some(AttemptId { number: number + 1, nonce: 0 }),
         _ => None,
     }

@@ -110,7 +110,7 @@ func onAnswer(ctx *lockstep.Context, answer lockstep.Answer) error {
 		order.Status = "unresolved"
 	case answer.OK():
 		order.Status = "paid"
-	case answer.Uncertain || answer.Status/100 == 3:
+	case answer.Uncertain:
 		// The provider may have charged before the delivery failed, or before it sent a redirect.
 		order.Status = "refunding"
 		ctx.Send("payments", lockstep.Message{Path: "/refunds", JSON: map[string]string{"order": id}, Tag: "refund/" + id})

@@ -95,7 +95,7 @@ def on_answer(context: Context, answer: Answer) -> None:
 def status_after_charge(answer: Answer) -> Status:
     if answer.ok:
         return "paid"
-    if answer.uncertain or 300 <= answer.status < 400:
+    if answer.uncertain:
         # The provider may have charged before the delivery failed, or before it sent a redirect.
         return "refunding"
     return "expired" if answer.status == 0 else "declined"

@@ -93,7 +93,7 @@ function onAnswer(context: Context, answer: Answer): void {
 function statusAfterCharge(answer: Answer): Order["status"] {
   if (answer.ok) return "paid";
   // The provider may have charged before the delivery failed, or before it sent a redirect.
-  if (answer.uncertain || (answer.status >= 300 && answer.status < 400)) return "refunding";
+  if (answer.uncertain) return "refunding";
   return answer.status === 0 ? "expired" : "declined";
 }
 

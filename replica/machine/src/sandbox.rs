@@ -187,10 +187,10 @@ impl Sandbox {
     /// Begins the next attempt at a message and ends it. Returns `None` if the service does not let it begin.
     pub fn attempt(&mut self, message: &Message, effect: Effect, conclusion: Conclusion) -> Option<Reply> {
         let mut attempt = AttemptId { number: 1, nonce: self.executor.applied().get() };
-        let mut reply = self.report(message, attempt, Event::Begin(0));
+        let mut reply = self.report(message, attempt, Event::begin(0));
         if let Reply::Pending { number, .. } = reply {
             attempt.number = number + 1;
-            reply = self.report(message, attempt, Event::Begin(0));
+            reply = self.report(message, attempt, Event::begin(0));
         }
         matches!(reply, Reply::Granted { .. }).then(|| self.report(message, attempt, Event::End(effect, conclusion)))
     }

@@ -52,21 +52,35 @@ pub struct Report {
 /// The start or the end of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Asks to make the attempt, which will be over within this many milliseconds.
-    Begin(u32),
-    /// The attempt is over.
+    /// Asks to make the attempt.
+    Begin {
+        /// The time within which it will be over.
+        within_ms: u32,
+        /// A digest of where the request has its key, and in which format.
+        key_form: u32,
+    },
+    /// The worker no longer waits for the attempt.
     End(Effect, Conclusion),
+}
+
+impl Event {
+    /// Returns the start of an attempt by a worker whose keys never change their form.
+    pub fn begin(within_ms: u32) -> Self {
+        Event::Begin { within_ms, key_form: 0 }
+    }
 }
 
 /// What an attempt has done at the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// The worker has not made the attempt after all, so it does not count.
-    Skipped = 0,
+    Skipped,
     /// The request did not arrive, or was turned away.
-    None = 1,
+    None,
     /// The destination may have acted.
-    Possible = 2,
+    Possible,
+    /// It may have acted, or may still be working. A failure waits for this many milliseconds.
+    Ongoing(u32),
 }
 
 /// What follows from an attempt.
@@ -96,7 +110,7 @@ impl Report {
             Conclusion::Result(response) | Conclusion::Refusal(response) => (Ok(response.clone()), None),
             Conclusion::GiveUp(reason, response) => (Err(reason.clone()), response.clone()),
         };
-        let is_uncertain = result.is_err() && (is_uncertain || *effect == Effect::Possible);
+        let is_uncertain = !matches!(conclusion, Conclusion::Result(_)) && (is_uncertain || effect.may_have_acted());
         let details = Some(Details::new(attempts, is_uncertain, last_response));
         Some(Answer { destination: self.destination.clone(), key: self.key, result, details })
     }
@@ -104,7 +118,7 @@ impl Report {
     /// Returns an upper bound for the size of the encoding.
     pub fn bytes(&self) -> usize {
         160 + match &self.event {
-            Event::Begin(_) => 0,
+            Event::Begin { .. } => 0,
             Event::End(_, Conclusion::Retry(cause)) => cause.len(),
             Event::End(_, Conclusion::Result(response) | Conclusion::Refusal(response)) => response.bytes(),
             Event::End(_, Conclusion::GiveUp(reason, last)) => {
@@ -116,10 +130,10 @@ impl Report {
     pub(crate) fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         self.attempt.write(self.key.write(out.bytes(self.destination.as_bytes())));
         let (effect, conclusion) = match &self.event {
-            Event::Begin(within_ms) => return out.u8(0).u32(*within_ms),
-            Event::End(effect, conclusion) => (*effect as u8, conclusion),
+            Event::Begin { within_ms, key_form } => return out.u8(0).u32(*within_ms).u32(*key_form),
+            Event::End(effect, conclusion) => (effect, conclusion),
         };
-        match (out.u8(1).u8(effect), conclusion) {
+        match (effect.write(out.u8(1)), conclusion) {
             (out, Conclusion::Retry(cause)) => out.u8(0).bytes(cause.as_bytes()),
             (out, Conclusion::Result(response)) => response.write(out.u8(1)),
             (out, Conclusion::Refusal(response)) => response.write(out.u8(2)),
@@ -132,7 +146,9 @@ impl Report {
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         let (destination, key, attempt) = (read_name(reader)?, DeliveryKey::read(reader)?, AttemptId::read(reader)?);
         let event = match reader.flag("event of an attempt")? {
-            false => Event::Begin(reader.u32("duration of an attempt")?),
+            false => {
+                Event::Begin { within_ms: reader.u32("duration of an attempt")?, key_form: reader.u32("key form")? }
+            }
             true => Event::End(Effect::read(reader)?, Conclusion::read(reader)?),
         };
         Ok(Report { destination, key, attempt, event })
@@ -140,11 +156,26 @@ impl Report {
 }
 
 impl Effect {
+    /// Returns whether the attempt leaves a doubt.
+    pub fn may_have_acted(self) -> bool {
+        matches!(self, Effect::Possible | Effect::Ongoing(_))
+    }
+
+    fn write(self, out: &mut Writer) -> &mut Writer {
+        match self {
+            Effect::Skipped => out.u8(0),
+            Effect::None => out.u8(1),
+            Effect::Possible => out.u8(2),
+            Effect::Ongoing(ms) => out.u8(3).u32(ms),
+        }
+    }
+
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         match reader.u8("effect")? {
             0 => Ok(Effect::Skipped),
             1 => Ok(Effect::None),
             2 => Ok(Effect::Possible),
+            3 => reader.u32("duration of an attempt").map(Effect::Ongoing),
             tag => Err(DecodeError::UnknownTag { what: "effect", tag }),
         }
     }
@@ -175,6 +206,8 @@ pub enum Reply {
         count: u32,
         /// The age of the first attempt that may have acted, in milliseconds.
         uncertain_for_ms: Option<u64>,
+        /// Whether that attempt had its key in another form, so that the destination would not recognize this one.
+        is_key_changed: bool,
     },
     /// The message needs a further attempt, which must have a higher number than this last one.
     Pending {
@@ -191,8 +224,8 @@ impl Reply {
         match *self {
             Reply::Done => out.u8(0),
             Reply::Again => out.u8(1),
-            Reply::Granted { count, uncertain_for_ms } => {
-                out.u8(2).u32(count).option(uncertain_for_ms, |age, out| out.u64(age))
+            Reply::Granted { count, uncertain_for_ms, is_key_changed } => {
+                out.u8(2).u32(count).option(uncertain_for_ms, |age, out| out.u64(age)).u8(is_key_changed.into())
             }
             Reply::Pending { number, is_busy } => out.u8(3).u32(number).u8(is_busy.into()),
         }
@@ -203,9 +236,11 @@ impl Reply {
         match reader.u8("reply to a report")? {
             0 => Ok(Reply::Done),
             1 => Ok(Reply::Again),
-            2 => {
-                Ok(Reply::Granted { count: reader.u32("count")?, uncertain_for_ms: reader.option(|it| it.u64("age"))? })
-            }
+            2 => Ok(Reply::Granted {
+                count: reader.u32("count")?,
+                uncertain_for_ms: reader.option(|it| it.u64("age"))?,
+                is_key_changed: reader.flag("change of key")?,
+            }),
             3 => Ok(Reply::Pending { number: reader.u32("attempt")?, is_busy: reader.flag("wait")? }),
             tag => Err(DecodeError::UnknownTag { what: "reply to a report", tag }),
         }

@@ -143,6 +143,7 @@ pub const BUGS: &[Bug] = &[
     outbox_bug("untracked-message-certain", "a message without recorded attempts counts as unsent", "rule: attempts"),
     outbox_bug("stopped-message-sent", "an attempt begins after a cancellation or a deadline", "rule: attempts"),
     outbox_bug("stop-overtakes-attempt", "a cancelled message fails while an attempt is running", "rule: attempts"),
+    outbox_bug("failure-overtakes-lost-attempt", "a failure follows a broken connection at once", "rule: attempts"),
     outbox_bug("expired-key-repeated", "a worker repeats an uncertain attempt after its key expired", "rule: attempts"),
     outbox_bug("late-message-executed", "a receiver executes a late copy of an earlier message", "rule: lanes"),
     outbox_bug("failed-answer-dropped", "an answer is lost if its handler fails", "rule: outbox"),

@@ -63,6 +63,8 @@ func (d *delivery) respond(response lockstep.Answer) {
 	case !response.OK() && d.uncertain:
 		response.Failure = fmt.Sprintf("status %d, but an earlier attempt may have acted", response.Status)
 		response.Status = 0
+	case response.Status/100 == 3:
+		d.lose()
 	}
 	d.end(response)
 }
@@ -80,6 +82,6 @@ func (d *delivery) endIfQuiet() {
 
 func (d *delivery) end(answer lockstep.Answer) {
 	answer.ID, answer.Destination, answer.Tag = d.ID, d.Destination, d.Tag
-	answer.Attempts, answer.Uncertain = d.attempts, answer.Status == 0 && d.uncertain
+	answer.Attempts, answer.Uncertain = d.attempts, !answer.OK() && d.uncertain
 	d.answer = &answer
 }

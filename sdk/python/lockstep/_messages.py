@@ -43,7 +43,7 @@ class Answer:
     """Says why the delivery has failed, or is empty."""
     # Code that builds an answer from the fields above, to pass it or to compare with it, need not know these.
     uncertain: bool = field(default=False, kw_only=True, compare=False)
-    """Is true if the delivery has failed, and the destination may have acted all the same."""
+    """Is true if the destination may have acted, although the answer is a failure or a redirect."""
     attempts: int = field(default=0, kw_only=True, compare=False)
     last_status: int = field(default=0, kw_only=True, compare=False)
     """The status of the response with which the delivery ended, also after a failure. It is 0 if there is none."""

@@ -60,7 +60,7 @@ class Delivery:
             return self.lose().end(f"status {status}", status, headers, body)
         if self.is_uncertain and not 200 <= status < 300:
             return self.end(f"status {status}, but an earlier attempt may have acted", status, headers, body)
-        return self.end("", status, headers, body)
+        return (self.lose() if status // 100 == 3 else self).end("", status, headers, body)
 
     def end_if_quiet(self) -> "Delivery":
         """Ends the delivery of a stopped message, unless a running attempt may still bring the response."""
@@ -73,7 +73,7 @@ class Delivery:
     ) -> "Delivery":
         status = 0 if failure else last_status
         fields = (self.message.id, self.message.destination, self.message.tag, status, list(headers), body, failure)
-        uncertain = self.is_uncertain and status == 0
+        uncertain = self.is_uncertain and status // 100 != 2
         answer = Answer(*fields, uncertain=uncertain, attempts=self.attempts, last_status=last_status)
         return replace(self, answer=answer)
 

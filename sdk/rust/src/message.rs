@@ -96,7 +96,7 @@ pub struct Answer {
     pub body: Vec<u8>,
     /// The reason why the delivery has failed.
     pub failure: Option<String>,
-    /// Whether the delivery has failed, and the destination may have acted all the same.
+    /// Whether the destination may have acted, although the answer is a failure or a redirect.
     pub uncertain: bool,
     /// The number of attempts.
     pub attempts: u32,

@@ -49,7 +49,8 @@ export function respond(delivery: Delivery, response: Response): Delivery {
   const [status] = response;
   if (status >= 500) return end(lose(delivery), `status ${status}`, response);
   const isHiding = delivery.isUncertain && (status < 200 || status >= 300);
-  return end(delivery, isHiding ? `status ${status}, but an earlier attempt may have acted` : undefined, response);
+  if (isHiding) return end(delivery, `status ${status}, but an earlier attempt may have acted`, response);
+  return end(status >= 300 && status < 400 ? lose(delivery) : delivery, undefined, response);
 }
 
 /** Ends the delivery of a stopped message, unless a running attempt may still bring the response. */
@@ -62,7 +63,8 @@ export function endIfQuiet(delivery: Delivery): Delivery {
 export function end(delivery: Delivery, failure?: string, response: Response = [0, [], new Uint8Array()]): Delivery {
   const [{ id, destination, tag }, [lastStatus, headers, body]] = [delivery.message, response];
   const status = failure === undefined ? lastStatus : 0;
-  const details: Details = [delivery.attempts, status === 0 && Boolean(delivery.isUncertain), lastStatus];
+  const isUncertain = Boolean(delivery.isUncertain) && (status < 200 || status >= 300);
+  const details: Details = [delivery.attempts, isUncertain, lastStatus];
   const parts: Answered = [BigInt(id), destination, toBytes(tag), status, headers, body, failure ?? ""];
   return { ...delivery, answer: [...parts, details] };
 }

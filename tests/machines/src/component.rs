@@ -146,7 +146,7 @@ fn begin(service: &mut Sandbox, message: &Message) -> Option<AttemptId> {
     let history =
         Reader::decode(histories, |it| it.list(1, "histories", History::read)).expect("a valid reply").pop()?;
     let attempt = AttemptId { number: history.attempts + u32::from(!history.is_running), nonce: 0 };
-    matches!(service.report(message, attempt, Event::Begin(u32::MAX)), Reply::Granted { .. }).then_some(attempt)
+    matches!(service.report(message, attempt, Event::begin(u32::MAX)), Reply::Granted { .. }).then_some(attempt)
 }
 
 fn attempt(service: &mut Sandbox, id: u64, end: Option<Event>) -> Vec<String> {

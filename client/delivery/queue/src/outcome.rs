@@ -2,7 +2,8 @@
 //!
 //! - Stripe stores the result of a key, even a 500, and marks its repeats with `Idempotent-Replayed`. It advises on
 //!   retries with `Stripe-Should-Retry`. It refuses some requests before it looks up the key, as any gateway does.
-//! - Stripe and PayPal answer 409 while they still work on a request with the same key.
+//! - Stripe and PayPal answer 409 while they still work on a request with the same key, and name that in the body.
+//! - A proxy may answer 408, 499 or a 5xx after it has passed on the whole request, as Envoy does.
 //! - GitHub signals a rate limit with 403 or 429. `Retry-After` or `X-RateLimit-Reset` says when it ends. Without them,
 //!   only the body names a secondary limit, and a client waits for a minute.
 
@@ -16,6 +17,9 @@ use crate::policy::Policy;
 
 /// The wait after a rate limit that does not say when it ends.
 const RATE_LIMIT_WAIT: Duration = Duration::from_secs(60);
+/// The codes of Stripe and PayPal for a key whose first request is still running. A proxy that repeats requests can
+/// bring them about in the first attempt.
+const KEY_IN_USE: [&str; 2] = ["idempotency_key_in_use", "PREVIOUS_REQUEST_IN_PROGRESS"];
 
 /// The result of one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +57,11 @@ impl Setback {
         Setback { cause: cause.into(), may_have_acted, ..Setback::default() }
     }
 
+    /// Returns whether the response, if any, may be from someone other than the server that executes the request.
+    pub(crate) fn may_be_ongoing(&self) -> bool {
+        self.response.as_ref().is_none_or(|it| matches!(it.status, 408 | 409 | 499 | 502..))
+    }
+
     pub(crate) fn of(response: HttpResponse, cause: String, may_have_acted: bool) -> Self {
         let bare = HttpResponse::new(response.status, Vec::new(), "");
         Setback {
@@ -87,13 +96,14 @@ impl Outcome {
         let rate_limit = rate_limit(&response, now).filter(|_| !is_replayed);
         let is_listed = match &policy.statuses {
             Some(statuses) => statuses.contains(&status),
-            None => matches!(status, 408 | 425 | 429 | 500..600),
+            None => matches!(status, 408 | 425 | 429 | 499..600),
         };
         let is_temporary = match status {
             _ if status < 400 || (is_replayed && advice != Some(true)) => false,
             // The Secret may be about to change.
             401 if policy.has_credentials => true,
             403 | 429 if rate_limit.is_some() => true,
+            409 if KEY_IN_USE.iter().any(|code| mentions(&response, code)) => true,
             // A client library has no time to wait for the end of throttling, but the worker has.
             429 if is_listed => true,
             _ => advice.unwrap_or(is_listed || (matches!(status, 403 | 409) && retry_after.is_some())),
@@ -103,13 +113,11 @@ impl Outcome {
             _ if is_temporary => {
                 retry_after = retry_after.or(rate_limit);
                 let holds_all = rate_limit.is_some() && policy.has_credentials;
-                Outcome::Retry(Setback {
-                    retry_after,
-                    holds_all,
-                    ..Setback::of(response, cause, matches!(status, 409 | 500..))
-                })
+                Outcome::Retry(Setback { retry_after, holds_all, ..Setback::of(response, cause, leaves_doubt(status)) })
             }
             500.. => Outcome::Failure(Setback::of(response, format!("{cause}, which a retry would not change"), true)),
+            408 | 499 => Outcome::Failure(Setback::of(response, cause, true)),
+            ..400 => Outcome::Refusal(response),
             _ if is_replayed => Outcome::Result(response),
             409 => Outcome::Conflict(response),
             _ => Outcome::Refusal(response),
@@ -131,7 +139,7 @@ impl Outcome {
             }
             // This is a machine's long error that was cut off.
             (_, None) if matches!(status, 422 | 500) && response.check().is_err() => return Outcome::Result(response),
-            _ => matches!(status, 409 | 500..),
+            _ => leaves_doubt(status),
         };
         let cause = format!("status {status}{}", name.map(|name| format!(" ({name:.40})")).unwrap_or_default());
         Outcome::Retry(Setback {
@@ -139,6 +147,15 @@ impl Outcome {
             ..Setback::of(response, cause, may_have_acted)
         })
     }
+}
+
+/// Returns whether the destination may have acted on an attempt that is retried after this status.
+fn leaves_doubt(status: u16) -> bool {
+    matches!(status, 408 | 409 | 499..)
+}
+
+fn mentions(response: &HttpResponse, text: &str) -> bool {
+    response.body.windows(text.len()).any(|it| it == text.as_bytes())
 }
 
 fn error_code(response: &HttpResponse) -> Option<String> {
@@ -163,12 +180,11 @@ fn retry_after(response: &HttpResponse, now: SystemTime) -> Option<Duration> {
 fn rate_limit(response: &HttpResponse, now: SystemTime) -> Option<Duration> {
     /// Smaller values of `X-RateLimit-Reset` are delays. Larger ones are times since 1970.
     const EPOCH_MIN: u64 = 1_000_000_000;
-    const SECONDARY: &[u8] = b"secondary rate limit";
     if !matches!(response.status, 403 | 429) {
         return None;
     }
     if header(response, "x-ratelimit-remaining") != Some("0") {
-        return response.body.windows(SECONDARY.len()).any(|it| it == SECONDARY).then_some(RATE_LIMIT_WAIT);
+        return mentions(response, "secondary rate limit").then_some(RATE_LIMIT_WAIT);
     }
     let reset =
         header(response, "x-ratelimit-reset").and_then(|value| Duration::try_from_secs_f64(value.parse().ok()?).ok());
@@ -220,8 +236,10 @@ mod tests {
     fn status_decides_for_an_http_destination() {
         let of = |status| judge(&Policy::default(), status, "", "");
         assert_eq!([200, 307, 401, 403, 409].map(of), ["result", "refusal", "refusal", "refusal", "conflict"]);
-        assert_eq!([401, 408, 425, 429].map(|status| judge(&with_credentials(), status, "", "")), ["retry"; 4]);
-        assert_eq!([500, 599].map(of), ["retry uncertain"; 2]);
+        assert_eq!([401, 425, 429].map(|status| judge(&with_credentials(), status, "", "")), ["retry"; 3]);
+        assert_eq!([408, 499, 500, 599].map(of), ["retry uncertain"; 4]);
+        let busy = r#"{"name":"RESOURCE_CONFLICT","details":[{"issue":"PREVIOUS_REQUEST_IN_PROGRESS"}]}"#;
+        assert_eq!(judge(&Policy::default(), 409, "", busy), "retry uncertain");
         let large = |status| judge(&Policy::default(), status, "", &"x".repeat(BODY_BYTES_MAX + 1));
         assert_eq!([200, 409, 503].map(large), ["failure uncertain", "failure", "retry uncertain"]);
     }
@@ -229,8 +247,8 @@ mod tests {
     #[test]
     fn destination_can_name_the_statuses_to_retry() {
         let policy = Policy { statuses: Some(vec![423, 503]), ..Policy::default() };
-        let outcomes = [423, 503, 429, 500].map(|status| judge(&policy, status, "", ""));
-        assert_eq!(outcomes, ["retry", "retry uncertain", "refusal", "failure uncertain"]);
+        let outcomes = [423, 503, 429, 500, 408].map(|status| judge(&policy, status, "", ""));
+        assert_eq!(outcomes, ["retry", "retry uncertain", "refusal", "failure uncertain", "failure uncertain"]);
     }
 
     #[test]

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use lockstep_types::outbox::Message;
+
 /// The longest `Retry-After` that is obeyed.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// The longest time between two attempts at a failing destination that has messages due.
 const SPACING_MAX: Duration = Duration::from_secs(1);
+/// The lifetime of a key unless the destination names one.
+const KEY_LIFETIME: Duration = Duration::from_secs(6 * 3600);
 
 /// The settings of a destination. The default is that of the resource.
 #[derive(Clone, Debug)]
@@ -22,6 +26,9 @@ pub struct Policy {
     pub max_attempts: Option<u32>,
     /// The time for which the destination remembers a key, or `None` for ever.
     pub key_lifetime: Option<Duration>,
+    /// A digest of where a request has its key, and in which format. It leaves out the URL: the revert of a wrong one
+    /// would otherwise fail every message that had got a proxy's 502 there.
+    pub key_form: u32,
     /// The statuses to retry in place of the usual ones.
     pub statuses: Option<Vec<u16>>,
     /// Whether the destination is a Lockstep service.
@@ -38,7 +45,8 @@ impl Default for Policy {
             initial_delay: Duration::from_secs(1),
             max_delay: Duration::from_secs(300),
             max_attempts: None,
-            key_lifetime: Some(Duration::from_secs(6 * 3600)),
+            key_lifetime: Some(KEY_LIFETIME),
+            key_form: 0,
             statuses: None,
             is_lockstep: false,
             has_credentials: false,
@@ -62,24 +70,51 @@ impl Policy {
         (self.initial_delay / self.concurrency as u32).max(retry_after.unwrap_or_default()).min(SPACING_MAX)
     }
 
+    /// Returns the longest time that an attempt may take.
+    pub fn timeout_max(&self) -> Duration {
+        self.key_lifetime.filter(|it| !it.is_zero()).map_or(self.timeout, |lifetime| lifetime.min(self.timeout))
+    }
+
+    /// Returns the time for which the destination remembers the key of a message, or `None` if that does not matter. A
+    /// Lockstep service keeps only the keys of lanes for ever, and a message from before a change of type has no lane.
+    fn lifetime_of(&self, message: &Message) -> Option<Duration> {
+        let without_lane = (self.is_lockstep && message.key.lane.is_none()).then_some(KEY_LIFETIME);
+        self.key_lifetime.or(without_lane).filter(|_| !message.request.is_safe())
+    }
+
     /// Returns the time that an attempt may take if the queue asked for it this long ago and no earlier one has acted, or
     /// `None` if it is too late. Another worker may have begun the next attempt since, so this one must arrive before
-    /// that key expires. Without a lifetime, no attempt follows one that is running.
-    pub fn first_timeout(&self, waited: Duration) -> Option<Duration> {
-        self.timeout_at(Some(waited).filter(|_| self.key_lifetime != Some(Duration::ZERO)))
+    /// that key expires. With a lifetime of zero, no attempt follows one that is running.
+    pub(crate) fn first_timeout(&self, message: &Message, waited: Duration) -> Option<Duration> {
+        self.timeout_at(message, Some(waited).filter(|_| self.key_lifetime != Some(Duration::ZERO)))
     }
 
     /// Returns the time that an attempt may take if the first one that may have acted is this old, or `None` if none may
     /// start. The last tenth of a key's lifetime is a margin for a request that is slow to arrive.
-    pub(crate) fn timeout_at(&self, uncertain_for: Option<Duration>) -> Option<Duration> {
-        let (Some(lifetime), Some(age)) = (self.key_lifetime, uncertain_for) else { return Some(self.timeout) };
+    pub(crate) fn timeout_at(&self, message: &Message, uncertain_for: Option<Duration>) -> Option<Duration> {
+        let (Some(lifetime), Some(age)) = (self.lifetime_of(message), uncertain_for) else { return Some(self.timeout) };
         (age < lifetime - lifetime / 10).then(|| self.timeout.min(lifetime - age))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use lockstep_types::LogTime;
+    use lockstep_types::outbox::{DeliveryKey, HttpRequest, Stream};
+
     use super::*;
+
+    fn message(lane: Option<u8>) -> Message {
+        let (key, request) = (DeliveryKey::new(Stream::default(), 1, lane), HttpRequest::new("POST", "", vec![], ""));
+        Message::new("a".to_owned(), key, LogTime::default(), request)
+    }
+
+    #[test]
+    fn only_a_message_in_a_lane_is_repeated_for_ever() {
+        let policy = Policy { key_lifetime: None, is_lockstep: true, ..Policy::default() };
+        let timeouts = [Some(1), None].map(|lane| policy.timeout_at(&message(lane), Some(KEY_LIFETIME)));
+        assert_eq!(timeouts, [Some(policy.timeout), None]);
+    }
 
     #[test]
     fn delay_doubles_up_to_its_limit_unless_the_destination_asks_for_more() {
@@ -93,7 +128,8 @@ mod tests {
     #[test]
     fn repeat_ends_within_the_lifetime_of_its_key() {
         let policy = Policy { key_lifetime: Some(Duration::from_secs(100)), ..Policy::default() };
-        let timeout = |age: Option<u64>| policy.timeout_at(age.map(Duration::from_secs)).map(|it| it.as_secs());
+        let timeout =
+            |age: Option<u64>| policy.timeout_at(&message(None), age.map(Duration::from_secs)).map(|it| it.as_secs());
         assert_eq!([None, Some(0), Some(89), Some(90)].map(timeout), [Some(30), Some(30), Some(11), None]);
     }
 }

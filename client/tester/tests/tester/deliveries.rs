@@ -84,7 +84,7 @@ fn with_attempts(candidate: Option<&[u8]>) -> (serde_json::Value, String) {
     watched.calls(&["deadline 2 500", "deadline 3 500", "stop 4", "put broken 1"]);
     let (sent, response) = (watched.block(|it| it.ready_messages()), |status| HttpResponse::new(status, vec![], "x"));
     let (attempt, lost) = (AttemptId { number: 1, nonce: 0 }, Conclusion::Retry("lost".into()));
-    watched.block(|service| service.report(&sent[1], attempt, Event::Begin(60_000)));
+    watched.block(|service| service.report(&sent[1], attempt, Event::begin(60_000)));
     watched.block(|service| service.attempt(&sent[2], Effect::Possible, lost.clone())).unwrap();
     watched.block(|service| service.attempt(&sent[0], Effect::Possible, lost)).unwrap();
     watched.block(|service| service.attempt(&sent[0], Effect::None, Conclusion::Refusal(response(403)))).unwrap();

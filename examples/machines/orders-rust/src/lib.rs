@@ -84,7 +84,7 @@ impl Machine for Orders {
             ("refund", _) => "unresolved",
             (_, 200..300) => "paid",
             // The provider may have charged before the delivery failed, or before it sent a redirect.
-            (_, status) if answer.uncertain || status / 100 == 3 => "refunding",
+            _ if answer.uncertain => "refunding",
             (_, 0) => "expired",
             _ => "declined",
         };

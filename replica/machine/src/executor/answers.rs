@@ -31,11 +31,12 @@ impl Run<'_> {
     }
 
     fn take_report(&mut self, report: &Report) -> Reply {
+        // A worker announces itself with a report about a message that does not exist.
+        self.system.resume_tracking();
         // A message that has been ready never waits again.
         let Some((record, MessageState::Ready(_))) = self.unanswered(&report.destination, report.key) else {
             return Reply::Done;
         };
-        self.system.resume_tracking();
         match self.system.progress(&record, report, Stamp::of(&self.context)) {
             Progressed::Reply(reply) => reply,
             Progressed::Answer(ended) => {

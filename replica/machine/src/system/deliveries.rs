@@ -4,7 +4,8 @@
 //! The invariant is that a failure is *certain* only if no attempt can have acted. A worker begins each attempt here
 //! before it sends, so an attempt counts as uncertain from then until that worker reports otherwise. Messages that a
 //! worker may have sent without such a record are *untracked*, and always uncertain: those from before the feature
-//! level or a restore, and all that exist while the worker may be of an earlier release.
+//! level, all that exist while the worker may be of an earlier release, and those of a restored service until its
+//! delivery resumes. The original of that service may have fired the same timers, and sent the same messages.
 //!
 //! Each message has at most one timer, that of its [job](super::Job::Answer). [`System::schedule`] sets it.
 
@@ -95,10 +96,13 @@ pub(super) struct Delivery {
     count: u32,
     /// When the last attempt began, and by which service clock it will be over, unless it has ended.
     running: Option<(Stamp, u64)>,
-    /// The service clock by which the attempts are over that a later one has overtaken.
-    overtaken_until: u64,
+    /// The service clock by which the other attempts are over: those that a later one has overtaken, and those on which
+    /// the destination may still be working.
+    others_until: u64,
     /// When the first attempt began that may have acted, apart from a running one.
     uncertain_since: Option<Stamp>,
+    /// The form of the key in that attempt, or else in the last one.
+    key_form: u32,
     last_error: Option<(LogTime, String)>,
     stop: Option<(Stamp, Stop)>,
 }
@@ -106,7 +110,7 @@ pub(super) struct Delivery {
 impl Delivery {
     /// Returns the service clock from which no attempt is on its way.
     fn quiet_at(&self) -> u64 {
-        self.running.map_or(0, |(_, until)| until).max(self.overtaken_until)
+        self.running.map_or(0, |(_, until)| until).max(self.others_until)
     }
 
     fn is_stopped(&self, now: Stamp) -> bool {
@@ -119,8 +123,8 @@ impl Delivery {
 
     fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
         self.last.write(out.option(self.turn, |queue, out| out.raw(&queue))).u32(self.count);
-        out.option(self.running, |(began, until), out| began.write(out).u64(until)).u64(self.overtaken_until);
-        out.option(self.uncertain_since, Stamp::write);
+        out.option(self.running, |(began, until), out| began.write(out).u64(until)).u64(self.others_until);
+        out.option(self.uncertain_since, Stamp::write).u32(self.key_form);
         out.option(self.last_error.as_ref(), |(time, cause), out| out.u64(time.as_millis()).bytes(cause.as_bytes()));
         out.option(self.stop, |(at, stop), out| at.write(out).u8(stop as u8))
     }
@@ -131,8 +135,9 @@ impl Delivery {
             last: AttemptId::read(reader)?,
             count: reader.u32("attempts")?,
             running: reader.option(|it| Ok((Stamp::read(it)?, it.u64("end of an attempt")?)))?,
-            overtaken_until: reader.u64("end of an attempt")?,
+            others_until: reader.u64("end of an attempt")?,
             uncertain_since: reader.option(Stamp::read)?,
+            key_form: reader.u32("key form")?,
             last_error: reader.option(|it| Ok((it.log_time("time")?, it.text(CAUSE_BYTES_MAX, "cause")?)))?,
             stop: reader.option(|it| Ok((Stamp::read(it)?, Stop::read(it)?)))?,
         })
@@ -181,7 +186,7 @@ impl System {
     }
 
     /// Raises the feature level. If the service has had destinations without this module's tables, its worker may be of
-    /// an earlier release. Tracking then starts only when a worker records an attempt.
+    /// an earlier release. Tracking then starts only when a worker makes a report.
     pub fn raise_level(&mut self, level: FeatureLevel) {
         let may_have_earlier_worker = !self.tracks_attempts() && self.declaration().is_some();
         self.registers.level = level;
@@ -190,9 +195,9 @@ impl System {
         }
     }
 
-    /// Tracks the messages from now on, unless the service does so already.
+    /// Tracks the messages from now on, unless the service does so already or is a copy that has never delivered.
     pub fn start_tracking(&mut self) {
-        if self.outbox.untracked.is_none() {
+        if self.outbox.untracked.is_none() && !self.awaits_resume() {
             self.outbox.untracked = Some(self.outbox.last_id);
             self.store.put(&[UNTRACKED], &self.outbox.last_id.to_le_bytes());
         }
@@ -208,8 +213,10 @@ impl System {
 
     /// Notes that a worker records its attempts.
     pub fn resume_tracking(&mut self) {
-        self.outbox.untracked.take_if(|last| *last == u64::MAX);
-        self.start_tracking();
+        if !self.awaits_resume() {
+            self.outbox.untracked.take_if(|last| *last == u64::MAX);
+            self.start_tracking();
+        }
     }
 
     fn untracked(&self) -> u64 {
@@ -264,8 +271,9 @@ impl System {
     pub fn progress(&mut self, record: &Record, report: &Report, now: Stamp) -> Progressed {
         let mut delivery = self.delivery(record);
         let (effect, conclusion) = match &report.event {
-            Event::Begin(within_ms) => {
-                return Progressed::Reply(self.begin(record, delivery, report.attempt, *within_ms, now));
+            Event::Begin { within_ms, key_form } => {
+                let until = now.after((*within_ms).into()).clock;
+                return Progressed::Reply(self.begin(record, delivery, report.attempt, (now, until), *key_form));
             }
             Event::End(effect, conclusion) => (*effect, conclusion),
         };
@@ -275,6 +283,11 @@ impl System {
             return Progressed::Reply(delivery.pending(true));
         }
         let began = delivery.running.take().map(|(began, _)| began);
+        if let (Some(_), Effect::Ongoing(ms)) = (began, effect)
+            && !planted!("failure-overtakes-lost-attempt")
+        {
+            delivery.others_until = delivery.others_until.max(now.after(ms.into()).clock);
+        }
         delivery.count = delivery.count.saturating_sub((began.is_some() && effect == Effect::Skipped).into());
         let is_uncertain = delivery.uncertain_since(&record.message, self.untracked()).is_some();
         if let Some(mut answer) = report.answer(delivery.count, is_uncertain && !planted!("refusal-hides-attempt")) {
@@ -285,7 +298,7 @@ impl System {
             return Progressed::Answer(Box::new(Ended { answer, quiet_at }));
         }
         if let (Some(began), Conclusion::Retry(cause)) = (began, conclusion) {
-            delivery.uncertain_since = delivery.uncertain_since.or((effect == Effect::Possible).then_some(began));
+            delivery.uncertain_since = delivery.uncertain_since.or(effect.may_have_acted().then_some(began));
             if effect != Effect::Skipped {
                 delivery.last_error = Some((now.time, cause.clone()));
             }
@@ -294,7 +307,15 @@ impl System {
         Progressed::Reply(self.unless_stopped(record, &delivery, now).unwrap_or(delivery.pending(false)))
     }
 
-    fn begin(&mut self, record: &Record, mut delivery: Delivery, id: AttemptId, within_ms: u32, now: Stamp) -> Reply {
+    fn begin(
+        &mut self,
+        record: &Record,
+        mut delivery: Delivery,
+        id: AttemptId,
+        span: (Stamp, u64),
+        form: u32,
+    ) -> Reply {
+        let (now, _) = span;
         // A repeated request may be a late copy, so its attempt may be on its way even if the message was stopped since.
         if delivery.last != id || delivery.running.is_none() {
             if let Some(reply) = self.unless_stopped(record, &delivery, now) {
@@ -306,14 +327,21 @@ impl System {
             }
             if let Some((began, until)) = delivery.running.filter(|_| !planted!("overtaken-attempt-forgotten")) {
                 delivery.uncertain_since.get_or_insert(began);
-                delivery.overtaken_until = delivery.overtaken_until.max(until);
+                delivery.others_until = delivery.others_until.max(until);
             }
-            delivery.running = Some((now, now.after(within_ms.into()).clock));
+            if delivery.uncertain_since.is_none() {
+                delivery.key_form = form;
+            }
+            delivery.running = Some(span);
             (delivery.last, delivery.count) = (id, delivery.count.saturating_add(1));
             self.save(record, &delivery);
         }
         let uncertain_since = delivery.uncertain_since(&record.message, self.untracked());
-        Reply::Granted { count: delivery.count, uncertain_for_ms: uncertain_since.map(|since| since.age_ms(now)) }
+        Reply::Granted {
+            count: delivery.count,
+            uncertain_for_ms: uncertain_since.map(|since| since.age_ms(now)),
+            is_key_changed: uncertain_since.is_some() && delivery.key_form != form,
+        }
     }
 
     /// Leaves a stopped message to its timer.
@@ -376,7 +404,7 @@ impl System {
 
     /// Ends the delivery of a message, and keeps its answer until the handler may get it.
     pub fn hold(&mut self, record: &Record, Ended { answer, quiet_at }: Ended) {
-        self.save(record, &Delivery { running: None, overtaken_until: quiet_at, ..self.delivery(record) });
+        self.save(record, &Delivery { running: None, others_until: quiet_at, ..self.delivery(record) });
         self.set_answer(record, &MessageState::Held(answer));
         match self.has_turn(&record.message.destination, record.message.key.id) {
             true => self.schedule(record, quiet_at),

@@ -128,6 +128,11 @@ impl System {
             && self.declaration().is_some_and(|all| all.destination(destination).is_some())
     }
 
+    /// Returns whether the service was restored, and its delivery has not been resumed.
+    pub(super) fn awaits_resume(&self) -> bool {
+        self.import.is_some() && !self.outbox.settings.has_resumed_restore
+    }
+
     /// Returns the size of a destination's messages and kept answers.
     pub fn backlog_bytes(&self, destination: &str) -> u64 {
         self.outbox.backlogs.get(destination).map_or(0, |backlog| backlog.bytes)

@@ -38,8 +38,12 @@ fn attempt(number: u32) -> AttemptId {
     AttemptId { number, nonce: number.into() }
 }
 
+fn granted(count: u32, uncertain_for_ms: Option<u64>) -> Reply {
+    Reply::Granted { count, uncertain_for_ms, is_key_changed: false }
+}
+
 pub fn begin(service: &mut Sandbox, id: u64, number: u32) -> Reply {
-    service.report(&message(service, id), attempt(number), Event::Begin(WITHIN))
+    service.report(&message(service, id), attempt(number), Event::begin(WITHIN))
 }
 
 pub fn end(service: &mut Sandbox, id: u64, number: u32, effect: Effect, conclusion: Conclusion) -> Reply {
@@ -102,17 +106,44 @@ fn grant_tells_what_earlier_workers_have_done() {
     fail(&mut service, 1, 1, Effect::None);
     service.advance(5_000);
     assert_eq!(begin(&mut service, 1, 1), Reply::Pending { number: 1, is_busy: false });
-    let granted = Reply::Granted { count: 2, uncertain_for_ms: None };
-    assert_eq!([(); 2].map(|()| begin(&mut service, 1, 2)), [granted; 2]);
+    assert_eq!([(); 2].map(|()| begin(&mut service, 1, 2)), [granted(2, None); 2]);
     assert_eq!(begin(&mut service, 1, 1), Reply::Pending { number: 2, is_busy: true });
     service.advance(7_000);
-    assert_eq!(begin(&mut service, 1, 3), Reply::Granted { count: 3, uncertain_for_ms: Some(7_000) });
+    assert_eq!(begin(&mut service, 1, 3), granted(3, Some(7_000)));
     end(&mut service, 1, 3, Effect::Skipped, Conclusion::Retry("late".into()));
     let history = service.executor().view().history("pay", 1);
     assert_eq!((history.attempts, history.is_uncertain, history.last_error.unwrap().1), (2, true, "down".into()));
 
     service.control(&Control::Repair([0; 16], Repair::RetryMessages("pay".into(), vec![1]))).unwrap();
-    assert_eq!(begin(&mut service, 1, 4), Reply::Granted { count: 1, uncertain_for_ms: Some(7_000) });
+    assert_eq!(begin(&mut service, 1, 4), granted(1, Some(7_000)));
+}
+
+#[test]
+fn grant_tells_whether_the_key_differs_from_that_of_an_uncertain_attempt() {
+    let mut service = application();
+    service.call("send pay").unwrap();
+    let message = message(&service, 1);
+    let steps = [(1, Effect::None), (2, Effect::Possible), (3, Effect::Skipped), (2, Effect::None)];
+    let changes = (1..).zip(steps).map(|(number, (key_form, effect))| {
+        let reply = service.report(&message, attempt(number), Event::Begin { within_ms: WITHIN, key_form });
+        end(&mut service, 1, number, effect, Conclusion::Retry("down".into()));
+        matches!(reply, Reply::Granted { is_key_changed: true, .. })
+    });
+    assert_eq!(Vec::from_iter(changes), [false, false, true, false]);
+}
+
+#[test]
+fn failure_waits_while_the_destination_may_still_be_working() {
+    let mut service = application();
+    service.call("send pay;send pay;send pay;send pay").unwrap();
+    (1..=3).for_each(|id| fail(&mut service, id, 1, Effect::Ongoing(5_000)));
+    service.call("stop 1").unwrap();
+    refuse(&mut service, 2, 2);
+    succeed(&mut service, 3, "emit paid");
+    begin(&mut service, 4, 1);
+    end(&mut service, 4, 1, Effect::Ongoing(5_000), Conclusion::GiveUp("lost".into(), None));
+    assert_eq!(after(&mut service, 4_999), "paid");
+    assert_eq!(after(&mut service, 1), "paid uncertain-1-after-1 uncertain-2-after-2 uncertain-4-after-1");
 }
 
 #[test]
@@ -217,7 +248,7 @@ fn message_that_another_worker_may_have_sent_is_uncertain() {
     service.call("send pay").unwrap();
     service.raise_level(FeatureLevel::DEADLINES);
     service.advance(4_000);
-    assert_eq!(begin(&mut service, 1, 1), Reply::Granted { count: 1, uncertain_for_ms: Some(4_000) });
+    assert_eq!(begin(&mut service, 1, 1), granted(1, Some(4_000)));
     service.call("send pay;send pay;send pay").unwrap();
     (1..=2).for_each(|id| refuse(&mut service, id, 1));
     service.control(&answer(&message(&service, 4), "nothing")).unwrap();
@@ -228,15 +259,28 @@ fn message_that_another_worker_may_have_sent_is_uncertain() {
 }
 
 #[test]
-fn upgraded_service_assumes_an_earlier_worker_until_one_records_an_attempt() {
+fn upgraded_service_assumes_an_earlier_worker_until_one_makes_a_report() {
     let mut service = crate::outbox::application();
     service.raise_level(FeatureLevel::DEADLINES);
     restart(&mut service);
-    service.call("send pay;send pay;deadline 1 1000").unwrap();
+    service.call("send pay;deadline 1 1000").unwrap();
+    let gone = message(&service, 1);
     assert_eq!(after(&mut service, 1_000), "uncertain-1-after-0");
-    begin(&mut service, 2, 1);
-    service.call("send pay;deadline 3 1000").unwrap();
-    assert_eq!(after(&mut service, 1_000), "uncertain-1-after-0 unsent-3-after-0");
+    assert_eq!(service.report(&gone, attempt(1), Event::begin(0)), Reply::Done);
+    service.call("send pay;deadline 2 1000").unwrap();
+    assert_eq!(after(&mut service, 1_000), "uncertain-1-after-0 unsent-2-after-0");
+}
+
+#[test]
+fn message_of_a_restored_service_is_uncertain_until_delivery_resumes() {
+    let mut restored = restore(&application(), 0);
+    restored.control(&declare("worker")).unwrap();
+    restored.call("send pay").unwrap();
+    begin(&mut restored, 1, 1);
+    restored.call("send pay;deadline 2 1000").unwrap();
+    restored.control(&Control::Pause(false)).unwrap();
+    restored.call("send pay;deadline 3 1000").unwrap();
+    assert_eq!(after(&mut restored, 1_000), "uncertain-2-after-0 unsent-3-after-0");
 }
 
 #[test]

@@ -44,7 +44,8 @@ fn v8_deliveries_yield_the_frozen_state() {
 
     let (message, attempt) = (service.message("pay", 5).unwrap().0, AttemptId { number: 1, nonce: 1 });
     let events = [
-        Event::Begin(30_000),
+        Event::Begin { within_ms: 30_000, key_form: 7 },
+        Event::End(Effect::Ongoing(5_000), Conclusion::Retry("cause".into())),
         Event::End(Effect::Skipped, Conclusion::Retry("cause".into())),
         Event::End(Effect::None, Conclusion::Refusal(response(403, "nothing"))),
         Event::End(Effect::Possible, Conclusion::Result(response(200, "nothing"))),

@@ -158,7 +158,7 @@ pub struct Answer {
 pub struct Details {
     /// The number of attempts.
     pub attempts: u32,
-    /// Whether the destination may have acted, although the delivery has failed.
+    /// Whether the destination may have acted, although the delivery has failed or has ended with a redirect.
     pub is_uncertain: bool,
     /// The response with which a failed delivery has ended.
     pub last_response: Option<HttpResponse>,
@@ -172,7 +172,7 @@ impl Details {
 }
 
 impl Answer {
-    /// Returns whether the delivery has failed, and the destination may have acted all the same.
+    /// Returns whether the destination may have acted, although the answer is a failure or a redirect.
     pub fn is_uncertain(&self) -> bool {
         self.details.as_ref().map_or(self.result.is_err(), |details| details.is_uncertain)
     }

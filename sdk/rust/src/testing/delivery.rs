@@ -70,6 +70,10 @@ impl Delivery {
                 Some(format!("status {status}"))
             }
             200..300 => None,
+            300..400 if !self.is_uncertain => {
+                self.lose();
+                None
+            }
             _ => self.is_uncertain.then(|| format!("status {status}, but an earlier attempt may have acted")),
         };
         self.end(Answer { failure, ..response });
@@ -94,7 +98,7 @@ impl Delivery {
             destination: self.sent.destination.clone(),
             tag: self.sent.message.tag.clone(),
             status: if has_failed { 0 } else { answer.status },
-            uncertain: has_failed && self.is_uncertain,
+            uncertain: self.is_uncertain && answer.status / 100 != 2,
             attempts: self.attempts,
             last_status: answer.status,
             ..answer

@@ -14,12 +14,17 @@ use crate::reports::{Batch, Item, Purpose, Replies};
 /// The time within which an attempt must start after the queue has asked for it. The service holds back a failure for
 /// this time and the timeout, so that no compensation overtakes the attempt of a worker that has died.
 const GRANT_VALIDITY: Duration = Duration::from_secs(10);
+/// The time for which a failure waits after an attempt that the destination may still be working on, so that a refund
+/// does not overtake an ordinary charge. No wait proves that the work is over, and the failure is uncertain anyway. The
+/// rest of the timeout would therefore only delay the compensation.
+const ONGOING: Duration = Duration::from_secs(5);
 /// The number of failures in a row from which attempts are spaced.
 const FAILURES_BEFORE_SPACING: u32 = 8;
 /// How often a message is retried after a 409 that an earlier attempt may have caused.
 const CONFLICT_RETRIES: u8 = 6;
 const KEY_EXPIRED: &str =
     "an attempt may have acted, and the destination may forget its key before another one arrives";
+const KEY_CHANGED: &str = "an attempt may have acted, and the destination's idempotency settings have changed since";
 
 impl Queue {
     /// Returns the reports for one request. The host must pass them to [`Self::reported`]. Unless `may_begin`, they only
@@ -45,9 +50,10 @@ impl Queue {
         // After an admin's retry, this queue may have one message under two tickets.
         let nonce = self.nonce.wrapping_add(ticket);
         let id = AttemptId { number: self.advance(ticket, Stage::Asking).number.saturating_add(1), nonce };
-        let attempt = Attempt { message, timeout: self.policy.timeout, ticket, kind, id, asked_at: now };
-        let within_ms = (GRANT_VALIDITY + attempt.timeout).as_millis().try_into().unwrap_or(u32::MAX);
-        let report = attempt.report(Event::Begin(within_ms));
+        let (timeout, key_form) = (self.policy.timeout, self.policy.key_form);
+        let attempt =
+            Attempt { message, timeout, ticket, kind, id, asked_at: now, started_at: now, is_key_changed: false };
+        let report = attempt.report(Event::Begin { within_ms: millis(GRANT_VALIDITY + timeout), key_form });
         self.reports.push(Item { ticket, kind, report, purpose: Purpose::Begin(Box::new(attempt)) });
         Some(())
     }
@@ -88,7 +94,7 @@ impl Queue {
                     let own = record.uncertain_for(now).map(|age| age.as_millis() as u64);
                     let uncertain_for_ms = record.is_inherited.then_some(since_sent).max(own);
                     let uncertain_for_ms = uncertain_for_ms.filter(|_| !attempt.message.request.is_safe());
-                    Reply::Granted { count: record.count.saturating_add(1), uncertain_for_ms }
+                    Reply::Granted { count: record.count.saturating_add(1), uncertain_for_ms, is_key_changed: false }
                 }
                 Purpose::Retry(_) => Reply::Pending { number: 0, is_busy: false },
                 Purpose::Conclude(_) if settled.next() == Some(true) => Reply::Done,
@@ -107,7 +113,7 @@ impl Queue {
         }
         match (purpose, reply) {
             (_, Reply::Done) => self.settle(ticket),
-            (Purpose::Begin(attempt), Reply::Granted { count, uncertain_for_ms }) => {
+            (Purpose::Begin(attempt), Reply::Granted { count, uncertain_for_ms, is_key_changed }) => {
                 let record = self.advance(ticket, Stage::Granted);
                 // The service may have measured the age as soon as the queue had asked.
                 let measured_at = if is_recorded { attempt.asked_at } else { now };
@@ -116,7 +122,7 @@ impl Queue {
                 let ages = record.uncertain.into_iter().chain(reported);
                 record.uncertain = ages.max_by_key(|(age, at)| *age + now.saturating_duration_since(*at));
                 (record.count, record.is_recorded) = (count, is_recorded);
-                self.granted.push_back(*attempt);
+                self.granted.push_back(Attempt { is_key_changed, ..*attempt });
             }
             // An earlier worker has made attempts, and the queue now knows their number.
             (Purpose::Begin(attempt), Reply::Pending { is_busy: false, .. }) => {
@@ -136,9 +142,9 @@ impl Queue {
         let (count, uncertain_for) = (record.count, record.uncertain_for(now));
         let waited = now.saturating_duration_since(attempt.asked_at);
         let timeout = match uncertain_for {
-            _ if attempt.message.request.is_safe() || planted!("expired-key-repeated") => Some(self.policy.timeout),
-            Some(age) => self.policy.timeout_at(Some(age)),
-            None => self.policy.first_timeout(waited),
+            _ if planted!("expired-key-repeated") => Some(self.policy.timeout),
+            Some(_) => self.policy.timeout_at(&attempt.message, uncertain_for),
+            None => self.policy.first_timeout(&attempt.message, waited),
         };
         let conclusion = match timeout {
             _ if waited > GRANT_VALIDITY || (timeout.is_none() && uncertain_for.is_none()) => {
@@ -148,9 +154,10 @@ impl Queue {
             _ if self.policy.max_attempts.is_some_and(|max| count > max) => {
                 Conclusion::GiveUp(format!("gave up after attempt {}", count - 1), None)
             }
+            _ if attempt.is_key_changed => Conclusion::GiveUp(format!("gave up: {KEY_CHANGED}"), None),
             None => Conclusion::GiveUp(format!("gave up: {KEY_EXPIRED}"), None),
             Some(timeout) => {
-                attempt.timeout = timeout;
+                (attempt.timeout, attempt.started_at) = (timeout, now);
                 return Some(Next::Send(attempt));
             }
         };
@@ -169,14 +176,21 @@ impl Queue {
                 Setback::of(response, "status 409, perhaps because of an earlier attempt".to_owned(), true)
             }
             Outcome::Conflict(response) | Outcome::Refusal(response) => {
-                return self.end(attempt, Effect::None, Conclusion::Refusal(response), now);
+                // A server often redirects after it has acted.
+                let effect = if response.status < 400 { Effect::Possible } else { Effect::None };
+                return self.end(attempt, effect, Conclusion::Refusal(response), now);
             }
             Outcome::Result(response) => return self.end(attempt, Effect::Possible, Conclusion::Result(response), now),
             Outcome::Failure(setback) | Outcome::Retry(setback) => setback,
         };
-        let Setback { cause, may_have_acted, retry_after, response, .. } = setback;
-        let effect = if may_have_acted && !attempt.message.request.is_safe() { Effect::Possible } else { Effect::None };
-        if effect == Effect::Possible {
+        let time_left = (attempt.started_at + attempt.timeout).saturating_duration_since(now);
+        let effect = match setback.may_have_acted && !attempt.message.request.is_safe() {
+            true if setback.may_be_ongoing() => Effect::Ongoing(millis(time_left.min(ONGOING))),
+            true => Effect::Possible,
+            false => Effect::None,
+        };
+        let Setback { cause, retry_after, response, .. } = setback;
+        if effect.may_have_acted() {
             record.uncertain.get_or_insert((Duration::ZERO, attempt.asked_at));
         }
         let (count, due) = (record.count, now + self.policy.delay(record.count, retry_after, jitter));
@@ -185,7 +199,7 @@ impl Queue {
             cause
         } else if self.policy.max_attempts.is_some_and(|max| count >= max) || record.conflicts > CONFLICT_RETRIES {
             format!("gave up after attempt {count}: {cause}")
-        } else if self.policy.timeout_at(uncertain_for).is_none() {
+        } else if self.policy.timeout_at(&attempt.message, uncertain_for).is_none() {
             format!("gave up after attempt {count}: {cause}; {KEY_EXPIRED}")
         } else {
             return self.end(attempt, effect, Conclusion::Retry(shortened(cause, CAUSE_BYTES_MAX)), due);
@@ -231,6 +245,10 @@ impl Attempt {
     fn report(&self, event: Event) -> Report {
         Report { destination: self.message.destination.clone(), key: self.message.key, attempt: self.id, event }
     }
+}
+
+fn millis(duration: Duration) -> u32 {
+    duration.as_micros().div_ceil(1000).try_into().unwrap_or(u32::MAX)
 }
 
 fn shortened(mut text: String, bytes: usize) -> String {

@@ -65,6 +65,10 @@ pub struct Attempt {
     id: AttemptId,
     /// When the queue first asked the service for this attempt.
     asked_at: Instant,
+    /// When the host got it.
+    started_at: Instant,
+    /// Whether an attempt that may have acted had its key in another form.
+    is_key_changed: bool,
 }
 
 /// What becomes of an attempt that the service has granted.

@@ -15,6 +15,7 @@ struct Known {
     count: u32,
     running: Option<Instant>,
     uncertain_since: Option<Instant>,
+    key_form: u32,
 }
 
 struct World {
@@ -79,7 +80,9 @@ impl World {
                 (known.last, known.count) = (report.attempt, known.count + 1);
             }
             let uncertain_for_ms = known.uncertain_since.map(|since| (self.now - since).as_millis() as u64);
-            return Reply::Granted { count: known.count, uncertain_for_ms };
+            known.key_form = uncertain_for_ms.map_or(self.queue.policy.key_form, |_| known.key_form);
+            let is_key_changed = known.key_form != self.queue.policy.key_form;
+            return Reply::Granted { count: known.count, uncertain_for_ms, is_key_changed };
         };
         if let Some(answer) = report.answer(known.count, known.uncertain_since.is_some()) {
             self.answers.insert(report.key.id, answer.result.map(|response| response.status));
@@ -87,7 +90,7 @@ impl World {
             return Reply::Done;
         }
         known.count -= u32::from(effect == Effect::Skipped);
-        known.uncertain_since = known.uncertain_since.or(known.running.take().filter(|_| effect == Effect::Possible));
+        known.uncertain_since = known.uncertain_since.or(known.running.take().filter(|_| effect.may_have_acted()));
         Reply::Pending { number: known.last.number, is_busy: false }
     }
 
@@ -220,6 +223,34 @@ fn first_attempt_ends_before_the_key_of_a_later_one_can_expire() {
         world.now += seconds(delay);
         assert_eq!(world.start().pop().map(|attempt| attempt.timeout), timeout.map(seconds), "{lifetime} {delay}");
         assert!(world.answers.is_empty());
+    }
+}
+
+#[test]
+fn uncertain_attempt_is_not_repeated_with_a_key_in_another_form() {
+    let mut world = World::new(2);
+    world.run(1, |ticket| failed(ticket == 1));
+    world.queue.policy.key_form += 1;
+    world.restart();
+    world.run(5, |_| ok());
+    assert!(world.failure(1).contains("settings have changed") && world.answers[&2] == Ok(200));
+    assert_eq!(world.attempts, [1, 2, 2]);
+}
+
+#[test]
+fn report_says_how_long_the_destination_may_still_be_working() {
+    for (outcome, took, expected) in [
+        (failed(true), 1, Effect::Ongoing(5_000)),
+        (status(504), 28, Effect::Ongoing(2_000)),
+        (status(500), 1, Effect::Possible),
+        (status(303), 1, Effect::Possible),
+        (failed(false), 1, Effect::None),
+    ] {
+        let mut world = World::new(1);
+        let (attempt, now) = (world.start().remove(0), world.now + seconds(took));
+        world.queue.finish(attempt, outcome, now, 0.0);
+        let event = world.queue.next_batch(false, now).unwrap().reports().remove(0).event;
+        assert!(matches!(event, Event::End(effect, _) if effect == expected), "{event:?}");
     }
 }
 

@@ -61,7 +61,7 @@ impl Delivery {
 
     /// Returns the milliseconds since the destination may first have acted, apart from a running attempt.
     fn uncertain_for(&self, now: Time) -> Option<u64> {
-        let first = self.earlier().iter().find(|attempt| attempt.effect.is_none_or(|it| it == Effect::Possible));
+        let first = self.earlier().iter().find(|attempt| attempt.effect.is_none_or(Effect::may_have_acted));
         let age =
             |Attempt { began, .. }: &Attempt| (now.wall_ms - began.wall_ms).max((now.clock - began.clock) / 1_000);
         first.map(age).max((!self.is_tracked).then_some(now.wall_ms - self.sent_at_ms))
@@ -76,9 +76,20 @@ impl Delivery {
     }
 }
 
-/// Returns the service clock by which those attempts are over that have not ended.
+impl Attempt {
+    fn end(&mut self, effect: Effect, now: Time) {
+        self.over_at = ongoing_until(effect, now);
+        self.effect = Some(effect);
+    }
+}
+
+fn ongoing_until(effect: Effect, now: Time) -> Micros {
+    if let Effect::Ongoing(ms) = effect { now.clock + 1_000 * u64::from(ms) } else { 0 }
+}
+
+/// Returns the service clock by which these attempts are over.
 fn quiet_at(attempts: &[Attempt]) -> Micros {
-    attempts.iter().filter(|attempt| attempt.effect.is_none()).map(|attempt| attempt.over_at).max().unwrap_or(0)
+    attempts.iter().map(|attempt| attempt.over_at).max().unwrap_or(0)
 }
 
 impl MachineModel {
@@ -117,12 +128,12 @@ impl MachineModel {
 
     pub(super) fn take_report(&mut self, report: &Report) -> Reply {
         let id = report.key.id;
+        self.application.has_unrecorded_worker = false;
         if !self.sent(id).awaits_answer() {
             return Reply::Done;
         }
-        self.application.has_unrecorded_worker = false;
         match &report.event {
-            Event::Begin(within_ms) => self.begin(id, report.attempt, u64::from(*within_ms)),
+            Event::Begin { within_ms, .. } => self.begin(id, report.attempt, u64::from(*within_ms)),
             Event::End(effect, conclusion) => self.end(id, report.attempt, *effect, conclusion),
         }
     }
@@ -142,18 +153,27 @@ impl MachineModel {
             let over_at = now.clock + 1_000 * within_ms;
             self.delivery(id).attempts.push(Attempt { id: attempt, began: now, over_at, effect: None });
         }
-        Reply::Granted { count: self.delivery(id).count(), uncertain_for_ms: self.delivery(id).uncertain_for(now) }
+        // All workers of a run have the same settings.
+        let (count, uncertain_for_ms) = (self.delivery(id).count(), self.delivery(id).uncertain_for(now));
+        Reply::Granted { count, uncertain_for_ms, is_key_changed: false }
     }
 
     fn end(&mut self, id: u64, attempt: AttemptId, effect: Effect, conclusion: &Conclusion) -> Reply {
         let (now, delivery) = (self.now(), self.delivery(id));
         let attempts = delivery.count() - u32::from(delivery.is_running() && effect == Effect::Skipped);
-        let (was_uncertain, quiet_at) = (delivery.uncertain_for(now).is_some(), quiet_at(delivery.earlier()));
+        let was_uncertain = delivery.uncertain_for(now).is_some();
+        let quiet_at =
+            quiet_at(delivery.earlier()).max(if delivery.is_running() { ongoing_until(effect, now) } else { 0 });
         let (verdict, held_until) = match conclusion {
             Conclusion::Result(response) => (Verdict::response(response), 0),
             _ if attempt != delivery.last() => return delivery.pending(true),
             Conclusion::Retry(_) => {
-                delivery.attempts.last_mut().into_iter().for_each(|last| _ = last.effect.get_or_insert(effect));
+                delivery
+                    .attempts
+                    .last_mut()
+                    .into_iter()
+                    .filter(|last| last.effect.is_none())
+                    .for_each(|last| last.end(effect, now));
                 return if self.leaves_stopped(id) { Reply::Done } else { self.delivery(id).pending(false) };
             }
             Conclusion::Refusal(response) if !was_uncertain => (Verdict::response(response), quiet_at),
@@ -161,7 +181,7 @@ impl MachineModel {
                 self.count(Kind::RefusalUncertain);
                 (Verdict::failure(true), quiet_at)
             }
-            Conclusion::GiveUp(..) => (Verdict::failure(was_uncertain || effect == Effect::Possible), quiet_at),
+            Conclusion::GiveUp(..) => (Verdict::failure(was_uncertain || effect.may_have_acted()), quiet_at),
         };
         if self.conclude(id, verdict.after(attempts), held_until) { Reply::Done } else { Reply::Again }
     }

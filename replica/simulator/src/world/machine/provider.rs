@@ -116,7 +116,7 @@ impl World {
 
     /// Executes a request, and stores the result under its key.
     pub(super) fn execute_request(&mut self, exchange: Exchange) -> Result<(), Violation> {
-        let Exchange { key, permit, is_broken, .. } = exchange;
+        let Exchange { key, permit, .. } = exchange;
         let (status, has_effect) = match self.random.below(10) {
             0 => (402, false),
             1 | 2 if self.phase == Phase::Chaos => (500, self.random.percent(70)),
@@ -126,7 +126,7 @@ impl World {
         if has_effect {
             let is_timed =
                 matches!(permit, Permit::Granted { asked_at, .. } if self.machine_checker().is_timed(asked_at));
-            self.workload.books.on_effect(key.id, permit, is_timed && !is_broken)?;
+            self.workload.books.on_effect(key.id, permit, is_timed)?;
         }
         // Each execution has another body, so the ledger shows which one the handler has seen.
         let result = HttpResponse::new(status, Vec::new(), self.random.bytes().to_vec());

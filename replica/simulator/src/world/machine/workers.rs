@@ -127,6 +127,7 @@ impl World {
             max_delay: duration(600_000),
             max_attempts: plan.max_attempts,
             key_lifetime: (!is_lockstep).then(|| duration(plan.key_lifetime)),
+            key_form: 0,
             statuses: None,
             is_lockstep,
             has_credentials: plan.has_credentials,
@@ -182,9 +183,13 @@ impl World {
     fn send_reports(&mut self, worker: usize, index: usize, batch: Batch) {
         let mut reports = batch.reports();
         for report in &mut reports {
-            let attempt::Event::Begin(within_ms) = &mut report.event else { continue };
-            // The service clock of a run may be much faster than a real one.
-            *within_ms = (u64::from(*within_ms) * (1_000 + self.plan.drift)).div_ceil(1_000 * SPEED) as u32;
+            if let attempt::Event::Begin { within_ms: ms, .. } | attempt::Event::End(attempt::Effect::Ongoing(ms), _) =
+                &mut report.event
+            {
+                // The service clock of a run may be much faster than a real one.
+                *ms = (u64::from(*ms) * (1_000 + self.plan.drift)).div_ceil(1_000 * SPEED) as u32;
+            }
+            let attempt::Event::Begin { .. } = report.event else { continue };
             let (id, permits) = (report.key.id, &mut self.workload.workers[worker].permits);
             if permits.get(&id).is_none_or(|(asked, permit)| *asked != report.attempt || *permit == Permit::Remembered)
             {
@@ -291,7 +296,7 @@ impl World {
     }
 
     fn go_by_memory(&mut self, worker: usize, index: usize, batch: Batch, settled: &[u8]) {
-        for report in batch.reports().iter().filter(|report| matches!(report.event, attempt::Event::Begin(_))) {
+        for report in batch.reports().iter().filter(|report| matches!(report.event, attempt::Event::Begin { .. })) {
             self.workload.workers[worker].permits.insert(report.key.id, (report.attempt, Permit::Remembered));
         }
         let (settled, now) = (settled.iter().map(|byte| *byte == 1).collect(), self.worker_time());
