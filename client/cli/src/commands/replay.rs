@@ -91,7 +91,7 @@ impl ReplayArgs {
     fn candidate(&self) -> Result<Option<Candidate>, CliError> {
         let Some(path) = &self.module else { return Ok(None) };
         let mut candidate = Candidate::new(module::read(path)?.code(CodeLimits::default()));
-        (candidate.limits, candidate.destinations) = project_settings()?;
+        (candidate.limits, candidate.destinations) = project_settings()?.unzip();
         Ok(Some(candidate))
     }
 }

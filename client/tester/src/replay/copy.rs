@@ -27,8 +27,8 @@ pub(super) type Pair<'a> = (Option<&'a Call>, Option<Call>);
 #[derive(Debug)]
 pub(super) struct Copy {
     pub sandbox: Sandbox,
-    /// The destinations that come with the new code.
-    destinations: Vec<Destination>,
+    /// The destinations that come with the new code, if they change.
+    destinations: Option<Vec<Destination>>,
     /// The id in the copy for each open message that the service has sent since the start, if the copy has sent it.
     messages: HashMap<u64, Option<u64>>,
     /// The recorded answers that the new code has yet to handle, by the id in the copy.
@@ -42,16 +42,14 @@ pub(super) struct Copy {
     failing: HashSet<Bytes>,
 }
 
-/// Returns the declaration of a service with further destinations.
-pub(super) fn extended(mut declaration: Declaration, destinations: &[Destination]) -> Declaration {
-    declaration.destinations.retain(|old| destinations.iter().all(|new| new.name != old.name));
-    declaration.destinations.extend(destinations.iter().cloned());
-    declaration
+/// Returns the declaration of a service with other destinations, if there are any.
+pub(super) fn replaced(declaration: Declaration, destinations: Option<&[Destination]>) -> Declaration {
+    Declaration::new(destinations.map_or(declaration.destinations, <[_]>::to_vec), declaration.workers)
 }
 
 impl Copy {
     /// Takes a sandbox in which the new code has replaced that of `state`.
-    pub fn new(sandbox: Sandbox, destinations: Vec<Destination>, state: &Executor, time: LogTime) -> Self {
+    pub fn new(sandbox: Sandbox, destinations: Option<Vec<Destination>>, state: &Executor, time: LogTime) -> Self {
         let (clock, outbox) = ((state.context().clock, time), state.view().outbox_status());
         let (messages, answers, staller) = Default::default();
         Copy { sandbox, destinations, messages, answers, staller, clock, outbox, failing: failing_timers(state) }
@@ -124,7 +122,7 @@ impl Copy {
         }
         let before = std::mem::replace(&mut self.outbox, state.view().outbox_status());
         if before.declaration != self.outbox.declaration {
-            let declaration = extended(self.outbox.declaration.clone(), &self.destinations);
+            let declaration = replaced(self.outbox.declaration.clone(), self.destinations.as_deref());
             let _ = self.sandbox.control(&Control::Declare(declaration));
         }
         for name in before.backfills.into_iter().map(|backfill| backfill.name) {

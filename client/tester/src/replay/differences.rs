@@ -14,6 +14,8 @@ pub(super) struct Differences {
     pub changes: Vec<Changed>,
     /// The number of calls that fail only with the new code, apart from rejections.
     pub failures: u64,
+    /// The number of requests that have succeeded, and that the new code rejects.
+    pub rejections: u64,
 }
 
 /// A call that would differ. A timer or an answer may run in only one of the two services.
@@ -53,6 +55,8 @@ impl Differences {
         let both = [recorded, rehearsed.as_ref()];
         let is_new_fault = both[1].is_some_and(is_fault) && !recorded.is_some_and(is_fault);
         self.failures += u64::from(is_new_fault);
+        let is_new_error = both.map(|call| call.map(|call| call.result.is_ok())) == [Some(true), Some(false)];
+        self.rejections += u64::from(is_new_error && !is_new_fault);
         // A backfill belongs to the code that has started it, and may run in other blocks. Only its failure counts.
         if !is_new_fault && both.into_iter().flatten().any(|call| matches!(call.kind, CallKind::Backfill(..))) {
             return;

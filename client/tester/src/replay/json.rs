@@ -91,6 +91,7 @@ fn rehearsal(rehearsed: &Rehearsed) -> Json {
     json!({
         "passed": rehearsed.passed(),
         "sha256": code.to_string(),
+        "refusal": upgrade.refusal.as_ref().map(failure),
         "migration": upgrade.migration.as_ref().map(migration),
         "migrationMs": upgrade.took.as_millis() as u64,
         "backfilledKeys": upgrade.backfilled,
@@ -99,6 +100,7 @@ fn rehearsal(rehearsed: &Rehearsed) -> Json {
         "failedFirstMigration": traffic.failed_migration.as_ref().map(migration),
         "compared": span(traffic.compared),
         "newFailures": traffic.differences.failures,
+        "newRejections": traffic.differences.rejections,
         "differingCalls": traffic.differences.differing,
         "changes": Json::from_iter(traffic.differences.changes.iter().map(change)),
         "differingKeys": traffic.differing_keys,
@@ -107,6 +109,7 @@ fn rehearsal(rehearsed: &Rehearsed) -> Json {
             "timers": pending.timers,
             "messages": pending.messages,
             "untried": pending.untried,
+            "stranded": pending.stranded,
             "newFailures": pending.differences.failures,
             "differingCalls": pending.differences.differing,
             "changes": Json::from_iter(pending.differences.changes.iter().map(change)),

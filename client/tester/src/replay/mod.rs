@@ -10,6 +10,7 @@ mod differences;
 mod json;
 mod pending;
 mod rehearsal;
+mod samples;
 mod text;
 
 use std::collections::VecDeque;

@@ -1,8 +1,9 @@
 //! Runs the work that the last state has left for later, with the active code and with the new one.
 //!
 //! No recorded call shows whether new code understands the timers and messages that it inherits. So the timers fire on
-//! one copy of each service, and the deliveries fail on another. A failure is the only answer that needs no invented
-//! response. A copy has only one of the two, because an answer often cancels a timer, and a timer an order.
+//! one copy of each service, and the deliveries fail on another. On a third, they succeed if the replay has seen the
+//! response to a similar message. A copy has only one of these, because an answer often cancels a timer, and a
+//! timer an order.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -11,10 +12,11 @@ use lockstep_machine::{Executor, Sandbox, Unavailable};
 use lockstep_types::codec::Reader;
 use lockstep_types::control::{Control, Cursor, Inquiry, Page};
 use lockstep_types::inspect::{self, Inspection, Listing, Range, Timer};
-use lockstep_types::outbox::Message;
+use lockstep_types::outbox::{BODY_BYTES_MAX, HttpResponse, Message};
 use lockstep_types::{FeatureLevel, LogTime};
 
 use super::differences::{Differences, Selection};
+use super::samples::Samples;
 use crate::probe::{Call, Probe};
 use crate::{CallKind, Mismatch, Subject, Value, compare};
 
@@ -36,6 +38,8 @@ pub(super) struct Pending {
     pub messages: BTreeMap<String, u64>,
     /// The number of timers and messages whose handler the new code did not get to.
     pub untried: u64,
+    /// The destinations that have such messages, and that are removed with the new code.
+    pub stranded: Vec<String>,
     pub differences: Differences,
 }
 
@@ -75,7 +79,7 @@ fn unanswered(state: &Executor) -> Vec<Message> {
 
 /// The calls of one copy, and the number of timers or messages that have had none.
 type Tried = (Vec<Call>, u64);
-type Run = fn(&Probe, Sandbox, LogTime) -> Result<Tried, Unavailable>;
+type Run<'a> = &'a dyn Fn(Sandbox) -> Result<Tried, Unavailable>;
 
 impl Pending {
     /// `active` is the last state, and `upgraded` is the same after the activation of the new code. `fired` has the
@@ -85,6 +89,7 @@ impl Pending {
         shown: &Selection,
         [active, upgraded]: [&Sandbox; 2],
         fired: Vec<Call>,
+        samples: &Samples,
         time: LogTime,
     ) -> Result<Self, Unavailable> {
         let inherited = own_timers(active.executor());
@@ -92,6 +97,9 @@ impl Pending {
         for message in unanswered(active.executor()) {
             *pending.messages.entry(message.destination).or_default() += 1;
         }
+        let [before, after] = [active, upgraded].map(|it| it.executor().view().outbox_status().declaration);
+        let is_removed = |name: &&String| before.destination(name).is_some() && after.destination(name).is_none();
+        pending.stranded = pending.messages.keys().filter(is_removed).cloned().collect();
         let kept = own_timers(upgraded.executor());
         let cancelled = |call: &Call| match &call.kind {
             CallKind::Timer(name) if !kept.contains_key(name) => {
@@ -99,12 +107,21 @@ impl Pending {
             }
             _ => None,
         };
-        let runs: [(Run, _); 2] = [(fire_timers, fired), (fail_deliveries, Vec::new())];
+        let succeed = |sandbox| {
+            let (calls, _) = answer(probe, sandbox, |it| samples.response(&it.destination, &it.request).map(Ok))?;
+            // The failures show which messages the handler does not get to.
+            Ok((calls, 0))
+        };
+        let runs: [(Run<'_>, _); 3] = [
+            (&|sandbox| fire_timers(probe, sandbox, time), fired),
+            (&|sandbox| answer(probe, sandbox, |_| Some(Err(REASON.to_owned()))), Vec::new()),
+            (&succeed, Vec::new()),
+        ];
         for (run, earlier) in runs {
-            let old = first_of_each_kind(run(probe, active.clone(), time)?.0);
+            let old = first_of_each_kind(run(active.clone())?.0);
             // With the same numbers and seeds, a call differs only if the code does.
             probe.expect(old.iter().map(|call| (call.kind.clone(), call.context)).collect());
-            let (new, untried) = run(probe, upgraded.clone(), time)?;
+            let (new, untried) = run(upgraded.clone())?;
             probe.expect(Vec::new());
             pending.untried += untried;
             let mut by_kind: HashMap<_, _> = old.iter().map(|call| (&call.kind, call)).collect();
@@ -155,14 +172,24 @@ fn fire_timers(probe: &Probe, mut sandbox: Sandbox, time: LogTime) -> Result<Tri
     Ok((calls, waiting.len() as u64))
 }
 
-fn fail_deliveries(probe: &Probe, mut sandbox: Sandbox, _: LogTime) -> Result<Tried, Unavailable> {
+/// Ends each delivery for which there is a result.
+fn answer(
+    probe: &Probe,
+    mut sandbox: Sandbox,
+    result: impl Fn(&Message) -> Option<Result<HttpResponse, String>>,
+) -> Result<Tried, Unavailable> {
     let (messages, mut calls) = (unanswered(sandbox.executor()), Vec::new());
     if !messages.is_empty() {
         sandbox.raise_level(FeatureLevel::CLOCKS);
     }
+    let mut all = messages.iter().filter_map(|message| Some(message.answer(result(message)?))).peekable();
     // A block has steps for at least one answer, and says which ones it has taken.
-    for batch in messages.chunks(64) {
-        let mut answers = Vec::from_iter(batch.iter().map(|message| message.answer(Err(REASON.to_owned()))));
+    while all.peek().is_some() {
+        let (mut answers, mut bytes) = (Vec::new(), 0);
+        while let Some(next) = all.next_if(|_| answers.len() < 64 && bytes < BODY_BYTES_MAX) {
+            bytes += next.bytes();
+            answers.push(next);
+        }
         while let Ok(taken) = sandbox.control(&Control::Answer(answers.clone())) {
             calls.extend(probe.take_calls()?);
             answers = answers.into_iter().zip(&taken).filter(|(_, is_taken)| **is_taken == 0).map(|it| it.0).collect();

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use lockstep_machine::{BACKFILLS_MAX, Code, Executor, RETRY_INTERVAL, Sandbox};
 use lockstep_types::outbox::{Backfill, Destination};
-use lockstep_types::{CodeId, CodeLimits, Command, LogTime};
+use lockstep_types::{CodeId, CodeLimits, Command, Failure, FeatureLevel, LogTime, Outcome};
 
-use super::copy::{Copy, extended};
+use super::copy::{Copy, replaced};
 use super::differences::{Differences, Selection};
 use super::pending::Pending;
+use super::samples::Samples;
 use super::{Filter, Span};
 use crate::probe::{Call, Mode, Probe};
 use crate::reference::upload;
@@ -25,14 +26,14 @@ pub struct Candidate {
     pub code: Code,
     /// The limits, if they are to change.
     pub limits: Option<CodeLimits>,
-    /// Destinations that are declared together with the code.
-    pub destinations: Vec<Destination>,
+    /// The destinations, if they are to change.
+    pub destinations: Option<Vec<Destination>>,
 }
 
 impl Candidate {
     /// Returns a candidate that keeps the service's limits and destinations.
     pub fn new(code: Code) -> Self {
-        Candidate { code, limits: None, destinations: Vec::new() }
+        Candidate { code, limits: None, destinations: None }
     }
 }
 
@@ -49,8 +50,9 @@ pub(super) struct Rehearsed {
 
 impl Rehearsed {
     pub fn passed(&self) -> bool {
-        let Upgraded { migration, backfill_failures, unfinished, .. } = &self.upgrade;
-        migration.as_ref().is_none_or(|call| call.result.is_ok())
+        let Upgraded { backfill_failures, unfinished, .. } = &self.upgrade;
+        self.upgrade.is_active()
+            && self.pending.stranded.is_empty()
             && backfill_failures.is_empty()
             && unfinished.is_empty()
             && self.traffic.failed_migration.is_none()
@@ -66,6 +68,8 @@ impl Rehearsed {
 /// What an activation and its backfills have done.
 #[derive(Debug, Default)]
 pub(super) struct Upgraded {
+    /// Why the service has refused the activation before any migration.
+    pub refusal: Option<Failure>,
     /// There is none if the code is the active one.
     pub migration: Option<Call>,
     pub took: Duration,
@@ -73,6 +77,12 @@ pub(super) struct Upgraded {
     pub backfill_failures: Vec<Call>,
     /// The backfills that keep starting again.
     pub unfinished: Vec<String>,
+}
+
+impl Upgraded {
+    fn is_active(&self) -> bool {
+        self.refusal.is_none() && self.migration.as_ref().is_none_or(|call| call.result.is_ok())
+    }
 }
 
 /// How the recorded calls would have gone.
@@ -101,6 +111,7 @@ pub(super) struct Rehearsal {
     /// The copy, unless its migration has failed.
     copy: Option<Copy>,
     traffic: Traffic,
+    samples: Samples,
 }
 
 impl Rehearsal {
@@ -114,11 +125,13 @@ impl Rehearsal {
             before: None,
             copy: None,
             traffic: Traffic::default(),
+            samples: Samples::default(),
         }
     }
 
     /// Takes the calls of a block, and the state after it.
     pub fn follow(&mut self, recorded: &[Call], state: &Executor, time: LogTime) -> Result<(), Error> {
+        recorded.iter().for_each(|call| self.samples.add(call));
         let deployment = state.machine_status().deployment;
         if deployment.active.is_none() || state.import_state().is_running() {
             return Ok(());
@@ -141,10 +154,10 @@ impl Rehearsal {
     }
 
     fn start(&mut self, state: &Executor, time: LogTime) -> Result<(), Error> {
-        let (sandbox, Upgraded { migration, .. }) = self.activate(state, time)?;
-        let failed_migration = migration.filter(|call| call.result.is_err());
+        let (sandbox, upgrade) = self.activate(state, time)?;
         let destinations = self.candidate.destinations.clone();
-        self.copy = failed_migration.is_none().then(|| Copy::new(sandbox, destinations, state, time));
+        self.copy = upgrade.is_active().then(|| Copy::new(sandbox, destinations, state, time));
+        let failed_migration = upgrade.migration.filter(|call| call.result.is_err());
         self.traffic = Traffic { failed_migration, ..Traffic::default() };
         self.version = Some(state.machine_status().deployment.version);
         Ok(())
@@ -166,9 +179,16 @@ impl Rehearsal {
         }
         let (mut sandbox, mut upgrade) = self.activate(state, time)?;
         let mut pending = Pending::default();
-        if upgrade.migration.as_ref().is_none_or(|call| call.result.is_ok()) {
+        if upgrade.is_active() {
             let fired = self.finish_backfills(&mut sandbox, time, true, &mut upgrade)?;
-            pending = Pending::rehearse(&self.probe, &self.shown, [&self.fork(state, time), &sandbox], fired, time)?;
+            pending = Pending::rehearse(
+                &self.probe,
+                &self.shown,
+                [&self.fork(state, time), &sandbox],
+                fired,
+                &self.samples,
+                time,
+            )?;
         }
         Ok(Rehearsed { code: self.candidate.code.id, upgrade, traffic: self.traffic, pending })
     }
@@ -182,15 +202,22 @@ impl Rehearsal {
         let (deployment, Candidate { code, limits, destinations }) =
             (state.machine_status().deployment, &self.candidate);
         let code = Code { limits: limits.unwrap_or(deployment.limits), ..code.clone() };
-        let declaration = extended(state.view().outbox_status().declaration, destinations);
+        let declaration = replaced(state.view().outbox_status().declaration, destinations.as_deref());
         let mut sandbox = upload(&self.probe, self.fork(state, time), &code, &declaration)?;
+        if code.limits.are_tight(deployment.limits) {
+            sandbox.raise_level(FeatureLevel::DEADLINES);
+        }
         let activation =
             Command::ActivateCode { id: code.id, limits: code.limits, expected_version: deployment.version };
         // The upload has compiled the code, as replicas do before the pause.
         let began = Instant::now();
-        let (calls, _) = self.probe.block(&mut sandbox, &[activation.encode()])?;
+        let (calls, mut outcomes) = self.probe.block(&mut sandbox, &[activation.encode()])?;
         let migration = calls.into_iter().find(|call| call.kind == CallKind::Migration);
-        Ok((sandbox, Upgraded { migration, took: began.elapsed(), ..Upgraded::default() }))
+        let refusal = match outcomes.pop() {
+            Some(Outcome::Failed { failure }) if migration.is_none() => Some(failure),
+            _ => None,
+        };
+        Ok((sandbox, Upgraded { refusal, migration, took: began.elapsed(), ..Upgraded::default() }))
     }
 
     /// Runs the backfills until each has ended or failed. With `retries`, those that were failing get another try.

@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Formatter};
 
 use bytes::Bytes;
 use lockstep_types::inspect::{Guard, Repair, Timer};
-use lockstep_types::{CallerRole, CodeLimits, Failure, FailureCode, LogTime};
+use lockstep_types::{CallerRole, CodeLimits, FailedMigration, Failure, FailureCode, LogTime};
 
 use super::differences::{Changed, Differences};
 use super::pending::Pending;
@@ -190,10 +190,20 @@ fn failure(f: &mut Formatter<'_>, call: &Call, failure: &Failure) -> fmt::Result
 
 fn rehearsal(f: &mut Formatter<'_>, rehearsed: &Rehearsed) -> fmt::Result {
     writeln!(f, "Code:      {}", rehearsed.code)?;
+    if let Some(refusal) = &rehearsed.upgrade.refusal {
+        return writeln!(f, "\nFAILED: the service refuses the activation: {}", FailedMigration::explain(refusal));
+    }
     upgrade(f, &rehearsed.upgrade)?;
     traffic(f, &rehearsed.traffic)?;
     pending(f, &rehearsed.pending)?;
+    let rejections = rehearsed.traffic.differences.rejections;
+    if rejections > 0 {
+        writeln!(f, "\nThe new code would reject {} that succeeded.", count(rejections, "request", "requests"))?;
+    }
     match (rehearsed.passed(), rehearsed.failures()) {
+        (true, _) if rejections > 0 => {
+            writeln!(f, "\nPASSED IN PART: the upgrade succeeds, if you intend those rejections.")
+        }
         (true, _) if rehearsed.pending.untried > 0 => {
             let untried = count(rehearsed.pending.untried, "pending timer or message", "pending timers or messages");
             writeln!(f, "\nPASSED IN PART: the upgrade succeeds, but the rehearsal did not reach {untried}.")
@@ -205,6 +215,9 @@ fn rehearsal(f: &mut Formatter<'_>, rehearsed: &Rehearsed) -> fmt::Result {
                 writeln!(f, "\nPASSED: the upgrade succeeds, and none of {calls} fails that did not before.")
             }
         },
+        (false, 0) if !rehearsed.pending.stranded.is_empty() => {
+            writeln!(f, "\nFAILED: messages would stay undelivered.")
+        }
         (false, 0) => writeln!(f, "\nFAILED: the migration or a backfill does not succeed."),
         (false, calls) => writeln!(f, "\nFAILED: the new code would fail {}.", count(calls, "call", "calls")),
     }
@@ -268,7 +281,11 @@ fn pending(f: &mut Formatter<'_>, pending: &Pending) -> fmt::Result {
     }
     for (destination, messages) in &pending.messages {
         let messages = count(*messages, "unanswered message", "unanswered messages");
-        writeln!(f, "           {messages} to {destination}, for which it tries only a failed delivery")?;
+        let end = match pending.stranded.contains(destination) {
+            true => "which the project removes",
+            false => "for which it tries a failure, and the success of a similar message",
+        };
+        writeln!(f, "           {messages} to {destination}, {end}")?;
     }
     if *differing > 0 {
         writeln!(f, "\nOf the pending work, {} would differ:", count(*differing, "call", "calls"))?;

@@ -31,8 +31,13 @@ impl Watched {
     }
 
     fn with_filter(candidate: Option<&[u8]>, filter: Filter) -> Self {
+        Self::with_settings(candidate, filter, |_| {})
+    }
+
+    fn with_settings(candidate: Option<&[u8]>, filter: Filter, change: impl FnOnce(&mut Candidate)) -> Self {
         let machine = WasmMachine::new(lockstep_wasm::Options::default().without_log());
-        let candidate = candidate.map(|file| Candidate::new(load(&machine, file)));
+        let mut candidate = candidate.map(|file| Candidate::new(load(&machine, file)));
+        candidate.as_mut().map(change);
         let replay = Replay::new(Arc::new(machine.clone()), Log::default(), filter, 1000, candidate);
         Watched { machine, service: Sandbox::new(replay.machine()), replay }
     }
@@ -190,8 +195,13 @@ fn copy_follows_the_admins_and_one_call_selects_only_what_is_listed() {
 
 /// Returns code that replies `ok` and does nothing else, and whose handler of timers has this result.
 fn idle(timer_fails: bool) -> Vec<u8> {
+    idle_with(timer_fails, "")
+}
+
+/// Returns the same code, with instructions at the start of each export.
+fn idle_with(timer_fails: bool, start: &str) -> Vec<u8> {
     let export = |name, input, result| {
-        format!(r#"(func (export "{name}") (param i64 i64 i64 i64 {input}) (result i32) (i32.const {result}))"#)
+        format!(r#"(func (export "{name}") (param i64 i64 i64 i64 {input}) (result i32) {start} (i32.const {result}))"#)
     };
     let exports = [
         export("apply", "i32 i32", 16),
@@ -275,4 +285,62 @@ fn code_without_a_handler_for_the_pending_messages_fails_the_rehearsal() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn limits_within_which_the_code_cannot_start_fail_the_rehearsal() {
+    let count = "(local.tee $n (i32.add (local.get $n) (i32.const 1)))";
+    let slow = idle_with(false, &format!("(local $n i32) (loop (br_if 0 (i32.lt_u {count} (i32.const 50000))))"));
+    let limits = CodeLimits { steps: 10_000, ..CodeLimits::default() };
+    let mut watched = Watched::with_settings(Some(&slow), Filter::default(), |it| it.limits = Some(limits));
+    watched.deploy(&probe(1));
+    watched.calls(&["increment"]);
+    let (found, text) = watched.finish();
+    assert_eq!(found["rehearsal"]["refusal"]["code"], "out_of_steps", "{text}");
+    assert!(found["rehearsal"]["passed"] == false && text.contains("FAILED: the service refuses"), "{text}");
+}
+
+/// Returns a service with the destination `pay`, for a project with these destinations.
+fn paying(candidate: &[u8], destinations: &[&str]) -> Watched {
+    let destinations = Vec::from_iter(destinations.iter().map(|name| Destination::new(*name, false)));
+    let mut watched =
+        Watched::with_settings(Some(candidate), Filter::default(), |it| it.destinations = Some(destinations));
+    let declaration = Declaration::new(vec![Destination::new("pay", false)], Vec::new());
+    watched.block(|service| service.control(&Control::Declare(declaration))).unwrap();
+    watched.deploy(&application());
+    watched
+}
+
+#[test]
+fn removed_destination_fails_the_calls_that_send_to_it_and_strands_its_messages() {
+    let mut watched = paying(&application(), &["mail"]);
+    watched.calls(&["send pay - - a"]);
+    let (found, text) = watched.finish();
+    let rehearsal = &found["rehearsal"];
+    assert_eq!((&rehearsal["newFailures"], &rehearsal["pending"]["stranded"]), (&json!(1), &json!(["pay"])), "{text}");
+    assert!(rehearsal["passed"] == false && text.contains("which the project removes"), "{text}");
+}
+
+#[test]
+fn pending_message_gets_the_recorded_success_of_a_similar_one() {
+    let mut watched = paying(&probe(1), &["pay"]);
+    watched.calls(&["send pay /charges/1 - a"]);
+    let answer = watched.service.ready_messages()[0].answer(Ok(HttpResponse::new(201, Vec::new(), "paid")));
+    watched.block(|service| service.control(&Control::Answer(vec![answer]))).unwrap();
+    watched.calls(&["send pay /charges/2 - b", "send pay /refunds - c"]);
+    let (found, text) = watched.finish();
+    let changes = found["rehearsal"]["pending"]["changes"].as_array().unwrap();
+    let tried = changes.iter().map(|change| json!([change["recorded"]["id"], change["recorded"]["input"]]));
+    let failure = "no response: a rehearsal delivers no message";
+    assert_eq!(Value::from_iter(tried), json!([[2, failure], [3, failure], [2, "status 201 paid"]]), "{text}");
+}
+
+#[test]
+fn verdict_counts_the_requests_that_only_the_new_code_rejects() {
+    let mut watched = Watched::new(Some(&probe(1)));
+    watched.deploy(&application());
+    watched.calls(&["caller", "reject no"]);
+    let (found, text) = watched.finish();
+    assert_eq!(found["rehearsal"]["newRejections"], 1, "{text}");
+    assert!(text.contains("The new code would reject 1 request that succeeded."), "{text}");
 }

@@ -108,6 +108,11 @@ pub fn update_sdk(args: &UpdateArgs, output: Output) -> Result<(), CliError> {
     if let Some(backup) = &backup {
         text += &format!("\nsaved your edited {} in {backup}", updated.edited.join(", "));
     }
+    // The copies of 0.1.2 and earlier have no version.
+    if updated.changed > 0 && updated.previous.is_none() {
+        text += "\n\nRoutes now enforce their schemas: a reply loses the fields that its declared type lacks, and fails the \
+                 call if it\ndoes not fit otherwise. Test each route, including the queries, before you deploy.";
+    }
     if updated.changed > 0 {
         text += &format!("\n\nNext:\n  {}\n  lockstep machine build", updated.language.test_command());
     }
@@ -174,9 +179,9 @@ pub fn destinations() -> Result<Vec<Destination>, CliError> {
 ///
 /// # Errors
 /// Fails if the resource file is invalid.
-pub fn settings() -> Result<(Option<CodeLimits>, Vec<lockstep_types::outbox::Destination>), CliError> {
+pub fn settings() -> Result<Option<(CodeLimits, Vec<lockstep_types::outbox::Destination>)>, CliError> {
     let declaration = crate::commands::outbox::declaration(&destinations()?, Vec::new());
-    Ok((target()?.map(|target| target.limits), declaration.destinations))
+    Ok(target()?.map(|target| (target.limits, declaration.destinations)))
 }
 
 fn target() -> Result<Option<Target>, CliError> {
