@@ -12,7 +12,10 @@ type Json = Record<string, unknown>;
 type Keyword = (argument: never, schema: Schema) => Check;
 
 /** The keywords that need more than the schema in which they stand. Nothing checks or publishes them. */
-export const UNSUPPORTED = ["$ref", "$dynamicRef", "unevaluatedItems", "unevaluatedProperties"];
+const UNSUPPORTED = ["$ref", "$dynamicRef", "unevaluatedItems", "unevaluatedProperties"];
+/** The keywords that hold a schema or a list of them, and those that hold one for each name. */
+const NESTING = /^(?:(?:all|any|one)Of|not|if|then|else|items|prefixItems|contains|additionalProperties|propertyNames)$/;
+const NESTING_BY_NAME = ["properties", "patternProperties", "dependentSchemas"];
 
 const isNumber = (value: unknown): value is Numeric => typeof value === "number" || typeof value === "bigint";
 const isString = (value: unknown): value is string => typeof value === "string";
@@ -203,4 +206,17 @@ export function compile(schema: unknown): Check {
 /** Returns whether a schema can refuse a value. */
 export function isConstraint(schema: Schema): boolean {
   return Object.keys(schema).some((name) => Object.hasOwn(KEYWORDS, name));
+}
+
+/** Returns a schema without the keywords that nothing checks, at any depth. */
+export function supported<T>(schema: T): T {
+  if (isArray(schema)) return schema.map(supported) as T;
+  if (!isObject(schema)) return schema;
+  const each = (object: Json, convert: (value: unknown, name: string) => unknown) =>
+    Object.fromEntries(Object.entries(object).map(([name, value]) => [name, convert(value, name)]));
+  const kept = Object.fromEntries(Object.entries(schema).filter(([name]) => !UNSUPPORTED.includes(name)));
+  return each(kept, (value, name) => {
+    if (NESTING_BY_NAME.includes(name) && isObject(value)) return each(value, supported);
+    return NESTING.test(name) ? supported(value) : value;
+  }) as T;
 }

@@ -1,7 +1,7 @@
 /** Types that check requests and replies at run time, and from which the compiler infers their static types. */
 
 import { encode, fromJson } from "./json.ts";
-import { compile, isConstraint, UNSUPPORTED } from "./keywords.ts";
+import { compile, isConstraint, supported } from "./keywords.ts";
 import { Rejection } from "./machine.ts";
 import { type Fit, isOwn, Mismatch, type Schema, setTraits, traitsOf } from "./schema.ts";
 
@@ -102,12 +102,14 @@ export function oneOf<const T extends string>(...choices: T[]): Type<T> {
 /** The same type with more keywords in its schema, such as `description` or `minimum`. A value must satisfy them. */
 export function annotated<T>(type: Type<T>, keywords: Schema): Type<T> {
   const [convert, inner] = [guarded(type), traitsOf(type)];
-  const schema = () => without(UNSUPPORTED, { ...inner.schema(), ...keywords });
+  const schema = () => supported({ ...inner.schema(), ...keywords });
   if (!isConstraint(keywords)) return setTraits(convert.bind(null), { ...inner, schema });
   // These keywords decide which parts `additionalProperties` and `items` apply to.
   const { properties = {}, patternProperties, prefixItems } = schema();
   const declared = Object.fromEntries(Object.keys(properties as object).map((name) => [name, true]));
   const problemOf = compile({ properties: declared, patternProperties, prefixItems, ...keywords });
+  // The inner type drops the fields that these keywords allow.
+  const isOpened = Boolean(keywords.additionalProperties) && inner.schema().additionalProperties === false;
   const enforce = (value: unknown, path: string) => {
     const problem = value !== undefined && problemOf(value, path);
     if (problem) throw new Mismatch(problem);
@@ -118,14 +120,14 @@ export function annotated<T>(type: Type<T>, keywords: Schema): Type<T> {
   };
   const fit: Fit = (original, path) => {
     const value = inner.fit(original, path);
+    if (isOpened) {
+      const [given, kept] = [toPlain(original) as Schema, value as Schema];
+      for (const name of Object.keys(given)) if (!Object.hasOwn(declared, name)) kept[name] = given[name];
+    }
     enforce(typeof value === "object" ? fromJson(encode(value, "message", path)) : value, path);
     return value;
   };
   return setTraits(check, { schema, isRequired: inner.isRequired, fit });
-}
-
-function without(names: string[], schema: Schema): Schema {
-  return Object.fromEntries(Object.entries(schema).filter(([name]) => !names.includes(name)));
 }
 
 /** A value that may be missing or `null`. */
@@ -150,6 +152,8 @@ export function array<T>(item: Type<T>): Type<T[]> {
   return setTraits(each(guarded(item)), { schema, isRequired: true, fit });
 }
 
+const toTag = Object.prototype.toString;
+
 function toObject(value: unknown, path: string): Record<string, unknown> {
   const isObject = typeof value === "object" && value !== null && !Array.isArray(value);
   return isObject ? (value as Record<string, unknown>) : mismatch(value, path, "an object");
@@ -171,6 +175,10 @@ export function object<F extends Fields>(fields: F): Type<Shape<F>> {
   };
   const fit: Fit = (given, path) => {
     const value = toObject(toPlain(given), path);
+    // A copy of a Map, for example, would be empty.
+    if (Object.getPrototypeOf(value) !== Object.prototype && toTag.call(value) !== "[object Object]") {
+      invalid(path, "must be a plain object or an instance of your own class");
+    }
     // The copy keeps the order of the fields, and the encoder leaves out those that are undefined.
     const kept = { ...value };
     for (const name in kept) if (!Object.hasOwn(fields, name)) kept[name] = undefined;

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::keywords::{Direction, Schemas};
@@ -21,7 +22,7 @@ pub fn enforce(
 ) -> Result<Vec<u8>> {
     let schemas = schemas(describe);
     let routes = &schemas.description[kind];
-    let Some((name, body)) = routes.is_object().then(|| open(request)).flatten() else { return handler() };
+    let Some((name, body)) = (if routes.is_object() { open(request)? } else { None }) else { return handler() };
     let route = &routes[&name];
     if let Some(problem) = schemas.problem(&route["request"], &body, &Path::Named(&name), Direction::Request) {
         reject!("invalid request: {problem}");
@@ -42,12 +43,15 @@ fn schemas(describe: Describe) -> Rc<Schemas> {
 }
 
 /// Returns the name and the body of a request. The handler explains what is wrong with one that has neither.
-fn open(request: &[u8]) -> Option<(String, Value)> {
-    match serde_json::from_slice(request.strip_prefix("\u{feff}".as_bytes()).unwrap_or(request)).ok()? {
-        Value::Object(envelope) if envelope.len() == 1 => envelope.into_iter().next(),
-        Value::String(name) => Some((name, Value::Null)),
+fn open(request: &[u8]) -> Result<Option<(String, Value)>> {
+    let json = request.strip_prefix("\u{feff}".as_bytes()).unwrap_or(request);
+    Ok(match serde_json::from_slice(json) {
+        Ok(Value::Object(envelope)) if envelope.len() == 1 => envelope.into_iter().next(),
+        Ok(Value::String(name)) => Some((name, Value::Null)),
+        // The handler could skip the part that no `Value` holds, such as 1e400, and would run without the checks.
+        Err(error) if serde_json::from_slice::<IgnoredAny>(json).is_ok() => reject!("invalid request: {error}"),
         _ => None,
-    }
+    })
 }
 
 fn fit(schemas: &Schemas, schema: &Value, reply: Vec<u8>) -> Vec<u8> {

@@ -71,6 +71,10 @@ test("keywords apply inside other types, and not to a missing field", () => {
 test("a keyword that nothing checks is not published", () => {
   const type = t.annotated(t.json, { title: "Tree", $ref: "#", unevaluatedProperties: false });
   assert.deepEqual(Object(replying(1, type).describe()).calls.r.reply, { title: "Tree" });
+  const inner = { unevaluatedItems: false, const: { $ref: 1 } };
+  const nested = t.annotated(t.json, { anyOf: [{ properties: { $ref: inner }, items: inner }] });
+  const expected = { anyOf: [{ properties: { $ref: { const: inner.const } }, items: { const: inner.const } }] };
+  assert.deepEqual(Object(replying(1, nested).describe()).calls.r.reply, expected);
 });
 
 test("a validator's exception rejects the request", () => {
@@ -98,10 +102,17 @@ test("a reply loses its undeclared fields, and keeps the order of the others", a
   assert.equal(user.hash, "private");
 });
 
+test("a reply keeps the further fields that its schema allows", () => {
+  const type = t.annotated(t.object({ user: t.object({}) }), { additionalProperties: int });
+  assert.equal(reply({ more: 1, user: { hash: 1 } }, type), '{"more":1,"user":{}}');
+  assert.throws(() => reply({ more: "", user: {} }, type), /reply\.more must be of type integer/);
+});
+
 test("a reply that does not fit discards the call", () => {
   const count = route({}, (context) => context.put("k", "v") ?? { n: 0.5 }, { reply: t.object({ n: t.integer }) });
   const service = new Service({ apply: dispatch({ count }) });
   assert.throws(() => service.call({ count: {} }), { code: "trapped", detail: /reply\.n must be an integer/ });
   assert.equal(service.get("k"), undefined);
   assert.throws(() => reply({}, t.object({ name: t.string })), /reply\.name is missing/);
+  assert.throws(() => reply(new Map([["a", 1]]), t.object({ a: t.optional(t.integer) })), /must be a plain object/);
 });

@@ -44,6 +44,11 @@ fn is_integer(number: &str) -> bool {
     !number.contains(['.', 'e', 'E'])
 }
 
+/// Returns whether TypeScript reads a number as a `bigint` without a mark.
+fn is_large_integer(number: &str) -> bool {
+    is_integer(number) && number.parse().is_ok_and(|it: f64| it.abs() > SAFE_INTEGER_MAX)
+}
+
 /// Returns nothing unless the value is JSON.
 fn tokens(value: &[u8]) -> Vec<Token<'_>> {
     let Ok(json) = str::from_utf8(value) else { return Vec::new() };
@@ -113,9 +118,7 @@ pub fn keep(old: &[u8], new: &[u8], restores: bool) -> Kept {
     let by_path: HashMap<_, _> = old.iter().map(|token| ((token.mark, &token.path), token)).collect();
     let mut are_all_marked = HashMap::new();
     for token in &old {
-        // A large integer is a bigint without a mark.
-        let is_bigint = is_integer(token.text) && token.text.parse().is_ok_and(|it: f64| it.abs() > SAFE_INTEGER_MAX);
-        if !is_bigint {
+        if !is_large_integer(token.text) {
             *are_all_marked.entry((token.mark, &token.pattern)).or_insert(true) &= token.is_marked;
         }
     }
@@ -123,7 +126,8 @@ pub fn keep(old: &[u8], new: &[u8], restores: bool) -> Kept {
     let (mut value, mut copied) = (Vec::with_capacity(new.len()), 0);
     for token in tokens(new) {
         let before = by_path.get(&(token.mark, &token.path));
-        let was_marked = before.is_some_and(|before| before.is_marked)
+        let has_shrunk = |before: &Token<'_>| is_large_integer(before.text) && !is_large_integer(token.text);
+        let was_marked = before.is_some_and(|before| before.is_marked || has_shrunk(before))
             || are_all_marked.get(&(token.mark, &token.pattern)) == Some(&true);
         let is_key = token.mark == TEXT_KEY_MARK;
         if was_marked && !token.is_marked && (is_key || is_integer(token.text)) {
@@ -195,6 +199,7 @@ mod tests {
                 r#"[{"a":2~},{"a":1~},{"a":3~}]"#,
             ),
             ("[1~,2]", "[1,2,3]", "[1~,2,3]"),
+            (r#"{"due":1000000000000000000}"#, r#"{"due":0}"#, r#"{"due":0~}"#),
             (
                 r#"{"t":{"7" :1},"n":{"7":1}}"#,
                 r#"{"n":{"7":1},"t":{"7":1,"8":2}}"#,

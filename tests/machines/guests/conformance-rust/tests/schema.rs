@@ -125,6 +125,11 @@ fn request_that_breaks_a_constraint_is_rejected() {
             assert_eq!((failure.code, failure.detail), ("rejected", format!("invalid request: {problem}")));
         }
     }
+    // A derived decoder skips such fields.
+    for unknown in ["1e400".to_owned(), r#""\ud800""#.to_owned(), "[".repeat(200) + &"]".repeat(200)] {
+        let failure = desk.call(format!(r#"{{"book":{{"seats":-5,"x":{unknown}}}}}"#)).unwrap_err();
+        assert!(failure.code == "rejected" && failure.detail.starts_with("invalid request: "), "{failure:?}");
+    }
     let null = desk.call(r#"{"pay":{"amount":1,"method":null}}"#);
     assert_eq!(null.unwrap_err().code, "rejected");
 }
