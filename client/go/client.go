@@ -25,7 +25,7 @@ type Config struct {
 	TLSDir string
 	// Timeout limits a request with all its retries. The default is 30 seconds, and the maximum is a minute.
 	Timeout time.Duration
-	// Service is the id of the service. The default is that of the first endpoint which serves a request.
+	// Service is the id of the service. The default is the one that most endpoints name.
 	Service string
 	// Transport replaces the client's own connections. It excludes TLSDir.
 	Transport http.RoundTripper

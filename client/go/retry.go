@@ -88,6 +88,7 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 		patience, pause        = patienceMin, pauseMin
 		index                  = c.current.Load()
 		isUncertain, corrected bool
+		hasChosen              bool
 		untrusted, failures    int
 		service                *string
 		refusals               []string
@@ -100,6 +101,20 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 		if remaining <= 0 {
 			break
 		}
+		// Each round of attempts starts with a census, until the service is known.
+		if service == nil && !hasChosen && failures%len(c.endpoints) == 0 {
+			if err := c.chooseService(ctx, now.Add(remaining)); err != nil {
+				// A question that the timeout has cut short says less than the previous result.
+				if err == errLevel || cause != errLevel && failures == 0 {
+					cause = err
+				}
+				sleep(ctx, max(min(pauseMax, time.Until(end)), pauseMin))
+			} else {
+				hasChosen = true
+			}
+			continue
+		}
+		hasChosen = false
 		endpoint := c.endpoints[index]
 		service = cmp.Or(service, c.service.known.Load())
 		result, f := try(attempt{index, endpoint, now, min(patience, remaining), service})

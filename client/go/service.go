@@ -3,10 +3,13 @@
 package lockstep
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // The header in which a request and its response name their service.
@@ -15,6 +18,53 @@ const serviceHeader = "Lockstep-Service"
 type serviceID struct {
 	isGiven bool
 	known   atomic.Pointer[string]
+	// Set once a request has succeeded without an id. Releases up to 0.1.2 name no service.
+	isUnnamed atomic.Bool
+
+	mutex  sync.Mutex
+	census *census
+	former string
+}
+
+var (
+	errLevel    = errors.New("the endpoints belong to different services; list those of only one, or give its id")
+	errNoAnswer = errors.New("the endpoints have not named their service in time")
+)
+
+// chooseService gives a client without an id the service that most endpoints name. It waits at most until the end, and
+// fails if it is not clear yet which service a request may go to.
+func (c *Client) chooseService(ctx context.Context, end time.Time) error {
+	s := &c.service
+	// A client with a verifier does not trust its endpoints.
+	if s.known.Load() != nil || s.isUnnamed.Load() || len(c.endpoints) == 1 || c.verifier != nil {
+		return nil
+	}
+	s.mutex.Lock()
+	if s.census == nil {
+		s.census = &census{done: make(chan struct{})}
+		go s.census.run(c.streams, c.endpoints, s.former)
+	}
+	current := s.census
+	s.mutex.Unlock()
+	select {
+	case <-current.done:
+	case <-ctx.Done():
+		return errNoAnswer
+	case <-time.After(time.Until(end)):
+		return errNoAnswer
+	}
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.census == current {
+		s.census = nil
+		if current.winner != "" {
+			s.known.CompareAndSwap(nil, &current.winner)
+		}
+	}
+	if current.isLevel {
+		return errLevel
+	}
+	return nil
 }
 
 func (s *serviceID) set(id string) error {
@@ -32,7 +82,12 @@ func (s *serviceID) confirm(response *http.Response) *failure {
 	if s.isGiven && named != *s.known.Load() {
 		return page(response)
 	}
-	if named != "" && s.known.Load() == nil {
+	if s.known.Load() != nil {
+		return nil
+	}
+	if named == "" {
+		s.isUnnamed.Store(true)
+	} else {
 		s.known.CompareAndSwap(nil, &named)
 	}
 	return nil
@@ -50,7 +105,11 @@ func (s *serviceID) wasReplaced(id *string, refusals []string) bool {
 	if s.isGiven || id == nil || 2*foreign <= len(refusals) {
 		return false
 	}
-	s.known.CompareAndSwap(id, nil)
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.known.CompareAndSwap(id, nil) {
+		s.former, s.census = *id, nil
+	}
 	return true
 }
 

@@ -29,7 +29,7 @@ class Forwarder(BaseHTTPRequestHandler):
             while chunk := response.read1():
                 self.wfile.write(chunk)
 
-    do_GET = do_POST
+    do_GET = do_OPTIONS = do_POST
 
 
 class Proxy(ThreadingHTTPServer):

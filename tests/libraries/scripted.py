@@ -70,16 +70,24 @@ class Handler(BaseHTTPRequestHandler):
 
     do_GET = do_POST
 
+    def do_OPTIONS(self) -> None:
+        """Answers the question for the service, which is no part of the script."""
+        self.server.questions += 1
+        answer = response(204, b"")
+        service = self.server.service
+        self.wfile.write(with_header(f"Lockstep-Service: {service}", answer) if service else answer)
+
 
 class Scripted(ThreadingHTTPServer):
     """Sends these bytes in turn, and repeats the last ones."""
 
     request_queue_size = 64
     lingers = True
+    questions = 0
 
-    def __init__(self, *script: bytes, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, *script: bytes, tls: ssl.SSLContext | None = None, service: str = "") -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.tls = tls
+        self.tls, self.service = tls, service
         self.connections: list[socket.socket] = []
         self.address = f"127.0.0.1:{self.server_port}"
         self.play(*script)

@@ -25,8 +25,9 @@ def test_refused_certificate_is_certain_and_quick(
             sizes = [0, 1_000_000] * 5
             for size in sizes:
                 assert "certificate" in client.fails("UnavailableError", "call", body="x" * size)["text"]
-        eventually(lambda: len(server.connections) >= 2 * len(sizes))
-        assert (len(server.connections), server.requests) == (2 * len(sizes), [])
+        eventually(lambda: len(server.connections) >= 4 * len(sizes))
+        # Each of the two endpoints gets the question for its service, and one attempt.
+        assert (len(server.connections), server.requests) == (4 * len(sizes), [])
 
 
 def test_missing_certificate_is_certain(

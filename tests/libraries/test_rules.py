@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from processes import DRIVERS, Driver
+from processes import DRIVERS, Driver, eventually
 from scripted import OK, STREAM, Scripted, error, page, replayed, response, with_header
 
 NO_LEADER = error(503, "no_leader")
@@ -110,6 +110,39 @@ def test_client_stays_with_the_service_that_has_served_it(language: str) -> None
         client.ok("query")
         client.ok("call")
         assert (services_named(reused), services_named(ours)) == ([None, OURS, OURS], [OURS, OURS])
+
+
+@pytest.mark.parametrize("do", ["call", "query", "watch"])
+def test_new_client_uses_the_service_of_most_endpoints(language: str, do: str) -> None:
+    served = of_service(OURS, STREAM + b"id: 12345\n\n" if do == "watch" else OK)
+    with (
+        Scripted(WRONG_SERVICE, service=OTHER) as foreign,
+        Scripted(error(503, "not_started")) as empty,
+        Scripted(served, service=OURS) as ours,
+        socket.create_server(("127.0.0.1", 0)) as frozen,
+    ):
+        endpoints = [foreign.address, empty.address, *[ours.address] * 2, f"127.0.0.1:{frozen.getsockname()[1]}"]
+        with Driver(language, endpoints) as client:
+            assert [client.ok(do, topic=""), client.ok(do, topic="")] == [12345, 12345]
+        assert (services_named(foreign), foreign.questions) == ([OURS], 1)
+
+
+def test_new_client_sends_nothing_while_two_services_are_level(language: str) -> None:
+    with (
+        Scripted(WRONG_SERVICE, service=OTHER) as foreign,
+        Scripted(of_service(OURS, OK), service=OURS) as ours,
+        Driver(language, [foreign.address, ours.address], timeoutMs=700) as client,
+    ):
+        assert "different services" in client.fails("UnavailableError", "call")["text"]
+        assert foreign.requests == ours.requests == []
+        foreign.service = ""
+        eventually(lambda: client.send("call") or "ok" in client.receive())
+
+
+def test_release_that_names_no_service_is_asked_once(language: str) -> None:
+    with Scripted(OK) as old, Driver(language, [old.address] * 2) as client:
+        assert [client.ok("call"), client.ok("call")] == [12345, 12345]
+        assert (old.questions, services_named(old)) == (2, [None, None])
 
 
 def test_client_follows_a_restored_service_unless_a_call_is_uncertain(language: str, server: Scripted) -> None:

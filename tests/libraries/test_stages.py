@@ -8,7 +8,8 @@ import os
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -78,6 +79,11 @@ class Subject:
     def of_another_service(self) -> None:
         self.start("other")
         run(LOCKSTEP, "bootstrap", self.directory / "genesis", "--machine=Wasm", f"--endpoints={ADDRESS}", self.token)
+        service = eventually(lambda: self.status().get("service"))
+        # The libraries tell the services apart by this answer.
+        with closing(HTTPConnection(ADDRESS)) as connection:
+            connection.request("OPTIONS", "/v1/query")
+            assert connection.getresponse().getheader("Lockstep-Service") == service
 
 
 STAGES = [
@@ -102,9 +108,6 @@ def subject(service: Service, tmp_path_factory: pytest.TempPathFactory) -> Itera
 def test_clients_move_on(service: Service, subject: Subject, enter: Callable[[Subject], None]) -> None:
     healthy = service.leader_first()
     enter(subject)
-    settings = {"timeoutMs": TIMEOUT_MS}
-    if enter is Subject.of_another_service:
-        settings["service"] = get(healthy[0], "/v1/status")["service"]
     account = {"account": enter.__name__, "balance": 7}
     command = [f"--endpoints={','.join([ADDRESS, *healthy])}", f"--timeout={TIMEOUT_MS}ms"]
     assert json.loads(run(LOCKSTEP, "call", json.dumps({"open": account}), *command)) == {"balance": 7}
@@ -117,7 +120,7 @@ def test_clients_move_on(service: Service, subject: Subject, enter: Callable[[Su
             for first in [ADDRESS, proxy.address]:
                 # A client stays with the endpoint that has served it, so each request needs a new one.
                 caller, reader, watcher = (
-                    stack.enter_context(Driver(language, [first, healthy[0]], **settings)) for _ in range(3)
+                    stack.enter_context(Driver(language, [first, *healthy], timeoutMs=TIMEOUT_MS)) for _ in range(3)
                 )
                 caller.send("call", "open", body={"account": f"{enter.__name__} {language} {first}", "balance": 0})
                 reader.send("query", "total")

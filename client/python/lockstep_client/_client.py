@@ -34,7 +34,7 @@ class Client:
             endpoints: Replicas, load balancers or gateways, as HOST:PORT or as URLs. Commas separate those in a string.
             tls: A context, or a directory with ca.crt, tls.crt and tls.key, which each new connection reads again.
             timeout: The seconds for a request with all its retries, at most 60.
-            service: The id of the service. The default is that of the first endpoint which serves a request.
+            service: The id of the service. The default is the one that most endpoints name.
         """
         addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         self._rotation = Rotation([Endpoint(address, tls) for address in addresses], timeout, service)

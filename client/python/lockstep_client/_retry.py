@@ -8,6 +8,7 @@ from collections.abc import Callable
 from http.client import HTTPResponse
 from typing import NamedTuple, TypeVar
 
+from ._census import Census
 from ._endpoint import SERVICE, Endpoint, Failure, page
 from ._errors import MachineError, RefusedError, UnavailableError, UnknownOutcomeError
 
@@ -20,6 +21,8 @@ ATTEMPT_LIFE = 30.0
 PATIENCE_MIN = 2.0
 PAUSE_MIN = 0.01
 PAUSE_MAX = 0.5
+LEVEL = "the endpoints belong to different services; list those of only one, or give its id"
+NO_ANSWER = "the endpoints have not named their service in time"
 
 
 class Attempt(NamedTuple):
@@ -46,6 +49,11 @@ class Rotation:
         self._service = self._given_service = service
         self._current = endpoints[0]
         self._timeout = timeout
+        # Set once a request has succeeded without an id. Releases up to 0.1.2 name no service.
+        self._is_unnamed = False
+        self._former_service: str | None = None
+        self._census: Census | None = None
+        self._lock = threading.Lock()
 
     def retry(
         self,
@@ -57,7 +65,7 @@ class Rotation:
         """Makes attempts until one has a result. A request without a key changes nothing."""
         started, date = time.monotonic(), time.time()
         endpoint, patience, pause = self._current, PATIENCE_MIN, PAUSE_MIN
-        is_uncertain = corrected = False
+        is_uncertain = corrected = has_chosen = False
         untrusted, failures, cause = 0, 0, "no attempt was made"
         service: str | None = None
         refusals: dict[Endpoint, str] = {}
@@ -67,6 +75,16 @@ class Rotation:
             remaining = self._timeout - max(now - started, time.time() - date)
             if remaining <= 0:
                 break
+            # Each round of attempts starts with a census, until the service is known.
+            if not service and not has_chosen and failures % len(self.endpoints) == 0:
+                if problem := self._choose_service(remaining):
+                    # A question that the timeout has cut short says less than the previous result.
+                    if problem == LEVEL or (cause != LEVEL and not failures):
+                        cause = problem
+                    time.sleep(max(min(PAUSE_MAX, now + remaining - time.monotonic()), 0))
+                has_chosen = not problem
+                continue
+            has_chosen = False
             deadline = int(1000 * (endpoint.clock + now + ATTEMPT_LIFE))
             service = service or self._service
             try:
@@ -109,13 +127,30 @@ class Rotation:
         if self._given_service not in (None, named):
             raise page(response)
         self._service = self._service or named
+        self._is_unnamed |= not self._service
+
+    def _choose_service(self, timeout: float) -> str | None:
+        """Gives a client without an id the service that most endpoints name, or returns why no request may be sent."""
+        if self._service or self._is_unnamed or len(self.endpoints) == 1:
+            return None
+        with self._lock:
+            census = self._census = self._census or Census(self.endpoints, PATIENCE_MIN, self._former_service)
+        if (winners := census.winners(timeout)) is None:
+            return NO_ANSWER
+        with self._lock:
+            if self._census is census:
+                self._census = None
+                if len(winners) == 1:
+                    self._service = self._service or winners[0]
+        return LEVEL if len(winners) > 1 else None
 
     def _was_replaced(self, service: str | None, refusals: list[str]) -> bool:
         """Forgets a learned id if most endpoints have refused it, as they do after a restore."""
         if self._given_service or 2 * refusals.count("wrong_service") <= len(self.endpoints):
             return False
-        if self._service == service:
-            self._service = None
+        with self._lock:
+            if service and self._service == service:
+                self._service, self._former_service, self._census = None, service, None
         return service is not None
 
     def leave(self, endpoint: Endpoint) -> Endpoint:

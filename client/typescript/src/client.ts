@@ -14,7 +14,7 @@ export interface ClientOptions {
   tls?: Tls;
   /** Limits a request with all its retries. The default is 30 seconds, and the maximum is a minute. */
   timeoutMs?: number;
-  /** The id of the service. The default is that of the first endpoint which serves a request. */
+  /** The id of the service. The default is the one that most endpoints name. */
   service?: string;
 }
 

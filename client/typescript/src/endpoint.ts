@@ -109,7 +109,19 @@ export class Endpoint {
     return this.#send(path, { ...options, agent: this.#streamAgent });
   }
 
+  /** Returns the service that the endpoint names, if any. */
+  async askForService(signal: AbortSignal | undefined): Promise<string | undefined> {
+    const response = await this.#request("/v1/query", { signal, method: "OPTIONS", agent: this.#streamAgent });
+    return response.destroy().headers[SERVICE]?.toString();
+  }
+
   async #send(path: string, options: http.RequestOptions, body?: Uint8Array): Promise<http.IncomingMessage> {
+    const response = await this.#request(path, options, body);
+    if (response.statusCode !== 200) throw failureOf(response, await read(response));
+    return response;
+  }
+
+  async #request(path: string, options: http.RequestOptions, body?: Uint8Array): Promise<http.IncomingMessage> {
     const [protocol, connected] = this.#agent instanceof https.Agent ? [https, "secureConnect"] : [http, "connect"];
     let stage: Stage = "connecting";
     const onSocket = (socket: Socket): void => {
@@ -120,7 +132,7 @@ export class Endpoint {
         });
       }
     };
-    const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
+    return new Promise<http.IncomingMessage>((resolve, reject) => {
       protocol
         .request(this.url + path, { ...this.#tlsOptions(), ...options }, resolve)
         .on("socket", onSocket)
@@ -129,8 +141,6 @@ export class Endpoint {
       // A request that waits for a free connection does not report its abort.
       options.signal?.addEventListener("abort", () => reject(new Error("no response in time")));
     }).catch((error: unknown) => Promise.reject(Failure.of(error, stage)));
-    if (response.statusCode !== 200) throw failureOf(response, await read(response));
-    return response;
   }
 
   /** Closes the idle connections. */

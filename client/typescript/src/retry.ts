@@ -2,6 +2,7 @@
 
 import type { IncomingMessage, OutgoingHttpHeaders } from "node:http";
 import { setTimeout as delay } from "node:timers/promises";
+import { takeCensus } from "./census.js";
 import { type Endpoint, Failure, SERVICE } from "./endpoint.js";
 import { MachineError, RefusedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
 
@@ -12,6 +13,8 @@ const ATTEMPT_LIFE_MS = 30_000;
 const PATIENCE_MS_MIN = 2000;
 const PAUSE_MS_MIN = 10;
 export const PAUSE_MS_MAX = 500;
+const LEVEL = "the endpoints belong to different services; list those of only one, or give its id";
+const NO_ANSWER = "the endpoints have not named their service in time";
 
 /** A call's idempotency key, and whether the caller has chosen it. */
 export interface Key {
@@ -25,6 +28,11 @@ type Attempt<T> = (endpoint: Endpoint, options: { signal: AbortSignal; headers: 
 export class Rotation {
   #current: Endpoint;
   #service: string | undefined;
+  #formerService: string | undefined;
+  /** Set once a request has succeeded without an id. Releases up to 0.1.2 name no service. */
+  #isUnnamed = false;
+  /** The running census. It resolves to whether two services are level. */
+  #census: Promise<boolean> | undefined;
 
   constructor(
     readonly endpoints: Endpoint[],
@@ -47,13 +55,23 @@ export class Rotation {
     const [started, date] = [performance.now(), Date.now()];
     let [endpoint, patience, pause] = [this.#current, PATIENCE_MS_MIN, PAUSE_MS_MIN];
     let [isUncertain, corrected, untrusted, cause] = [false, false, 0, "no attempt was made"];
-    let [service, failures] = [this.#service, 0];
+    let [service, failures, hasChosen] = [this.#service, 0, false];
     const refusals = new Map<Endpoint, string>();
     while (!signal?.aborted && untrusted < this.endpoints.length) {
       // The monotonic clock stops while the computer sleeps, and the other one can go back.
       const now = performance.now();
       const remaining = this.timeoutMs - Math.max(now - started, Date.now() - date);
       if (remaining <= 0) break;
+      // Each round of attempts starts with a census, until the service is known.
+      if (!service && !hasChosen && failures % this.endpoints.length === 0) {
+        const problem = await this.#chooseService(remaining, signal);
+        // A question that the timeout has cut short says less than the previous result.
+        if (problem && (problem === LEVEL || (cause !== LEVEL && !failures))) cause = problem;
+        if (problem) await sleep(Math.max(Math.min(PAUSE_MS_MAX, now + remaining - performance.now()), 0), signal);
+        hasChosen = !problem;
+        continue;
+      }
+      hasChosen = false;
       const controller = new AbortController();
       const abort = (): void => controller.abort();
       const timer = setTimeout(abort, Math.min(patience, remaining));
@@ -109,13 +127,32 @@ export class Rotation {
     const named = response.headers[SERVICE]?.toString();
     if (this.givenService && this.givenService !== named) throw Failure.ofPage(response.destroy());
     this.#service ??= named;
+    this.#isUnnamed ||= !this.#service;
+  }
+
+  /** Gives a client without an id the service that most endpoints name, or returns why no request may be sent. */
+  async #chooseService(timeoutMs: number, signal: AbortSignal | undefined): Promise<string | undefined> {
+    if (this.#service || this.#isUnnamed || this.endpoints.length === 1) return undefined;
+    this.#census ??= takeCensus(this.endpoints, PATIENCE_MS_MIN, this.#formerService).then((winners) => {
+      this.#census = undefined;
+      if (winners.length === 1 && winners[0] !== this.#formerService) this.#service ??= winners[0];
+      return winners.length > 1;
+    });
+    const wait = new AbortController();
+    const abort = (): void => wait.abort();
+    signal?.addEventListener("abort", abort);
+    const late = delay(timeoutMs, NO_ANSWER, { signal: wait.signal }).catch(() => NO_ANSWER);
+    const problem = await Promise.race([this.#census.then((isLevel) => (isLevel ? LEVEL : undefined)), late]);
+    signal?.removeEventListener("abort", abort);
+    abort();
+    return problem;
   }
 
   /** Forgets a learned id if most endpoints have refused it, as they do after a restore. */
   #wasReplaced(service: string | undefined, refusals: string[]): boolean {
     const foreign = refusals.filter((code) => code === "wrong_service").length;
     if (this.givenService || 2 * foreign <= this.endpoints.length) return false;
-    if (this.#service === service) this.#service = undefined;
+    if (service && this.#service === service) [this.#service, this.#formerService] = [undefined, service];
     return service !== undefined;
   }
 
