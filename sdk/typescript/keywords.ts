@@ -14,7 +14,8 @@ type Keyword = (argument: never, schema: Schema) => Check;
 /** The keywords that need more than the schema in which they stand. Nothing checks or publishes them. */
 const UNSUPPORTED = ["$ref", "$dynamicRef", "unevaluatedItems", "unevaluatedProperties"];
 /** The keywords that hold a schema or a list of them, and those that hold one for each name. */
-const NESTING = /^(?:(?:all|any|one)Of|not|if|then|else|items|prefixItems|contains|additionalProperties|propertyNames)$/;
+const NESTING =
+  /^(?:(?:all|any|one)Of|not|if|then|else|items|prefixItems|contains|additionalProperties|propertyNames)$/;
 const NESTING_BY_NAME = ["properties", "patternProperties", "dependentSchemas"];
 
 const isNumber = (value: unknown): value is Numeric => typeof value === "number" || typeof value === "bigint";

@@ -114,6 +114,7 @@ fn perform(service: &mut Sandbox, caller: &mut Caller, line: &str) -> Result<Vec
             let response = HttpResponse::new(status.parse()?, headers, body.to_owned());
             let end = match response.status {
                 200..300 => Event::End(Effect::Possible, Conclusion::Result(response)),
+                300..400 => Event::End(Effect::Possible, Conclusion::Refusal(response)),
                 500.. => Event::End(Effect::Possible, Conclusion::GiveUp(format!("status {status}"), Some(response))),
                 _ => Event::End(Effect::None, Conclusion::Refusal(response)),
             };
