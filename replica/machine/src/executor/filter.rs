@@ -110,6 +110,7 @@ impl Executor {
         let outcome = self.sessions.open(at, nonce);
         if let (Outcome::SessionOpened { session }, Some(source)) = (&outcome, source) {
             self.system.set_source(*session, source);
+            self.sessions.set_source(*session, source);
         }
         outcome
     }

@@ -194,10 +194,11 @@ impl Executor {
     pub(crate) fn from_parts(
         machine: Arc<dyn StateMachine>,
         head: Head,
-        sessions: Sessions,
+        mut sessions: Sessions,
         store: Store,
         system: System,
     ) -> Self {
+        system.session_sources().for_each(|(session, source)| sessions.set_source(session, source));
         let Head { origin, applied, digest, since_point, counters, .. } = head;
         Executor {
             machine,
@@ -289,7 +290,7 @@ impl Executor {
         let evicted = if tally.import_began {
             self.sessions.evict_all()
         } else {
-            self.sessions.evict(self.quota().table_bytes(), || self.system.session_sources())
+            self.sessions.evict(self.quota().table_bytes())
         };
 
         if self.system.knows_sessions() {

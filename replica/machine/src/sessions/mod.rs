@@ -7,13 +7,14 @@
 //! block. Eviction depends on the number of sessions and the size of their replies, never on a clock, so all replicas
 //! evict the same sessions.
 
+mod greed;
 mod planted;
 mod session;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -21,6 +22,7 @@ use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::source::Source;
 use lockstep_types::{Height, Invalid, Outcome, SessionId};
 
+use greed::Greedy;
 use planted::inject;
 pub(crate) use session::{Answer, Reply, Session};
 
@@ -84,10 +86,15 @@ impl Sessions {
     /// Opening does not count as use for eviction.
     pub fn open(&mut self, at: Position, nonce: [u8; 16]) -> Outcome {
         let session = *self.by_nonce.entry(nonce).or_insert(at.session());
-        self.live
-            .entry(session)
-            .or_insert_with(|| Arc::new(Session { nonce, acknowledged: 0, answers: VecDeque::new(), last_use: None }));
+        self.live.entry(session).or_insert_with(|| Arc::new(Session::new(nonce, 0, None)));
         Outcome::SessionOpened { session }
+    }
+
+    /// Notes the source of a live session. The system store has it too, and that is what a snapshot holds.
+    pub fn set_source(&mut self, session: SessionId, source: Source) {
+        if let Some(live) = self.live.get_mut(&session) {
+            Arc::make_mut(live).source = Some(source);
+        }
     }
 
     /// Returns true if opening would evict a session, although the client has not `seen` the blocks in which the recent
@@ -188,7 +195,9 @@ impl Sessions {
                 let Some(answer) = live.answer_mut(*sequence) else { continue };
                 assert!(matches!(answer, Answer::Running(_)), "{session}/{sequence} is answered twice");
                 *answer = Answer::of(reply);
-                self.reply_bytes += answer.bytes();
+                let bytes = answer.bytes();
+                live.reply_bytes += bytes;
+                self.reply_bytes += bytes;
             }
         }
     }
@@ -201,17 +210,16 @@ impl Sessions {
     ///
     /// In both cases, the sessions of a source that holds more than half of the table go first. `table_bytes` is a
     /// further limit on the cached replies.
-    pub fn evict(&mut self, table_bytes: u64, sources: impl FnOnce() -> BTreeMap<SessionId, Source>) -> Vec<SessionId> {
+    pub fn evict(&mut self, table_bytes: u64) -> Vec<SessionId> {
         let (mut victims, reply_bytes_max) = (Vec::new(), self.reply_bytes_max.min(table_bytes));
         if !self.too_many() && self.reply_bytes <= reply_bytes_max {
             return victims;
         }
         // Sort the sessions only when a limit is exceeded. Maintaining an LRU order would slow down every request.
-        let (sources, mut newcomers) = (sources(), BinaryHeap::new());
-        let modesty = self.modesty(&sources, reply_bytes_max);
+        let (greedy, mut newcomers) = (self.greedy(reply_bytes_max), BinaryHeap::new());
         let mut used = BinaryHeap::with_capacity(self.live.len());
         for (session, live) in &self.live {
-            let modesty = modesty(sources.get(session));
+            let modesty = greedy.modesty(live.source);
             match live.last_use {
                 None => newcomers.push(Reverse((modesty, *session))),
                 Some(last_use) => used.push(Reverse(((modesty, last_use), *session))),
@@ -234,29 +242,12 @@ impl Sessions {
         victims
     }
 
-    /// Returns a function that ranks a source: 2 unless its client holds more than half of a limit that is exceeded.
-    /// Otherwise it is 0 for a connection with more than half of that client's holdings, and 1 for the client's others.
-    /// A lower threshold would evict the active sessions of a large client before the abandoned ones of small clients.
-    fn modesty(
-        &self,
-        sources: &BTreeMap<SessionId, Source>,
-        reply_bytes_max: u64,
-    ) -> impl Fn(Option<&Source>) -> u8 + use<> {
+    /// Returns the clients that hold more than half of the limit that is exceeded.
+    fn greedy(&self, reply_bytes_max: u64) -> Greedy {
         let counts_sessions = self.too_many();
-        let half = if counts_sessions { self.sessions_max.into() } else { reply_bytes_max } / 2;
-        let mut holdings: BTreeMap<_, u64> = BTreeMap::new();
-        for (source, live) in sources.iter().filter_map(|(session, source)| Some((source, self.live.get(session)?))) {
-            let amount = if counts_sessions { 1 } else { live.answers.iter().map(Answer::bytes).sum() };
-            for connection in [None, Some(source.connection)] {
-                *holdings.entry((source.client, connection)).or_default() += amount;
-            }
-        }
-        move |source| {
-            let held =
-                |connection| source.and_then(|it| holdings.get(&(it.client, connection))).map_or(0, |held| *held);
-            let (by_client, by_connection) = (held(None), held(source.map(|it| it.connection)));
-            if by_client > half { u8::from(by_connection <= by_client / 2) } else { 2 }
-        }
+        let holding = |live: &Arc<Session>| Some((live.source?, if counts_sessions { 1 } else { live.reply_bytes }));
+        let limit = if counts_sessions { self.sessions_max.into() } else { reply_bytes_max };
+        Greedy::among(self.live.values().filter_map(holding).collect(), limit)
     }
 
     /// Evicts all sessions, and returns them in order.
@@ -290,15 +281,16 @@ impl Sessions {
     fn remove(&mut self, session: SessionId) -> bool {
         let Some(live) = self.live.remove(&session) else { return false };
         self.by_nonce.remove(&live.nonce);
-        self.reply_bytes -= live.answers.iter().map(Answer::bytes).sum::<u64>();
+        self.reply_bytes -= live.reply_bytes;
         true
     }
 
     /// Inserts a session from a snapshot. Returns false if its nonce is already in use, after which the table must be
     /// discarded.
-    pub fn restore(&mut self, id: SessionId, session: Session) -> bool {
+    pub fn restore(&mut self, id: SessionId, mut session: Session) -> bool {
+        session.reply_bytes = session.answers.iter().map(Answer::bytes).sum();
         inject!(planted!("replies-not-kept"), session = planted::without_replies(session));
-        self.reply_bytes += session.answers.iter().map(Answer::bytes).sum::<u64>();
+        self.reply_bytes += session.reply_bytes;
         let unique = self.by_nonce.insert(session.nonce, id).is_none();
         self.live.insert(id, Arc::new(session));
         unique

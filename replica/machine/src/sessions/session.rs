@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use lockstep_types::limits::SESSION_WINDOW;
+use lockstep_types::source::Source;
 use lockstep_types::{Failure, Outcome};
 use smallvec::SmallVec;
 
@@ -19,6 +20,10 @@ pub(crate) struct Session {
     pub answers: VecDeque<Answer>,
     /// The position of the last request or resolve that was accepted, or `None` if the session is unused.
     pub last_use: Option<Position>,
+    /// The client that opened the session, from feature level 6 on.
+    pub source: Option<Source>,
+    /// The total size of the answers.
+    pub reply_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -34,6 +39,11 @@ pub(crate) enum Answer {
 pub(crate) type Reply = SmallVec<[u8; 16]>;
 
 impl Session {
+    /// Returns a session without answers.
+    pub fn new(nonce: [u8; 16], acknowledged: u64, last_use: Option<Position>) -> Self {
+        Session { nonce, acknowledged, answers: VecDeque::new(), last_use, source: None, reply_bytes: 0 }
+    }
+
     /// Rejects a sequence number that is beyond the window or out of order. The request's `acknowledged` moves the
     /// window for this check only, because a rejected request must change nothing.
     pub fn check(&self, sequence: u64, acknowledged: u64) -> Result<(), Outcome> {
@@ -64,6 +74,7 @@ impl Session {
             freed += answer.bytes();
             self.acknowledged += 1;
         }
+        self.reply_bytes -= freed;
         freed
     }
 

@@ -1,7 +1,6 @@
 //! Restoring an executor from snapshot chunks. The chunks are untrusted input and are fully validated.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -293,7 +292,7 @@ fn session(reader: &mut Reader<&[u8]>, applied: Height) -> Result<Partial, Fault
     if acknowledged > COUNT_MAX || (missing == 0 && acknowledged > 0) {
         return Err(Fault::OutOfRange { what: "acknowledged sequence" });
     }
-    let session = Session { nonce, acknowledged, answers: VecDeque::new(), last_use };
+    let session = Session::new(nonce, acknowledged, last_use);
     Ok(Partial { id, session, missing })
 }
 

@@ -3,8 +3,6 @@
 //!
 //! From feature level 6 on, a session of any machine also has a [`Source`], which decides only on its eviction.
 
-use std::collections::BTreeMap;
-
 use lockstep_types::source::Source;
 use lockstep_types::{Digest, FeatureLevel, Height, SessionId};
 
@@ -39,13 +37,12 @@ impl System {
         self.store.put(&entry_of(SOURCES, session), &source.to_bytes());
     }
 
-    pub fn session_sources(&self) -> BTreeMap<SessionId, Source> {
-        let entries = self.under(&[SOURCES]).filter_map(|(session, source)| {
+    pub fn session_sources(&self) -> impl Iterator<Item = (SessionId, Source)> {
+        self.under(&[SOURCES]).filter_map(|(session, source)| {
             let (height, index) = split_number(session)?;
             let session = SessionId { height: Height::new(height), index: u32::from_be_bytes(index.try_into().ok()?) };
             Some((session, Source::from_bytes(*source.first_chunk()?)))
-        });
-        entries.collect()
+        })
     }
 
     /// Drops the owner and the source of a session that has ended.
