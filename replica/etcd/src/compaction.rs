@@ -5,10 +5,11 @@
 
 use lockstep_machine::Transaction;
 use lockstep_types::Failure;
+use lockstep_types::quota::ENTRY_OVERHEAD;
 
 use crate::Error;
 use crate::layout::{self, EVENT, HEAD, Head, OVERFLOW, Position};
-use crate::view::View;
+use crate::view::{StoredEvent, View};
 
 /// The name of the timer.
 pub(crate) const TIMER: &[u8] = b"c";
@@ -39,6 +40,17 @@ pub(crate) fn reclaim(transaction: &mut Transaction) -> Result<(), Failure> {
     schedule(transaction, Head { sweep_to: head.compacted + 1, ..head })
 }
 
+/// Returns whether [`Request::Reclaim`](crate::Request) would free more than this many bytes of the quota.
+pub fn reclaims_more_than(view: View<'_>, bytes: u64) -> bool {
+    let (head, mut freed, mut obsolete) = (view.head(), 0, Vec::new());
+    view.events(head.retained).take_while(|event| event.meta.position.revision <= head.compacted).any(|event| {
+        list_obsolete(view, &event, &mut obsolete);
+        let size = |key: Vec<u8>| view.get(&key).map_or(0, |value| ENTRY_OVERHEAD + (key.len() + value.len()) as u64);
+        freed += obsolete.drain(..).map(size).sum::<u64>();
+        freed > bytes
+    })
+}
+
 /// Stores the head, and starts the delay if there are events to remove.
 fn schedule(transaction: &mut Transaction, mut head: Head) -> Result<(), Failure> {
     if head.is_compacting() {
@@ -48,9 +60,8 @@ fn schedule(transaction: &mut Transaction, mut head: Head) -> Result<(), Failure
     transaction.put(&[HEAD], head.encode())
 }
 
-/// Visits the next compacted events. Each one makes the previous event of its key obsolete, and a delete is obsolete
-/// itself. The events of the compaction's own revision stay, together with the values that they replaced,
-/// for the watches that have yet to deliver them.
+/// Visits the next compacted events. The events of the compaction's own revision stay, together with the values that
+/// they replaced, for the watches that have yet to deliver them.
 pub(crate) fn step(transaction: &mut Transaction) -> Result<(), Failure> {
     let view = View::Live(transaction.store());
     let mut head = view.head();
@@ -58,14 +69,7 @@ pub(crate) fn step(transaction: &mut Transaction) -> Result<(), Failure> {
     let mut events = view.events(head.retained).take_while(|event| event.meta.position < end);
     let mut obsolete = Vec::new();
     for event in events.by_ref().take(STEP_EVENTS) {
-        if let Some(previous) = view.event(event.meta.previous) {
-            obsolete.push(previous.meta.position.key(EVENT).to_vec());
-            obsolete.extend(previous.may_overflow().then(|| previous.meta.position.key(OVERFLOW).to_vec()));
-        }
-        if event.meta.is_delete() {
-            obsolete.push(event.meta.position.key(EVENT).to_vec());
-            obsolete.extend((view.newest(event.key) == Some(event.meta)).then(|| layout::key_entry(event.key)));
-        }
+        list_obsolete(view, &event, &mut obsolete);
     }
     let next = events.next().map(|event| event.meta.position);
     drop(events);
@@ -76,4 +80,16 @@ pub(crate) fn step(transaction: &mut Transaction) -> Result<(), Failure> {
     }
     transaction.set_timer(TIMER.to_vec(), 0)?;
     transaction.put(&[HEAD], head.encode())
+}
+
+/// Adds the entries that the compaction of an event removes: the previous event of its key, and a delete itself.
+fn list_obsolete(view: View<'_>, event: &StoredEvent<'_>, obsolete: &mut Vec<Vec<u8>>) {
+    if let Some(previous) = view.event(event.meta.previous) {
+        obsolete.push(previous.meta.position.key(EVENT).to_vec());
+        obsolete.extend(previous.may_overflow().then(|| previous.meta.position.key(OVERFLOW).to_vec()));
+    }
+    if event.meta.is_delete() {
+        obsolete.push(event.meta.position.key(EVENT).to_vec());
+        obsolete.extend((view.newest(event.key) == Some(event.meta)).then(|| layout::key_entry(event.key)));
+    }
 }

@@ -58,6 +58,7 @@ mod weight;
 mod write;
 
 pub use auth::Accounts;
+pub use compaction::reclaims_more_than;
 pub use error::Error;
 pub use layout::{Head, Lease, Meta, Position};
 pub use lease::GRACE_MS;

@@ -92,7 +92,23 @@ pub fn may_put(operation: &Operation) -> bool {
     }
 }
 
+/// Returns the size of the smallest value that either branch of an operation puts.
+fn smallest_value(operation: &Operation) -> Option<usize> {
+    match operation {
+        Operation::RequestPut(put) => Some(put.value.len()),
+        Operation::RequestRange(_) | Operation::RequestDeleteRange(_) => None,
+        Operation::RequestTxn(txn) => {
+            operations(&txn.success).chain(operations(&txn.failure)).filter_map(smallest_value).min()
+        }
+    }
+}
+
 impl Request {
+    /// Returns a lower bound of the space that the request needs, if it needs any.
+    pub fn bytes_min(&self) -> u64 {
+        if let Request::Operation(operation) = self { smallest_value(operation).unwrap_or(0) as u64 } else { 0 }
+    }
+
     /// Returns whether the request may use the reserve of a disk that is nearly full.
     pub fn may_free_space(&self) -> bool {
         match self {

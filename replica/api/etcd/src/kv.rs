@@ -95,14 +95,20 @@ impl Call {
     /// Repeats a request that has failed for lack of capacity or for its guard, if that can help.
     async fn write_again(&self, mut body: Authorized, mut error: Error) -> Result<Receipt, Status> {
         let deadline = Instant::now() + self.timeout / 2;
-        let mut has_waited_for_compaction = false;
+        let (mut has_waited_for_compaction, mut has_reclaimed) = (false, false);
         while Instant::now() < deadline {
             match error {
                 Error::TooManyRequests => sleep(BUSY_PAUSE).await,
-                Error::NoSpace if !has_waited_for_compaction => {
-                    has_waited_for_compaction = true;
+                Error::NoSpace if !has_reclaimed => {
                     let head = self.api.head().await?;
-                    if !head.is_reclaimable() || self.reclaim(head.compacted).await.is_err() {
+                    let is_first = !std::mem::replace(&mut has_waited_for_compaction, true);
+                    let has_freed_space = if is_first && head.retained.revision < head.compacted {
+                        self.until_head(|now| now.retained.revision >= head.compacted).await.is_ok()
+                    } else {
+                        has_reclaimed = true;
+                        head.is_reclaimable() && self.reclaim_for(&body, head.compacted).await.unwrap_or(false)
+                    };
+                    if !has_freed_space {
                         break;
                     }
                 }
@@ -122,10 +128,21 @@ impl Call {
         Err(error.into())
     }
 
-    /// Frees all space that a compaction can free.
-    async fn reclaim(&self, compacted: i64) -> Result<(), Status> {
+    /// Frees what the last compaction has kept for watches from its own revision, unless that cannot make room for a
+    /// request. Such watches would then fail for nothing, and a full store may have no later revision to start from.
+    async fn reclaim_for(&self, body: &Authorized, compacted: i64) -> Result<bool, Status> {
+        let usage = self.api.overview().await?.usage;
+        let size = usage.state_bytes + body.request().map_or(0, |request| request.bytes_min());
+        let excess = usage.quota_bytes.map_or(0, |quota| size.saturating_sub(quota));
+        // Another request may have had it freed meanwhile.
+        let helps = move |view: View<'_>, _: &mut Budget| {
+            view.head().retained.revision > compacted || lockstep_etcd::reclaims_more_than(view, excess)
+        };
+        if !self.scan(None, helps).await? {
+            return Ok(false);
+        }
         self.write_once(self.authorize(&Request::Reclaim).await?, self.timeout / 2).await??;
-        self.until_head(|head| head.retained.revision > compacted).await.map(drop)
+        self.until_head(|head| head.retained.revision > compacted).await.map(|_| true)
     }
 
     /// Submits a request. After the inner error, the request has not been executed and never will be.

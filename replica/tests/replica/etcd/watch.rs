@@ -9,8 +9,8 @@ use lockstep_etcd::pb::watch_request::RequestUnion;
 use lockstep_etcd::{Error, pb};
 use tonic::{Request, Status, Streaming};
 
-use super::{bytes, put, start, start_with};
-use crate::service::Replica;
+use super::{bytes, put, put_request, start, start_with};
+use crate::service::{Replica, TOKEN, with_token};
 
 struct Stream {
     requests: UnboundedSender<pb::WatchRequest>,
@@ -143,4 +143,32 @@ async fn only_a_watch_that_asks_for_a_leader_ends_without_one() {
             Some(after)
         );
     }
+}
+
+#[tokio::test]
+async fn full_store_keeps_the_compacted_revision_unless_that_makes_room() {
+    // The compaction itself makes room, or else nothing does.
+    let check = async |deleted: &str, fits: bool| {
+        let service = start(1).await;
+        let replica = &service.replicas[0];
+        let quota = lockstep_wire::v1::SetQuotaRequest { quota_bytes: 2 << 20 };
+        replica.admin().set_quota(with_token(quota, TOKEN)).await.expect("the quota is set");
+        let (mut kv, value) = (KvClient::new(replica.channel()), "v".repeat(800_000));
+        for (key, value) in [("a", &*value), ("b", &value), ("small", "")] {
+            put(replica, key, value).await;
+        }
+        let mut last = 0;
+        for key in [deleted, "small"] {
+            let response = kv.delete_range(pb::DeleteRangeRequest { key: bytes(key), ..Default::default() }).await;
+            last = response.expect("a delete passes").into_inner().header.expect("a header").revision;
+        }
+        kv.compact(pb::CompactionRequest { revision: last, physical: false }).await.expect("a compaction passes");
+        assert_eq!(kv.put(put_request("c", &value)).await.is_ok(), fits);
+
+        let mut stream = Stream::open(replica, false).await;
+        stream.create(pb::WatchCreateRequest { start_revision: last, ..range("small", "") }).await;
+        let response = stream.next().await.expect("the delete");
+        assert_eq!(response.events.len(), 1, "{response:?}");
+    };
+    tokio::join!(check("a", true), check("missing", false));
 }
