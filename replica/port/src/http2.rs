@@ -371,8 +371,13 @@ impl Server {
         };
         let (router, lease, open) = (Arc::clone(&self.router), self.lease.clone(), Arc::clone(&self.open_calls));
         let call = Accepted { router, target, request, sender, lease, open, lifetime, place };
-        if lifetime == Lifetime::Channel {
-            match self.account.admit_stream(bytes) {
+        if matches!(lifetime, Lifetime::Channel | Lifetime::Updates) {
+            let is_like_a_watch = lifetime == Lifetime::Updates && self.account.uses(Pool::Streams);
+            match if is_like_a_watch {
+                self.account.admit(Pool::Watches, bytes)
+            } else {
+                self.account.admit_stream(bytes)
+            } {
                 Ok(charge) => call.start(charge),
                 Err(Exhausted) => call.refuse(Status::unavailable(NO_ROOM)),
             }

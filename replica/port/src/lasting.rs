@@ -28,6 +28,8 @@ pub(crate) enum Lifetime {
     Events,
     /// It is a stream without which a client cannot make its short requests or keep its leases.
     Channel,
+    /// It is a stream about the replica itself. A connection needs one for its health checks, and few have more.
+    Updates,
     /// It is short until its front end calls [`Wait::begin`].
     MayWait,
 }
@@ -39,10 +41,10 @@ impl Lifetime {
         match target {
             Target::Watch => Lifetime::Events,
             Target::Exchange | Target::Submit => Lifetime::Channel,
-            Target::Health if path.ends_with("/Watch") => Lifetime::Channel,
+            Target::Health if path.ends_with("/Watch") => Lifetime::Updates,
             Target::Control if path.ends_with("/AwaitOutbox") => Lifetime::Channel,
             Target::Backup if path.ends_with("/ReadSnapshot") => Lifetime::Channel,
-            Target::Other if path.starts_with("/grpc.reflection.") => Lifetime::Channel,
+            Target::Other if path.starts_with("/grpc.reflection.") => Lifetime::Updates,
             Target::Etcd { .. } => match path {
                 "/etcdserverpb.Lease/LeaseKeepAlive" => Lifetime::Channel,
                 "/etcdserverpb.Watch/Watch"
@@ -92,7 +94,7 @@ impl Places {
         let take = |places: &Arc<Semaphore>| Arc::clone(places).try_acquire_owned().map_err(|_| NoPlace);
         match lifetime {
             Lifetime::Short => Ok(None),
-            Lifetime::Events => take(&self.common).map(Some),
+            Lifetime::Events | Lifetime::Updates => take(&self.common).map(Some),
             Lifetime::Channel => take(&self.common).or_else(|_| take(&self.channels)).map(Some),
             Lifetime::MayWait => {
                 let state = WaitState { places: Arc::clone(&self.common), place: None, charges: Vec::new() };

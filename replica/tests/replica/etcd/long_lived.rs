@@ -122,7 +122,7 @@ async fn fill_with_each_kind(options: &[&str], kinds: &[(&str, Bytes)]) {
         assert_served(&calls, path).await;
         assert_served(&other, path).await;
         assert_eq!(renew(other).await, Ok(()), "beside {path}");
-        if !body.is_empty() && !path.contains("Health") {
+        if !body.is_empty() || path.contains("Reflection") {
             assert_eq!(renew(calls.clone()).await, Ok(()), "beside {path}");
         }
         drop((requests, calls));
