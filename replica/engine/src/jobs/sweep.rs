@@ -35,6 +35,8 @@ pub struct Retained {
     pub snapshots: Vec<Arc<Snapshot>>,
     /// The snapshot that is being fetched. Its chunks are kept.
     pub fetching: Option<Arc<Manifest>>,
+    /// A loose chunk that is kept, because it shows the loss of a manifest even if the inventory is lost too.
+    pub witness: Option<Digest>,
     /// Chunks that may not belong to any snapshot.
     pub loose: BTreeSet<Digest>,
     /// Whether to keep all of `loose`.
@@ -77,10 +79,10 @@ impl Sweep {
 }
 
 fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
-    let Retained { manifests, snapshots, fetching, mut loose, keep_loose } = retained;
+    let Retained { manifests, snapshots, fetching, witness, mut loose, keep_loose } = retained;
     let fetching: BTreeSet<Digest> =
         fetching.iter().flat_map(|manifest| &manifest.chunks).map(|chunk| chunk.digest).collect();
-    loose.retain(|chunk| keep_loose || fetching.contains(chunk));
+    loose.retain(|chunk| keep_loose || fetching.contains(chunk) || witness == Some(*chunk));
     let is_retained = |chunk: Digest| {
         loose.contains(&chunk) || fetching.contains(&chunk) || snapshots.iter().any(|snapshot| snapshot.has(chunk))
     };
@@ -134,6 +136,7 @@ mod tests {
             manifests: BTreeSet::from([kept.manifest.file()]),
             snapshots: vec![Arc::clone(&kept)],
             fetching: Some(Arc::new(fetched)),
+            witness: None,
             loose: [2, 5].iter().map(|index| Digest::of(&part(*index))).collect(),
             keep_loose: false,
         };
@@ -189,7 +192,7 @@ mod tests {
         let loose = BTreeSet::from([Digest::of(leftover)]);
         let keep = |keep_loose| {
             let (manifests, snapshots) = (BTreeSet::new(), Vec::new());
-            Sweep::Scan(Retained { manifests, snapshots, fetching: None, loose: loose.clone(), keep_loose })
+            Sweep::Scan(Retained { manifests, snapshots, loose: loose.clone(), keep_loose, ..Retained::default() })
         };
         let swept = keep(true).run(&disk);
         assert_eq!((swept.rest, &swept.loose), (vec![chunk_file(Digest::of(unused))], &loose));

@@ -230,6 +230,11 @@ impl Catalog {
         self.entries.iter().chain(&self.set_aside).map(Entry::file_name).chain(stand_in).collect()
     }
 
+    /// Returns a chunk on the disk that no snapshot uses. A lost manifest leaves at least one, its first.
+    pub(super) fn orphan(&self) -> Option<Digest> {
+        self.loose.iter().copied().find(|chunk| !self.uses_chunk(*chunk))
+    }
+
     /// Returns whether startup found a manifest at or below `height` damaged or missing.
     pub(super) fn lost_manifest_up_to(&self, height: Height) -> bool {
         self.lost_manifest.is_some_and(|lost| lost <= height)
@@ -420,6 +425,7 @@ impl Catalog {
             manifests: self.inventory(),
             snapshots: with_chunks.map(|entry| Arc::clone(&entry.snapshot)).collect(),
             fetching,
+            witness: self.stand_in.filter(|height| self.has_height(*height)).and_then(|_| self.orphan()),
             loose: std::mem::take(&mut self.loose),
             keep_loose,
         }

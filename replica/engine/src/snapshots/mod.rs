@@ -180,7 +180,7 @@ pub(crate) struct Snapshots {
     pins: Vec<Pinned>,
     pub holds: Holds,
 
-    /// The inventory at startup, unless it was lost.
+    /// The inventory at startup. If it was lost, this is empty, or `None` if a manifest may be lost too.
     listed_at_start: Option<BTreeSet<String>>,
     last_error: Option<String>,
     /// Damage that has not been reported to the host yet.

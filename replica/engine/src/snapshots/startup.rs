@@ -109,7 +109,10 @@ impl Snapshots {
                 }
                 self.listed_at_start = Some(listed);
             }
-            Err(damage) => self.unreported.extend(must_exist.then_some(damage)),
+            Err(damage) => {
+                self.unreported.extend(must_exist.then_some(damage));
+                self.listed_at_start = self.catalog.orphan().is_none().then(BTreeSet::new);
+            }
         }
     }
 
@@ -190,7 +193,8 @@ impl Snapshots {
     /// agreed are gone.
     ///
     /// If a lower manifest is lost, the log may have been compacted for that one, and this one only stands in for it.
-    /// The inventory shows such a loss, and then keeps a mark until a quorum has announced the snapshot.
+    /// The inventory shows such a loss, and then keeps a mark until a quorum has announced the snapshot. Without the
+    /// inventory, any chunk that no manifest names counts as such a loss.
     pub fn on_log_opened(&mut self, base: BlockRef, base_kind: BaseKind) -> Option<SnapshotRef> {
         if self.catalog.drop_suspect(base) {
             self.sweeper.request();

@@ -180,6 +180,27 @@ fn snapshot_above_manifest_that_is_lost_with_the_inventory_needs_new_agreement()
 }
 
 #[test]
+fn replica_that_has_lost_only_its_inventory_restores_the_quorum() {
+    let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
+    let mut group = Group::start_with(3, EngineOptions { wal, ..EngineOptions::default() });
+    group.until_quiescent();
+    let laggard = group.follower();
+    let (survivor, lost) = group.leader_and_other(laggard);
+    group.down(laggard);
+    (0..1_000).for_each(|_| group.turn());
+    group.write_values(30, 1 << 19);
+    group.until_quiescent();
+    (0..100).for_each(|_| group.turn());
+    [survivor, lost].into_iter().for_each(|number| group.down(number));
+    fs::remove_file(group.folder(survivor).join(inventory::FILE)).unwrap();
+
+    [survivor, laggard].into_iter().for_each(|number| group.up(number));
+    group.until("the two replicas have a leader", |group| group.leader().is_some());
+    assert_eq!(group.status(laggard).snapshots.counters.installed, 1);
+    group.write(1);
+}
+
+#[test]
 fn snapshot_without_agreement_does_not_become_the_base_before_its_removal() {
     let wal = lockstep_wal::Options { segment_bytes: 4 << 20 };
     let mut group = Group::start_with(3, EngineOptions { wal, ..EngineOptions::default() });
@@ -239,8 +260,12 @@ fn check_loss_of_oldest_manifest(lose: fn(std::path::PathBuf) -> std::io::Result
     assert_eq!(group.status(1).snapshots.agreed, Some(base));
     group.down(1);
     lose(group.folder(1).join(&group.files(1, is_manifest)[0])).unwrap();
-    for _ in 0..3 {
+    for start in 0..4 {
         group.down(1);
+        if start == 3 {
+            // The mark is lost with it.
+            fs::remove_file(group.folder(1).join(inventory::FILE)).unwrap();
+        }
         group.up(1);
         let snapshots = group.status(1).snapshots;
         assert_eq!((snapshots.newest, snapshots.agreed, Some(snapshots.log_begins_above)), (newest, None, newest));
