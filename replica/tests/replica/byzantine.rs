@@ -30,7 +30,7 @@ pub async fn join(client: &SigningClient, replica: &Replica, slot: Slot) {
 }
 
 /// Makes a membership change and returns the slot that the last added member has.
-async fn change(client: &SigningClient, replica: &Replica, change: Change) -> Slot {
+pub async fn change(client: &SigningClient, replica: &Replica, change: Change) -> Slot {
     eventually(&format!("{change}"), || async {
         let epoch = client.history(replica).await.newest().epoch();
         client.call(replica, Request::ChangeMembers { change, epoch }).await;
@@ -190,6 +190,21 @@ async fn new_member_joins_and_removed_member_destroys_its_key() {
     // The quorum now needs the new member.
     service.replicas[1].kill();
     client.put(&service.replicas[0], "key", "after").await;
+}
+
+#[tokio::test]
+async fn new_member_finds_the_members_that_are_not_among_its_peers() {
+    let advertise = |replica: &mut Replica| replica.option(&format!("--advertise-peer={}", replica.peer_address()));
+    let mut service = signing::bootstrapped(|replicas| replicas.iter_mut().for_each(advertise)).await;
+    let (client, leader) = (SigningClient::of(&service), service.leader().await);
+    let (index, known) = (service.newcomer(), service.replicas[(leader + 1) % 4].peer_address());
+    service.replicas[index].option(&format!("--peers={known}"));
+    signing::start(&mut service.replicas[index]);
+    let (first, newcomer) = (&service.replicas[0], &service.replicas[index]);
+    let slot = change(&client, first, Change::AddStandby { replica: newcomer.up().await.replica }).await;
+    join(&client, newcomer, slot).await;
+    // A receipt needs the leader and the statements of several voters.
+    client.put(newcomer, "key", "value").await;
 }
 
 #[tokio::test]

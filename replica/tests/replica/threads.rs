@@ -4,7 +4,7 @@
 //! and inject the fault from a log subscriber, which runs on the thread that logs.
 
 use std::fmt::Debug;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -77,6 +77,16 @@ async fn panic_while_opening_the_log_exits() {
     assert!(log.contains("injected panic") && log.contains("panicked; exiting"), "{log}");
 }
 
+/// Restarts a replica, and keeps it loading its data for as long as the returned file exists.
+pub async fn restart_and_keep_loading(replica: &mut Replica) -> PathBuf {
+    replica.kill();
+    let stall_file = replica.data.with_extension(STALL_FILE);
+    fs::write(&stall_file, "").expect("create the file");
+    replica.start_hosted_by("threads::replica_reports_starting_while_it_opens_its_log");
+    replica.reports(Some(NotReadyCode::Starting)).await;
+    stall_file
+}
+
 #[tokio::test]
 async fn replica_reports_starting_while_it_opens_its_log() {
     host_replica_if_asked(|data, line| {
@@ -88,11 +98,7 @@ async fn replica_reports_starting_while_it_opens_its_log() {
     .await;
     let mut service = Service::bootstrapped(1).await;
     let replica = &mut service.replicas[0];
-    replica.kill();
-    let stall_file = replica.data.with_extension(STALL_FILE);
-    fs::write(&stall_file, "").expect("create the file");
-    replica.start_hosted_by("threads::replica_reports_starting_while_it_opens_its_log");
-    replica.reports(Some(NotReadyCode::Starting)).await;
+    let stall_file = restart_and_keep_loading(replica).await;
     let refused = replica.get("key").await.expect_err("the replica is starting");
     assert!(refused.message().starts_with("this replica is starting and still loading its data"), "{refused}");
 

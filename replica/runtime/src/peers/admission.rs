@@ -81,12 +81,16 @@ impl Admission {
         Ok(())
     }
 
-    /// Records an address that a member has advertised to a third one, unless that needs a proof. What a member has
+    /// Records an address that a member has advertised to `teller`, and returns whether to dial it. What a member has
     /// told this replica itself takes precedence.
-    pub(super) fn admit_hearsay(&self, slot: Slot, address: &str) -> bool {
-        let Admission::Crash { advertised } = self else { return false };
-        lock(advertised).entry(address.to_owned()).or_insert(slot);
-        true
+    pub(super) fn admit_hearsay(&self, teller: Slot, slot: Slot, address: &str) -> bool {
+        match self {
+            Admission::Crash { advertised } => {
+                lock(advertised).entry(address.to_owned()).or_insert(slot);
+                true
+            }
+            Admission::Byzantine(peers) => peers.admit_hearsay(teller, slot, address),
+        }
     }
 
     /// Returns the members that may have this address.

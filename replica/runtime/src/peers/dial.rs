@@ -328,7 +328,9 @@ async fn open(process: &Arc<Process>, peers: &Peers, address: &str) -> Result<Op
         Err(error @ HelloError::RolledBack { .. }) => return Err(Status::failed_precondition(error.to_string())),
         admitted => admitted?,
     };
-    hints::meet_members(process, &running.peers, &hello.member_addresses);
+    if let Remote::Member(teller) = remote {
+        hints::meet_members(process, &running.peers, teller.slot, &hello.member_addresses);
+    }
     Ok(Opened { remote, frames, hellos, lease })
 }
 

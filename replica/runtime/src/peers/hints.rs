@@ -51,11 +51,11 @@ pub(super) fn is_plausible(address: &str) -> bool {
 }
 
 /// Dials the members that a verified member has listed, unless they are connected.
-pub(super) fn meet_members(process: &Arc<Process>, peers: &Arc<Peers>, members: &[v1::MemberAddress]) {
+pub(super) fn meet_members(process: &Arc<Process>, peers: &Arc<Peers>, teller: Slot, members: &[v1::MemberAddress]) {
     for v1::MemberAddress { slot, peer_address } in members.iter().take(SUGGESTIONS_MAX) {
         let slot = Slot::new(*slot);
         let is_missing = slot != peers.slot() && peers.may_be_member(slot) && !peers.is_connected(slot);
-        if is_missing && is_plausible(peer_address) && peers.admission.admit_hearsay(slot, peer_address) {
+        if is_missing && is_plausible(peer_address) && peers.admission.admit_hearsay(teller, slot, peer_address) {
             dial::dial_back(process, peers, peer_address);
         }
     }

@@ -315,6 +315,9 @@ impl Peers {
     /// Returns the members that may have this address.
     pub fn advertisers_of(&self, address: &str) -> Vec<Slot> {
         let mut slots = self.admission.advertisers_of(address);
+        // An address of a connected member is not dialled, so a lie could otherwise hide that of another member.
+        let hearsay = self.byzantine().map(|peers| peers.said_to_have(address)).unwrap_or_default();
+        slots.extend(hearsay.into_iter().filter(|slot| !self.is_connected(*slot)));
         slots.retain(|slot| self.may_be_member(*slot));
         slots
     }
@@ -363,11 +366,8 @@ impl Peers {
         self.admission.trusts_peers() && refusal.message() == removed.to_string()
     }
 
-    /// Returns the peer addresses that the other members have advertised, if a peer would believe them.
+    /// Returns the peer addresses that the other members have advertised.
     fn member_addresses(&self) -> Vec<v1::MemberAddress> {
-        if !self.admission.trusts_peers() {
-            return Vec::new();
-        }
         let address = |(slot, info): (&Slot, &PeerInfo)| v1::MemberAddress {
             slot: slot.get(),
             peer_address: info.peer_address.clone(),

@@ -67,7 +67,7 @@ impl v1::peer_server::Peer for PeerService {
             caller.seat.pin();
             hints::follow(&self.process, &running.peers, &peer, &hello.direct_address);
             dial_back(&self.process, &running.peers, &hello.peer_address);
-            hints::meet_members(&self.process, &running.peers, &hello.member_addresses);
+            hints::meet_members(&self.process, &running.peers, from, &hello.member_addresses);
             let receiver = Receiver::new(peer, running);
             let process = Arc::clone(&self.process);
             running.peers.stream_opened(from, &arrivals);

@@ -1,13 +1,16 @@
 //! Brings a replica into a stage of its life.
 
 use lockstep_client::AdminClient;
-use lockstep_types::{Change, NotReadyCode};
+use lockstep_proof::{AdminPin, Signer};
+use lockstep_types::{Change, NotReadyCode, ReplicaId, Slot};
 use rustix::process::Signal;
 use tonic::Code;
 
-use crate::members::{add, change};
 use crate::peers::copy_dir;
 use crate::service::{Replica, Service, TOKEN, eventually, genesis, offer};
+use crate::signing::{SigningClient, admin_key};
+use crate::threads::restart_and_keep_loading;
+use crate::{byzantine, members};
 
 /// An address at which no replica listens.
 const NO_PEERS: &str = "--peers=127.0.0.1:1";
@@ -19,6 +22,8 @@ pub enum Stage {
     /// It was added as a standby, and reaches no member.
     Joining,
     Standby,
+    /// It has restarted, and has not finished reading its log.
+    Loading,
     /// It has restarted, and reaches no member.
     RestartedAlone,
     /// It has lost contact with the others while it ran.
@@ -37,41 +42,63 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// Returns the index of a replica in this stage: `follower`, or a new one. The other two voters keep serving.
-    pub async fn enter(self, service: &mut Service, leader: usize, follower: usize) -> usize {
+    /// Returns the index of a replica in this stage: `follower`, or a new one. The other voters keep serving. A
+    /// Byzantine service needs its `admin`.
+    pub async fn enter(
+        self,
+        service: &mut Service,
+        admin: Option<&SigningClient>,
+        leader: usize,
+        follower: usize,
+    ) -> usize {
         let slot = service.replicas[follower].up().await.slot.expect("a member");
-        match self {
-            Stage::Empty => return newcomer(service, &[]).await,
-            Stage::Joining => {
-                let index = newcomer(service, &[NO_PEERS]).await;
-                let replica = &service.replicas[index];
-                let (_, slot) = change(service, Change::AddStandby { replica: replica.up().await.replica }).await;
-                let admin = AdminClient::connect(&replica.client_address(), Some(TOKEN)).expect("an address");
-                admin.join(service.genesis.as_ref().expect("a genesis"), slot).await.expect("the slot is assigned");
-                return index;
+        let change = async |service: &Service, change: Change| -> Slot {
+            match admin {
+                Some(admin) => byzantine::change(admin, &service.replicas[leader], change).await,
+                None => members::change(service, change).await.1,
             }
-            Stage::Standby => {
-                let index = newcomer(service, &[]).await;
-                add(service, index).await;
+        };
+        let newcomer = async |service: &mut Service, option: Option<&str>| {
+            let index = service.newcomer();
+            let replica = &mut service.replicas[index];
+            option.into_iter().chain(admin.map(|_| "--fault-model=byzantine")).for_each(|it| replica.option(it));
+            replica.start();
+            (index, replica.up().await.replica)
+        };
+        match self {
+            Stage::Empty => return newcomer(service, None).await.0,
+            Stage::Joining | Stage::Standby => {
+                let is_alone = matches!(self, Stage::Joining);
+                let (index, replica) = newcomer(service, is_alone.then_some(NO_PEERS)).await;
+                let (slot, replica) = (change(service, Change::AddStandby { replica }).await, &service.replicas[index]);
+                let client = AdminClient::connect(&replica.client_address(), Some(TOKEN)).expect("an address");
+                client.join(service.genesis.as_ref().expect("a genesis"), slot).await.expect("the slot is assigned");
+                replica.reports(Some(if is_alone { NotReadyCode::Joining } else { NotReadyCode::Standby })).await;
                 return index;
             }
             Stage::Foreign => {
-                let index = newcomer(service, &[NO_PEERS]).await;
-                let replica = &service.replicas[index];
-                offer(replica, &genesis(2, vec![replica.up().await.replica]), TOKEN).await.expect("a valid genesis");
-                replica.reports(None).await;
+                let (index, id) = newcomer(service, Some(NO_PEERS)).await;
+                let (replica, mut genesis) = (&service.replicas[index], genesis(2, vec![id]));
+                if admin.is_some() {
+                    // The other voters never start.
+                    genesis.voters.extend([1, 2, 3].map(|number| ReplicaId::from_bytes([number; 16])));
+                    genesis = AdminPin::seal(genesis, &admin_key().public_key());
+                }
+                offer(replica, &genesis, TOKEN).await.expect("a valid genesis");
+                replica.reports(admin.map(|_| NotReadyCode::NoLeader)).await;
                 return index;
             }
+            Stage::Loading => drop(restart_and_keep_loading(&mut service.replicas[follower]).await),
             Stage::RestartedAlone => {
                 move_peer_port(&mut service.replicas[follower], NO_PEERS);
                 service.replicas[follower].reports(Some(NotReadyCode::NoLeader)).await;
             }
             Stage::CutOff => {
-                let others = [leader, 3 - leader - follower];
-                let [one, two] = others.map(|index| other_peer_address(&service.replicas[index]));
+                let others = Vec::from_iter((0..service.replicas.len()).filter(|index| *index != follower));
+                let peers = Vec::from_iter(others.iter().map(|index| other_peer_address(&service.replicas[*index])));
                 others.iter().for_each(|index| service.replicas[*index].signal(Signal::STOP));
                 for index in others {
-                    move_peer_port(&mut service.replicas[index], &format!("--peers={one},{two}"));
+                    move_peer_port(&mut service.replicas[index], &format!("--peers={}", peers.join(",")));
                 }
                 service.replicas[leader].reports(None).await;
                 service.replicas[follower].reports(Some(NotReadyCode::NoLeader)).await;
@@ -90,7 +117,7 @@ impl Stage {
             }
             Stage::Removed => {
                 change(service, Change::Remove { slot }).await;
-                until_removal_is_published(&service.replicas[follower]).await;
+                until_removal_is_published(&service.replicas[follower], admin).await;
             }
             Stage::RemovedWhileAway => {
                 service.replicas[follower].signal(Signal::STOP);
@@ -99,20 +126,12 @@ impl Stage {
                 eventually("the leader has given up its connection", is_lost).await;
                 change(service, Change::Remove { slot }).await;
                 service.replicas[follower].signal(Signal::CONT);
-                until_removal_is_published(&service.replicas[follower]).await;
+                until_removal_is_published(&service.replicas[follower], admin).await;
             }
             Stage::Retired => retire(&mut service.replicas[follower]).await,
         }
         follower
     }
-}
-
-async fn newcomer(service: &mut Service, options: &[&str]) -> usize {
-    let index = service.newcomer();
-    options.iter().for_each(|option| service.replicas[index].option(option));
-    service.replicas[index].start();
-    service.replicas[index].up().await;
-    index
 }
 
 fn restart(replica: &mut Replica, option: &str) {
@@ -132,8 +151,12 @@ fn move_peer_port(replica: &mut Replica, peers: &str) {
 }
 
 /// The status is fresh, but the front ends learn of a change up to a tenth of a second later.
-async fn until_removal_is_published(replica: &Replica) {
+async fn until_removal_is_published(replica: &Replica, admin: Option<&SigningClient>) {
     replica.reports(Some(NotReadyCode::Removed)).await;
+    if admin.is_some() {
+        let has_no_key = async || replica.log().contains("destroyed its key").then_some(());
+        return eventually("the replica has destroyed its key", has_no_key).await;
+    }
     let is_refused = |status: tonic::Status| status.code() == Code::Unavailable && status.message().contains("removed");
     eventually("the replica names its removal", async || replica.get("key").await.is_err_and(is_refused).then_some(()))
         .await;

@@ -3,6 +3,7 @@
 //! `tests/libraries/test_stages.py` does the same for the other libraries and the CLI, and adds proxies and a replica
 //! that compiles code.
 
+mod byzantine;
 mod life;
 mod probes;
 
@@ -47,6 +48,12 @@ stages! {
     of_another_service: Foreign meets [];
 }
 
+#[tokio::test]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_loading() {
+    join(check(Stage::Loading, KEY_VALUE, &[]), check(Stage::Loading, Genesis::ETCD, &[])).await;
+}
+
 async fn check(stage: Stage, machine: &str, met: &[Need]) {
     let is_etcd = machine == Genesis::ETCD;
     // Only the key-value store can be made to diverge, and etcd's clients cannot name their service.
@@ -57,7 +64,7 @@ async fn check(stage: Stage, machine: &str, met: &[Need]) {
     let leader = service.leader().await;
     let follower = (leader + 1) % 3;
     let streams = probes::open_streams(&service.replicas[follower], is_etcd).await;
-    let subject = stage.enter(&mut service, leader, follower).await;
+    let subject = stage.enter(&mut service, None, leader, follower).await;
     let (replica, id) = (&service.replicas[subject], service.genesis.as_ref().expect("a genesis").service);
 
     let calls = if is_etcd { probes::etcd(replica) } else { probes::lockstep(replica, id) };

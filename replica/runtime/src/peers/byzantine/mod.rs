@@ -50,11 +50,14 @@ struct Share {
     batches: Arc<Semaphore>,
     /// The peer address and the direct address that the member last stated, and the time at which they changed.
     addresses: Option<([String; 2], Instant)>,
+    /// The peer address that the member last stated for each other one, and the time at which it changed.
+    hearsay: BTreeMap<Slot, (String, Instant)>,
 }
 
 impl Default for Share {
     fn default() -> Self {
-        Share { connections: Vec::new(), batches: Arc::new(Semaphore::new(BATCHES_MAX)), addresses: None }
+        let batches = Arc::new(Semaphore::new(BATCHES_MAX));
+        Share { connections: Vec::new(), batches, addresses: None, hearsay: BTreeMap::new() }
     }
 }
 
@@ -109,6 +112,31 @@ impl ByzantinePeers {
     pub(super) fn advertisers_of(&self, address: &str) -> Vec<Slot> {
         let advertises = |share: &Share| share.addresses.as_ref().is_some_and(|([peer, _], _)| peer == address);
         lock(&self.shares).iter().filter(|(_, share)| advertises(share)).map(|(slot, _)| *slot).collect()
+    }
+
+    /// Records the address that `teller` states for another member. It may be false, so it replaces only what the same
+    /// teller has stated before.
+    pub(super) fn admit_hearsay(&self, teller: Slot, slot: Slot, address: &str) -> bool {
+        let history = self.history();
+        if !is_valid_address(address) || history.newest().member(slot).is_none() {
+            return false;
+        }
+        let mut shares = lock(&self.shares);
+        let hearsay = &mut shares.entry(teller).or_default().hearsay;
+        hearsay.retain(|slot, _| history.newest().member(*slot).is_some());
+        match hearsay.get(&slot) {
+            Some((known, _)) if known == address => {}
+            Some((_, since)) if since.elapsed() < MOVE_INTERVAL => return false,
+            _ => _ = hearsay.insert(slot, (address.to_owned(), Instant::now())),
+        }
+        true
+    }
+
+    /// Returns the members that are said to have an address.
+    pub(super) fn said_to_have(&self, address: &str) -> Vec<Slot> {
+        let shares = lock(&self.shares);
+        let hearsay = shares.values().flat_map(|share| &share.hearsay);
+        hearsay.filter(|(_, (known, _))| known == address).map(|(slot, _)| *slot).collect()
     }
 
     /// Waits until a member may submit another batch of messages.
@@ -169,9 +197,16 @@ pub(super) fn authenticate(hello: &v1::PeerHello, key: Option<PublicKey>) -> Res
     if key.map(|key| key.replica_id()) != Some(replica) {
         return Err(HelloError::WrongKey { replica });
     }
-    let is_valid = |text: &String| text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
     let addresses = [&hello.client_address, &hello.peer_address, &hello.direct_address];
-    if addresses.into_iter().all(is_valid) { Ok(()) } else { Err(HelloError::InvalidAddress { replica }) }
+    if addresses.into_iter().all(|it| is_valid_address(it)) {
+        Ok(())
+    } else {
+        Err(HelloError::InvalidAddress { replica })
+    }
+}
+
+fn is_valid_address(text: &str) -> bool {
+    text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 #[cfg(test)]
