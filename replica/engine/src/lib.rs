@@ -30,6 +30,7 @@
 //! | `requests` | In the crash model: tracks client requests from arrival to reply |
 //! | `receipts` | In the Byzantine model: signs statements, and answers frames once f+1 statements match |
 //! | [`execution`] | Owns the replicated state and lends it to the tasks that apply blocks and answer reads |
+//! | `lag` | In the crash model: notices that a follower stays too far behind to hold reads |
 //! | `ticker`, `features` | Measure the service clock on the leader, and decide when it may raise the feature level |
 //! | [`links`] | Measures the network, adapts timeouts to it, and lets urgent messages overtake data |
 //! | [`snapshots`] | Takes, agrees on, serves and fetches snapshots, and decides how far to compact the log |
@@ -57,6 +58,7 @@ pub mod fence;
 pub mod identity;
 pub mod jobs;
 pub mod key;
+mod lag;
 pub mod links;
 pub mod log;
 pub mod message;

@@ -75,6 +75,8 @@ pub struct Status {
     pub is_cut_off: bool,
     /// True if it refuses linearizable reads, because its state will not be current soon.
     pub refuses_reads: bool,
+    /// True if its disk does not complete writes. Unlike `not_ready`, a standby reports it too.
+    pub has_stalled_disk: bool,
     /// The time that this replica would give to a block or a query.
     pub time: LogTime,
     /// The comparison of the wall clock with the time of the service.

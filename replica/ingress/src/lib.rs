@@ -407,7 +407,7 @@ impl Ingress {
             EngineRefusal::Rebuilding => (
                 Reason::NotStarted,
                 true,
-                "this replica is rebuilding its state or compiling code; retry, or try another replica".to_owned(),
+                "this replica is catching up or compiling code; retry, or try another replica".to_owned(),
             ),
             EngineRefusal::Deadline { never_proposed } => {
                 (Reason::Deadline, never_proposed, format!("timed out; {}", executed(never_proposed)))

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use lockstep_consensus::{RoleName, Standing};
@@ -147,7 +148,13 @@ impl Running {
     /// Returns whether this replica knows that it was removed. Its state never changes again.
     #[inline]
     pub fn is_removed(&self) -> bool {
-        self.published.summary.borrow().standing == Standing::Removed
+        self.published.essentials.is_removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the highest feature level that this replica has applied.
+    #[inline]
+    pub fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel::new(self.published.essentials.level.load(Ordering::Relaxed)).max(FeatureLevel::BASE)
     }
 
     /// Returns whether the service runs uploaded code.
@@ -169,6 +176,27 @@ pub struct Published {
     pub applied: watch::Receiver<Height>,
     /// The settings of etcd's authentication at that height.
     pub etcd_auth: watch::Receiver<lockstep_etcd::auth::Settings>,
+    /// What every request needs of all this.
+    pub essentials: Arc<Essentials>,
+}
+
+/// The facts that every request checks, which therefore take no lock.
+#[derive(Default)]
+pub struct Essentials {
+    is_removed: AtomicBool,
+    level: AtomicU16,
+}
+
+impl Essentials {
+    /// Records the standing of a summary that is about to be published.
+    pub fn set_standing(&self, standing: Standing) {
+        self.is_removed.store(standing == Standing::Removed, Ordering::Relaxed);
+    }
+
+    /// Records the feature level of a view that is about to be published. A lower one, as in a rebuild, is ignored.
+    pub fn raise_level(&self, level: FeatureLevel) {
+        self.level.fetch_max(level.get(), Ordering::Relaxed);
+    }
 }
 
 impl Published {
@@ -209,6 +237,8 @@ pub struct Summary {
     pub is_halted: bool,
     /// Whether it cannot execute the state machine's code.
     pub is_stalled: bool,
+    /// Whether its disk does not complete writes.
+    pub has_stalled_disk: bool,
     /// Whether the table of idempotency keys is full.
     pub has_full_key_table: bool,
 }

@@ -83,7 +83,7 @@ pub enum Refusal {
     LeaderLost,
     /// This replica is fenced and does not serve reads.
     Fenced,
-    /// This replica is replaying its log, fetching a snapshot or compiling code, so a read would wait for long.
+    /// This replica is catching up, fetching a snapshot or compiling code, so a read would wait for long.
     Rebuilding,
     /// The deadline passed.
     Deadline {

@@ -1,4 +1,4 @@
-//! Notices a disk that hangs or fails while the log is idle, for diagnosis only.
+//! Notices a disk that hangs or fails while the log is idle. The replica first warns, and then is not ready.
 //!
 //! The probe overwrites and syncs a file of its own. A probe through the log would add blocks to every archive.
 
@@ -16,12 +16,16 @@ use rustix::io::Errno;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::core::Control;
 use crate::process::Process;
 
 /// The time between two probes.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time after which a probe counts as hanging.
 const STALL_AFTER: Duration = Duration::from_secs(3);
+/// The time after which it counts as failed. Replicas often share their storage and would all turn unready together, so
+/// this is as long as a client waits for a write by default.
+const FAIL_AFTER: Duration = Duration::from_secs(10);
 
 /// The result of the last probe.
 #[derive(Default)]
@@ -32,25 +36,33 @@ impl DiskProbe {
         self.0.borrow().clone()
     }
 
-    async fn observe(&self, write: impl Future<Output = io::Result<()>>) {
+    /// Waits for a test write, and tells `report` whether it has failed.
+    async fn observe(&self, write: impl Future<Output = io::Result<()>>, report: impl Fn(bool)) {
         let warn = |message| Some(Warning::new(WarningKind::DiskStalled, true, message));
         let mut write = std::pin::pin!(write);
         let result = match timeout(STALL_AFTER, &mut write).await {
             Ok(result) => result,
             Err(_) => {
                 self.0.send_replace(warn(format!("its disk has not finished a test write within {STALL_AFTER:?}")));
-                write.await
+                match timeout(FAIL_AFTER - STALL_AFTER, &mut write).await {
+                    Ok(result) => result,
+                    Err(_) => {
+                        report(true);
+                        write.await
+                    }
+                }
             }
         };
         // A full disk has its own warnings.
         let error = result.err().filter(|it| !matches!(it.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded));
+        report(error.is_some());
         self.0.send_replace(error.and_then(|error| warn(format!("its disk failed a test write: {error}"))));
     }
 }
 
 /// Probes the disk whenever the log has not grown for an interval, and until a warning has ended.
 pub(crate) async fn run(process: &Process) -> Infallible {
-    let (mut file, mut last_head) = (None::<Arc<File>>, None);
+    let (mut file, mut last_head) = (None::<File>, None);
     loop {
         sleep(INTERVAL).await;
         let Some(head) = process.last_status().map(|status| status.head) else { continue };
@@ -67,13 +79,23 @@ pub(crate) async fn run(process: &Process) -> Infallible {
                     {
                         None
                     }
-                    created => Some(Arc::new(created?)),
+                    created => Some(created?),
                 };
             }
-            let Some(file) = file.clone() else { return Ok(()) };
-            blocking(move || file.write_all_at(&[1], 0).and_then(|()| file.sync_data())).await
+            let Some(open) = file.take() else { return Ok(()) };
+            // A file whose write has failed may stay unusable, so the next probe then creates another.
+            file = Some(
+                blocking(move || open.write_all_at(&[1], 0).and_then(|()| open.sync_data()).map(|()| open)).await?,
+            );
+            Ok(())
         };
-        process.disk_probe.observe(write).await;
+        let report = |has_failed| {
+            if let Some(running) = process.running() {
+                // The core loop may have stopped already.
+                let _ = running.core.control.send(Control::DiskTested { has_failed });
+            }
+        };
+        process.disk_probe.observe(write, report).await;
     }
 }
 
@@ -82,20 +104,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn warning_lasts_while_a_write_hangs_or_fails() {
-        let probe = DiskProbe::default();
+    async fn warning_and_failure_last_while_a_write_hangs_or_fails() {
+        let (probe, has_failed) = (DiskProbe::default(), std::cell::Cell::new(false));
+        let (state, report) = (|| (probe.warning().is_some(), has_failed.get()), |result| has_failed.set(result));
         let slow = async {
-            for is_late in [false, true] {
-                sleep(STALL_AFTER * 3 / 4).await;
-                assert_eq!(probe.warning().is_some(), is_late);
+            for (seconds, expected) in [(2, (false, false)), (7, (true, false)), (2, (true, true))] {
+                sleep(Duration::from_secs(seconds)).await;
+                assert_eq!(state(), expected);
             }
             Ok(())
         };
-        probe.observe(slow).await;
-        assert_eq!(probe.warning(), None);
-        for (kind, warns) in [(ErrorKind::ReadOnlyFilesystem, true), (ErrorKind::StorageFull, false)] {
-            probe.observe(async { Err(kind.into()) }).await;
-            assert_eq!(probe.warning().is_some(), warns);
+        probe.observe(slow, report).await;
+        assert_eq!(state(), (false, false));
+        for (kind, fails) in [(ErrorKind::ReadOnlyFilesystem, true), (ErrorKind::StorageFull, false)] {
+            probe.observe(async { Err(kind.into()) }, report).await;
+            assert_eq!(state(), (fails, fails));
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Breaks each thing that a health check vouches for, and asks all of them. `threads` does so for a hung core thread.
 
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
@@ -8,7 +11,7 @@ use lockstep_etcd::pb::cluster_client::ClusterClient;
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_etcd::pb::maintenance_client::MaintenanceClient;
 use lockstep_tls::{Authority, Identity, Pem, Validity};
-use lockstep_types::{Change, Genesis};
+use lockstep_types::{Change, Genesis, NotReadyCode};
 use lockstep_wire::v1;
 use rustix::process::Signal;
 use tokio::net::TcpStream;
@@ -121,6 +124,47 @@ async fn standby_and_removed_member_are_not_ready() {
     shows(&service.replicas[index], &[&HEALTHY[..], &LIVE].concat(), &[&READY[..], &SERVING].concat()).await;
     change(&service, Change::Remove { slot }).await;
     shows(&service.replicas[index], &LIVE, &readiness()).await;
+}
+
+/// An idle replica has only the test writes of its disk probe to go by.
+#[tokio::test]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_disk_that_hangs_or_fails_fails_every_check_but_liveness() {
+    let mut service = Service::stopped(1);
+    service.newcomer();
+    service.replicas.iter_mut().for_each(Replica::start);
+    // While this link dangles, the probe tries again and again to create its file.
+    let target = |replica: &Replica| replica.data.with_added_extension("obstacle").join("file");
+    for replica in &service.replicas {
+        replica.up().await;
+        symlink(target(replica), replica.data.join("ballast.tmp")).expect("create the link");
+    }
+    let standby = service.replicas.pop().expect("two replicas");
+    service.bootstrap_with(|genesis| genesis.machine = Genesis::ETCD.to_owned()).await;
+    service.replicas.push(standby);
+    add(&service, 1).await;
+
+    let check = async |replica: &Replica, usual: &[&str]| {
+        let (directory, moved) =
+            (replica.data.with_added_extension("obstacle"), replica.data.with_added_extension("moved"));
+        // Opening a directory fails. Opening a named pipe hangs until it has a reader, and its success removes the link.
+        for program in ["mkdir", "mkfifo"] {
+            shows(replica, usual, &[]).await;
+            fs::create_dir(&moved).expect("create the directory");
+            assert!(Command::new(program).arg(moved.join("file")).status().expect("a basic tool").success());
+            fs::rename(&moved, &directory).expect("move the directory");
+            shows(replica, &LIVE, &readiness()).await;
+            if usual != HEALTHY {
+                replica.reports(Some(NotReadyCode::DiskStalled)).await;
+            }
+            fs::rename(&directory, &moved).expect("move the directory");
+            drop(fs::File::options().read(true).write(true).open(moved.join("file")));
+            fs::remove_dir_all(&moved).expect("remove the directory");
+        }
+        shows(replica, usual, &[]).await;
+    };
+    let all = readiness();
+    tokio::join!(check(&service.replicas[0], &all), check(&service.replicas[1], &HEALTHY));
 }
 
 #[tokio::test]

@@ -137,6 +137,11 @@ impl Call {
         }
         let cause = match self.api.running() {
             Err(refusal) => return refusal,
+            Ok(running) if self.api.has_leader() && !running.published.summary.borrow().is_rebuilding => {
+                return Status::unavailable(
+                    "lockstep: this replica has no current state; retry, or try another replica",
+                );
+            }
             Ok(_) if self.api.has_leader() => "",
             Ok(_) if is_starting => ", and has found no leader since it started",
             Ok(_) => return Error::NoLeader.into(),

@@ -78,6 +78,11 @@ pub enum Event {
     HandOver(Option<Slot>),
     /// The host has measured its memory and its disk. It should do so several times a second.
     Measured(Resources),
+    /// The host has tested the disk, which an idle log does not use.
+    DiskTested {
+        /// Whether a write has failed or hangs.
+        has_failed: bool,
+    },
 }
 
 impl<D: Disk> Engine<D> {
@@ -144,6 +149,7 @@ impl<D: Disk> Engine<D> {
                 self.notify(now, Notice::Disconnected(peer));
             }
             Event::Dismissed => self.is_dismissed = true,
+            Event::DiskTested { has_failed } => self.has_failed_disk_test = has_failed,
             Event::Unsent(to, id) => {
                 if let Some(requests) = self.model.requests() {
                     requests.on_forward_failed(to, id);

@@ -8,6 +8,7 @@ use super::Engine;
 use crate::client::Refusal;
 use crate::consensus::ConsensusView;
 use crate::execution::{ExecutedBlock, TaskDone};
+use crate::lag::Standpoint;
 use crate::log::ReadError;
 use crate::model::{Model, Notice};
 use crate::output::AppliedBlock;
@@ -48,6 +49,9 @@ impl<D: Disk> Engine<D> {
             self.publish_view();
         }
         self.start_reads(now);
+        if self.lag.is_due(now) {
+            self.lag.check(now, self.standpoint(now));
+        }
         let refusal = self.read_refusal();
         if let (false, Some(refusal)) = (std::mem::replace(&mut self.refuses_reads, refusal.is_some()), refusal)
             && let Some(requests) = self.model.requests()
@@ -82,8 +86,21 @@ impl<D: Disk> Engine<D> {
             return Some(Refusal::Fenced);
         }
         let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > self.ready_lag_max());
-        (is_replaying || self.execution.stall().is_some() || self.snapshots.is_fetching())
+        (is_replaying || self.lag.is_lasting() || self.execution.stall().is_some() || self.snapshots.is_fetching())
             .then_some(Refusal::Rebuilding)
+    }
+
+    /// Returns where this replica stands, if it follows a leader in the crash model.
+    fn standpoint(&self, now: Moment) -> Option<Standpoint> {
+        let Model::Crash(crash) = &self.model else { return None };
+        self.leader(now).filter(|leader| *leader != self.model.me())?;
+        Some(Standpoint {
+            leader_head: self.model.diagnostics(now).leader_contact?.1.height,
+            head: self.model.chain().head().height,
+            applied: self.execution.applied(),
+            usual_lag: self.ready_lag_max(),
+            arrival_wait: crash.requests.election_wait(),
+        })
     }
 
     fn may_answer_reads(&self) -> bool {

@@ -42,6 +42,7 @@ use crate::divergence::Divergence;
 use crate::execution::Execution;
 use crate::features::Features;
 use crate::jobs::Job;
+use crate::lag::Lag;
 use crate::links::Links;
 use crate::log::{Log, ReadError};
 use crate::message::PeerMessage;
@@ -88,6 +89,9 @@ pub struct Engine<D: Disk> {
     is_fenced: bool,
     /// Whether reads were being refused at the last poll.
     refuses_reads: bool,
+    lag: Lag,
+    /// Whether the host's last test write has failed or hangs.
+    has_failed_disk_test: bool,
     /// Whether a peer has reported this replica's removal, which its own log may never show.
     is_dismissed: bool,
 

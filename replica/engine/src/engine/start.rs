@@ -27,6 +27,7 @@ use crate::execution::Execution;
 use crate::features::Features;
 use crate::fence::{self, Fence, FenceError};
 use crate::identity::{Identity, IdentityError};
+use crate::lag::Lag;
 use crate::links::Links;
 use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
 use crate::log::{BaseKind, Log, LogError, reservation, wal_id};
@@ -184,6 +185,8 @@ impl<D: Disk> Engine<D> {
             snapshots_unchecked: false,
             is_fenced: false,
             refuses_reads: false,
+            lag: Lag::default(),
+            has_failed_disk_test: false,
             is_dismissed: false,
             limits: options.batch_limits,
             election_timeout,

@@ -66,6 +66,7 @@ impl<D: Disk> Engine<D> {
             is_rebuilding: self.is_rebuilding(),
             is_cut_off: matches!(&self.model, Model::Crash(crash) if crash.requests.is_cut_off(now, &crash.consensus)),
             refuses_reads: self.read_refusal().is_some(),
+            has_stalled_disk: diagnostics.disk_stall.is_some() || self.has_failed_disk_test,
             time: self.clock.read(now).time,
             clock: self.clock.status(now, self.model.chain().log_time()),
             snapshots: self.snapshot_status(),
@@ -250,6 +251,9 @@ impl<D: Disk> Engine<D> {
             let text = format!("its disk has not finished a write for {} s", stall / 1_000_000);
             return Some((NotReadyCode::DiskStalled, text));
         }
+        if self.has_failed_disk_test {
+            return reason(NotReadyCode::DiskStalled, "its disk has failed a test write, or has not finished it");
+        }
         let rebuilding = || {
             let wait = if self.execution.lacks_floor() { ", and waits for a quorum to confirm how far" } else { "" };
             self.is_rebuilding().then(|| (NotReadyCode::Lagging, format!("is rebuilding its state{wait}")))
@@ -264,7 +268,7 @@ impl<D: Disk> Engine<D> {
         }
         let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
         let lag = leader_head.above(self.execution.applied());
-        (lag > self.ready_lag_max())
+        (lag > self.ready_lag_max() || self.lag.is_lasting())
             .then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
             .or_else(rebuilding)
     }

@@ -235,7 +235,8 @@ impl Requests {
         self.reads.retry_overdue(now, delay, &mut self.pending);
     }
 
-    fn election_wait(&self) -> u64 {
+    /// Returns the microseconds for which requests wait for a leader. They grow on a slow network.
+    pub fn election_wait(&self) -> u64 {
         NO_LEADER_TIMEOUT.max(self.timing.election) + self.timing.delay
     }
 

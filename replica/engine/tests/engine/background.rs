@@ -41,6 +41,23 @@ fn slow_task_on_the_leader_causes_no_election() {
 }
 
 #[test]
+fn reads_wait_for_a_block_that_is_slow_everywhere_but_not_for_one_slow_follower() {
+    let (mut group, _) = start();
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    (1..=3).for_each(|number| group.pause_task(number, true));
+    group.send(leader, put("key".into()));
+    group.run_for_ms(100);
+    let read = group.send(follower, get("key"));
+    group.run_for_ms(4_000);
+    assert_eq!(group.answers.get(&read), None);
+
+    (1..=3).for_each(|number| group.pause_task(number, number == follower));
+    group.write_values(40, 1);
+    group.run_for_ms(100);
+    assert_eq!(group.answers.get(&read), Some(&Answer::Refused(Refusal::Rebuilding)));
+}
+
+#[test]
 fn backlog_makes_the_leader_collect_commands() {
     let (mut group, _) = start();
     let leader = group.leader().unwrap();

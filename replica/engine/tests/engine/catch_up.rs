@@ -4,10 +4,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use lockstep_consensus::Message;
-use lockstep_engine::{BatchLimits, EngineOptions, PeerMessage};
-use lockstep_types::BlockRef;
+use lockstep_engine::{Answer, BatchLimits, EngineOptions, Operation, PeerMessage, Refusal, Token};
+use lockstep_types::{BlockRef, Genesis, Height, NotReadyCode};
 
-use crate::group::Group;
+use crate::group::{Group, slot};
 use crate::scripted::{Host, empty_block, from_peer, view};
 
 /// Returns a follower that has just learned that thousands of its blocks are committed. Also returns its head, and the
@@ -65,4 +65,49 @@ fn lagging_replica_applies_blocks_while_it_fetches_the_rest() {
     let status = group.status(follower);
     assert_eq!(status.snapshots.counters.installed, 0);
     assert!(status.head.above(missed_from) < tip.above(missed_from) / 2, "{} of {tip} were fetched", status.head);
+}
+
+const REFUSED: Answer = Answer::Refused(Refusal::Rebuilding);
+
+#[test]
+fn follower_that_catches_up_for_long_refuses_reads() {
+    let batch_limits = BatchLimits { serve: 1, ..BatchLimits::default() };
+    let mut group = Group::stopped(3, EngineOptions { batch_limits, ..EngineOptions::default() });
+    group.genesis.snapshot_bytes = Genesis::SNAPSHOT_BYTES;
+    (1..=3).for_each(|number| group.up(number));
+    group.until_quiescent();
+    let follower = group.follower();
+    group.partitions.extend((1..=3).map(|other| (slot(follower), slot(other))));
+    group.write_values(300, 1);
+    group.shape([follower], 20, 0);
+    group.partitions.clear();
+
+    let began = group.now;
+    assert_eq!(group.ask(follower, Operation::Barrier), REFUSED);
+    assert!(group.now.since(began) < 1_500_000);
+    let read = group.send(follower, Operation::Barrier);
+    group.turn();
+    assert_eq!(group.answers.get(&read), Some(&REFUSED), "a later read does not wait");
+    let status = group.status(follower);
+    assert_eq!((status.refuses_reads, status.not_ready_code), (true, Some(NotReadyCode::Lagging)));
+
+    group.until("the follower is ready", |group| group.status(follower).not_ready.is_none());
+    assert_eq!(group.ask(follower, Operation::Barrier), Answer::Read(Bytes::new()));
+}
+
+#[test]
+fn follower_that_gets_heartbeats_but_no_blocks_refuses_reads() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut host, view) = (Host::following(folder.path()), view(1, 2));
+    let head = empty_block(view, BlockRef::GENESIS).reference();
+    host.ask(1, Operation::Barrier);
+    let mut replies_after = |millis: u64| {
+        for _ in 0..millis / 50 {
+            host.now = host.now.plus(50_000);
+            host.receive(Message::Heartbeat { view, round: 1, head, committed: head, acknowledged: Height::ZERO });
+        }
+        host.replies.clone()
+    };
+    assert_eq!(replies_after(2_500), [], "a large block may take this long");
+    assert_eq!(replies_after(1_000), [(Token(1), REFUSED)]);
 }

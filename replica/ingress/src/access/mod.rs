@@ -41,7 +41,6 @@ pub(super) use sessions::{Cancellations, Screen, Verdict};
 pub use users::{Permissions, User};
 
 use crate::Ingress;
-use crate::replica::Running;
 use calls::Need;
 
 /// The metadata entry that tells the check of the admin token that the caller's certificate has the role admin.
@@ -128,16 +127,8 @@ impl Access {
     /// Adds the caller and the source to an operation, as far as the service has a use for them.
     #[inline]
     pub(super) fn attribute(&self, ingress: &Ingress, account: &Account, operation: Operation) -> Operation {
-        let has_shares = |running: &Running| {
-            running
-                .published
-                .views
-                .borrow()
-                .as_ref()
-                .is_some_and(|view| view.status().feature_level >= FeatureLevel::DEADLINES)
-        };
         let needs_source = matches!(&operation, Operation::Command(command) if Source::matters_for(command))
-            && ingress.running().is_some_and(has_shares);
+            && ingress.running().is_some_and(|running| running.feature_level() >= FeatureLevel::DEADLINES);
         match self.with_caller(operation) {
             Operation::Command(command) if needs_source => Operation::Command(self.source(account).wrap(&command)),
             operation => operation,

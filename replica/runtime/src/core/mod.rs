@@ -32,7 +32,7 @@ use lockstep_engine::log::ReadError;
 use lockstep_engine::{DivergenceStatus, Engine, Event, Job, Output, PeerMessage, StateDoubt, Status};
 use lockstep_replica_ingress::clock::Clock;
 use lockstep_replica_ingress::queue::{ClientInlet, ClientRequest};
-use lockstep_replica_ingress::replica::{Published, Summary};
+use lockstep_replica_ingress::replica::{Essentials, Published, Summary};
 use lockstep_replica_net::threads::ExitOnPanic;
 use lockstep_types::Epoch;
 use lockstep_wal::{Disk, FileDisk};
@@ -127,7 +127,9 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     let (mut machine, views) = MachineMonitor::new(Arc::clone(&metrics), status.borrow().head);
     let (summarize, summary) = watch::channel(summary(&status.borrow()));
     let (applied, etcd_auth) = inspector.subscribe();
-    let published = Published { summary, views, applied, etcd_auth };
+    let essentials = Arc::new(Essentials::default());
+    essentials.set_standing(status.borrow().standing);
+    let published = Published { summary, views, applied, etcd_auth, essentials: Arc::clone(&essentials) };
     let (handle, queues) =
         queues::queues(max_queued_bytes, clients.batches, status, published, Arc::clone(&last_iteration));
     machine.last_timer_failure = handle.timer_failure.clone();
@@ -151,6 +153,7 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
         jobs,
         publish,
         summarize,
+        essentials,
         published: clock.now(),
         last_iteration,
         tasks,
@@ -185,6 +188,7 @@ struct Core<D: Disk> {
     jobs: std::sync::mpsc::Sender<Job>,
     publish: watch::Sender<Status>,
     summarize: watch::Sender<Summary>,
+    essentials: Arc<Essentials>,
     published: Moment,
     last_iteration: Arc<AtomicU64>,
     tasks: TaskRunners,
@@ -267,6 +271,7 @@ impl<D: Disk> Core<D> {
                 Control::Executed(done) => self.engine.handle(now, Event::Executed(done)),
                 Control::Measured(resources) => self.engine.handle(now, Event::Measured(resources)),
                 Control::Dismissed => self.engine.handle(now, Event::Dismissed),
+                Control::DiskTested { has_failed } => self.engine.handle(now, Event::DiskTested { has_failed }),
                 Control::HandOver(target) => self.engine.handle(now, Event::HandOver(target)),
                 // The caller may have gone away, so send errors are ignored.
                 Control::Change(change, expected, reply) => {
@@ -424,6 +429,7 @@ impl<D: Disk> Core<D> {
         // A caller may read the view as soon as it has its reply.
         if let Some(view) = view {
             self.peers.raise_level(view.status().feature_level);
+            self.essentials.raise_level(view.status().feature_level);
             self.machine.publish(*view);
         }
         // A rebuild ends after the front ends have the new view, and before a client has a reply from it.
@@ -474,6 +480,7 @@ impl<D: Disk> Core<D> {
         self.metrics.observe_status(&status);
         self.published = now;
         // An admin call that has waited for the status must not be followed by a call that sees an older summary.
+        self.essentials.set_standing(status.standing);
         self.summarize.send_replace(summary(&status));
         self.publish.send_replace(status);
     }
@@ -504,6 +511,7 @@ pub(crate) fn summary(status: &Status) -> Summary {
         refuses_reads: status.refuses_reads,
         is_halted: status.divergence.as_ref().is_some_and(|divergence| divergence.state != StateDoubt::Over),
         is_stalled: status.stall.is_some(),
+        has_stalled_disk: status.has_stalled_disk,
         has_full_key_table: status.symptoms.tables.keys_percent >= 100,
     }
 }

@@ -50,6 +50,8 @@ pub(crate) enum Control {
     CheckPeer(PeerProcess, oneshot::Sender<Result<(), Rollback>>),
     /// A peer has reported that this replica was removed.
     Dismissed,
+    /// The disk probe has a result.
+    DiskTested { has_failed: bool },
     /// Return the engine's current status.
     Status(oneshot::Sender<Status>),
     /// Look up a session in the applied state.

@@ -135,8 +135,12 @@ async fn read_state(call: &Call, purpose: Purpose) -> Result<(), Status> {
 /// was damaged. Stopping the next replica could then cost the quorum.
 async fn check_ready(call: &Call) -> Result<(), Status> {
     let (ingress, summary) = (&call.api.ingress, call.api.overview().await?.summary);
-    if ingress.obstacle().is_none() && (summary.is_ready || summary.standing == Standing::Standby) {
+    let is_standby = summary.standing == Standing::Standby;
+    if ingress.obstacle().is_none() && (summary.is_ready || (is_standby && !summary.has_stalled_disk)) {
         return Ok(());
+    }
+    if is_standby && summary.has_stalled_disk {
+        return Err(Status::unavailable("lockstep: this replica cannot write to its disk"));
     }
     let reason = ingress.readiness(&call.access).ok().and_then(|(_, reason)| reason);
     Err(Status::unavailable(format!(

@@ -1,0 +1,62 @@
+//! Notices that a follower stays behind its leader for so long that clients had better read elsewhere.
+//!
+//! A number of blocks cannot show that: a busy follower applies dozens within milliseconds, and one block can take
+//! seconds on all replicas. The follower therefore notes the leader's head, and measures how long it needs to apply that.
+
+use lockstep_consensus::Moment;
+use lockstep_types::Height;
+
+/// The microseconds between two checks.
+const CHECK_INTERVAL: u64 = 50_000;
+/// The microseconds for which a follower that is many blocks behind still holds reads.
+const CATCH_UP_WAIT: u64 = 1_000_000;
+
+/// Where a follower stands.
+pub(crate) struct Standpoint {
+    pub leader_head: Height,
+    pub head: Height,
+    pub applied: Height,
+    /// The number of unapplied blocks that a slow block or a slow quorum can explain.
+    pub usual_lag: u64,
+    /// The microseconds within which any block should arrive.
+    pub arrival_wait: u64,
+}
+
+/// The measurement.
+#[derive(Debug, Default)]
+pub(crate) struct Lag {
+    /// A head of the leader that is not applied yet, and the time at which it was noted.
+    goal: Option<(Height, Moment)>,
+    check_at: Moment,
+    is_lasting: bool,
+}
+
+impl Lag {
+    #[inline]
+    pub fn is_due(&self, now: Moment) -> bool {
+        now >= self.check_at
+    }
+
+    /// Returns whether a read would wait for long here, and probably not on the leader.
+    #[inline]
+    pub fn is_lasting(&self) -> bool {
+        self.is_lasting
+    }
+
+    /// Updates the result. A replica that follows no leader has no `standpoint`.
+    pub fn check(&mut self, now: Moment, standpoint: Option<Standpoint>) {
+        self.check_at = now.plus(CHECK_INTERVAL);
+        let Some(Standpoint { leader_head, head, applied, usual_lag, arrival_wait }) = standpoint else {
+            (self.goal, self.is_lasting) = (None, false);
+            return;
+        };
+        // A new leader may have a lower head.
+        if self.goal.take_if(|(goal, _)| *goal <= applied || *goal > leader_head).is_some() {
+            self.is_lasting = false;
+        }
+        let (goal, since) = *self.goal.get_or_insert((leader_head, now));
+        // The result holds until the goal is reached, although the limits change with the network.
+        self.is_lasting |= (leader_head.above(applied) > usual_lag && now.since(since) >= CATCH_UP_WAIT)
+            || (head < goal && now.since(since) >= arrival_wait);
+    }
+}
