@@ -47,7 +47,7 @@ pub(super) enum Pending {
     Reports(usize, Batch),
     /// The answers of a batch whose reports the service has rejected.
     Answers(usize, Batch),
-    Attempt(usize, Attempt),
+    Attempt(usize, Box<Attempt>),
     OldPage,
     OldAttempt(u64),
     OldAnswers(Vec<u64>),
@@ -151,7 +151,7 @@ impl World {
                     Next::Send(attempt) => {
                         let (message, timeout) = (attempt.message.clone(), attempt.timeout.as_micros() as u64 / SPEED);
                         let (_, permit) = self.workload.workers[worker].permits[&message.key.id];
-                        self.send_message(worker, Pending::Attempt(index, attempt), &message, permit, timeout)?;
+                        self.send_message(worker, Pending::Attempt(index, attempt.into()), &message, permit, timeout)?;
                     }
                     Next::Skipped(_, verdict) => self.count_verdict(&verdict),
                 }
@@ -347,7 +347,7 @@ impl World {
                     Sight::Silence => Outcome::Retry(Setback::new("no response", true)),
                 };
                 let (id, jitter) = (attempt.message.key.id, self.random.below(100) as f64 / 100.0);
-                let verdict = self.queue(worker, index).finish(attempt, outcome, now, jitter);
+                let verdict = self.queue(worker, index).finish(*attempt, outcome, now, jitter);
                 self.trace.line(self.now, format_args!("worker {worker} ends an attempt at {id}: {verdict:?}"));
                 self.count_verdict(&verdict);
             }
