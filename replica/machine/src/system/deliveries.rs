@@ -203,6 +203,13 @@ impl System {
         }
     }
 
+    /// Notes that an import brings messages, of whose attempts a worker that was here first knows nothing.
+    pub(super) fn forget_tracking(&mut self) {
+        if self.outbox.untracked.take_if(|last| *last != u64::MAX).is_some() {
+            self.store.delete(&[UNTRACKED]);
+        }
+    }
+
     /// Notes that a worker delivers without recording its attempts.
     pub fn stop_tracking(&mut self) {
         if self.tracks_attempts() && self.outbox.untracked != Some(u64::MAX) {

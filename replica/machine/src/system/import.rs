@@ -63,6 +63,7 @@ impl System {
         value.raw(progress.source.as_bytes()).u64(progress.parts_done).u64(progress.parts).u8(progress.finished.into());
         self.store.put(&[IMPORT], &value.finish());
         self.import = Some(progress);
+        self.forget_tracking();
         if progress.finished {
             for field in FIELDS {
                 self.store.delete(&[IMPORT, field as u8]);

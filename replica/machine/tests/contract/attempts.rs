@@ -11,7 +11,7 @@ use lockstep_types::{Caller, FailureCode, FeatureLevel, Invalid, Outcome};
 
 use crate::outbox::{answer, declare, restart};
 use crate::quota::set_quota;
-use crate::renumbering::restore;
+use crate::renumbering::{restore, restore_into};
 use crate::script::{deploy, events, service_without_code};
 
 /// The milliseconds within which an attempt is over.
@@ -296,6 +296,16 @@ fn restored_message_is_uncertain_and_keeps_its_deadline_and_its_turn() {
     assert_eq!(after(&mut restored, 1), "uncertain-1-after-1 uncertain-2-after-0");
     refuse(&mut restored, 3, 1);
     assert!(after(&mut restored, 0).ends_with("refused-3"));
+}
+
+#[test]
+fn restored_message_is_uncertain_although_a_worker_ran_before_the_restore() {
+    let (mut original, mut empty) = (application(), crate::import::target());
+    original.call("send pay;deadline 1 1000").unwrap();
+    empty.raise_level(FeatureLevel::DEADLINES);
+    empty.control(&declare("worker")).unwrap();
+    assert_eq!(empty.report(&message(&original, 1), attempt(0), Event::begin(0)), Reply::Done);
+    assert_eq!(after(&mut restore_into(empty, &original, 0), 2_000), "uncertain-1-after-0");
 }
 
 #[test]

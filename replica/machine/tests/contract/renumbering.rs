@@ -7,7 +7,11 @@ use crate::import::{source, step, target};
 
 /// Restores `state` at a time after the start of a sandbox.
 pub fn restore(state: &Sandbox, after_ms: u64) -> Sandbox {
-    let mut service = target();
+    restore_into(target(), state, after_ms)
+}
+
+/// Does the same with a service that has been prepared.
+pub fn restore_into(mut service: Sandbox, state: &Sandbox, after_ms: u64) -> Sandbox {
     service.skip(after_ms);
     service.block(&[Command::SetFeatureLevel { level: FeatureLevel::CLOCKS.max(state.executor().feature_level()) }]);
     let replies: Vec<_> = Export::renumbered(state.executor()).steps().map(|it| step(&mut service, it)).collect();

@@ -26,6 +26,7 @@ fn keeps_keys_and_order_through_restarts(spec: Value) {
     let listed = &app.json("outbox list pay")["messages"];
     assert!(listed[0]["attempts"].as_u64() >= Some(2) && listed[1]["attempts"] == 0, "{listed}");
     assert_eq!((&listed[0]["error"], &listed[0]["uncertain"]), (&json!("status 503"), &json!(true)));
+    assert!(app.ok("outbox list pay").contains("UNCERTAIN"));
     stop(dev);
     assert!(down.bodies().iter().all(|body| body == "a"));
 
@@ -112,6 +113,16 @@ fn secret_is_awaited_rotated_and_never_shown() {
 }
 
 #[test]
+fn machine_chooses_a_key_and_the_list_shows_it() {
+    let mock = Mock::new(|_| response(503, &[], ""));
+    let app = App::new(single(), &[destination("pay", &mock.url)]);
+    let _dev = app.start();
+    app.call("header Lockstep-Idempotency-Key order/7 pay - - x");
+    assert_eq!(mock.requests(1)[0].header("idempotency-key"), "order/7");
+    assert_eq!(app.json("outbox list pay")["messages"][0]["key"], "order/7");
+}
+
+#[test]
 fn restart_does_not_repeat_an_old_failure() {
     let mock = Mock::echo();
     let app = App::new(single(), &[destination("pay", &mock.url)]);
@@ -183,6 +194,7 @@ fn another_service_executes_each_message_once_also_after_a_restore() {
     assert!(result.contains("delivery is paused"), "{result}");
     dev.wait_for("ready after");
     assert!(restored.finding("DeliveryPaused").contains("a backlog of 3"));
+    assert_eq!(restored.json("outbox list ledger")["messages"][0]["uncertain"], true);
     restored.ok("outbox resume");
     assert_eq!(restored.answers(3), answers);
     assert_eq!(receiver.ok("query count"), "1");
