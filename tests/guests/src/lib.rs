@@ -98,7 +98,18 @@ pub fn application_with_responses() -> Vec<u8> {
 /// | `stop ID` | Cancels a message | `ok` |
 /// | `details` | | `ok ATTEMPTS UNCERTAIN LAST-STATUS` |
 pub fn application_with_deadlines() -> Vec<u8> {
-    let items = include_str!("deadlines.wat").replace("{application}", &showing_responses("(call $details)"));
+    with_deadlines("(call $details)")
+}
+
+/// Returns an [`application_with_deadlines`] that traps on a certain failure.
+pub fn application_without_certain_failures() -> Vec<u8> {
+    with_deadlines(
+        "(call $details) (if (i32.eqz (i32.or (local.get $status) (i32.load8_u (i32.const 212)))) (then unreachable))",
+    )
+}
+
+fn with_deadlines(amend: &str) -> Vec<u8> {
+    let items = include_str!("deadlines.wat").replace("{application}", &showing_responses(amend));
     component_of_world(DEADLINES_WIT, &extended_text(&items, &["application", "deadlines"]).replace("@0.2.0", "@0.3.0"))
 }
 

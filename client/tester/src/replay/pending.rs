@@ -1,9 +1,9 @@
 //! Runs the work that the last state has left for later, with the active code and with the new one.
 //!
 //! No recorded call shows whether new code understands the timers and messages that it inherits. So the timers fire on
-//! one copy of each service, and the deliveries fail on another. On a third, they succeed if the replay has seen the
-//! response to a similar message. A copy has only one of these, because an answer often cancels a timer, and a
-//! timer an order.
+//! one copy of each service. On two others, the deliveries end in an uncertain and in a certain failure. On a fourth,
+//! they succeed if the replay has seen the response to a similar message. A copy has only one of these, because an
+//! answer often cancels a timer, and a timer an order.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -12,7 +12,7 @@ use lockstep_machine::{Executor, Sandbox, Unavailable};
 use lockstep_types::codec::Reader;
 use lockstep_types::control::{Control, Cursor, Inquiry, Page};
 use lockstep_types::inspect::{self, Inspection, Listing, Range, Timer};
-use lockstep_types::outbox::{BODY_BYTES_MAX, HttpResponse, Message};
+use lockstep_types::outbox::{Answer, BODY_BYTES_MAX, Details, HttpResponse, Message};
 use lockstep_types::{FeatureLevel, LogTime};
 
 use super::differences::{Differences, Selection};
@@ -112,12 +112,24 @@ impl Pending {
             // The failures show which messages the handler does not get to.
             Ok((calls, 0))
         };
-        let runs: [(Run<'_>, _); 3] = [
-            (&|sandbox| fire_timers(probe, sandbox, time), fired),
-            (&|sandbox| answer(probe, sandbox, |_| Some(Err(REASON.to_owned()))), Vec::new()),
-            (&succeed, Vec::new()),
-        ];
-        for (run, earlier) in runs {
+        let fail = |sandbox| answer(probe, sandbox, |_| Some(Err(REASON.to_owned())));
+        let fail_unsent = |sandbox: Sandbox| {
+            probe.replace_answers(unanswered(sandbox.executor()).iter().map(|it| (it.key.id, unsent(it))).collect());
+            let tried = fail(sandbox);
+            probe.replace_answers(HashMap::new());
+            Ok((tried?.0, 0))
+        };
+        // A run that repeats the previous one with a variation adds only the failures that this has not found.
+        let (runs, mut failed): ([(Run<'_>, _, _); 4], _) = (
+            [
+                (&|sandbox| fire_timers(probe, sandbox, time), fired, false),
+                (&fail, Vec::new(), false),
+                (&fail_unsent, Vec::new(), true),
+                (&succeed, Vec::new(), false),
+            ],
+            HashSet::new(),
+        );
+        for (run, earlier, is_variation) in runs {
             let old = first_of_each_kind(run(active.clone())?.0);
             // With the same numbers and seeds, a call differs only if the code does.
             probe.expect(old.iter().map(|call| (call.kind.clone(), call.context)).collect());
@@ -127,11 +139,15 @@ impl Pending {
             let mut by_kind: HashMap<_, _> = old.iter().map(|call| (&call.kind, call)).collect();
             for new in first_of_each_kind(earlier.into_iter().chain(new).collect()) {
                 let old = by_kind.remove(&new.kind);
+                let is_first_failure = new.result.is_err() && failed.insert(new.kind.clone());
+                if is_variation && !is_first_failure {
+                    continue;
+                }
                 let key =
                     old.filter(|_| new.result.is_ok()).and_then(|old| compare::writes(&old.effects, &new.effects));
                 pending.differences.add(shown, old, Some(new), key);
             }
-            for old in old.iter().filter(|call| by_kind.contains_key(&call.kind)) {
+            for old in old.iter().filter(|call| !is_variation && by_kind.contains_key(&call.kind)) {
                 pending.differences.add(shown, Some(old), None, cancelled(old));
             }
         }
@@ -170,6 +186,13 @@ fn fire_timers(probe: &Probe, mut sandbox: Sandbox, time: LogTime) -> Result<Tri
         }
     }
     Ok((calls, waiting.len() as u64))
+}
+
+/// Returns the certain failure of a message.
+fn unsent(message: &Message) -> Answer {
+    let mut answer = message.answer(Err(REASON.to_owned()));
+    answer.details = Some(Details::new(0, false, None));
+    answer
 }
 
 /// Ends each delivery for which there is a result.

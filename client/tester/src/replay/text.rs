@@ -283,7 +283,7 @@ fn pending(f: &mut Formatter<'_>, pending: &Pending) -> fmt::Result {
         let messages = count(*messages, "unanswered message", "unanswered messages");
         let end = match pending.stranded.contains(destination) {
             true => "which the project removes",
-            false => "for which it tries a failure, and the success of a similar message",
+            false => "for which it tries both kinds of failure, and a recorded success",
         };
         writeln!(f, "           {messages} to {destination}, {end}")?;
     }

@@ -344,3 +344,11 @@ fn verdict_counts_the_requests_that_only_the_new_code_rejects() {
     assert_eq!(found["rehearsal"]["newRejections"], 1, "{text}");
     assert!(text.contains("The new code would reject 1 request that succeeded."), "{text}");
 }
+
+#[test]
+fn code_that_fails_only_on_a_certain_failure_fails_the_rehearsal() {
+    let mut watched = paying(&lockstep_guests::application_without_certain_failures(), &["pay"]);
+    watched.calls(&["send pay - - a"]);
+    let (found, text) = watched.finish();
+    assert_eq!(found["rehearsal"]["pending"]["newFailures"], 1, "{text}");
+}
