@@ -2635,8 +2635,12 @@ spec:
                                   nullable: true
                                   type: string
                                   x-kubernetes-validations:
-                                  - message: header must consist of letters, digits, '-' and '_', such as PayPal-Request-Id
-                                    rule: self.matches('^[-_a-zA-Z0-9]+$')
+                                  - message: >-
+                                      header must consist of letters, digits, '-' and '_', such as PayPal-Request-Id,
+                                      and cannot be one with a meaning in HTTP, such as Host or Authorization
+                                    rule: >-
+                                      self.matches('^[-_a-zA-Z0-9]+$') &&
+                                      !self.matches('(?i)^(authorization|connection|expect|forwarded|host|keep-alive|te|trailer|upgrade|x-(original|rewrite)-url|(accept|content|proxy|transfer|x-forwarded)-.*)$')
                                 lifetime:
                                   description: |-
                                     The time for which the destination remembers a key. After that, the worker does not repeat an attempt that may

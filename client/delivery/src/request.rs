@@ -13,8 +13,7 @@ use serde::de::IgnoredAny;
 use crate::secrets::Secret;
 
 const KEY_HEADER: HeaderName = HeaderName::from_static("idempotency-key");
-/// The header in which a machine can give a message a key of its own. It does not leave the worker.
-const OWN_KEY: HeaderName = HeaderName::from_static("lockstep-idempotency-key");
+const OWN_KEY: &str = HttpRequest::OWN_KEY;
 pub const FORM: &str = "application/x-www-form-urlencoded";
 
 /// What all requests to a destination share.
@@ -73,7 +72,8 @@ impl Template {
             let name: HeaderName = name.parse().map_err(|_| invalid())?;
             headers.append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?);
         }
-        let key = self.key_text(key, headers.remove(OWN_KEY))?;
+        headers.remove(OWN_KEY);
+        let key = self.key_text(key, request.own_key())?;
         let body = match &self.idempotency.field {
             Some(field) if !request.body.is_empty() => with_field(&request.body, headers, field, &key)?,
             _ => request.body.clone(),
@@ -94,9 +94,9 @@ impl Template {
     }
 
     /// No release may change the text of a key, or a retry after an upgrade would act again.
-    fn key_text(&self, key: &DeliveryKey, own: Option<HeaderValue>) -> Result<String, String> {
+    fn key_text(&self, key: &DeliveryKey, own: Option<&str>) -> Result<String, String> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
-        let key = match own.as_ref().map(|own| own.to_str().unwrap_or_default()) {
+        let key = match own {
             None => key.to_string(),
             Some(_) if self.is_lockstep => return Err(format!("a Lockstep destination takes no {OWN_KEY}")),
             Some(own) if (1..=128).contains(&own.len()) && own.bytes().all(is_plain) => own.to_owned(),

@@ -90,6 +90,8 @@ fn malformed_setting_is_rejected() {
             destination::PARAMETERS,
         ),
         ("idempotency: {header: 'a b'}", "[0].idempotency.header", destination::KEY_HEADER),
+        ("idempotency: {header: Content-Length}", "[0].idempotency.header", destination::KEY_HEADER),
+        ("idempotency: {header: AUTHORIZATION}", "[0].idempotency.header", destination::KEY_HEADER),
         ("idempotency: {field: a.b}", "[0].idempotency.field", destination::KEY_FIELD),
         ("idempotency: {lifetime: 1d}", "[0].idempotency.lifetime", destination::LIFETIME),
         ("type: Lockstep, idempotency: {}", "[0]", destination::ONLY_HTTP),

@@ -59,7 +59,7 @@ impl Setback {
 
     /// Returns whether the response, if any, may be from someone other than the server that executes the request.
     pub(crate) fn may_be_ongoing(&self) -> bool {
-        self.response.as_ref().is_none_or(|it| matches!(it.status, 408 | 409 | 499 | 502..))
+        self.response.as_ref().is_none_or(|it| matches!(it.status, 408 | 499 | 502..))
     }
 
     pub(crate) fn of(response: HttpResponse, cause: String, may_have_acted: bool) -> Self {
@@ -106,7 +106,7 @@ impl Outcome {
             409 if KEY_IN_USE.iter().any(|code| mentions(&response, code)) => true,
             // A client library has no time to wait for the end of throttling, but the worker has.
             429 if is_listed => true,
-            _ => advice.unwrap_or(is_listed || (matches!(status, 403 | 409) && retry_after.is_some())),
+            _ => advice.unwrap_or(is_listed || (matches!(status, 403 | 409 | 429) && retry_after.is_some())),
         };
         let cause = format!("status {status}{}", if rate_limit.is_some() { " (rate limit)" } else { "" });
         match status {
@@ -115,8 +115,10 @@ impl Outcome {
                 let holds_all = rate_limit.is_some() && policy.has_credentials;
                 Outcome::Retry(Setback { retry_after, holds_all, ..Setback::of(response, cause, leaves_doubt(status)) })
             }
-            500.. => Outcome::Failure(Setback::of(response, format!("{cause}, which a retry would not change"), true)),
-            408 | 499 => Outcome::Failure(Setback::of(response, cause, true)),
+            500.. if is_replayed || advice.is_some() => {
+                Outcome::Failure(Setback::of(response, format!("{cause}, which a retry would not change"), true))
+            }
+            408 | 499.. => Outcome::Failure(Setback::of(response, cause, true)),
             ..400 => Outcome::Refusal(response),
             _ if is_replayed => Outcome::Result(response),
             409 => Outcome::Conflict(response),
@@ -249,6 +251,7 @@ mod tests {
         let policy = Policy { statuses: Some(vec![423, 503]), ..Policy::default() };
         let outcomes = [423, 503, 429, 500, 408].map(|status| judge(&policy, status, "", ""));
         assert_eq!(outcomes, ["retry", "retry uncertain", "refusal", "failure uncertain", "failure uncertain"]);
+        assert_eq!(judge(&policy, 429, "retry-after: 2", ""), "retry 2s");
     }
 
     #[test]

@@ -76,8 +76,12 @@ pub const PARAMETERS: Rule = (
 );
 /// Checks `idempotency.header`.
 pub const KEY_HEADER: Rule = (
-    "self.matches('^[-_a-zA-Z0-9]+$')",
-    "header must consist of letters, digits, '-' and '_', such as PayPal-Request-Id",
+    concat!(
+        "self.matches('^[-_a-zA-Z0-9]+$') && !self.matches('(?i)^(authorization|connection|expect|forwarded|host|",
+        "keep-alive|te|trailer|upgrade|x-(original|rewrite)-url|(accept|content|proxy|transfer|x-forwarded)-.*)$')",
+    ),
+    "header must consist of letters, digits, '-' and '_', such as PayPal-Request-Id, and cannot be one with a meaning \
+     in HTTP, such as Host or Authorization",
 );
 /// Checks `idempotency.field`.
 pub const KEY_FIELD: Rule = (

@@ -62,6 +62,14 @@ impl HttpRequest {
         self.method.len() + self.path.len() + encoded_bytes(&self.headers) + self.body.len()
     }
 
+    /// The header in which a machine can give a message a key of its own.
+    pub const OWN_KEY: &str = "lockstep-idempotency-key";
+
+    /// Returns the key that the machine has chosen, if any.
+    pub fn own_key(&self) -> Option<&str> {
+        self.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(Self::OWN_KEY)).map(|(_, value)| value.as_str())
+    }
+
     /// Returns whether the method only reads, so that no attempt leaves an effect to be uncertain about.
     pub fn is_safe(&self) -> bool {
         matches!(&*self.method, "GET" | "HEAD")

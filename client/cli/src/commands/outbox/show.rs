@@ -78,7 +78,8 @@ pub async fn list(outbox: &Outbox, destination: &str, mut after: u64, limit: u64
     if messages.is_empty() {
         check_exists(outbox, destination).await?;
     }
-    let mut text = table(["id", "state", "sent", "method", "path", "key", "attempts", "error"], &messages);
+    let columns = ["id", "state", "sent", "method", "path", "key", "attempts", "running", "uncertain", "error"];
+    let mut text = table(columns, &messages);
     text.extend(next.map(|id| format!("more follow with --after {id}")));
     Ok((text, json!({"messages": messages, "next": next})))
 }
@@ -98,7 +99,7 @@ fn message(Message { key, sent_at, request, .. }: &Message, state: &MessageState
         "id": key.id,
         "state": state,
         "sent": format_time(*sent_at),
-        "key": key.to_string(),
+        "key": request.own_key().map_or_else(|| key.to_string(), str::to_owned),
         "method": request.method,
         "path": request.path,
         "headers": request.headers,

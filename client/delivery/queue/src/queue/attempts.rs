@@ -185,6 +185,10 @@ impl Queue {
         };
         let time_left = (attempt.started_at + attempt.timeout).saturating_duration_since(now);
         let effect = match setback.may_have_acted && !attempt.message.request.is_safe() {
+            // The destination says that it is still working on an earlier attempt.
+            true if setback.response.as_ref().is_some_and(|it| it.status == 409) => {
+                Effect::Ongoing(millis(self.policy.timeout))
+            }
             true if setback.may_be_ongoing() => Effect::Ongoing(millis(time_left.min(ONGOING))),
             true => Effect::Possible,
             false => Effect::None,

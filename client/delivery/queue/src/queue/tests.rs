@@ -242,6 +242,11 @@ fn report_says_how_long_the_destination_may_still_be_working() {
     for (outcome, took, expected) in [
         (failed(true), 1, Effect::Ongoing(5_000)),
         (status(504), 28, Effect::Ongoing(2_000)),
+        (
+            Outcome::Retry(Setback::of(HttpResponse::new(409, vec![], ""), "busy".into(), true)),
+            1,
+            Effect::Ongoing(30_000),
+        ),
         (status(500), 1, Effect::Possible),
         (status(303), 1, Effect::Possible),
         (failed(false), 1, Effect::None),
