@@ -406,13 +406,19 @@ fn long_backup_does_not_overwrite_a_service_with_data() {
     assert_eq!(target.value("colour"), "red");
 }
 
-#[test]
-#[ignore = "slow: tests/run backups"]
-fn long_backup_includes_code_and_replays_its_calls() {
+/// Returns a resource that names the probe, and a directory that has its module.
+fn probe_project() -> (String, TempDir) {
     let (code, dir) = (lockstep_guests::probe(1), TempDir::new().unwrap());
     fs::write(dir.path().join("bank.wasm"), &code).unwrap();
     let hash = lockstep_wasm::Module::from_file(&code).unwrap().id().to_string();
     let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash);
+    (resource, dir)
+}
+
+#[test]
+#[ignore = "slow: tests/run backups"]
+fn long_backup_includes_code_and_replays_its_calls() {
+    let (resource, dir) = probe_project();
     let source = Service::of(&resource, dir, &[]);
     let store = Store::directory(&source.dir);
     source.run(&["call", "increment"]);
@@ -446,10 +452,7 @@ fn long_backup_is_not_restored_into_replicas_that_its_code_could_exhaust() {
     use lockstep_client::AdminClient;
     use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 
-    let (code, dir) = (lockstep_guests::probe(1), TempDir::new().unwrap());
-    fs::write(dir.path().join("bank.wasm"), &code).unwrap();
-    let hash = lockstep_wasm::Module::from_file(&code).unwrap().id().to_string();
-    let resource = read(&root().join("examples/bank.yaml")).replace(&"0".repeat(64), &hash);
+    let (resource, dir) = probe_project();
     let resource = resource.replace("replicas: 3", "replicas: 1");
     let source = Service::of(&resource.replace("# oci", "limits: {memory: 1Gi}\n      # oci"), dir, &[]);
     let store = Store::directory(&source.dir);

@@ -119,16 +119,14 @@ impl Pending {
             probe.replace_answers(HashMap::new());
             Ok((tried?.0, 0))
         };
-        // A run that repeats the previous one with a variation adds only the failures that this has not found.
-        let (runs, mut failed): ([(Run<'_>, _, _); 4], _) = (
-            [
-                (&|sandbox| fire_timers(probe, sandbox, time), fired, false),
-                (&fail, Vec::new(), false),
-                (&fail_unsent, Vec::new(), true),
-                (&succeed, Vec::new(), false),
-            ],
-            HashSet::new(),
-        );
+        // The last field marks a variation of the previous run, which adds only the failures that are new.
+        let runs: [(Run<'_>, _, _); 4] = [
+            (&|sandbox| fire_timers(probe, sandbox, time), fired, false),
+            (&fail, Vec::new(), false),
+            (&fail_unsent, Vec::new(), true),
+            (&succeed, Vec::new(), false),
+        ];
+        let mut failed = HashSet::new();
         for (run, earlier, is_variation) in runs {
             let old = first_of_each_kind(run(active.clone())?.0);
             // With the same numbers and seeds, a call differs only if the code does.
