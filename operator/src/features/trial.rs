@@ -89,7 +89,7 @@ impl Trial {
         Ok(Some(Block::Untried(None)))
     }
 
-    /// Creates the pod. If the namespace admits none, holding the rollout would block every change for good.
+    /// Creates the pod. If the API server keeps rejecting it, the trial is skipped, or no rollout could ever proceed.
     async fn start(
         &mut self,
         cluster: &Cluster<'_>,

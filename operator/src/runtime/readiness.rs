@@ -9,7 +9,7 @@ use lockstep_telemetry::Readiness;
 
 use super::controller::{Guarded, scoped};
 
-/// The time between two checks.
+/// The time between two checks. They poll, because no event reports the loss of a permission.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// What the operator must be able to read.
