@@ -1,11 +1,13 @@
 //! `lockstep bootstrap`: makes empty replicas a new service, as the operator and `lockstep dev` do for theirs.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use lockstep_client::{Credentials, genesis_to_json};
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::CliError;
 use crate::connect::options::{ServiceOptions, TokenOptions};
@@ -14,6 +16,8 @@ use crate::files::new_file::NewFile;
 use crate::files::{keys, trust};
 use crate::output::OutputOptions;
 use crate::view::Row;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `bootstrap`.
 #[derive(Debug, Args)]
@@ -61,8 +65,23 @@ pub async fn run(args: BootstrapArgs) -> Result<(), CliError> {
     )
 }
 
-/// Returns the status of each distinct replica at the endpoints. All of them must answer.
+/// Returns the status of each distinct replica at the endpoints. All of them must answer within the timeout, because an
+/// init system reports a replica as started before it listens.
 async fn replicas(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
+    let deadline = Instant::now() + service.timeout;
+    loop {
+        let rows = query_all(service).await?;
+        let Some((row, error)) = rows.iter().find_map(|row| Some((row, row.response.as_ref().err()?))) else {
+            return Ok(rows);
+        };
+        if row.is_tls_failure || Instant::now() >= deadline {
+            return Err(CliError::Failed(format!("every replica must be up, but {}: {error}", row.address)));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn query_all(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
     let (addresses, mut rows) = survey::resolve(service).await?;
     for address in addresses {
         let (row, _) = survey::query(service.routes.clone(), address, service.timeout.min(STATUS_TIMEOUT)).await;
@@ -70,10 +89,7 @@ async fn replicas(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
             rows.push(row);
         }
     }
-    match rows.iter().find_map(|row| Some((&row.address, row.response.as_ref().err()?))) {
-        Some((address, error)) => Err(CliError::Failed(format!("every replica must be up, but {address}: {error}"))),
-        None => Ok(rows),
-    }
+    Ok(rows)
 }
 
 /// Creates the genesis of the replicas in `rows`, and writes it to `file`.

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -170,20 +170,25 @@ fn bootstrap_makes_empty_replicas_a_service() {
     service.write("token", "a token that is long enough");
     let ports = [0, 10, 20, 30].map(|offset| service.base + offset);
     let peers = ports.map(|port| format!("127.0.0.1:{}", port + 1)).join(",");
-    let _replicas = ports.map(|port| {
+    let start = |port: u16| {
         let (peer, metrics) = (port + 1, port + 2);
         Dev::run(&mut service.command(&format!(
             "exec lockstep replica --fault-model byzantine --data-dir r{port} --admin-token-file token --peers {peers} \
              --client-listen 127.0.0.1:{port} --peer-listen 127.0.0.1:{peer} --metrics-listen 127.0.0.1:{metrics} \
              --log-level error"
         )))
+    };
+    service.fails("lockstep bootstrap admin --admin-token wrong --timeout 200ms", 1, "every replica must be up");
+    // The replicas start only after the command has tried the first of them in vain.
+    let placeholder = TcpListener::bind(("127.0.0.1", ports[0])).unwrap();
+    let _replicas = std::thread::scope(|scope| {
+        scope.spawn(|| service.fails("lockstep bootstrap admin --admin-token wrong --timeout 1m", 1, "repeat this"));
+        drop((placeholder.accept().unwrap(), placeholder));
+        ports.map(start)
     });
-    until("all replicas are up", || {
-        String::from_utf8_lossy(&service.run("lockstep status").stderr).contains("not bootstrapped yet").then_some(())
-    });
+    assert!(String::from_utf8_lossy(&service.run("lockstep status").stderr).contains("not bootstrapped yet"));
     let bootstrap = "lockstep bootstrap --admin-token-file token --timeout 1m";
-    service.fails(&format!("{bootstrap} admin --endpoints 127.0.0.1:{}", ports[0]), 2, "requires 4, 7 or 10 voters");
-    service.fails("lockstep bootstrap admin --admin-token wrong", 1, "repeat this command");
+    service.fails(&format!("{bootstrap} few --endpoints 127.0.0.1:{}", ports[0]), 2, "requires 4, 7 or 10 voters");
     let created = service.json(&format!("{bootstrap} admin"));
     assert_eq!(service.json(&format!("{bootstrap} admin")), created);
     service.fails(&format!("{bootstrap} other"), 2, "already belongs to service");
