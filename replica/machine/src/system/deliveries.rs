@@ -26,6 +26,24 @@ pub(super) const UNTRACKED: u8 = b'T';
 /// The longest time until a deadline, which is about 30 years.
 const DEADLINE_MS_MAX: u64 = 1_000_000_000_000;
 
+/// Which messages have all their attempts on record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Tracking {
+    /// None so far.
+    #[default]
+    NotStarted,
+    /// None, because the worker may be of an earlier release. Only a worker's report ends this.
+    Suspended,
+    /// Those with a greater id.
+    After(u64),
+}
+
+impl Tracking {
+    fn covers(self, message: &Message) -> bool {
+        matches!(self, Tracking::After(id) if message.key.id > id)
+    }
+}
+
 /// A time on both clocks. The time of day can stand still after a clock was wrong, and the service clock does so in an
 /// outage. Whichever has advanced further counts.
 #[derive(Clone, Copy, Debug)]
@@ -143,20 +161,19 @@ impl Delivery {
         })
     }
 
-    /// Returns when the destination may first have acted, apart from a running attempt. `untracked` is the id of the
-    /// last untracked message.
-    fn uncertain_since(&self, message: &Message, untracked: u64) -> Option<Stamp> {
-        let since = match message.key.id <= untracked && !planted!("untracked-message-certain") {
+    /// Returns when the destination may first have acted, apart from a running attempt.
+    fn uncertain_since(&self, message: &Message, tracking: Tracking) -> Option<Stamp> {
+        let since = match !tracking.covers(message) && !planted!("untracked-message-certain") {
             true => Some(Stamp { time: message.sent_at, clock: self.uncertain_since.map_or(u64::MAX, |it| it.clock) }),
             false => self.uncertain_since,
         };
         since.filter(|_| !message.request.is_safe())
     }
 
-    pub(super) fn history(&self, message: &Message, untracked: u64) -> History {
+    pub(super) fn history(&self, message: &Message, tracking: Tracking) -> History {
         let mut history = History::default();
         (history.attempts, history.is_running) = (self.count, self.running.is_some());
-        history.is_uncertain = self.uncertain_since(message, untracked).is_some();
+        history.is_uncertain = self.uncertain_since(message, tracking).is_some();
         history.last_error = self.last_error.clone();
         history.deadline = self.stop.filter(|(_, stop)| *stop == Stop::Deadline).map(|(at, _)| at.time);
         history.is_cancelled = self.stop.is_some_and(|(_, stop)| stop != Stop::Deadline);
@@ -197,37 +214,45 @@ impl System {
 
     /// Tracks the messages from now on, unless the service does so already or is a copy that has never delivered.
     pub fn start_tracking(&mut self) {
-        if self.outbox.untracked.is_none() && !self.awaits_resume() {
-            self.outbox.untracked = Some(self.outbox.last_id);
-            self.store.put(&[UNTRACKED], &self.outbox.last_id.to_le_bytes());
+        if self.outbox.tracking == Tracking::NotStarted {
+            self.track_new_messages();
         }
     }
 
     /// Notes that an import brings messages, of whose attempts a worker that was here first knows nothing.
     pub(super) fn forget_tracking(&mut self) {
-        if self.outbox.untracked.take_if(|last| *last != u64::MAX).is_some() {
-            self.store.delete(&[UNTRACKED]);
+        if let Tracking::After(_) = self.outbox.tracking {
+            self.set_tracking(Tracking::NotStarted);
         }
     }
 
     /// Notes that a worker delivers without recording its attempts.
     pub fn stop_tracking(&mut self) {
-        if self.tracks_attempts() && self.outbox.untracked != Some(u64::MAX) {
-            self.outbox.untracked = Some(u64::MAX);
-            self.store.put(&[UNTRACKED], &u64::MAX.to_le_bytes());
+        if self.tracks_attempts() && self.outbox.tracking != Tracking::Suspended {
+            self.set_tracking(Tracking::Suspended);
         }
     }
 
     /// Notes that a worker records its attempts.
     pub fn resume_tracking(&mut self) {
-        if !self.awaits_resume() {
-            self.outbox.untracked.take_if(|last| *last == u64::MAX);
-            self.start_tracking();
+        if !matches!(self.outbox.tracking, Tracking::After(_)) {
+            self.track_new_messages();
         }
     }
 
-    fn untracked(&self) -> u64 {
-        self.outbox.untracked.unwrap_or(u64::MAX)
+    fn track_new_messages(&mut self) {
+        if !self.awaits_resume() {
+            self.set_tracking(Tracking::After(self.outbox.last_id));
+        }
+    }
+
+    fn set_tracking(&mut self, tracking: Tracking) {
+        self.outbox.tracking = tracking;
+        match tracking {
+            Tracking::NotStarted => _ = self.store.delete(&[UNTRACKED]),
+            Tracking::Suspended => self.store.put(&[UNTRACKED], &u64::MAX.to_le_bytes()),
+            Tracking::After(id) => self.store.put(&[UNTRACKED], &id.to_le_bytes()),
+        }
     }
 
     fn delivery(&self, record: &Record) -> Delivery {
@@ -296,7 +321,7 @@ impl System {
             delivery.others_until = delivery.others_until.max(now.after(ms.into()).clock);
         }
         delivery.count = delivery.count.saturating_sub((began.is_some() && effect == Effect::Skipped).into());
-        let is_uncertain = delivery.uncertain_since(&record.message, self.untracked()).is_some();
+        let is_uncertain = delivery.uncertain_since(&record.message, self.outbox.tracking).is_some();
         if let Some(mut answer) = report.answer(delivery.count, is_uncertain && !planted!("refusal-hides-attempt")) {
             if let Some(details) = &mut answer.details {
                 details.is_uncertain &= !record.message.request.is_safe();
@@ -343,7 +368,7 @@ impl System {
             (delivery.last, delivery.count) = (id, delivery.count.saturating_add(1));
             self.save(record, &delivery);
         }
-        let uncertain_since = delivery.uncertain_since(&record.message, self.untracked());
+        let uncertain_since = delivery.uncertain_since(&record.message, self.outbox.tracking);
         Reply::Granted {
             count: delivery.count,
             uncertain_for_ms: uncertain_since.map(|since| since.age_ms(now)),
@@ -385,11 +410,11 @@ impl System {
             self.schedule(record, if at.has_come(now) { quiet_at } else { at.clock });
             return None;
         }
-        if record.message.key.id <= self.untracked() {
+        if !self.outbox.tracking.covers(&record.message) {
             // A worker that does not ask before it sends may hold the message.
             self.next_generation();
         }
-        let is_uncertain = delivery.uncertain_since(&record.message, self.untracked()).is_some()
+        let is_uncertain = delivery.uncertain_since(&record.message, self.outbox.tracking).is_some()
             || (delivery.running.is_some() && !record.message.request.is_safe());
         let mut answer = record.message.answer(Err(match &delivery.last_error {
             Some((_, cause)) => format!("{}; the last error was: {cause}", stop.reason()),
@@ -427,7 +452,11 @@ impl System {
     /// Validates an entry of one of this module's tables.
     pub(super) fn restore_delivery(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
         let is_valid = Reader::decode(value.clone(), |reader| match key {
-            [UNTRACKED] => reader.array("id").map(|id| self.outbox.untracked.replace(u64::from_le_bytes(id)).is_none()),
+            [UNTRACKED] => reader.array("id").map(|id| {
+                let id = u64::from_le_bytes(id);
+                let tracking = if id == u64::MAX { Tracking::Suspended } else { Tracking::After(id) };
+                std::mem::replace(&mut self.outbox.tracking, tracking) == Tracking::NotStarted
+            }),
             [DELIVERIES, rest @ ..] => Delivery::read(reader).map(|_| is_numbered(rest)),
             [TURNS, rest @ ..] => Ok(rest.len() == size_of::<(Queue, u64)>()),
             _ => Ok(false),

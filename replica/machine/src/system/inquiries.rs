@@ -147,7 +147,7 @@ impl MachineView {
             return History::default();
         };
         let delivery = self.decoded(&record.key(DELIVERIES), Delivery::read).unwrap_or_default();
-        delivery.history(&record.message, self.outbox.untracked.unwrap_or(u64::MAX))
+        delivery.history(&record.message, self.outbox.tracking)
     }
 
     fn is_paused(&self) -> bool {

@@ -15,6 +15,7 @@ use lockstep_types::outbox::{
 };
 use lockstep_types::{DecodeError, Deployment, Digest, LogTime, ServiceId, planted};
 
+use super::deliveries::Tracking;
 use super::registers::count;
 use super::{Job, System, key, split_number};
 use crate::transaction::Outgoing;
@@ -39,8 +40,7 @@ pub(super) struct Outbox {
     pub settings: Settings,
     pub last_id: u64,
     pub last_ticket: u64,
-    /// The id of the last [untracked](super::deliveries) message. `None` and the maximum stand for all of them.
-    pub untracked: Option<u64>,
+    pub tracking: Tracking,
     /// The sums for each destination that has messages.
     pub backlogs: OrdMap<String, Backlog>,
 }
