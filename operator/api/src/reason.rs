@@ -1,17 +1,18 @@
 //! The reasons of the operator's conditions and events, each with its meaning and its remedy.
 //!
 //! `docs/reference/troubleshooting.md` is generated from this table, so links are relative to that page. Users match
-//! on the names, which therefore never change.
+//! on the names, which therefore never change. A Rust program can also cast a reason to its number, so a new one takes
+//! the next unused number, and the one after it states its own.
 
 use std::fmt;
 
 macro_rules! reasons {
-    ($($topic:literal { $($name:ident: $meaning:literal $(=> $remedy:literal)?,)+ })+) => {
+    ($($topic:literal { $($name:ident $(= $number:literal)?: $meaning:literal $(=> $remedy:literal)?,)+ })+) => {
         /// The reason of a condition or an event.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[non_exhaustive]
         pub enum Reason {
-            $($(#[doc = $meaning] $name,)+)+
+            $($(#[doc = $meaning] $name $(= $number)?,)+)+
         }
 
         impl Reason {
@@ -75,9 +76,11 @@ reasons! {
         PodsStuck: "Pods cannot start, for example because the image cannot be pulled, or do not terminate."
             => "Follow the message. For a [lost node](../operations/manage.md#recover-from-a-lost-node), delete \
                 the Node object.",
-        TrialFailed: "A pod with the new image and settings does not start, so the only replica keeps the old ones."
+        TrialFailed = 153: "A pod with the new image and settings does not start, so the only replica keeps the old \
+                ones."
             => "Correct or revert the spec. The message names the [trial pod](operator.md#trial-pods).",
-        PodsRejected: "The API server rejects a pod or a claim, for example because of a ResourceQuota or a policy."
+        PodsRejected = 11: "The API server rejects a pod or a claim, for example because of a ResourceQuota or a \
+                policy."
             => "Change the resource or the policy. The operator retries within a minute.",
         ForeignPods: "Pods that are not replicas have the replicas' labels."
             => "Delete or relabel it.",
@@ -150,9 +153,9 @@ reasons! {
             => "Replace the replica.",
         RetiredReplica: "A replica's data was rolled back, so its volume must be replaced."
             => "Replace the replica and check the disk.",
-        StorageClassDiffers: "A claim, or the template for new ones, has another class than `spec.storage` names."
+        StorageClassDiffers = 154: "A claim, or the template for new ones, has another class than `spec.storage` names."
             => "Follow the message. Existing volumes cannot be moved.",
-        VolumeClaimsUnmarked: "An unused claim records no service id, so it is kept; this is harmless."
+        VolumeClaimsUnmarked = 43: "An unused claim records no service id, so it is kept; this is harmless."
             => "Delete the claim if you do not need its data.",
     }
     "TLS" {
@@ -169,8 +172,8 @@ reasons! {
             => "Use a newer image, or [roll back](compatibility.md#roll-back-to-release-010) in order.",
     }
     "Security" {
-        ExposedWithoutAuthentication: "The client Service is reachable from outside the cluster, and clients need no \
-                certificate."
+        ExposedWithoutAuthentication = 155: "The client Service is reachable from outside the cluster, and clients \
+                need no certificate."
             => "[Require TLS](../operations/tls.md), or use the type `ClusterIP`.",
         ConsentMissing: "A claim or a Secret that the spec names is missing, or lacks the service's label."
             => "[Label it](../operations/access-control.md#let-a-service-use-a-secret-or-a-claim).",
@@ -178,7 +181,7 @@ reasons! {
             => "Use another, or add it to the chart's `allowedRegistries`.",
     }
     "Byzantine services" {
-        AdminKeyMalformed: "The admin key Secret of a new Byzantine service holds no valid key."
+        AdminKeyMalformed = 49: "The admin key Secret of a new Byzantine service holds no valid key."
             => "Correct or delete the Secret.",
         AdminKeyMissing: "The admin key Secret is missing, or holds the credentials of another service."
             => "[Restore it](../operations/byzantine.md#back-up-the-admin-key).",
@@ -199,9 +202,9 @@ reasons! {
             => "Do not rely on this backup. Check the store, or raise the memory limit if the message says so.",
         PruneFailed: "The newest backup is verified, but older ones could not be removed."
             => "Let the credentials delete objects. The next scheduled backup prunes again.",
-        StoreDamaged: "The store cannot be read, or no longer has the newest verified backup."
+        StoreDamaged = 158: "The store cannot be read, or no longer has the newest verified backup."
             => "Repair the store or its credentials. With a schedule, the operator then replaces a lost backup.",
-        ArchiverDown: "The pod that archives blocks does not start, or keeps exiting."
+        ArchiverDown = 58: "The pod that archives blocks does not start, or keeps exiting."
             => "Fix the error in the message. Kubernetes restarts the pod.",
         ArchiveStale: "The archive in the store is more than two minutes old, or cannot be read."
             => "Follow the [runbook](runbooks.md#locksteparchivestale).",
@@ -302,14 +305,15 @@ reasons! {
         Restoring: "The service refuses clients until `spec.restore` has been imported.",
         BackupVerified: "The newest backup is recent and verified.",
         NoBackup: "No backup has been verified yet with the present settings of the store.",
-        BackupUnfinished: "The backup waits for its turn, or its Jobs are running.",
+        BackupUnfinished = 159: "The backup waits for its turn, or its Jobs are running.",
         WaitingForArchive: "The archiver is starting, or the archive has not been checked yet.",
         PlacementUnknown: "A voter has no node yet, or the service is being scaled.",
-        CodeActivated: "The code and the limits of the spec are active.",
+        CodeActivated = 119: "The code and the limits of the spec are active.",
         WaitingForReplicas: "No ready replica reports which code is active.",
         FetchingCode: "The operator is fetching the code from its source and uploading it.",
         CompilingCode: "The replicas are compiling the code, and will then activate it.",
-        WaitingToDeliver: "The delivery worker is starting, a change waits for new code, or the service is not available.",
+        WaitingToDeliver: "The delivery worker is starting, a change waits for new code, or the service is not \
+                available.",
         WorkerRunning: "The delivery worker runs. Whether the destinations answer shows in the backlog.",
     }
     "Events" {
