@@ -182,7 +182,8 @@ fn bootstrap_makes_empty_replicas_a_service() {
     // The replicas start only after the command has tried the first of them in vain.
     let placeholder = TcpListener::bind(("127.0.0.1", ports[0])).unwrap();
     let _replicas = std::thread::scope(|scope| {
-        scope.spawn(|| service.fails("lockstep bootstrap admin --admin-token wrong --timeout 1m", 1, "repeat this"));
+        let command = "lockstep bootstrap admin --admin-token wrong --timeout 1m";
+        scope.spawn(|| service.fails(command, 1, "repeat this command"));
         drop((placeholder.accept().unwrap(), placeholder));
         ports.map(start)
     });
