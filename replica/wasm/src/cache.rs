@@ -39,6 +39,14 @@ impl<T> Cache<T> {
         }
     }
 
+    /// Returns the compiled code, and whether it is the one that the executor asked for last.
+    pub fn ready(&self) -> impl Iterator<Item = (&T, bool)> {
+        self.entries.iter().filter_map(|(id, entry)| match entry {
+            Entry::Ready(program) => Some((program, self.in_use[0] == Some(*id))),
+            Entry::Failed { .. } => None,
+        })
+    }
+
     pub fn in_use(&self) -> [Option<CodeId>; 2] {
         self.in_use
     }

@@ -12,7 +12,10 @@
 //! | `compiler` | Compilation to native code, in this process or in a child |
 //! | `machine` | [`WasmMachine`], which compiles in the background |
 //! | `cache` | The compiled code and the failed compilations that a machine remembers |
-//! | `instance` | One call: its budget, and the meaning of its traps |
+//! | `instance` | The calls of one block |
+//! | `program` | Linked code, and the guests that it keeps for later blocks |
+//! | `guest` | One call: its budget, and the meaning of its traps |
+//! | `memory` | The mapping of a guest's memory, and its restoration |
 //! | `host` | The functions that a guest imports, and its memory limit |
 //! | `log` | The destination of a guest's log |
 //! | `stack` | The source stack of a failed call, for that log |
@@ -23,8 +26,8 @@
 //!
 //! # Determinism
 //!
-//! - A result depends on the code, the logged limits and the earlier calls of the same block. No instance outlives its
-//!   block, and an instance that trapped is replaced.
+//! - A result depends on the code, the logged limits and the earlier calls of the same block. Each block starts with an
+//!   instance that is new or fully restored, and an instance that trapped is replaced.
 //! - Injected counters bound steps and call depth. Wasmtime's fuel and stack limit vary with its version and the CPU.
 //! - NaNs are canonical. A fixed feature list excludes threads and SIMD. A guest imports only the host interface.
 //! - A failure holds a fixed code and bytes from the guest. It never holds text from Wasmtime.
@@ -37,13 +40,19 @@ mod cache;
 mod compiler;
 mod error;
 #[cfg(feature = "runtime")]
+mod guest;
+#[cfg(feature = "runtime")]
 mod host;
 #[cfg(feature = "runtime")]
 mod instance;
 mod log;
 mod machine;
+#[cfg(feature = "runtime")]
+mod memory;
 mod meter;
 mod module;
+#[cfg(feature = "runtime")]
+mod program;
 mod rules;
 mod source_map;
 #[cfg(feature = "runtime")]

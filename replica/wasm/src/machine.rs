@@ -11,11 +11,8 @@ use lockstep_machine::{Code, Instance, StateMachine, Unavailable};
 use lockstep_types::{CodeId, FeatureLevel};
 
 use crate::cache::{Cache, Entry};
-use crate::compiler::{self, Compiler, Files, Program};
+use crate::compiler::{self, COMPILER_STACK_BYTES, Compiler, Files, Program};
 use crate::log::{Log, LogLine};
-
-/// The stack size of the thread that compiles. It is that of a main thread, on which a child process compiles.
-const COMPILER_STACK_BYTES: usize = 8 << 20;
 
 /// The settings of a [`WasmMachine`]. None of them affects a result.
 ///
@@ -25,6 +22,7 @@ const COMPILER_STACK_BYTES: usize = 8 << 20;
 pub struct Options {
     compiler: Compiler,
     directory: Option<PathBuf>,
+    is_directory_shared: bool,
     log: Arc<Log>,
 }
 
@@ -42,6 +40,13 @@ impl Options {
         Options { directory: Some(directory.into()), ..self }
     }
 
+    /// Like [`Options::with_directory`], for a directory that the replicas of one service on one host share. Only one of
+    /// them compiles each code.
+    #[must_use]
+    pub fn with_shared_directory(self, directory: impl Into<PathBuf>) -> Self {
+        Options { is_directory_shared: true, ..self.with_directory(directory) }
+    }
+
     /// Sends every line of the guest's log to `sink`, on the thread that makes the call. Every trap has its stack.
     #[must_use]
     pub fn with_log(self, sink: impl Fn(&LogLine<'_>) + Send + Sync + 'static) -> Self {
@@ -57,7 +62,12 @@ impl Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { compiler: Compiler::InProcess, directory: None, log: Arc::new(Log::to_tracing()) }
+        Options {
+            compiler: Compiler::InProcess,
+            directory: None,
+            is_directory_shared: false,
+            log: Arc::new(Log::to_tracing()),
+        }
     }
 }
 
@@ -141,6 +151,23 @@ impl WasmMachine {
         }
     }
 
+    /// Restores the instances that have been dropped, which the next call would otherwise wait for. Frees those of
+    /// earlier code.
+    pub fn prepare_instances(&self) {
+        for (program, is_active) in self.programs() {
+            if is_active { program.prepare_spares() } else { program.keep_spares(0) }
+        }
+    }
+
+    /// Frees all prepared instances but one.
+    pub fn release_instances(&self) {
+        self.programs().into_iter().for_each(|(program, is_active)| program.keep_spares(is_active.into()));
+    }
+
+    fn programs(&self) -> Vec<(Arc<Program>, bool)> {
+        self.lock().cache.ready().map(|(program, is_active)| (Arc::clone(program), is_active)).collect()
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -164,8 +191,10 @@ impl WasmMachine {
     /// Compiles the code and records the result. The caller has set [`State::compiling`].
     fn compile(&self, code: &Code) -> Result<(), String> {
         let (started, in_use) = (Instant::now(), self.lock().cache.in_use());
-        let files = self.0.options.directory.as_deref().map(|directory| Files { directory, in_use });
-        let result = panic::catch_unwind(AssertUnwindSafe(|| self.0.options.compiler.compile(code, files)));
+        let Options { compiler, directory, is_directory_shared, .. } = &self.0.options;
+        let files = directory.as_deref().map(|directory| Files { directory, is_shared: *is_directory_shared, in_use });
+        let known: Vec<_> = self.programs().into_iter().map(|(program, _)| program).collect();
+        let result = panic::catch_unwind(AssertUnwindSafe(|| compiler.compile(code, &known, files)));
         let result = result.unwrap_or_else(|_| Err("the compiler panicked".into())).map(Arc::new);
         let outcome = result.as_ref().map(drop).map_err(String::clone);
         match &outcome {

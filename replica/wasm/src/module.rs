@@ -33,7 +33,7 @@ impl Module {
     /// The file cannot be a state machine.
     pub fn from_file(file: &[u8]) -> Result<Module, CodeError> {
         let component = unpack(file)?;
-        meter::instrument(&component)?;
+        meter::check(&component)?;
         let packed = match component {
             Cow::Borrowed(component) => pack(component)?,
             Cow::Owned(_) => Bytes::copy_from_slice(file),

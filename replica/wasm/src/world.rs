@@ -24,7 +24,7 @@ pub(crate) const VERSION: &str = "0.3.0";
 const WORLDS: [World; 3] = [
     World { version: "0.1.0", host: "lockstep:machine/host@0.1.0", level: FeatureLevel::BASE, sizes: (9, 4) },
     World { version: "0.2.0", host: "lockstep:machine/host@0.2.0", level: FeatureLevel::CLOCKS, sizes: (12, 7) },
-    World { version: VERSION, host: "lockstep:machine/host@0.3.0", level: FeatureLevel::DEADLINES, sizes: (15, 7) },
+    World { version: VERSION, host: "lockstep:machine/host@0.3.0", level: FeatureLevel::DEADLINES, sizes: (20, 7) },
 ];
 
 impl World {
@@ -40,7 +40,7 @@ impl World {
     }
 }
 
-const HOST_FUNCTIONS: [(&str, &str); 15] = [
+const HOST_FUNCTIONS: [(&str, &str); 20] = [
     ("get", "func(list<u8>) -> option<list<u8>>"),
     ("put", "func(list<u8>, list<u8>)"),
     ("delete", "func(list<u8>)"),
@@ -56,6 +56,11 @@ const HOST_FUNCTIONS: [(&str, &str); 15] = [
     ("set-deadline", "func(u64, u64)"),
     ("cancel-message", "func(u64)"),
     ("answer-details", "func() -> tuple<u32, bool, u16>"),
+    ("encode-utf8", "func(string) -> list<u8>"),
+    ("decode-utf8", "func(list<u8>) -> option<string>"),
+    ("decode-json", "func(list<u8>) -> string"),
+    ("get-json", "func(string) -> option<string>"),
+    ("put-text", "func(string, string)"),
 ];
 
 const EXPORTS: [(&str, &str); 7] = [

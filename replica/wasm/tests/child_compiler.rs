@@ -1,11 +1,14 @@
 //! Tests that need a process of their own. This program is also the compiler process, so it has no test harness.
 
+#[path = "host/components.rs"]
+mod components;
+
 use std::fs;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use lockstep_machine::{Code, Sandbox};
+use lockstep_machine::{Code, Context, Sandbox, StateMachine, Store};
 use lockstep_types::{CodeId, CodeLimits, Command, FailureCode};
 use lockstep_wasm::{Compiler, Module, Options, WasmMachine, run_compiler_if_requested};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -28,6 +31,8 @@ fn main() {
         stored_code_is_used_only_unchanged_and_in_place(&module);
         stored_code_is_used_only_by_the_same_executable(&module);
         uploads_do_not_displace_the_stored_code_in_use(&module);
+        programs_with_one_library_have_their_own_data();
+        one_of_the_machines_with_a_shared_directory_compiles(&module);
         a_local_fault_is_never_a_result(&module);
     }
 }
@@ -94,6 +99,9 @@ fn a_local_fault_is_never_a_result(module: &Module) {
     let mut sandbox = Sandbox::new(Arc::new(machine));
     sandbox.deploy(module.id(), &module.packed(), CodeLimits::default()).unwrap();
 
+    // This takes the spare instance.
+    let mut reader = sandbox.executor().reader().unwrap();
+    reader.query(b"count").unwrap();
     // A guest's memory reserves more than 4 GiB of address space.
     let original = getrlimit(Resource::As);
     setrlimit(Resource::As, Rlimit { current: Some(4 << 30), ..original }).unwrap();
@@ -164,4 +172,46 @@ fn uploads_do_not_displace_the_stored_code_in_use(module: &Module) {
     uploads.iter().for_each(|upload| machine.load(&upload.code(CodeLimits::default())).unwrap());
     assert_eq!(files_in(folder.path()).len(), 2);
     assert!(is_stored(folder.path(), module) && is_stored(folder.path(), &uploads[1]));
+}
+
+/// Returns a machine with a large module, whose query replies with `length` bytes because a small module says so.
+fn with_library(length: u8, is_nested: bool) -> Module {
+    let padding = "(func (param i32) (result i32) (i32.rotl (local.get 0) (i32.const 77)))".repeat(3000);
+    let data = format!(
+        r#"(core module $data (memory (export "m") {length}) (data (i32.const 8) "\{length:02x}"))
+        (core instance $data (instantiate $data)) (core module $code (import "data" "m" (memory 1)) {padding}"#
+    );
+    let body = (components::component_body().replace("(core module $code", &data))
+        .replace(r#"(memory (export "memory") 1)"#, r#"(export "memory" (memory 0))"#)
+        .replace("(instantiate $code)", r#"(instantiate $code (with "data" (instance $data)))"#);
+    Module::from_file(&components::assemble(&if is_nested { components::wrap(&body) } else { body })).unwrap()
+}
+
+fn programs_with_one_library_have_their_own_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let reply_length = |machine: &WasmMachine, module: &Module| {
+        let code = module.code(CodeLimits::default());
+        machine.load(&code).unwrap();
+        machine.instantiate(Some(&code)).unwrap().query(&Context::default(), b"", &Store::default()).unwrap().len()
+    };
+    let new = |compiler| WasmMachine::new(Options::default().with_compiler(compiler).with_directory(folder.path()));
+    let (machine, modules) = (new(Compiler::ChildProcess), [with_library(3, false), with_library(5, true)]);
+    assert_eq!([0, 1, 0].map(|index| reply_length(&machine, &modules[index])), [3, 5, 3]);
+    // The second file also has the part that was not compiled for it.
+    assert_eq!(reply_length(&new(Compiler::ChildProcessWithin(64 << 10)), &modules[1]), 5);
+}
+
+fn one_of_the_machines_with_a_shared_directory_compiles(module: &Module) {
+    let folder = tempfile::tempdir().unwrap();
+    let load = |compiler| {
+        let machine = WasmMachine::new(Options::default().with_compiler(compiler).with_shared_directory(folder.path()));
+        machine.load(&module.code(CodeLimits::default()))
+    };
+    std::thread::scope(|scope| {
+        let first = scope.spawn(|| load(Compiler::ChildProcess));
+        while fs::File::open(folder.path()).unwrap().try_lock().is_ok() && !first.is_finished() {
+            std::thread::yield_now();
+        }
+        load(Compiler::ChildProcessWithin(64 << 10)).expect("it waits for the other's file");
+    });
 }

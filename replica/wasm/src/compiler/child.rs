@@ -6,21 +6,26 @@
 //! | Job | Output |
 //! |---|---|
 //! | [`CHECK`] | The packed code, and its id in 32 bytes |
-//! | The id of the code | The native code, the source map, and its size and the instantiation steps in 8 bytes each |
+//! | The id of the code, a number of threads, and the ids of the parts to skip | An [`Output`](output::Output) |
 //!
 //! If the code is at fault, the process writes the reason to standard error and exits with [`REFUSED`].
 
 use std::io::{self, Read, Write};
 use std::{env, fs, process};
 
+use lockstep_types::codec::Writer;
 use rustix::process::{Resource, Rlimit};
 
-use super::{instrument, memory, native};
+use super::{instrument, memory, native, output};
 use crate::module::Module;
 
 pub(super) const ARGUMENT: &str = "--internal-compile-state-machine";
 pub(super) const CHECK: &str = "check";
 pub(super) const REFUSED: i32 = 65;
+/// The limit for the processor time of all threads. Time on the clock would depend on the machine's load.
+pub(super) const CPU_SECONDS_MAX: u64 = 600;
+/// This gives a compiling thread half the share of one that serves clients. At 10, it starves on a busy machine.
+const NICENESS: i32 = 3;
 
 /// Does its job and exits if this process was started by [`Compiler::ChildProcess`](super::Compiler::ChildProcess).
 /// Otherwise returns at once. Call this first in `main`.
@@ -29,7 +34,7 @@ pub fn run_compiler_if_requested() {
     if arguments.next().as_deref() != Some(ARGUMENT) {
         return;
     }
-    match run(&arguments.next().unwrap_or_default(), &arguments.next().unwrap_or_default()) {
+    match run(&arguments.collect::<Vec<_>>()) {
         Ok(()) => process::exit(0),
         Err(error) => {
             _ = writeln!(io::stderr(), "{error}");
@@ -38,29 +43,32 @@ pub fn run_compiler_if_requested() {
     }
 }
 
-fn run(budget: &str, job: &str) -> Result<(), String> {
+fn run(arguments: &[String]) -> Result<(), String> {
+    let [budget, job, rest @ ..] = arguments else { return Err("too few arguments".into()) };
     restrict(budget.parse().map_err(|_| "invalid memory budget")?);
     let mut file = Vec::new();
     io::stdin().read_to_end(&mut file).map_err(|error| format!("cannot read the code: {error}"))?;
     if job == CHECK {
         let module = Module::from_file(&file).map_err(|error| error.to_string())?;
-        return respond(&module.packed(), &module.id().0);
+        return respond(&module.packed()).and_then(|()| respond(&module.id().0));
     }
+    let [threads, known @ ..] = rest else { return Err("too few arguments".into()) };
     // A check keeps the replica's priority, because it is short and its caller waits with a deadline.
-    _ = rustix::process::nice(10);
+    _ = rustix::process::nice(NICENESS);
     let metered = instrument(job.parse().map_err(|_| "invalid job")?, &file)?;
     drop(file);
-    let native = native::precompile(&metered)?;
-    let numbers = [metered.source_map.len() as u64, metered.instantiation_steps].map(u64::to_le_bytes);
-    respond(&native, &[&metered.source_map, numbers.as_flattened()].concat())
+    let known: Vec<_> = known.iter().filter_map(|id| id.parse().ok()).collect();
+    let compiled = native::precompile(metered, &known, threads.parse().map_err(|_| "invalid number of threads")?)?;
+    respond(&Writer::encode(|out| compiled.write_head(out)))?;
+    compiled
+        .compiled
+        .into_iter()
+        .try_for_each(|(id, part)| respond(&Writer::encode(|out| output::write_part(out, id, &part))))
 }
 
-fn respond(content: &[u8], trailer: &[u8]) -> Result<(), String> {
+fn respond(content: &[u8]) -> Result<(), String> {
     let mut output = io::stdout().lock();
-    (output.write_all(content))
-        .and_then(|()| output.write_all(trailer))
-        .and_then(|()| output.flush())
-        .map_err(|error| format!("cannot write the result: {error}"))
+    output.write_all(content).and_then(|()| output.flush()).map_err(|error| format!("cannot write the result: {error}"))
 }
 
 /// Protects the replica from this process. A sandbox may refuse any of this, and the parent's watch still applies.
@@ -73,6 +81,9 @@ fn restrict(budget: u64) {
     let limit =
         |resource, bytes| rustix::process::setrlimit(resource, Rlimit { current: Some(bytes), maximum: Some(bytes) });
     _ = limit(Resource::Core, 0);
+    // The lower limit ends the process with a signal of its own.
+    let seconds = Rlimit { current: Some(CPU_SECONDS_MAX), maximum: Some(2 * CPU_SECONDS_MAX) };
+    _ = rustix::process::setrlimit(Resource::Cpu, seconds);
     // This limit counts reserved memory, of which the allocator already holds some and a growing vector uses half. It
     // stops a huge allocation at once; the parent enforces the budget itself on the resident memory.
     if let Some(reserved) = memory::of_process(process::id(), "VmData") {

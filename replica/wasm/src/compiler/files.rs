@@ -32,11 +32,18 @@ const FREE_SPACE_DIVISOR: u64 = 32;
 #[derive(Clone, Copy)]
 pub(crate) struct Files<'a> {
     pub directory: &'a Path,
+    /// Whether other replicas of the service use the directory too.
+    pub is_shared: bool,
     /// The codes whose files stay when another one is written.
     pub in_use: [Option<CodeId>; 2],
 }
 
 impl Files<'_> {
+    /// Returns a lock on a shared directory. Its holder compiles, and the others then find its file.
+    pub(super) fn wait_for_turn(self) -> Option<File> {
+        self.is_shared.then(|| File::open(self.directory).ok())?.filter(|directory| directory.lock().is_ok())
+    }
+
     /// Returns what [`Self::write`] has stored for this code, unless that exceeds `bytes_max`.
     pub(super) fn read(self, id: CodeId, bytes_max: u64) -> io::Result<Vec<u8>> {
         let (mut file, mut output) = (File::open(self.path(id))?, Vec::new());
@@ -45,14 +52,14 @@ impl Files<'_> {
         }
         file.read_to_end(&mut output)?;
         let stored = output.split_off(output.len().saturating_sub(blake3::OUT_LEN));
-        if digest(id, &file, &output)? != stored[..] {
+        if digest(id, &file, [&output, &[]])? != stored[..] {
             return Err(io::Error::other("the file is from another build, copied or damaged"));
         }
         Ok(output)
     }
 
-    /// Stores the compiler's output, and removes the files of the codes that are not in use.
-    pub(super) fn write(self, id: CodeId, output: &[u8]) -> io::Result<()> {
+    /// Stores the two parts of the compiler's output, and removes the files of the codes that are not in use.
+    pub(super) fn write(self, id: CodeId, output: [&[u8]; 2]) -> io::Result<()> {
         let kept: Vec<_> = self.in_use.into_iter().flatten().filter(|it| *it != id).map(|it| self.path(it)).collect();
         for entry in fs::read_dir(self.directory)? {
             let entry = entry?;
@@ -61,12 +68,14 @@ impl Files<'_> {
             }
         }
         let system = rustix::fs::statvfs(self.directory)?;
-        if output.len() as u64 > system.f_bavail.saturating_mul(system.f_frsize) / FREE_SPACE_DIVISOR {
+        let bytes = output.iter().map(|part| part.len() as u64).sum::<u64>();
+        if bytes > system.f_bavail.saturating_mul(system.f_frsize) / FREE_SPACE_DIVISOR {
             return Err(io::Error::other("the volume has too little free space"));
         }
         let mut file = File::create_new(self.path(id))?;
         let digest = digest(id, &file, output);
-        let written = digest.and_then(|digest| file.write_all(output).and_then(|()| file.write_all(digest.as_bytes())));
+        let written = digest
+            .and_then(|digest| [output[0], output[1], digest.as_bytes()].iter().try_for_each(|it| file.write_all(it)));
         written.inspect_err(|_| drop(fs::remove_file(self.path(id))))
     }
 
@@ -75,7 +84,7 @@ impl Files<'_> {
     }
 }
 
-fn digest(id: CodeId, file: &File, output: &[u8]) -> io::Result<Hash> {
+fn digest(id: CodeId, file: &File, output: [&[u8]; 2]) -> io::Result<Hash> {
     static EXECUTABLE: LazyLock<io::Result<Hash>> =
         LazyLock::new(|| Ok(Hasher::new().update_reader(File::open(executable()?)?)?.finalize()));
     let executable =
@@ -84,6 +93,7 @@ fn digest(id: CodeId, file: &File, output: &[u8]) -> io::Result<Hash> {
     // A file system without this time gets no files, because an inode's number alone can be guessed.
     let created = metadata.created()?.duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut hasher = Hasher::new_keyed(executable.as_bytes());
-    hasher.update(output).update(&id.0).update(&metadata.ino().to_le_bytes()).update(&created.as_nanos().to_le_bytes());
+    hasher.update(output[0]).update(output[1]).update(&id.0);
+    hasher.update(&metadata.ino().to_le_bytes()).update(&created.as_nanos().to_le_bytes());
     Ok(hasher.finalize())
 }

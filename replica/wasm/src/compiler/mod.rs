@@ -5,7 +5,13 @@ mod files;
 mod memory;
 #[cfg_attr(not(feature = "runtime"), path = "no_runtime.rs")]
 mod native;
+mod output;
 mod parent;
+mod split;
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::thread;
 
 use lockstep_machine::Code;
 use lockstep_types::CodeId;
@@ -14,8 +20,16 @@ pub use self::child::run_compiler_if_requested;
 pub(crate) use self::files::Files;
 pub use self::memory::memory_limit;
 pub(crate) use self::native::{Program, instantiate};
+pub(crate) use self::output::PartId;
+#[cfg(feature = "runtime")]
+pub(crate) use self::split::part_name;
 use crate::meter::{self, Metered};
 use crate::module::{self, Module};
+
+/// The stack size of a thread that compiles.
+pub(crate) const COMPILER_STACK_BYTES: usize = 8 << 20;
+/// More threads would gain little, because a few large functions take much of the time.
+const THREADS_MAX: usize = 8;
 
 /// Whether this build can compile and run code.
 pub const HAS_RUNTIME: bool = cfg!(feature = "runtime");
@@ -51,13 +65,30 @@ impl Compiler {
         }
     }
 
-    pub(crate) fn compile(self, code: &Code, files: Option<Files<'_>>) -> Result<Program, String> {
+    /// Compiles code, apart from the parts that the `known` programs have too.
+    pub(crate) fn compile(
+        self,
+        code: &Code,
+        known: &[Arc<Program>],
+        files: Option<Files<'_>>,
+    ) -> Result<Program, String> {
         match self {
-            Compiler::InProcess => native::compile(instrument(code.id, &code.chunks.concat())?),
-            Compiler::ChildProcess => parent::compile(code, u64::MAX, files),
-            Compiler::ChildProcessWithin(memory_bytes) => parent::compile(code, memory_bytes, files),
+            Compiler::InProcess => {
+                let metered = instrument(code.id, &code.chunks.concat())?;
+                native::load(native::precompile(metered, &known_parts(known), threads())?, known)
+            }
+            Compiler::ChildProcess => parent::compile(code, u64::MAX, known, files),
+            Compiler::ChildProcessWithin(memory_bytes) => parent::compile(code, memory_bytes, known, files),
         }
     }
+}
+
+fn threads() -> usize {
+    thread::available_parallelism().map_or(1, NonZeroUsize::get).min(THREADS_MAX)
+}
+
+fn known_parts(known: &[Arc<Program>]) -> Vec<PartId> {
+    known.iter().flat_map(|program| &program.parts).map(|(id, _)| *id).collect()
 }
 
 fn instrument(id: CodeId, packed: &[u8]) -> Result<Metered, String> {

@@ -5,37 +5,65 @@ use std::sync::{Arc, OnceLock};
 
 use lockstep_machine::Instance;
 use lockstep_types::CodeLimits;
-use lockstep_types::limits::CODE_BYTES_MAX;
+use rayon::ThreadPoolBuilder;
 use wasmtime::component::Component;
-use wasmtime::{Config, Engine, WasmBacktraceDetails};
+use wasmtime::{Config, Engine, Module, WasmBacktraceDetails};
 
+use super::output::{Output, PartId};
+use super::{COMPILER_STACK_BYTES, split};
 use crate::error::printable;
-pub(crate) use crate::instance::Program;
 use crate::instance::WasmInstance;
 use crate::log::Log;
 use crate::meter::Metered;
-use crate::rules;
+use crate::meter::setup::Setup;
+pub(crate) use crate::program::Program;
 use crate::source_map::SourceMap;
 use crate::stack::EXAMINED_FRAMES_MAX;
+use crate::{memory, rules};
 
-pub(super) fn compile(Metered { component, instantiation_steps, source_map }: Metered) -> Result<Program, String> {
-    let component = Component::from_binary(engine(&source_map)?, &component).map_err(describe)?;
-    Program::link(&component, instantiation_steps, source_map).map_err(describe)
+/// Returns native code for a process of this executable that has the `known` parts.
+pub(super) fn precompile(metered: Metered, known: &[PartId], threads: usize) -> Result<Output<Vec<u8>>, String> {
+    let Metered { component, setup } = metered;
+    let (engine, kind) = (engine(&setup)?, [u8::from(maps_addresses(&setup))]);
+    let (rest, modules) = split::split(&component).unwrap_or_else(|| (component.clone(), Vec::new()));
+    let parts: Vec<PartId> =
+        modules.iter().map(|it| blake3::Hasher::new().update(&kind).update(it).finalize()).collect();
+    // Wasmtime compiles on the pool that it is called from.
+    let pool = ThreadPoolBuilder::new().num_threads(threads).stack_size(COMPILER_STACK_BYTES).build();
+    let compile = || {
+        let missing = parts.iter().zip(modules).filter(|(id, _)| !known.contains(id));
+        let compiled = missing.map(|(id, module)| Ok((*id, engine.precompile_module(module)?)));
+        Ok((compiled.collect::<wasmtime::Result<_>>()?, engine.precompile_component(&rest)?))
+    };
+    let pool = pool.map_err(|error| format!("cannot start a thread: {error}"))?;
+    let (compiled, component) = pool.install(compile).map_err(describe)?;
+    Ok(Output { setup, component, parts, compiled })
 }
 
-/// Returns native code for another process of this executable.
-pub(super) fn precompile(metered: &Metered) -> Result<Vec<u8>, String> {
-    engine(&metered.source_map)?.precompile_component(&metered.component).map_err(describe)
+/// Loads what [`precompile`] and [`serialize`] have returned in this executable, and must get no other bytes.
+///
+/// Those come from this process, or through a private pipe from a child that runs this same executable, and that exited
+/// successfully after it wrote them. If they were stored in between, `Files::read` has verified that they are unchanged
+/// and from this executable.
+#[allow(unsafe_code)]
+pub(super) fn load(output: Output<impl AsRef<[u8]>>, known: &[Arc<Program>]) -> Result<Program, String> {
+    let engine = engine(&output.setup)?;
+    let part = |id: &PartId| {
+        if let Some(shared) = known.iter().flat_map(|program| &program.parts).find(|(known, _)| known == id) {
+            return Ok(shared.clone());
+        }
+        let (_, native) = output.compiled.iter().find(|(compiled, _)| compiled == id).ok_or("a part is missing")?;
+        // SAFETY: The bytes are Wasmtime's own, as described above.
+        Ok((*id, unsafe { Module::deserialize(engine, native) }.map_err(describe)?))
+    };
+    let parts = output.parts.iter().map(part).collect::<Result<_, String>>()?;
+    // SAFETY: The same holds for these.
+    let component = unsafe { Component::deserialize(engine, &output.component) }.map_err(describe)?;
+    Program::link(&component, parts, output.setup).map_err(describe)
 }
 
-/// Loads what [`precompile`] has returned in the compiler process, and must get no other bytes.
-pub(super) fn load(native: &[u8], instantiation_steps: u64, source_map: &[u8]) -> Result<Program, String> {
-    // SAFETY: The bytes must be the unmodified output of `Engine::precompile_component`. They came through a private
-    // pipe from a child that runs this same executable, and that exited successfully after it wrote them. If they
-    // were stored in between, `Files::read` has verified that they are unchanged and from this executable.
-    #[allow(unsafe_code)]
-    let component = unsafe { Component::deserialize(engine(source_map)?, native) };
-    Program::link(&component.map_err(describe)?, instantiation_steps, source_map.to_vec()).map_err(describe)
+pub(super) fn serialize(part: &Module) -> Result<Vec<u8>, String> {
+    part.serialize().map_err(describe)
 }
 
 pub(crate) fn instantiate(program: Arc<Program>, limits: CodeLimits, log: Arc<Log>) -> Box<dyn Instance> {
@@ -46,17 +74,19 @@ fn describe(error: wasmtime::Error) -> String {
     printable(&format!("{error:#}"))
 }
 
-/// Returns the engine for code with this source map. Each of the two engines is created at its first use.
-///
-/// Only a map with offsets needs the table from native addresses to instructions. That table grows with the code, and
-/// the largest components, which are interpreters, have no use for it.
-fn engine(source_map: &[u8]) -> Result<&'static Engine, String> {
+/// Each of the two engines is created at its first use.
+fn engine(setup: &Setup) -> Result<&'static Engine, String> {
     static ENGINES: [OnceLock<Result<Engine, String>>; 2] = [const { OnceLock::new() }; 2];
-    let maps_addresses = SourceMap::decode(source_map).is_some_and(|map| map.go.is_none());
+    let maps_addresses = maps_addresses(setup);
     ENGINES[usize::from(maps_addresses)].get_or_init(|| new_engine(maps_addresses)).as_ref().map_err(String::clone)
 }
 
-/// Instances are allocated on demand. A pool would save microseconds per block, but could run out.
+/// Returns whether the source map needs the table from native addresses to instructions. That table grows with the code,
+/// and the largest components, which are interpreters, have no use for it.
+fn maps_addresses(setup: &Setup) -> bool {
+    SourceMap::decode(&setup.source_map).is_some_and(|map| map.go.is_none())
+}
+
 fn new_engine(maps_addresses: bool) -> Result<Engine, String> {
     let mut config = Config::new();
     config
@@ -70,8 +100,30 @@ fn new_engine(maps_addresses: bool) -> Result<Engine, String> {
         // A core dump copies nothing. It is the only way to the core instances and memories of a component.
         .coredump_on_trap(true)
         .generate_address_map(maps_addresses)
-        .native_unwind_info(false)
-        // A pre-initialised heap is sparse. Without an image of it, every block would copy its data.
-        .memory_guaranteed_dense_image_size(CODE_BYTES_MAX as u64);
+        .native_unwind_info(false);
+    memory::configure(&mut config);
     Engine::new(&config).map_err(describe)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_part_is_not_compiled_again() {
+        let metered = |data: &str| {
+            let call = "(param i64 i64 i64 i64 i32 i32) (result i32) (i32.const 0)";
+            let module = format!(
+                r#"(module (memory (export "memory") 1) (data (i32.const 99) "{data}") (func {})
+                (func (export "apply") (export "query") (export "on-timer") {call})
+                (func (export "migrate") (param i64 i64 i64 i64) (result i32) (i32.const 0))
+                (func (export "cabi_realloc") (param i32 i32 i32 i32) (result i32) (i32.const 1024)))"#,
+                "nop ".repeat(70_000)
+            );
+            crate::meter::instrument(&lockstep_guests::component(&module)).unwrap()
+        };
+        let first = precompile(metered("one"), &[], 2).unwrap();
+        let second = precompile(metered("another"), &first.parts, 2).unwrap();
+        assert_eq!((first.compiled.len(), second.compiled.len(), second.parts), (1, 0, first.parts));
+    }
 }

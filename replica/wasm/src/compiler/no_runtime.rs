@@ -7,25 +7,37 @@ use lockstep_machine::Instance;
 use lockstep_types::CodeLimits;
 
 use super::NO_RUNTIME;
+use super::output::{Output, PartId};
 use crate::log::Log;
 use crate::meter::Metered;
 use crate::world::World;
 
 pub(crate) struct Program {
+    pub parts: Vec<(PartId, Infallible)>,
     pub world: &'static World,
     impossible: Infallible,
 }
 
-pub(super) fn compile(_: Metered) -> Result<Program, String> {
+impl Program {
+    pub fn prepare_spares(&self) {
+        match self.impossible {}
+    }
+
+    pub fn keep_spares(&self, _: usize) {
+        match self.impossible {}
+    }
+}
+
+pub(super) fn precompile(_: Metered, _: &[PartId], _: usize) -> Result<Output<Vec<u8>>, String> {
     Err(NO_RUNTIME.into())
 }
 
-pub(super) fn precompile(_: &Metered) -> Result<Vec<u8>, String> {
+pub(super) fn load(_: Output<impl AsRef<[u8]>>, _: &[Arc<Program>]) -> Result<Program, String> {
     Err(NO_RUNTIME.into())
 }
 
-pub(super) fn load(_: &[u8], _: u64, _: &[u8]) -> Result<Program, String> {
-    Err(NO_RUNTIME.into())
+pub(super) fn serialize(part: &Infallible) -> Result<Vec<u8>, String> {
+    match *part {}
 }
 
 pub(crate) fn instantiate(program: Arc<Program>, _: CodeLimits, _: Arc<Log>) -> Box<dyn Instance> {

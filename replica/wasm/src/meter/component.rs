@@ -1,4 +1,5 @@
-//! The second pass over a component: it adds the counters' module and connects it to the guest modules and the host.
+//! The second pass over a component: it adds the counters and the restorer, and connects them to the guest modules and
+//! the host.
 
 use wasm_encoder::reencode::{Reencode, ReencodeComponent, RoundtripReencoder};
 use wasm_encoder::{
@@ -12,7 +13,9 @@ use wasmparser::{
 };
 
 use super::counters::{self, SWAP_EXPORT};
-use super::module;
+use super::module::{self, Additions};
+use super::restorer::{self, RESTORE_EXPORT, Variable};
+use super::state::State;
 use super::survey::{Layout, Role, Survey, parser};
 use crate::error::CodeError;
 use crate::source_map::SourceMap;
@@ -20,21 +23,27 @@ use crate::source_map::SourceMap;
 /// The index of the counters' module and of its instance. The guest's own modules and core instances move up by one.
 const COUNTERS: u32 = 0;
 
-/// Returns the component with counters, and its source map.
-pub(super) fn rewrite(file: &[u8], survey: &Survey) -> Result<(Vec<u8>, Option<SourceMap>), CodeError> {
+/// Returns the component with counters, and its source map. If it `restores`, it also has the restorer.
+pub(super) fn rewrite(
+    file: &[u8],
+    survey: &Survey<'_>,
+    restores: bool,
+) -> Result<(Vec<u8>, Option<SourceMap>), CodeError> {
     let (mapped_module, mut map) = survey.source_map.clone().unzip();
     let (mut layouts, mut modules) = (survey.components.iter(), survey.modules.iter().enumerate());
-    let mut begin = || Rewriter::new(*layouts.next().expect("the survey lists every component"));
+    let mut begin = || Rewriter::new(*layouts.next().expect("the survey lists every component"), restores);
     let (mut current, mut parents, mut in_module) = (begin(), Vec::new(), false);
     for payload in parser().parse_all(file) {
         match payload? {
             Payload::End(_) if in_module => in_module = false,
             _ if in_module => {}
             Payload::ModuleSection { unchecked_range, .. } => {
-                let (index, frames) = modules.next().expect("the survey lists every module");
+                let (index, surveyed) = modules.next().expect("the survey lists every module");
                 let map = map.as_mut().filter(|_| mapped_module == Some(index));
-                let module =
-                    module::rewrite(&file[unchecked_range], frames, current.is_metered(), survey.may_give_stack, map)?;
+                let (counters, may_give_stack) = (current.is_metered(), survey.may_give_stack);
+                let additions = Additions { counters, variables: counters && restores, may_give_stack };
+                let module = module::rewrite(&file[unchecked_range], surveyed, additions, map)?;
+                current.modules.push(&surveyed.state);
                 current.output.section(&RawSection { id: ComponentSectionId::CoreModule.into(), data: &module });
                 in_module = true;
             }
@@ -50,20 +59,26 @@ pub(super) fn rewrite(file: &[u8], survey: &Survey) -> Result<(Vec<u8>, Option<S
     Ok((current.finish().finish(), map))
 }
 
-struct Rewriter {
+struct Rewriter<'a> {
     layout: Layout,
+    restores: bool,
     output: Component,
+    /// The guest's own modules so far.
+    modules: Vec<&'a State<'a>>,
+    /// The index of the last core instance.
+    last_instance: u32,
+    variables: Vec<Variable>,
 }
 
-impl Rewriter {
-    fn new(layout: Layout) -> Self {
+impl Rewriter<'_> {
+    fn new(layout: Layout, restores: bool) -> Self {
         let mut output = Component::new();
         if layout.role == Role::Metered {
             let mut instances = InstanceSection::new();
             instances.instantiate(COUNTERS, [] as [(&str, ModuleArg); 0]);
             output.section(&ModuleSection(&counters::module())).section(&instances);
         }
-        Rewriter { layout, output }
+        Rewriter { layout, restores, output, modules: Vec::new(), last_instance: COUNTERS, variables: Vec::new() }
     }
 
     fn is_metered(&self) -> bool {
@@ -88,11 +103,16 @@ impl Rewriter {
     fn core_instances(&mut self, section: InstanceSectionReader<'_>) -> Result<(), CodeError> {
         let mut instances = InstanceSection::new();
         for instance in section {
+            self.last_instance += 1;
             match instance? {
                 Instance::Instantiate { module_index, args } => {
                     let own = args.iter().map(|argument| (argument.name, ModuleArg::Instance(argument.index + 1)));
                     let all: Vec<_> = own.chain([(counters::MODULE, ModuleArg::Instance(COUNTERS))]).collect();
                     instances.instantiate(module_index + 1, all);
+                    for (index, ty) in self.modules[module_index as usize].variables.iter().filter(|_| self.restores) {
+                        let ty = RoundtripReencoder.global_type(*ty)?;
+                        self.variables.push(Variable { instance: self.last_instance, index: *index, ty });
+                    }
                 }
                 instance => RoundtripReencoder.parse_instance(&mut instances, instance)?,
             }
@@ -131,31 +151,51 @@ impl Rewriter {
         Ok(())
     }
 
-    /// Exports the function that swaps the steps. It is defined last, so no index of the guest can refer to it.
+    /// Exports the functions for the host. They are defined last, so no index of the guest can refer to them.
     fn finish(mut self) -> Component {
-        let mut aliases = ComponentAliasSection::new();
+        let names = if self.restores { &[SWAP_EXPORT, RESTORE_EXPORT][..] } else { &[SWAP_EXPORT] };
         match self.layout.role {
             Role::Stub => return self.output,
             Role::Wrapper(instance) => {
-                aliases.alias(Alias::InstanceExport { instance, kind: ComponentExportKind::Func, name: SWAP_EXPORT });
+                let mut aliases = ComponentAliasSection::new();
+                for name in names {
+                    aliases.alias(Alias::InstanceExport { instance, kind: ComponentExportKind::Func, name });
+                }
                 self.output.section(&aliases);
             }
             Role::Metered => {
-                aliases.alias(Alias::CoreInstanceExport {
-                    instance: COUNTERS,
-                    kind: ExportKind::Func,
-                    name: SWAP_EXPORT,
-                });
-                let mut types = ComponentTypeSection::new();
-                types.function().params([("steps", PrimitiveValType::S64)]).result(Some(PrimitiveValType::S64.into()));
-                let mut functions = CanonicalFunctionSection::new();
-                functions.lift(self.layout.core_functions, self.layout.types, []);
-                self.output.section(&aliases).section(&types).section(&functions);
+                self.lift(0, COUNTERS, SWAP_EXPORT, Some(PrimitiveValType::S64));
+                if self.restores {
+                    self.add_restorer();
+                    self.lift(1, self.last_instance, RESTORE_EXPORT, None);
+                }
             }
         }
         let mut exports = ComponentExportSection::new();
-        exports.export(SWAP_EXPORT, ComponentExportKind::Func, self.layout.functions, None);
+        for (function, name) in (self.layout.functions..).zip(names) {
+            exports.export(*name, ComponentExportKind::Func, function, None);
+        }
         self.output.section(&exports);
         self.output
+    }
+
+    fn add_restorer(&mut self) {
+        let owners = self.variables.chunk_by(|a, b| a.instance == b.instance).map(|group| group[0].instance);
+        let arguments: Vec<_> = owners.map(|owner| (owner.to_string(), ModuleArg::Instance(owner))).collect();
+        let mut instances = InstanceSection::new();
+        instances.instantiate(self.modules.len() as u32 + 1, arguments);
+        self.output.section(&ModuleSection(&restorer::module(&self.variables))).section(&instances);
+        self.last_instance += 1;
+    }
+
+    /// Lifts a core instance's export, after `earlier` others. It takes and returns one `value` or nothing.
+    fn lift(&mut self, earlier: u32, instance: u32, name: &str, value: Option<PrimitiveValType>) {
+        let mut aliases = ComponentAliasSection::new();
+        aliases.alias(Alias::CoreInstanceExport { instance, kind: ExportKind::Func, name });
+        let mut types = ComponentTypeSection::new();
+        types.function().params(value.map(|ty| ("value", ty))).result(value.map(Into::into));
+        let mut functions = CanonicalFunctionSection::new();
+        functions.lift(self.layout.core_functions + earlier, self.layout.types + earlier, []);
+        self.output.section(&aliases).section(&types).section(&functions);
     }
 }

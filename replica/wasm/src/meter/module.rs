@@ -1,32 +1,53 @@
-//! Rewrites a core module: it imports the counters, and its own functions and globals move up to make room.
+//! Rewrites a core module: it imports the counters, and its own functions and globals move up to make room. It also
+//! exports its mutable globals, and loses the initial contents of its memory.
 
 use wasm_encoder::reencode::{Error, Reencode, utils};
 use wasm_encoder::{
-    BlockType, CodeSection, Function, FunctionSection, ImportSection, Module, NameMap, NameSection, SectionId,
-    TypeSection,
+    BlockType, CodeSection, DataSection, ExportKind, ExportSection, Function, FunctionSection, ImportSection, Module,
+    NameMap, NameSection, SectionId, TypeSection,
 };
 use wasmparser::{
-    CustomSectionReader, FunctionBody, FunctionSectionReader, ImportSectionReader, KnownCustom, Name, Operator,
-    TypeSectionReader, ValType,
+    CustomSectionReader, Data, DataKind, ExportSectionReader, FunctionBody, FunctionSectionReader, ImportSectionReader,
+    KnownCustom, Name, Operator, TypeSectionReader, ValType,
 };
 
-use super::counters;
 use super::function::{self, Positions};
-use super::survey::{Frame, parser};
+use super::state::State;
+use super::survey::{CoreModule, Frame, parser};
+use super::{counters, restorer};
 use crate::source_map::{ENTRY_BYTES_MAX, SourceMap};
 
-/// Returns the rewritten module. Unless it is `metered`, it is a stub, and each function either is empty or traps.
-/// The rows of the module's source map move with their instructions.
+/// What a module gets.
+#[derive(Clone, Copy)]
+pub(super) struct Additions {
+    /// Without counters, the module is a stub, and each function either is empty or traps.
+    pub counters: bool,
+    /// The exports for the restorer.
+    pub variables: bool,
+    pub may_give_stack: bool,
+}
+
+/// Returns the rewritten module. The rows of its source map move with their instructions.
 pub(super) fn rewrite(
     original: &[u8],
-    frames: &[Frame],
-    metered: bool,
-    may_give_stack: bool,
+    CoreModule { frames, state }: &CoreModule<'_>,
+    additions: Additions,
     map: Option<&mut SourceMap>,
 ) -> Result<Vec<u8>, Error> {
-    let metered = metered && !frames.is_empty();
-    let mut rewriter =
-        Rewriter { frames, metered, may_give_stack, map: map.filter(|_| metered), ..Rewriter::default() };
+    let metered = additions.counters && !frames.is_empty();
+    let mut rewriter = Rewriter {
+        frames,
+        state,
+        metered,
+        may_give_stack: additions.may_give_stack,
+        map: map.filter(|_| metered),
+        results: Vec::new(),
+        takes_position: Vec::new(),
+        functions: Vec::new(),
+        has_imports: false,
+        lacks_variables: additions.variables && !state.variables.is_empty(),
+        is_shared_library: false,
+    };
     let mut module = Module::new();
     rewriter.parse_core_module(&mut module, parser(), original)?;
     if rewriter.map.is_some() {
@@ -37,9 +58,9 @@ pub(super) fn rewrite(
     Ok(module.finish())
 }
 
-#[derive(Default)]
 struct Rewriter<'a> {
     frames: &'a [Frame],
+    state: &'a State<'a>,
     metered: bool,
     may_give_stack: bool,
     map: Option<&'a mut SourceMap>,
@@ -50,6 +71,8 @@ struct Rewriter<'a> {
     /// The type of each function that the module defines.
     functions: Vec<u32>,
     has_imports: bool,
+    /// Whether the exports for the restorer are still to be added.
+    lacks_variables: bool,
     is_shared_library: bool,
 }
 
@@ -58,6 +81,15 @@ impl Rewriter<'_> {
         self.has_imports = true;
         if self.metered {
             counters::add_imports(imports, self.results.len() as u32);
+        }
+    }
+
+    fn add_exports(&mut self, exports: &mut ExportSection) {
+        if std::mem::take(&mut self.lacks_variables) {
+            for (index, _) in &self.state.variables {
+                let shifted = self.shift(*index, counters::GLOBALS.len());
+                exports.export(&restorer::export_name(*index), ExportKind::Global, shifted);
+            }
         }
     }
 
@@ -115,6 +147,36 @@ impl Reencode for Rewriter<'_> {
             let mut imports = ImportSection::new();
             self.add_imports(&mut imports);
             module.section(&imports);
+        }
+        use SectionId::{Code, Data, DataCount, Element, Start};
+        if self.lacks_variables && matches!(before, None | Some(Start | Element | DataCount | Code | Data)) {
+            let mut exports = ExportSection::new();
+            self.add_exports(&mut exports);
+            module.section(&exports);
+        }
+        Ok(())
+    }
+
+    fn parse_export_section(
+        &mut self,
+        exports: &mut ExportSection,
+        section: ExportSectionReader<'_>,
+    ) -> Result<(), Error> {
+        self.add_exports(exports);
+        utils::parse_export_section(self, exports, section)
+    }
+
+    fn data_count(&mut self, count: u32) -> Result<u32, Error> {
+        Ok(if self.state.keeps_data || self.state.names_data { count } else { 0 })
+    }
+
+    fn parse_data(&mut self, data: &mut DataSection, segment: Data<'_>) -> Result<(), Error> {
+        match segment.kind {
+            _ if self.state.keeps_data => return utils::parse_data(self, data, segment),
+            _ if !self.state.names_data => {}
+            DataKind::Passive => _ = data.passive(segment.data.iter().copied()),
+            // After the instantiation, an active segment is empty.
+            DataKind::Active { .. } => _ = data.passive([]),
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use wasmparser::{
 };
 
 use super::counters;
+use super::state::State;
 use crate::error::CodeError;
 use crate::rules::{self, FEATURES};
 use crate::source_map::SourceMap;
@@ -15,15 +16,23 @@ use crate::world;
 
 /// What the second pass needs to know. Modules and components are listed in the order in which they start in the file.
 #[derive(Default)]
-pub(super) struct Survey {
-    /// The functions that each core module defines.
-    pub modules: Vec<Vec<Frame>>,
+pub(super) struct Survey<'a> {
+    pub modules: Vec<CoreModule<'a>>,
     pub components: Vec<Layout>,
+    /// For each memory in the order of creation, the position of its module in `modules`.
+    pub memories: Vec<usize>,
     pub instantiation_steps: u64,
     /// Whether the component is for a world that has the export `stack`.
     pub may_give_stack: bool,
     /// The first valid source map, and the position of its module in `modules`.
     pub source_map: Option<(usize, SourceMap)>,
+}
+
+#[derive(Default)]
+pub(super) struct CoreModule<'a> {
+    /// The functions that the module defines.
+    pub frames: Vec<Frame>,
+    pub state: State<'a>,
 }
 
 /// The size of a function.
@@ -56,23 +65,24 @@ pub(super) enum Role {
 }
 
 /// The resources that one instantiation of a module or component takes.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Cost {
     instances: u64,
-    memories: u64,
+    /// As [`Survey::memories`].
+    memories: Vec<usize>,
     tables: u64,
     steps: u64,
 }
 
 impl Cost {
     /// Adds an instance.
-    fn add(&mut self, other: Cost) -> Result<(), CodeError> {
+    fn add(&mut self, other: &Cost) -> Result<(), CodeError> {
         self.instances += other.instances + 1;
-        self.memories += other.memories;
+        self.memories.extend(&other.memories);
         self.tables += other.tables;
         self.steps += other.steps;
         at_most(self.instances, rules::INSTANCES_MAX, "instances")?;
-        at_most(self.memories, rules::MEMORIES_MAX, "memories")?;
+        at_most(self.memories.len() as u64, rules::MEMORIES_MAX, "memories")?;
         at_most(self.tables, rules::TABLES_MAX, "tables")?;
         at_most(self.steps, rules::START_STEPS, "steps for its instantiation")
     }
@@ -105,7 +115,7 @@ impl OpenComponent {
 
 struct Surveyor<'a> {
     validator: Validator,
-    survey: Survey,
+    survey: Survey<'a>,
     component: OpenComponent,
     /// The components that enclose `component`, from the outermost.
     parents: Vec<OpenComponent>,
@@ -118,7 +128,7 @@ struct Surveyor<'a> {
 }
 
 /// Validates and measures a component.
-pub(super) fn survey(file: &[u8]) -> Result<Survey, CodeError> {
+pub(super) fn survey(file: &[u8]) -> Result<Survey<'_>, CodeError> {
     let mut surveyor = Surveyor {
         validator: Validator::new_with_features(FEATURES),
         survey: Survey { components: vec![Layout::default()], ..Survey::default() },
@@ -143,7 +153,7 @@ pub(super) fn parser() -> Parser {
 
 impl<'a> Surveyor<'a> {
     fn payload(&mut self, payload: Payload<'a>) -> Result<(), CodeError> {
-        if let (Payload::CustomSection(section), Some(_), None) = (&payload, self.module, &self.survey.source_map)
+        if let (Payload::CustomSection(section), Some(_), None) = (&payload, &self.module, &self.survey.source_map)
             && section.name() == SourceMap::SECTION
         {
             self.survey.source_map = SourceMap::decode(section.data()).map(|map| (self.survey.modules.len() - 1, map));
@@ -157,7 +167,11 @@ impl<'a> Surveyor<'a> {
                 Ok(())
             }
             (ValidPayload::End(types), None) => self.end_component(&types),
-            (_, Some(cost)) => module_section(cost, payload),
+            (_, Some(cost)) => {
+                let position = self.survey.modules.len() - 1;
+                self.survey.modules[position].state.note_section(&payload)?;
+                module_section(cost, position, payload)
+            }
             (_, None) => self.component_section(payload),
         }
     }
@@ -167,11 +181,12 @@ impl<'a> Surveyor<'a> {
         validator: FuncValidator<ValidatorResources>,
         body: &FunctionBody<'_>,
     ) -> Result<(), CodeError> {
-        let (frame, loops) = measure(validator, body)?;
+        let module = self.survey.modules.last_mut().expect("a function is in a module");
+        let (frame, loops) = measure(validator, body, &mut module.state)?;
         self.checks += 1 + loops;
         at_most(self.checks, rules::CHECKS_MAX, "functions and loops")?;
         at_most(frame.weight, rules::FRAME_MAX, "bytes for the stack frame of one function")?;
-        self.survey.modules.last_mut().expect("a function is in a module").push(frame);
+        module.frames.push(frame);
         if is_stub(body)? { Ok(()) } else { self.component.assume(Role::Metered) }
     }
 
@@ -180,7 +195,7 @@ impl<'a> Surveyor<'a> {
         match payload {
             Payload::ModuleSection { .. } => {
                 self.module = Some(Cost { steps: rules::INSTANCE_STEPS, ..Cost::default() });
-                self.survey.modules.push(Vec::new());
+                self.survey.modules.push(CoreModule::default());
             }
             Payload::ComponentSection { .. } => {
                 let child = OpenComponent { position: self.survey.components.len(), ..OpenComponent::default() };
@@ -219,14 +234,14 @@ impl<'a> Surveyor<'a> {
         if args.iter().any(|argument| argument.name == counters::MODULE) {
             return unmeterable("it uses the reserved module name lockstep:meter");
         }
-        self.component.cost.add(self.component.modules[*module_index as usize])
+        self.component.cost.add(&self.component.modules[*module_index as usize])
     }
 
     fn component_instance(&mut self, index: u32, instance: &ComponentInstance<'_>) -> Result<(), CodeError> {
         let ComponentInstance::Instantiate { component_index, .. } = instance else { return Ok(()) };
-        let (cost, role) = self.component.components[*component_index as usize];
+        let (cost, role) = &self.component.components[*component_index as usize];
         self.component.cost.add(cost)?;
-        if role == Role::Stub { Ok(()) } else { self.component.assume(Role::Wrapper(index)) }
+        if *role == Role::Stub { Ok(()) } else { self.component.assume(Role::Wrapper(index)) }
     }
 
     fn canonical_function(&mut self, function: &CanonicalFunction) {
@@ -248,7 +263,7 @@ impl<'a> Surveyor<'a> {
             }
             None => {
                 world::check(types, &self.imports)?;
-                self.survey.instantiation_steps = cost.steps;
+                (self.survey.instantiation_steps, self.survey.memories) = (cost.steps, cost.memories);
                 self.survey.may_give_stack = world::World::of(&self.imports).is_application();
                 // The host needs counters even if there is no code.
                 role = if role == Role::Stub { Role::Metered } else { role };
@@ -294,8 +309,8 @@ fn refuse_indirect_definitions(payload: &Payload<'_>) -> Result<(), CodeError> {
     if found { unmeterable("it imports, exports or aliases a whole module or component") } else { Ok(()) }
 }
 
-/// Adds the cost of instantiating a section of a core module.
-fn module_section(cost: &mut Cost, payload: Payload<'_>) -> Result<(), CodeError> {
+/// Adds the cost of instantiating a section of the core module at this position.
+fn module_section(cost: &mut Cost, position: usize, payload: Payload<'_>) -> Result<(), CodeError> {
     match payload {
         Payload::ImportSection(section) => cost.steps += u64::from(section.count()),
         Payload::ExportSection(section) => cost.steps += u64::from(section.count()),
@@ -304,7 +319,7 @@ fn module_section(cost: &mut Cost, payload: Payload<'_>) -> Result<(), CodeError
         Payload::GlobalSection(section) => cost.steps += section.range().len() as u64 / 4,
         Payload::TableSection(section) => cost.tables += u64::from(section.count()),
         Payload::MemorySection(section) => {
-            cost.memories += u64::from(section.count());
+            cost.memories.extend((0..section.count()).map(|_| position));
             cost.steps += u64::from(section.count()) * rules::MEMORY_STEPS;
         }
         Payload::ElementSection(section) => {
@@ -328,6 +343,7 @@ fn module_section(cost: &mut Cost, payload: Payload<'_>) -> Result<(), CodeError
 fn measure(
     mut validator: FuncValidator<ValidatorResources>,
     body: &FunctionBody<'_>,
+    state: &mut State<'_>,
 ) -> Result<(Frame, u64), CodeError> {
     let resources = validator.resources();
     let ty = resources.type_id_of_function(validator.index()).expect("the function section was validated");
@@ -340,6 +356,7 @@ fn measure(
     while !operators.eof() {
         let (operator, offset) = operators.read_with_offset()?;
         validator.op(offset, &operator)?;
+        state.note_instruction(&operator);
         operands = operands.max(validator.operand_stack_height());
         // A select can keep two operands alive, where other instructions keep at most one.
         let is_select = matches!(operator, Operator::Select | Operator::TypedSelect { .. });

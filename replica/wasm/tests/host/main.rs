@@ -3,9 +3,11 @@
 mod application;
 mod calls;
 mod compilation;
+mod components;
 mod deadlines;
 mod files;
 mod limits;
 mod metering;
+mod restoring;
 mod stacks;
 mod support;

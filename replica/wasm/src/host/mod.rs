@@ -3,6 +3,8 @@
 //! A function that returns a [`Failure`] as its error ends the call with that failure. Arguments stay in the guest's
 //! memory until they have been paid for.
 
+mod text;
+
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -12,8 +14,9 @@ use lockstep_types::{Caller, Failure, FailureCode};
 use wasmtime::component::{Linker, WasmList, WasmStr};
 use wasmtime::{Engine, ResourceLimiter, Result, StoreContextMut};
 
-use crate::instance::LocalFault;
+use crate::guest::LocalFault;
 use crate::log::{Admission, Log, LogKind, LogLine};
+use crate::memory::Memories;
 use crate::rules::{self, CALL_STEPS, WRITE_STEPS};
 use crate::world::World;
 
@@ -51,6 +54,7 @@ pub(crate) struct Host {
     pub steps_max: u64,
     /// The bytes by which the memories and tables may still grow.
     memory_left: u64,
+    pub memories: Memories,
     pub log: Arc<Log>,
 }
 
@@ -67,6 +71,7 @@ impl Host {
             steps: 0,
             steps_max: 0,
             memory_left: memory_bytes,
+            memories: Memories::default(),
             log,
         }
     }
@@ -75,6 +80,10 @@ impl Host {
     pub fn charge(&mut self, steps: u64, bytes: usize) -> Result<()> {
         self.steps += steps + bytes as u64 / rules::HOST_BYTES_PER_STEP;
         if self.steps <= self.steps_max { Ok(()) } else { Err(failure(FailureCode::OutOfSteps)) }
+    }
+
+    pub fn memory_left(&self) -> u64 {
+        self.memory_left
     }
 
     /// Ends the guest's access after a trap, and lets its memory grow by this much more.
@@ -166,6 +175,11 @@ pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     host.func_wrap("set-deadline", set_deadline)?;
     host.func_wrap("cancel-message", cancel_message)?;
     host.func_wrap("answer-details", answer_details)?;
+    host.func_wrap("encode-utf8", text::encode_utf8)?;
+    host.func_wrap("decode-utf8", text::decode_utf8)?;
+    host.func_wrap("decode-json", text::decode_json)?;
+    host.func_wrap("get-json", text::get_json)?;
+    host.func_wrap("put-text", text::put_text)?;
     Ok(linker)
 }
 

@@ -1,0 +1,288 @@
+//! Runs calls in a component instance, and turns their traps into failures that are the same on every replica.
+
+use std::mem;
+
+use lockstep_machine::Context;
+use lockstep_machine::machine::Entry;
+use lockstep_types::outbox::Answer;
+use lockstep_types::{CodeLimits, Failure, FailureCode, FeatureLevel, route};
+use thiserror::Error;
+use wasmtime::component::{ComponentType, Lower, TypedFunc};
+use wasmtime::{OutOfMemory, Store, Trap, WasmBacktrace};
+
+use crate::host::{Access, Host};
+use crate::log::{Admission, Escaped, LogKind, LogLine};
+use crate::memory::Memories;
+use crate::meter::trapped;
+use crate::program::Program;
+use crate::rules::{CALL_STEPS, START_STEPS};
+use crate::stack;
+
+/// The size to which a name in the description of a handler is cut.
+const HANDLER_NAME_BYTES_MAX: usize = 128;
+
+/// A problem of this replica, which other replicas may not have. It must never become the result of a request.
+#[derive(Clone, Debug, Error)]
+#[error("{0}")]
+pub(crate) struct LocalFault(pub String);
+
+/// The world's `context`.
+#[derive(ComponentType, Lower)]
+#[component(record)]
+struct GuestContext {
+    sequence: u64,
+    #[component(name = "time-ms")]
+    time_ms: u64,
+    seed: u64,
+    version: u64,
+}
+
+/// The result of an export. Wasmtime copies the bytes, whose size the guest's memory limit bounds.
+type Returned<T> = (Result<T, Vec<u8>>,);
+
+struct Exports {
+    /// The exports of an application are looked up for each call, so that a block without such calls pays nothing.
+    instance: wasmtime::component::Instance,
+    apply: TypedFunc<(GuestContext, Vec<u8>), Returned<Vec<u8>>>,
+    query: TypedFunc<(GuestContext, Vec<u8>), Returned<Vec<u8>>>,
+    on_timer: TypedFunc<(GuestContext, Vec<u8>), Returned<()>>,
+    migrate: TypedFunc<(GuestContext,), Returned<()>>,
+    swap_steps: TypedFunc<(i64,), (i64,)>,
+    restore_globals: Option<TypedFunc<(), ()>>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Call<'a> {
+    Apply(&'a [u8]),
+    Query(&'a [u8]),
+    Timer(&'a [u8]),
+    Migrate,
+    /// The answer and the message's tag.
+    Answer(&'a Answer, &'a [u8]),
+    Backfill(&'a str, Option<Entry<'a>>),
+    Describe,
+}
+
+impl Call<'_> {
+    /// Describes the handler for the log.
+    fn handler(self) -> String {
+        let named = |kind, bytes: &[u8]| format!("{kind} {}", Escaped { bytes, limit: HANDLER_NAME_BYTES_MAX });
+        let routed = |kind, request| route::of(request).map_or(String::from(kind), |name| named(kind, name.as_bytes()));
+        match self {
+            Call::Apply(request) => routed("call", request),
+            Call::Query(request) => routed("query", request),
+            Call::Timer(name) => named("timer", name),
+            Call::Migrate => "migration".into(),
+            Call::Answer(answer, _) => format!("{}/{}", named("answer", answer.destination.as_bytes()), answer.key.id),
+            Call::Backfill(name, _) => named("backfill", name.as_bytes()),
+            Call::Describe => "description".into(),
+        }
+    }
+}
+
+/// The reason why a call did not return. The instance cannot be used again.
+pub(crate) enum Stop {
+    Failed(Failure),
+    Fault(LocalFault),
+}
+
+/// A component instance.
+pub(crate) struct Guest {
+    store: Store<Host>,
+    exports: Exports,
+    start: Start,
+    /// The value of the guest's step counter between calls.
+    budget: u64,
+    /// Whether a call has begun and not returned, as after a trap.
+    is_interrupted: bool,
+    /// Whether a failure comes with the headers and the body of its last response.
+    sees_last_response: bool,
+}
+
+/// What the instantiation did.
+struct Start {
+    limits: CodeLimits,
+    steps: u64,
+    /// Whether it ran no code of the guest. Nothing else can call the host or change the memory.
+    is_silent: bool,
+    memory_left: u64,
+}
+
+impl Guest {
+    /// Instantiates the program. A failure is logged as that of `call`.
+    pub fn start(
+        program: &Program,
+        limits: CodeLimits,
+        host: Host,
+        memories: Memories,
+        call: Call<'_>,
+    ) -> Result<Guest, Stop> {
+        let mut store = Store::new(program.linked.engine(), host);
+        store.limiter(|host| host);
+        // Wasmtime's own accounting of copied bytes varies with its version.
+        store.set_hostcall_fuel(usize::MAX);
+        store.data_mut().steps_max = START_STEPS;
+        let instantiate = |store: &mut Store<Host>| {
+            let instance = program.linked.instantiate(&mut *store)?;
+            let [apply, query, on_timer, migrate, swap_steps] = &program.exports;
+            let exports = Exports {
+                instance,
+                apply: instance.get_typed_func(&mut *store, apply)?,
+                query: instance.get_typed_func(&mut *store, query)?,
+                on_timer: instance.get_typed_func(&mut *store, on_timer)?,
+                migrate: instance.get_typed_func(&mut *store, migrate)?,
+                swap_steps: instance.get_typed_func(&mut *store, swap_steps)?,
+                restore_globals: program
+                    .restore_export
+                    .map(|it| instance.get_typed_func(&mut *store, it))
+                    .transpose()?,
+            };
+            let (left,) = exports.swap_steps.call(store, (limits.steps as i64,))?;
+            wasmtime::Result::<_>::Ok((exports, START_STEPS.saturating_sub_signed(left)))
+        };
+        let (memories, instantiated) = memories.lend(|| instantiate(&mut store));
+        store.data_mut().memories = memories;
+        match instantiated {
+            Ok((exports, steps)) => {
+                let host = store.data();
+                let start =
+                    Start { limits, steps: steps + host.steps, is_silent: steps == 0, memory_left: host.memory_left() };
+                let sees_last_response = program.world.level >= FeatureLevel::DEADLINES;
+                Ok(Guest { store, exports, start, budget: limits.steps, is_interrupted: false, sees_last_response })
+            }
+            Err(error) if error.is::<Failure>() || error.is::<Trap>() || error.is::<WasmBacktrace>() => {
+                Err(explain(&mut store, program, call, &error))
+            }
+            // The component was validated, so an error outside its code comes from the operating system.
+            Err(error) => Err(Stop::Fault(LocalFault(format!("cannot create an instance: {error:#}")))),
+        }
+    }
+
+    pub fn host(&mut self) -> &mut Host {
+        self.store.data_mut()
+    }
+
+    pub fn limits(&self) -> CodeLimits {
+        self.start.limits
+    }
+
+    /// Returns the steps of the instantiation, apart from those that the program's structure costs.
+    pub fn start_steps(&self) -> u64 {
+        self.start.steps
+    }
+
+    pub fn has_silent_start(&self) -> bool {
+        self.start.is_silent
+    }
+
+    /// Undoes all calls, and returns whether that was possible. The guest must not be used again otherwise.
+    ///
+    /// An instance consists of memories, globals, tables and segments. A program has the restorer only if no instruction
+    /// can change the last two. A memory cannot shrink, and Wasmtime refuses to enter a component that has trapped.
+    pub fn restore(&mut self) -> bool {
+        let Some(restore_globals) = self.exports.restore_globals else { return false };
+        let has_grown = self.store.data().memory_left() != self.start.memory_left;
+        self.start.is_silent
+            && !self.is_interrupted
+            && !has_grown
+            && restore_globals.call(&mut self.store, ()).is_ok()
+            && self.host().memories.restore().is_ok()
+    }
+
+    pub fn into_memories(self) -> Memories {
+        self.store.into_data().memories
+    }
+
+    /// Makes a call that may take `budget` steps, and returns its result and its steps.
+    pub fn call(
+        &mut self,
+        program: &Program,
+        context: &Context,
+        call: Call<'_>,
+        budget: u64,
+    ) -> Result<(Result<Vec<u8>, Vec<u8>>, u64), Stop> {
+        self.is_interrupted = true;
+        let returned = self.enter(context, call, budget);
+        let ((result,), steps) = returned.map_err(|error| explain(&mut self.store, program, call, &error))?;
+        self.is_interrupted = false;
+        Ok((result, steps))
+    }
+
+    fn enter(&mut self, context: &Context, call: Call<'_>, budget: u64) -> wasmtime::Result<(Returned<Vec<u8>>, u64)> {
+        let Guest { store, exports, .. } = self;
+        if mem::replace(&mut self.budget, budget) != budget {
+            exports.swap_steps.call(&mut *store, (budget as i64,))?;
+        }
+        let host = store.data_mut();
+        (host.sequence, host.steps, host.steps_max) = (context.sequence, 0, budget);
+        host.has_client = matches!(call, Call::Apply(_) | Call::Query(_));
+        host.answer_details = match call {
+            Call::Answer(answer, _) => (
+                answer.details.as_ref().map_or(0, |it| it.attempts),
+                answer.is_uncertain(),
+                answer.last_response().map_or(0, |it| it.status),
+            ),
+            _ => (0, false, 0),
+        };
+        let (sequence, version) = (context.sequence, context.version);
+        let context = GuestContext { sequence, time_ms: context.log_time.as_millis(), seed: context.seed(), version };
+        let no_reply = |(result,): Returned<()>| result.map(|()| Vec::new());
+        let (result, input) = match call {
+            Call::Apply(request) => (exports.apply.call(&mut *store, (context, request.to_vec()))?.0, request.len()),
+            Call::Query(request) => (exports.query.call(&mut *store, (context, request.to_vec()))?.0, request.len()),
+            Call::Timer(name) => (no_reply(exports.on_timer.call(&mut *store, (context, name.to_vec()))?), name.len()),
+            Call::Migrate => (no_reply(exports.migrate.call(&mut *store, (context,))?), 0),
+            Call::Answer(answer, tag) => {
+                let (status, failure) =
+                    answer.result.as_ref().map_or_else(|reason| (0, &**reason), |it| (it.status, ""));
+                let response = answer.last_response().filter(|_| status != 0 || self.sees_last_response);
+                let (headers, body) = response.map_or((&[][..], &[][..]), |it| (&it.headers[..], &it.body[..]));
+                let arguments = (context, answer.key.id, &*answer.destination, tag, status, headers, body, failure);
+                let function = exports.instance.get_typed_func(&mut *store, "on-answer")?;
+                (no_reply(function.call(&mut *store, arguments)?), answer.bytes() + tag.len())
+            }
+            Call::Backfill(name, entry) => {
+                let function = exports.instance.get_typed_func(&mut *store, "backfill")?;
+                let bytes = entry.map_or(0, |(key, value)| key.len() + value.len());
+                (no_reply(function.call(&mut *store, (context, name, entry))?), bytes)
+            }
+            Call::Describe => {
+                let function = exports.instance.get_typed_func::<_, Returned<Vec<u8>>>(&mut *store, "describe")?;
+                (function.call(&mut *store, (context,))?.0, 0)
+            }
+        };
+        let (left,) = exports.swap_steps.call(&mut *store, (budget as i64,))?;
+        let (Ok(output) | Err(output)) = &result;
+        store.data_mut().charge(CALL_STEPS + budget.saturating_sub_signed(left), input + output.len())?;
+        Ok(((result,), store.data().steps))
+    }
+}
+
+/// Decides what an error from guest code means, and logs it. The store is useless afterwards.
+fn explain(store: &mut Store<Host>, program: &Program, call: Call<'_>, error: &wasmtime::Error) -> Stop {
+    store.data_mut().access = Access::None;
+    let trap = error.downcast_ref::<Trap>();
+    if error.is::<LocalFault>() || error.is::<OutOfMemory>() || trap == Some(&Trap::StackOverflow) {
+        return Stop::Fault(LocalFault(error.root_cause().to_string()));
+    }
+    let frames = error.downcast_ref::<WasmBacktrace>().map_or(&[][..], WasmBacktrace::frames);
+    let exceeded = frames.first().and_then(trapped::exceeded_limit).map(Failure::from);
+    let failure = error.downcast_ref::<Failure>().cloned().or(exceeded);
+    let admission = store.data().log.admit(LogKind::Trap);
+    if admission != Admission::Nothing {
+        let cause = match &failure {
+            // The steps of the guest and of the host are added up only then, so there is no stack.
+            Some(failure @ Failure { code: FailureCode::OutOfSteps, .. }) if frames.is_empty() => {
+                format!("{failure}, by the time that the handler returned")
+            }
+            Some(failure) => failure.to_string(),
+            // The guest trapped, or broke a rule of the canonical ABI.
+            None => format!("{}: {}", FailureCode::Trapped.description(), error.root_cause()),
+        };
+        let stack = (admission == Admission::LineAndStack).then(|| stack::find(store, &program.stack_sources, error));
+        let (Host { log, sequence, .. }, stack) = (store.data(), &stack.unwrap_or_default());
+        let (handler, text) = (&call.handler(), cause.as_bytes());
+        log.write(&LogLine { kind: LogKind::Trap, sequence: *sequence, handler, stack, text });
+    }
+    Stop::Failed(failure.unwrap_or_else(|| FailureCode::Trapped.into()))
+}

@@ -1,0 +1,93 @@
+//! The functions that convert text for an interpreter. Their results are part of the replicated protocol.
+
+use wasmtime::Result;
+use wasmtime::component::WasmStr;
+
+use super::{COPIED_BYTES_MAX, Guest, List, prefix};
+use crate::rules::CALL_STEPS;
+
+/// The most digits with which every integer is exact in a 64-bit float.
+const EXACT_DIGITS_MAX: usize = 15;
+
+pub(super) fn encode_utf8(mut guest: Guest<'_>, (text,): (WasmStr,)) -> Result<(Vec<u8>,)> {
+    let bytes = text.to_str(&guest)?.len();
+    guest.data_mut().charge(CALL_STEPS, 2 * bytes)?;
+    Ok((text.to_str(&guest)?.into_owned().into_bytes(),))
+}
+
+pub(super) fn decode_utf8(mut guest: Guest<'_>, (bytes,): (List,)) -> Result<(Option<String>,)> {
+    guest.data_mut().charge(CALL_STEPS, 2 * bytes.len())?;
+    Ok((str::from_utf8(bytes.as_le_slice(&guest)).ok().map(str::to_owned),))
+}
+
+pub(super) fn decode_json(mut guest: Guest<'_>, (bytes,): (List,)) -> Result<(String,)> {
+    guest.data_mut().charge(CALL_STEPS, 3 * bytes.len())?;
+    Ok((simple_json(bytes.as_le_slice(&guest).to_vec()),))
+}
+
+pub(super) fn get_json(mut guest: Guest<'_>, (key,): (WasmStr,)) -> Result<(Option<String>,)> {
+    let key = key.to_str(&guest)?;
+    let (key_bytes, value) = (key.len(), guest.data().get(key.as_bytes())?);
+    guest.data_mut().charge(CALL_STEPS, key_bytes + 2 * value.as_ref().map_or(0, Vec::len))?;
+    Ok((value.map(simple_json),))
+}
+
+pub(super) fn put_text(mut guest: Guest<'_>, (key, value): (WasmStr, WasmStr)) -> Result<()> {
+    let copy = |text: WasmStr| text.to_str(&guest).map(|text| prefix(text.as_bytes(), COPIED_BYTES_MAX).to_vec());
+    let (key, value) = (copy(key)?, copy(value)?);
+    Ok(guest.data_mut().change(key.len() + value.len())?.put(&key, value)?)
+}
+
+/// Returns the text of simple JSON as `machine.wit` defines it, and otherwise an empty text.
+fn simple_json(bytes: Vec<u8>) -> String {
+    if is_simple(&bytes) { String::from_utf8(bytes).unwrap_or_default() } else { String::new() }
+}
+
+fn is_simple(json: &[u8]) -> bool {
+    let (mut bytes, mut digits, mut is_fraction) = (json.iter(), 0, false);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'0'..=b'9' if digits == EXACT_DIGITS_MAX && !is_fraction => return false,
+            b'0'..=b'9' => digits += 1,
+            b'e' | b'E' if digits > 0 => return false,
+            b'\t' | 0x80.. => return false,
+            _ => (digits, is_fraction) = (0, *byte == b'.'),
+        }
+        if *byte == b'"' {
+            while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
+                bytes.next();
+            }
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_is_simple_if_floats_keep_its_integers() {
+        let simple = [
+            r#"{"a":[-999999999999999,0.30000000000000004,true,false,null]}"#,
+            r#"["1e5 12345678901234567 é\t","\"1e5","\\"]"#,
+            r#""unclosed\"#,
+        ];
+        for json in simple {
+            assert_eq!(simple_json(json.into()), json);
+        }
+        let others: [&[u8]; _] = [
+            b"1000000000000000",
+            b"[0.5,1000000000000000]",
+            b"1e5",
+            b"1.5E400",
+            br#"["\\",1e5]"#,
+            b"1\t \t",
+            "\u{feff}1".as_bytes(),
+            b"\"\xff\"",
+        ];
+        for json in others {
+            assert_eq!(simple_json(json.into()), "", "{}", json.escape_ascii());
+        }
+    }
+}
