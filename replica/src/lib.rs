@@ -20,8 +20,8 @@
 //! - The *snapshots* thread runs the engine's slow disk jobs.
 //! - The *resources* thread measures the memory limit and the volume.
 //! - The *certificates* thread reloads the certificate files and verifies open connections against them.
-//! - The threads *execution* and *queries* run a WebAssembly state machine. A child process compiles its code. The
-//!   first also runs the slow blocks of a built-in machine.
+//! - The *execution* thread and several *queries* threads run a WebAssembly state machine. A child process compiles
+//!   its code. The first also runs the slow blocks of a built-in machine.
 //! - In the Byzantine model, the *verify* thread checks the signatures of clients, and a pool checks those of peers.
 //!
 //! Other threads reach the engine only through channels. If the core thread or a worker thread panics, the process

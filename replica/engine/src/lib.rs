@@ -12,7 +12,7 @@
 //! 3. Commit [`Output::write`] with the log's `Writer` and report [`Event::Written`]. Then carry out
 //!    [`Output::compaction`].
 //! 4. Run [`Output::jobs`] in order on another thread and report each result as [`Event::Job`].
-//! 5. Run [`Output::task`] and [`Output::reads`] on two further threads, and report [`Event::Executed`].
+//! 5. Run [`Output::task`] and [`Output::reads`] on further threads, and report [`Event::Executed`].
 //! 6. Poll again at [`Output::wake_at`] at the latest.
 //!
 //! Group commit needs no timer. Records and commands accumulate while one batch is being synced, and the next batch

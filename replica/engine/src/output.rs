@@ -34,8 +34,9 @@ pub struct Output {
     pub jobs: Vec<Job>,
     /// A task of blocks to run on a thread of its own. At most one is in flight at a time.
     pub task: Option<Task>,
-    /// A task of reads, for yet another thread. At most one is in flight at a time.
-    pub reads: Option<Task>,
+    /// Tasks of reads, each for yet another thread. At most [`read_threads`](crate::EngineOptions::read_threads) are in
+    /// flight at a time.
+    pub reads: Vec<Task>,
     /// The machine's events and status, if they have changed. The view includes every block that this replica has
     /// applied. The reply to a forwarded command can arrive before its block is applied here.
     pub view: Option<Box<MachineView>>,
@@ -184,7 +185,7 @@ impl Outbox {
     }
 
     pub fn read(&mut self, task: Task) {
-        self.output.reads = Some(task);
+        self.output.reads.push(task);
     }
 
     pub fn publish(&mut self, view: MachineView) {

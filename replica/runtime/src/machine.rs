@@ -1,6 +1,5 @@
 //! Creates the state machine that a service's genesis names.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use lockstep_engine::StartError;
@@ -9,12 +8,13 @@ use lockstep_types::{FaultModel, Genesis};
 use lockstep_wasm::{Compiler, Options, WasmMachine};
 
 use super::measured::Measured;
+use crate::args::Args;
 use crate::metrics::Metrics;
 
 /// Returns the machine for the engine. If it runs uploaded code, also returns a handle for compiling that code.
 pub(crate) fn create(
     genesis: &Genesis,
-    data_dir: &Path,
+    args: &Args,
     metrics: &Arc<Metrics>,
 ) -> Result<(Arc<dyn StateMachine>, Option<WasmMachine>), StartError> {
     let name = &genesis.machine;
@@ -23,8 +23,11 @@ pub(crate) fn create(
         MachineKind::Etcd => (Arc::new(lockstep_etcd::Etcd), None),
         MachineKind::Wasm => {
             // Code that exhausts the compiler's memory must end the compiler, and not this replica.
-            let machine =
-                WasmMachine::new(Options::default().with_compiler(Compiler::ChildProcess).with_directory(data_dir));
+            let options = Options::default().with_compiler(Compiler::ChildProcess);
+            let machine = WasmMachine::new(match &args.shared_code_dir {
+                Some(directory) => options.with_shared_directory(directory),
+                None => options.with_directory(&args.data_dir),
+            });
             let (metrics, orders_queries) = (Arc::clone(metrics), genesis.fault_model == FaultModel::Byzantine);
             (Arc::new(Measured { machine: machine.clone(), metrics, orders_queries }), Some(machine))
         }

@@ -240,13 +240,21 @@ impl Process {
         if let (Some(tls), MachineKind::Etcd) = (&self.tls, kind) {
             tls.admit_etcd_clients(self.args.etcd_guests());
         }
-        let (machine, wasm) = machine::create(&genesis, self.disk.dir(), &self.metrics)?;
-        let (runs_inline, machine) = (machine.runs_inline(), Some(machine));
+        let (machine, wasm) = machine::create(&genesis, &self.args, &self.metrics)?;
+        let (machine, for_tasks) = (Some(machine), wasm.clone());
         let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));
         // etcd's clients wait for the state of the replica that they are connected to.
         let announces_commits = kind == MachineKind::Etcd;
-        let options =
-            EngineOptions { consensus, wal, snapshots, machine, signer, announces_commits, ..EngineOptions::default() };
+        let options = EngineOptions {
+            consensus,
+            wal,
+            snapshots,
+            machine,
+            signer,
+            announces_commits,
+            read_threads: crate::task_runner::read_threads(),
+            ..EngineOptions::default()
+        };
         let (disk, copy, clock) = (Arc::clone(&self.disk), identity.clone(), self.clock);
         let (metrics, max_queued_bytes) = (Arc::clone(&self.metrics), self.args.max_queued_bytes);
         let (retire, own_genesis, runtime) = (self.retiring.clone(), genesis.clone(), self.core_runtime.clone());
@@ -283,7 +291,7 @@ impl Process {
             let parts = CoreParts {
                 engine,
                 conduct,
-                runs_inline,
+                wasm: for_tasks,
                 inspector: Inspector::new(kind == MachineKind::Etcd),
                 disk,
                 clock,

@@ -2,7 +2,8 @@
 //!
 //! It holds `service.json`, `genesis`, `admin-token`, and `rN/` and `rN.log` for each replica. `LOCK` is locked while
 //! the service runs and contains its base port, which [`running`](super::running) reads for other commands. A
-//! Byzantine service also has `credentials/`, with the admin key. A service with `spec.tls` has `tls/`.
+//! Byzantine service also has `credentials/`, with the admin key. A service with `spec.tls` has `tls/`. The replicas
+//! of a WebAssembly service share their native code in `code/`.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -160,6 +161,13 @@ impl ServiceDir {
     /// Returns the data directory of the replica at `index`.
     pub fn data(&self, index: usize) -> PathBuf {
         self.path.join(format!("r{}", index + 1))
+    }
+
+    /// Creates the directory for native code if needed, and returns it.
+    pub fn code(&self) -> Result<PathBuf, String> {
+        let path = self.path.join("code");
+        fs::create_dir_all(&path).map_err(|error| format!("failed to create {}: {error}", path.display()))?;
+        Ok(path)
     }
 
     /// Returns the log file of the replica at `index`.

@@ -7,7 +7,7 @@ use lockstep_wal::Disk;
 use super::Engine;
 use crate::client::Refusal;
 use crate::consensus::ConsensusView;
-use crate::execution::{ExecutedBlock, TaskDone};
+use crate::execution::{Answers, ExecutedBlock, TaskDone};
 use crate::lag::Standpoint;
 use crate::log::ReadError;
 use crate::model::{Model, Notice};
@@ -29,6 +29,7 @@ impl<D: Disk> Engine<D> {
         if let Some(index) = self.model.requests().and_then(|requests| requests.lowest_read_index()) {
             self.execution.set_floor(index);
         }
+        self.answer_reads(now);
         self.publish_view();
         self.apply_deferred = self.should_defer_apply();
         if self.execution.reads_go_first() && self.execution.is_ready(now) && self.has_reads_to_answer() {
@@ -76,7 +77,7 @@ impl<D: Disk> Engine<D> {
 
     fn has_reads_to_answer(&self) -> bool {
         self.may_answer_reads()
-            && !self.execution.is_reading()
+            && self.execution.may_read()
             && matches!(&self.model, Model::Crash(crash) if crash.requests.has_ready_reads(self.execution.applied()))
     }
 
@@ -157,7 +158,7 @@ impl<D: Disk> Engine<D> {
             && let Some(requests) = self.model.requests()
         {
             let reads = requests.take_ready_reads(self.execution.applied());
-            let task = self.execution.start_reads(reads, self.clock.read(now).time);
+            let task = self.execution.start_reads(now, reads, self.clock.read(now).time);
             if self.execution.is_inline_machine() { self.on_executed(now, task.run()) } else { self.outbox.read(task) }
         }
     }
@@ -172,9 +173,7 @@ impl<D: Disk> Engine<D> {
             blocks.into_iter().for_each(|block| self.on_block_executed(now, block));
             self.step_applied(now);
         }
-        if self.execution.has_answers() {
-            self.answer_reads(now);
-        }
+        self.answer_reads(now);
         for done in self.execution.take_held_jobs() {
             self.on_job_done(now, done);
         }
@@ -182,12 +181,18 @@ impl<D: Disk> Engine<D> {
     }
 
     fn answer_reads(&mut self, now: Moment) {
+        if now < self.execution.answers_at() {
+            return;
+        }
         // What the peers have sent during the task may refute the state that it has read.
         self.check_deferred_snapshots(now);
         self.check_digests(now);
-        let answers = self.execution.take_answers(self.may_answer_reads());
-        if let Some(((height, answers), requests)) = answers.zip(self.model.requests()) {
-            requests.on_reads_done(height, answers.answered, answers.unanswered, &mut self.outbox);
+        while let Some(Answers { height, answered, unanswered }) =
+            self.execution.take_answers(now, self.may_answer_reads())
+        {
+            if let Some(requests) = self.model.requests() {
+                requests.on_reads_done(height, answered, unanswered, &mut self.outbox);
+            }
         }
     }
 

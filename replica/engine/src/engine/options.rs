@@ -31,6 +31,8 @@ pub struct EngineOptions {
     /// Whether a leader tells its followers at once when its last block has committed. Otherwise they learn it with the
     /// next heartbeat, which is too late for clients that wait for a follower's state.
     pub announces_commits: bool,
+    /// The number of tasks of reads that may run at a time, if the memory allows.
+    pub read_threads: usize,
     /// The state machine. `None` selects the built-in machine that the genesis names.
     pub machine: Option<Arc<dyn StateMachine>>,
     /// The replica's [key](crate::key). The Byzantine model needs it.
@@ -49,6 +51,7 @@ impl Default for EngineOptions {
             digest_interval: 200_000,
             scrub_pause: 3_600_000_000,
             announces_commits: false,
+            read_threads: 2,
             machine: None,
             signer: None,
         }

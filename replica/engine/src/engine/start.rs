@@ -163,7 +163,7 @@ impl<D: Disk> Engine<D> {
         outbox.report_damage(damage);
         snapshots.start_verification(executor.applied(), &mut outbox);
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
-        let execution = Execution::new(now, executor);
+        let execution = Execution::new(now, executor, options.read_threads);
         let mut engine = Engine {
             snapshots,
             divergence,

@@ -5,8 +5,8 @@
 //! other components therefore see the same sequences of events as if the task had run on the consensus thread, which is
 //! what a [built-in machine](lockstep_machine::StateMachine::runs_inline) does for all but its slowest blocks.
 //!
-//! Reads are a second task, on a frozen copy of the state, so blocks do not wait for them. They start and are answered
-//! between two tasks of blocks, when the engine can judge the state.
+//! Reads are further tasks, each on a frozen copy of the state, so neither blocks nor other reads wait for them.
+//! They start and are answered between two tasks of blocks, when the engine can judge the state.
 //!
 //! Execution *stalls* if the machine is unavailable on this replica, usually because it is compiling code. The engine
 //! then avoids leadership and tries again shortly.
@@ -16,6 +16,7 @@
 //! follower applies blocks before its own disk has them, and a replacement has no log at all. The replica therefore
 //! learns a *floor* from the service after each start.
 
+mod reading;
 mod task;
 
 use std::collections::VecDeque;
@@ -24,7 +25,9 @@ use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineView, Stats, Tables, Unavailable};
 use lockstep_types::{Block, Digest, FeatureLevel, Height, ImportState, LogTime, MachineStatus, Quota, planted};
 
-pub(crate) use task::{Answers, ExecutedBlock, ReadyRead};
+use reading::Reading;
+pub(crate) use reading::{Answers, ReadyRead};
+pub(crate) use task::ExecutedBlock;
 use task::{Obstacle, Results, Work};
 pub use task::{Task, TaskDone};
 
@@ -33,8 +36,8 @@ use crate::output::NEVER;
 
 /// Microseconds between two attempts to end a stall.
 const STALL_RETRY: u64 = 20_000;
-/// Reads beside blocks need a second instance and a second stack. They take turns with the blocks instead, unless the
-/// memory limit is at least this size.
+/// Each task of reads needs an instance and a stack of its own, and this much of the memory limit. With less, reads take
+/// turns with the blocks.
 pub const OVERLAP_BYTES_MIN: u64 = 512 << 20;
 /// The same limit as a multiple of an instance's memory limit.
 const OVERLAP_INSTANCES_MIN: u64 = 8;
@@ -48,7 +51,8 @@ pub(crate) struct Execution {
     is_inline_machine: bool,
     /// Whether the next block is too slow to run inline.
     has_slow_block: bool,
-    reading: Option<Reading>,
+    readings: Vec<Reading>,
+    read_threads: usize,
     /// The memory limit of the process.
     pub memory_bytes: Option<u64>,
     stall: Option<Stall>,
@@ -99,15 +103,6 @@ impl Summary {
     }
 }
 
-/// A task of reads, from its start until its answers are taken.
-#[derive(Debug)]
-struct Reading {
-    height: Height,
-    /// Whether the state that it reads has been replaced, perhaps because it was wrong.
-    is_stale: bool,
-    answers: Option<Answers>,
-}
-
 #[derive(Debug)]
 struct Stall {
     reason: Unavailable,
@@ -115,12 +110,13 @@ struct Stall {
 }
 
 impl Execution {
-    pub fn new(now: Moment, executor: Executor) -> Self {
+    pub fn new(now: Moment, executor: Executor, read_threads: usize) -> Self {
         Execution {
             summary: Summary::of(&executor),
             is_inline_machine: executor.machine().runs_inline(),
             has_slow_block: false,
-            reading: None,
+            readings: Vec::new(),
+            read_threads,
             memory_bytes: None,
             stall: check_code(now, &executor),
             executor: Some(Box::new(executor)),
@@ -159,8 +155,9 @@ impl Execution {
         self.is_inline_machine && !self.has_slow_block
     }
 
-    pub fn is_reading(&self) -> bool {
-        self.reading.is_some()
+    /// Returns whether the threads and the memory allow another task of reads.
+    pub fn may_read(&self) -> bool {
+        self.readings.len() < self.overlapping_reads().min(self.read_threads).max(1)
     }
 
     /// Returns whether reads should start before the next blocks.
@@ -196,16 +193,27 @@ impl Execution {
     }
 
     fn has_room(&self) -> bool {
-        !self.is_busy() && (!self.is_reading() || self.may_overlap())
+        !self.is_busy() && (self.readings.is_empty() || self.may_overlap())
     }
 
     fn may_overlap(&self) -> bool {
+        self.overlapping_reads() > 0
+    }
+
+    /// Returns the number of tasks of reads that the memory allows beside one of blocks.
+    fn overlapping_reads(&self) -> usize {
         let needed = OVERLAP_BYTES_MIN.max(OVERLAP_INSTANCES_MIN * self.summary.instance_memory_bytes);
-        self.memory_bytes.is_none_or(|bytes| bytes >= needed)
+        self.memory_bytes.map_or(usize::MAX, |bytes| (bytes / needed) as usize)
     }
 
     pub fn deadline(&self) -> Moment {
-        self.stall.as_ref().filter(|_| self.has_room()).map_or(NEVER, |stall| stall.retry_at)
+        let retry_at = self.stall.as_ref().filter(|_| self.has_room()).map_or(NEVER, |stall| stall.retry_at);
+        retry_at.min(self.answers_at())
+    }
+
+    /// Returns when to take answers. The end of a task of blocks causes a poll.
+    pub fn answers_at(&self) -> Moment {
+        self.readings.iter().map(Reading::deadline).min().filter(|_| !self.is_busy()).unwrap_or(NEVER)
     }
 
     /// Retries a stall when there is no work that would do so.
@@ -225,10 +233,11 @@ impl Execution {
         Task(Work::Blocks { executor, blocks, is_inline: self.runs_inline() })
     }
 
-    pub fn start_reads(&mut self, reads: Vec<ReadyRead>, time: LogTime) -> Task {
+    pub fn start_reads(&mut self, now: Moment, reads: Vec<ReadyRead>, time: LogTime) -> Task {
+        assert!(self.may_read(), "the tasks of reads are bounded");
         self.reads_next = false;
-        let reading = Reading { height: self.applied(), is_stale: false, answers: None };
-        assert!(self.reading.replace(reading).is_none(), "only one task of reads runs at a time");
+        let (reading, reads) = Reading::new(now, self.applied(), reads);
+        self.readings.push(reading);
         let state = Box::new(self.executor().expect("reads start between two tasks of blocks").query_state());
         Task(Work::Reads { state, reads, time })
     }
@@ -241,10 +250,10 @@ impl Execution {
             None => (None, false),
         };
         match results {
-            Results::Reads(answers) => {
+            Results::Reads(batch) => {
                 // Reads need only the active code, so their success does not end a stall on the code of a later block.
                 self.stall = stall.or(self.stall.take());
-                self.reading.as_mut().expect("the task has started").answers = Some(answers);
+                self.readings.iter_mut().for_each(|reading| reading.finish(now, &batch));
                 Vec::new()
             }
             Results::Blocks(mut executor, blocks) => {
@@ -264,18 +273,15 @@ impl Execution {
         }
     }
 
-    pub fn has_answers(&self) -> bool {
-        self.reading.as_ref().is_some_and(|reading| reading.answers.is_some())
-    }
-
-    /// Returns the results of the reads and their height. Reads of a doubtful state count as unanswered.
-    pub fn take_answers(&mut self, is_trusted: bool) -> Option<(Height, Answers)> {
-        let Reading { height, is_stale, answers } = self.reading.take_if(|reading| reading.answers.is_some())?;
-        let Answers { mut answered, mut unanswered } = answers?;
-        if is_stale || !is_trusted {
-            unanswered.splice(..0, answered.drain(..).map(|(token, _)| token));
+    /// Returns the results of a task of reads, if any are due.
+    pub fn take_answers(&mut self, now: Moment, is_trusted: bool) -> Option<Answers> {
+        let position = self.readings.iter().position(|reading| reading.deadline() <= now)?;
+        let has_idle_thread = self.may_read();
+        let answers = self.readings[position].check(now, has_idle_thread, is_trusted);
+        if self.readings[position].is_done() {
+            self.readings.remove(position);
         }
-        Some((height, Answers { answered, unanswered }))
+        Some(answers)
     }
 
     /// Replaces the state with that of a snapshot or of the genesis.
@@ -286,7 +292,7 @@ impl Execution {
         self.executor = Some(Box::new(executor));
         // A state that has diverged can have the right status and the wrong events.
         self.published = None;
-        self.reading.iter_mut().for_each(|reading| reading.is_stale = true);
+        self.readings.iter_mut().for_each(|reading| reading.is_stale = true);
     }
 
     /// Returns a new view for the host, if the machine's status or outbox may have changed since the last one.

@@ -5,16 +5,14 @@ use lockstep_machine::{Applied, Executor, Frozen, QueryState, Store, Unavailable
 use lockstep_proof::{Body, Replies};
 use lockstep_types::{Block, Caller, Digest, LogTime, Outcome, block};
 
-use crate::client::{Answer, Operation, Token};
+use super::reading::Batch;
+use crate::client::{Answer, Operation};
 use crate::divergence::KEPT_WRITE_BYTES;
 
 /// A task ends early once the machine has taken this many steps, because its first result waits for its last.
 const TASK_STEPS: u64 = 20_000_000;
 /// A task of reads ends early once its replies have this size.
 const REPLY_BYTES: usize = 1 << 20;
-
-/// A read whose read index is applied.
-pub(crate) type ReadyRead = (Token, Operation);
 
 /// Work for the state machine. The host runs it and returns the result in
 /// [`Event::Executed`](crate::Event::Executed).
@@ -26,7 +24,7 @@ pub(super) enum Work {
     /// Consecutive committed blocks. An inline task ends before a slow one.
     Blocks { executor: Box<Executor>, blocks: Vec<Block>, is_inline: bool },
     /// Reads, and the time that they see.
-    Reads { state: Box<QueryState>, reads: Vec<ReadyRead>, time: LogTime },
+    Reads { state: Box<QueryState>, reads: Batch, time: LogTime },
 }
 
 /// The result of a [`Task`].
@@ -40,7 +38,7 @@ pub struct TaskDone {
 pub(super) enum Results {
     /// The executor, and the executed prefix of the task's blocks.
     Blocks(Box<Executor>, Vec<ExecutedBlock>),
-    Reads(Answers),
+    Reads(Batch),
 }
 
 /// The reason why a task could not continue.
@@ -48,13 +46,6 @@ pub(super) enum Results {
 pub(super) enum Obstacle {
     Unavailable(Unavailable),
     SlowBlock,
-}
-
-/// The results of a task of reads.
-#[derive(Debug)]
-pub(crate) struct Answers {
-    pub answered: Vec<(Token, Answer)>,
-    pub unanswered: Vec<Token>,
 }
 
 /// A block, and what the engine needs to know about the state right after it.
@@ -81,10 +72,8 @@ impl Task {
                 TaskDone { results: Results::Blocks(executor, executed), obstacle }
             }
             Work::Reads { state, reads, time } => {
-                let (mut answered, mut reads) = (Vec::with_capacity(reads.len()), reads.into_iter());
-                let obstacle = answer(*state, time, &mut reads, &mut answered).err().map(Obstacle::Unavailable);
-                let unanswered = reads.map(|(token, _)| token).collect();
-                TaskDone { results: Results::Reads(Answers { answered, unanswered }), obstacle }
+                let obstacle = answer(*state, time, &reads).err().map(Obstacle::Unavailable);
+                TaskDone { results: Results::Reads(reads), obstacle }
             }
         }
     }
@@ -123,19 +112,17 @@ fn apply(
     Ok(())
 }
 
-fn answer(
-    state: QueryState,
-    time: LogTime,
-    reads: &mut std::vec::IntoIter<ReadyRead>,
-    answers: &mut Vec<(Token, Answer)>,
-) -> Result<(), Unavailable> {
+fn answer(state: QueryState, time: LogTime, reads: &Batch) -> Result<(), Unavailable> {
     let (mut reader, mut bytes) = (state.reader()?.at(time), 0);
+    let mut progress = reads.lock();
     while bytes <= REPLY_BYTES && reader.steps() < TASK_STEPS {
-        if reads.len() > 1 && answers.len().is_multiple_of(Store::PREFETCH_BATCH) {
-            let upcoming = reads.as_slice().iter().take(Store::PREFETCH_BATCH);
+        if progress.waiting.len() > 1 && progress.started.is_multiple_of(Store::PREFETCH_BATCH) {
+            let upcoming = progress.waiting.iter().take(Store::PREFETCH_BATCH);
             reader.prefetch(&upcoming.filter_map(|(_, read)| read.query()).collect::<Vec<_>>());
         }
-        let Some((token, read)) = reads.next() else { break };
+        let Some((token, read)) = progress.waiting.pop_front() else { break };
+        progress.started += 1;
+        drop(progress);
         reader.set_caller(if let Operation::ReadAs(read) = &read { &read.0 } else { &Caller::ANONYMOUS });
         let result = match &read {
             Operation::Inspect(inspection) => reader.inspect(inspection),
@@ -151,7 +138,8 @@ fn answer(
                 Answer::Outcome(Outcome::Failed { failure })
             }
         };
-        answers.push((token, answer));
+        progress = reads.lock();
+        progress.answered.push((token, answer));
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use lockstep_types::kv::{KvReply, KvRequest};
 use lockstep_types::{NotReadyCode, Outcome};
 
 use crate::group::divergence::{diverge, divergence_of, has_state, put};
-use crate::group::machine::{EMIT, Inline, SLOW, plain, start};
+use crate::group::machine::{EMIT, Inline, SLOW, WAIT, plain, start};
 use crate::group::{Group, slot};
 
 fn get(key: impl Into<Bytes>) -> Operation {
@@ -18,6 +18,10 @@ fn get(key: impl Into<Bytes>) -> Operation {
 
 fn has_succeeded(group: &Group, token: Token) -> bool {
     matches!(group.answers.get(&token), Some(Answer::Outcome(Outcome::Replied { .. })))
+}
+
+fn with_memory(bytes: u64) -> Resources {
+    Resources { memory_bytes: Some(bytes), disk_free_bytes: u64::MAX, spare_segments: 4, ..Resources::default() }
 }
 
 /// Cuts a replica off from the other two.
@@ -80,18 +84,12 @@ fn blocks_wait_for_a_read_only_if_memory_is_small() {
     for (memory_bytes, overlaps) in [(OVERLAP_BYTES_MIN, true), (OVERLAP_BYTES_MIN - 1, false)] {
         let (mut group, _) = start();
         let leader = group.leader().unwrap();
-        let resources = Resources {
-            memory_bytes: Some(memory_bytes),
-            disk_free_bytes: u64::MAX,
-            spare_segments: 4,
-            ..Resources::default()
-        };
-        group.deliver(leader, Event::Measured(resources));
+        group.deliver(leader, Event::Measured(with_memory(memory_bytes)));
         let before = group.send(leader, get("key"));
         group.run_for_ms(200);
         group.pause_reads(leader, true);
         let read = group.send(leader, get("key"));
-        group.until("the read runs", |group| group.running(leader).reads.is_some());
+        group.until("the read runs", |group| !group.running(leader).reads.is_empty());
         let write = group.send(leader, put("key".into()));
         group.run_for_ms(200);
         assert_eq!(has_succeeded(&group, write), overlaps);
@@ -100,6 +98,40 @@ fn blocks_wait_for_a_read_only_if_memory_is_small() {
         group.run_for_ms(200);
         assert!(has_succeeded(&group, write));
         assert_eq!(group.answers[&read], group.answers[&before], "the read sees the state at its start");
+    }
+}
+
+#[test]
+fn slow_query_delays_no_other_read() {
+    let (mut group, machines) = start();
+    let leader = group.leader().unwrap();
+    let batch = [get("key"), Operation::Read(WAIT.into()), get("key")].map(|read| group.send(leader, read));
+    let task = group.take_reads(leader);
+    let thread = std::thread::spawn(|| task.run());
+    let gate = &machines[leader as usize - 1].gate;
+    gate.wait();
+    let later = group.send(leader, get("key"));
+    group.run_for_ms(10);
+    assert_eq!(batch.map(|token| group.answers.contains_key(&token)), [true, false, true]);
+    assert_eq!(group.answers[&later], group.answers[&batch[0]]);
+
+    gate.wait();
+    group.deliver(leader, Event::Executed(thread.join().unwrap()));
+    group.until("the slow query is answered", |group| group.answers.contains_key(&batch[1]));
+}
+
+#[test]
+fn memory_and_threads_bound_the_tasks_of_reads() {
+    for (memory_bytes, tasks) in [(2 * OVERLAP_BYTES_MIN - 1, 1), (2 * OVERLAP_BYTES_MIN, 2), (u64::MAX, 2)] {
+        let (mut group, _) = start();
+        let leader = group.leader().unwrap();
+        group.deliver(leader, Event::Measured(with_memory(memory_bytes)));
+        group.pause_reads(leader, true);
+        for _ in 0..4 {
+            group.send(leader, get("key"));
+            group.run_for_ms(20);
+        }
+        assert_eq!(group.running(leader).reads.len(), tasks);
     }
 }
 
@@ -179,7 +211,7 @@ fn read_in_flight_is_withheld_if_its_state_is_refuted() {
     group.finish_task(follower);
     group.pause_reads(follower, true);
     let read = group.send(follower, get(key));
-    group.until("the follower executes the read", |group| group.running(follower).reads.is_some());
+    group.until("the follower executes the read", |group| !group.running(follower).reads.is_empty());
     (1..=3).for_each(|number| group.pause_task(number, number == follower));
     group.run_for_ms(1_000);
 

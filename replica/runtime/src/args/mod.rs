@@ -220,6 +220,10 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_ETCD_COMMON_NAME_USERS")]
     pub etcd_common_name_users: bool,
 
+    /// Directory for the native code of all replicas that `lockstep dev` runs, so that only one of them compiles it
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub shared_code_dir: Option<PathBuf>,
+
     /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
     pub parent_pid: Option<i32>,
@@ -295,6 +299,7 @@ impl Default for Args {
             etcd_common_name_users: false,
             etcd_max_txn_ops: etcd::TXN_OPERATIONS,
             etcd_token_ttl: Duration::from_secs(300),
+            shared_code_dir: None,
             parent_pid: None,
             #[cfg(feature = "faulty")]
             faulty: None,

@@ -64,8 +64,8 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct CoreParts {
     pub engine: Engine<FileDisk>,
     pub conduct: Conduct,
-    /// Whether the state machine runs on the core thread, apart from its slowest blocks.
-    pub runs_inline: bool,
+    /// The state machine, unless it is a built-in one.
+    pub wasm: Option<lockstep_wasm::WasmMachine>,
     pub inspector: Inspector,
     pub disk: Arc<FileDisk>,
     pub clock: Clock,
@@ -112,7 +112,7 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     let CoreParts {
         mut engine,
         conduct,
-        runs_inline,
+        wasm,
         inspector,
         disk,
         clock,
@@ -139,7 +139,7 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     let (batches, wal) = log_writer::start(writer, Arc::clone(&disk), handle.control.clone(), Arc::clone(&metrics))?;
     let resources = Monitor::start(Arc::clone(&disk), allocator, handle.control.clone(), publish.subscribe())?;
     let (jobs, snapshots) = job_runner::start(disk, handle.control.clone())?;
-    let tasks = TaskRunners::start(runs_inline, &handle.control, &metrics)?;
+    let tasks = TaskRunners::start(wasm, &handle.control, &metrics)?;
     let core = Core {
         frames: FrameCallers::new(clients.pending_bytes, Arc::clone(&metrics)),
         callers: Callers::new(Arc::clone(&metrics)),

@@ -58,6 +58,7 @@ impl World {
             digest_interval: plan.compare,
             scrub_pause: 6 * SECOND,
             announces_commits: false,
+            read_threads: EngineOptions::default().read_threads,
             machine: Some(Arc::new(TimerMachine { runs_inline: plan.byzantine.task.is_none(), timers })),
             signer: Some(Arc::clone(&host.signer)),
         };

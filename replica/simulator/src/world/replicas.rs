@@ -326,6 +326,7 @@ impl World {
             digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
             announces_commits: self.plan.etcd.is_some(),
+            read_threads: EngineOptions::default().read_threads,
             machine: Some(self.new_machine(replica)),
             signer: None,
         };

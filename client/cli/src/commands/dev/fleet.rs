@@ -167,6 +167,7 @@ impl Fleet {
             if service.spec.state_machine.wasm.is_some() {
                 // `guest_log` reads the state machine's lines from the log.
                 options.push("--log-format=json".to_owned());
+                options.push(format!("--shared-code-dir={}", directory.code().map_err(CliError::Failed)?.display()));
             }
             options.extend(service.spec.etcd.iter().flat_map(super::etcd::replica_options));
             let election = service.spec.consensus.as_ref().and_then(|settings| settings.election_timeout_ms);

@@ -1,10 +1,10 @@
 //! A state machine that runs in background tasks, and helpers for groups that use it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
-use lockstep_engine::{EngineOptions, Operation};
+use lockstep_engine::{EngineOptions, Operation, Task};
 use lockstep_machine::{
     Code, Context, Inputs, Instance, KeyValue, KeyValueWithFaults, StateMachine, Store, Transaction, Unavailable,
 };
@@ -19,6 +19,8 @@ pub const SET_TIMER: &[u8] = b"set timer";
 pub const TIMER_MS: u64 = 1_200;
 /// A request or a query whose reply is the time that it sees.
 pub const TIME: &[u8] = b"time";
+/// A query that waits twice at [`Background::gate`].
+pub const WAIT: &[u8] = b"wait";
 
 /// The key-value machine with faults, and with the requests above.
 #[derive(Clone, Debug)]
@@ -26,6 +28,7 @@ pub struct Background {
     key_value: KeyValueWithFaults,
     is_unavailable: Arc<AtomicBool>,
     miswrites_event: Arc<AtomicBool>,
+    pub gate: Arc<Barrier>,
 }
 
 impl Background {
@@ -89,6 +92,11 @@ impl Instance for BackgroundInstance {
     }
 
     fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        if request == WAIT {
+            self.machine.gate.wait();
+            self.machine.gate.wait();
+            return Ok(Bytes::new());
+        }
         if request == TIME {
             return Ok(context.log_time.as_millis().to_string().into());
         }
@@ -116,7 +124,12 @@ pub fn plain(request: &'static [u8]) -> Operation {
 impl Group {
     pub fn up_with_background(&mut self, number: u32) -> Background {
         let key_value = KeyValueWithFaults::named(format!("r{number}"));
-        let machine = Background { key_value, is_unavailable: Arc::default(), miswrites_event: Arc::default() };
+        let machine = Background {
+            key_value,
+            is_unavailable: Arc::default(),
+            miswrites_event: Arc::default(),
+            gate: Arc::new(Barrier::new(2)),
+        };
         self.hosts.get_mut(&slot(number)).unwrap().machine = Arc::new(machine.clone());
         self.up(number);
         machine
@@ -132,6 +145,14 @@ impl Group {
 
     pub fn pause_reads(&mut self, number: u32, paused: bool) {
         self.hosts.get_mut(&slot(number)).unwrap().reads_paused = paused;
+    }
+
+    /// Takes a replica's next task of reads, which the caller must run.
+    pub fn take_reads(&mut self, number: u32) -> Task {
+        self.pause_reads(number, true);
+        self.until("a read runs", |group| !group.running(number).reads.is_empty());
+        self.pause_reads(number, false);
+        self.hosts.get_mut(&slot(number)).unwrap().up.as_mut().unwrap().reads.remove(0)
     }
 
     /// Lets a replica finish its next task, and no other.

@@ -65,7 +65,7 @@ pub struct Running {
     pub writes: VecDeque<Prepared>,
     pub jobs: VecDeque<Job>,
     pub task: Option<Task>,
-    pub reads: Option<Task>,
+    pub reads: Vec<Task>,
     /// The last view that the engine has published.
     pub view: MachineView,
     /// The damage reported since the replica started.
@@ -209,7 +209,8 @@ impl Group {
             other.engine.admit_peer(self.now, me, report).unwrap();
         }
         let (writes, jobs, view) = (VecDeque::new(), VecDeque::new(), MachineView::default());
-        let up = Running { disk, engine, writer, writes, jobs, task: None, reads: None, view, damage: Vec::new() };
+        let up =
+            Running { disk, engine, writer, writes, jobs, task: None, reads: Vec::new(), view, damage: Vec::new() };
         self.hosts.get_mut(&slot(number)).unwrap().up = Some(up);
         Ok(())
     }
@@ -299,9 +300,12 @@ impl Group {
                 up.view = *view;
             }
             up.task = up.task.take().or(output.task);
-            up.reads = up.reads.take().or(output.reads);
-            for task in
-                up.task.take_if(|_| !host.task_paused).into_iter().chain(up.reads.take_if(|_| !host.reads_paused))
+            up.reads.extend(output.reads);
+            for task in up
+                .task
+                .take_if(|_| !host.task_paused)
+                .into_iter()
+                .chain(up.reads.extract_if(.., |_| !host.reads_paused))
             {
                 up.engine.handle(self.now, Event::Executed(task.run()));
             }

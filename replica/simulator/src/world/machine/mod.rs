@@ -71,7 +71,7 @@ impl Workload {
 /// An event of the workload.
 pub(super) enum WorkloadEvent {
     /// A task finishes.
-    Executed { replica: usize, process: u64, thread: usize, task: Box<Task> },
+    Executed { replica: usize, process: u64, kind: usize, task: Box<Task> },
     /// A call arrives at a replica.
     Arrive { target: usize, call: Call },
     /// A client starts a keyed request or a query.
@@ -149,8 +149,8 @@ impl World {
 
     pub(super) fn take_workload_event(&mut self, event: WorkloadEvent) -> Result<(), Violation> {
         match event {
-            WorkloadEvent::Executed { replica, process, thread, task } => {
-                return self.finish_task(replica, process, thread, *task);
+            WorkloadEvent::Executed { replica, process, kind, task } => {
+                return self.finish_task(replica, process, kind, *task);
             }
             WorkloadEvent::Arrive { target, call } => return self.deliver_call(target, call),
             WorkloadEvent::Upgrade { replica } => return self.upgrade(replica),

@@ -1,11 +1,16 @@
 //! The host's duties toward a state machine: it runs the engine's tasks, keeps the newest view, and tells the engine
 //! which feature levels its peers support.
 
+use lockstep_engine::EngineOptions;
 use lockstep_machine::{MachineView, StateMachine};
 use lockstep_types::{FeatureLevel, NotReadyCode};
 
 use super::*;
 use crate::machine::TestMachine;
+
+// The kinds of tasks.
+const BLOCKS: usize = 0;
+const READS: usize = 1;
 
 /// The machine workload's part of one replica process.
 #[derive(Default)]
@@ -13,8 +18,8 @@ pub(in crate::world) struct Runtime {
     /// The calls that the replica has not answered yet, each with its floor.
     pub(super) calls: BTreeMap<Token, (Call, Height)>,
     pub(super) view: MachineView,
-    /// Whether a task of blocks is running, and whether one of reads is.
-    task_runs: [bool; 2],
+    /// The numbers of running tasks of blocks and of reads.
+    running: [usize; 2],
     /// Whether a task has finished since the last poll, and left the state unsuspected.
     trusts_task: bool,
 }
@@ -85,8 +90,8 @@ impl World {
         }
         self.check_view(replica, progress.applied)?;
         self.hosts[replica].runtime.trusts_task = false;
-        let mut tasks = [output.task.take(), output.reads.take()].into_iter().enumerate();
-        tasks.try_for_each(|(thread, task)| task.map_or(Ok(()), |task| self.start_task(replica, thread, task)))
+        output.task.take().into_iter().try_for_each(|task| self.start_task(replica, BLOCKS, task))?;
+        output.reads.drain(..).try_for_each(|task| self.start_task(replica, READS, task))
     }
 
     /// Counts the circumstances of a poll.
@@ -117,9 +122,11 @@ impl World {
 
     // Tasks.
 
-    fn start_task(&mut self, replica: usize, thread: usize, task: Task) -> Result<(), Violation> {
-        let was_running = std::mem::replace(&mut self.hosts[replica].runtime.task_runs[thread], true);
-        require!(!was_running, "queues are bounded", "{} starts a task while another one runs", slot(replica));
+    fn start_task(&mut self, replica: usize, kind: usize, task: Task) -> Result<(), Violation> {
+        let running = &mut self.hosts[replica].runtime.running[kind];
+        *running += 1;
+        let threads = if kind == BLOCKS { 1 } else { EngineOptions::default().read_threads };
+        require!(*running <= threads, "queues are bounded", "{} starts more tasks than it has threads", slot(replica));
         let plan = self.machine_plan();
         let mut duration = self.random.between(plan.task.0, plan.task.1);
         if self.phase == Phase::Chaos && self.random.percent(plan.slow_tasks) {
@@ -128,7 +135,7 @@ impl World {
         let outlasts_election = duration > self.plan.consensus.election && self.hosts[replica].role == RoleName::Leader;
         self.count_if(outlasts_election && plan.is_calm, Kind::SlowTaskOnLeader);
         let process = self.hosts[replica].process;
-        self.schedule(duration, WorkloadEvent::Executed { replica, process, thread, task: Box::new(task) });
+        self.schedule(duration, WorkloadEvent::Executed { replica, process, kind, task: Box::new(task) });
         Ok(())
     }
 
@@ -151,7 +158,7 @@ impl World {
         &mut self,
         replica: usize,
         process: u64,
-        thread: usize,
+        kind: usize,
         task: Task,
     ) -> Result<(), Violation> {
         let (now, host) = (self.local(replica), &mut self.hosts[replica]);
@@ -164,7 +171,7 @@ impl World {
         let installed = engine.progress().snapshots.installed;
         engine.handle(now, EngineEvent::Executed(task.run()));
         self.counters.add_many(Kind::InstalledAfterTask, engine.progress().snapshots.installed - installed);
-        host.runtime.task_runs[thread] = false;
+        host.runtime.running[kind] -= 1;
         host.runtime.trusts_task |= engine.divergence().is_none_or(|found| found.state == StateDoubt::Over);
         let notes = std::mem::take(&mut self.workload.notebook.lock().expect("a panic ends the run").notes);
         notes.into_iter().try_for_each(|note| self.workload.books.on_note(note))?;

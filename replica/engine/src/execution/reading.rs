@@ -1,0 +1,112 @@
+//! A task of reads, as the engine and the task's thread share it.
+//!
+//! A task answers many reads in one instance, which is much cheaper than an instance for each. A slow query must not
+//! delay the others, so the engine looks at a task that takes long. It collects the answers so far, and takes back reads
+//! for other tasks.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use lockstep_consensus::Moment;
+use lockstep_types::Height;
+
+use crate::client::{Answer, Operation, Token};
+use crate::output::NEVER;
+
+/// Microseconds between two looks at a running task.
+const CHECK_INTERVAL: u64 = 1_000;
+
+/// A read whose read index is applied.
+pub(crate) type ReadyRead = (Token, Operation);
+
+/// What a task has done with some of its reads.
+#[derive(Debug)]
+pub(crate) struct Answers {
+    /// The height of the state that it reads.
+    pub height: Height,
+    pub answered: Vec<(Token, Answer)>,
+    pub unanswered: Vec<Token>,
+}
+
+/// The reads of a task. A clone shares them.
+#[derive(Clone, Debug)]
+pub(super) struct Batch(Arc<Mutex<Progress>>);
+
+#[derive(Debug)]
+pub(super) struct Progress {
+    pub waiting: VecDeque<ReadyRead>,
+    /// The number of reads that the task has taken from `waiting`.
+    pub started: usize,
+    pub answered: Vec<(Token, Answer)>,
+}
+
+impl Batch {
+    pub fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The engine's side of a task, from its start until its last answers are taken.
+#[derive(Debug)]
+pub(super) struct Reading {
+    height: Height,
+    batch: Batch,
+    /// Whether the state that it reads has been replaced, perhaps because it was wrong.
+    pub is_stale: bool,
+    is_done: bool,
+    began_at: Moment,
+    check_at: Moment,
+    /// [`Progress::started`] at the last look.
+    started: usize,
+}
+
+impl Reading {
+    pub fn new(now: Moment, height: Height, reads: Vec<ReadyRead>) -> (Reading, Batch) {
+        let check_at = if reads.len() > 1 { now.plus(CHECK_INTERVAL) } else { NEVER };
+        let progress = Progress { answered: Vec::with_capacity(reads.len()), waiting: reads.into(), started: 0 };
+        let batch = Batch(Arc::new(Mutex::new(progress)));
+        let (is_stale, is_done) = (false, false);
+        (Reading { height, batch: batch.clone(), is_stale, is_done, began_at: now, check_at, started: 0 }, batch)
+    }
+
+    /// Notes the end of a task, if it is this one.
+    pub fn finish(&mut self, now: Moment, batch: &Batch) {
+        if Arc::ptr_eq(&self.batch.0, &batch.0) {
+            (self.is_done, self.check_at) = (true, now);
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// Returns when to call [`Self::check`].
+    pub fn deadline(&self) -> Moment {
+        self.check_at
+    }
+
+    /// Takes the answers so far. It also takes the waiting reads if the task has ended or is still in the same query,
+    /// and half of them if a thread is idle. Reads of a doubtful state count as unanswered.
+    pub fn check(&mut self, now: Moment, has_idle_thread: bool, is_trusted: bool) -> Answers {
+        let Progress { waiting, started, answered } = &mut *self.batch.lock();
+        let kept = match *started {
+            _ if self.is_done => 0,
+            // The thread has not begun, so another one would be no faster.
+            0 => waiting.len(),
+            started if started == self.started => 0,
+            _ if has_idle_thread => waiting.len().div_ceil(2),
+            _ => waiting.len(),
+        };
+        let mut unanswered: Vec<Token> = waiting.drain(kept..).map(|(token, _)| token).collect();
+        self.check_at = match *started {
+            _ if waiting.is_empty() => NEVER,
+            0 => now.plus(now.since(self.began_at).max(CHECK_INTERVAL)),
+            _ => now.plus(CHECK_INTERVAL),
+        };
+        self.started = *started;
+        if self.is_stale || !is_trusted {
+            unanswered.splice(..0, answered.drain(..).map(|(token, _)| token));
+        }
+        Answers { height: self.height, answered: std::mem::take(answered), unanswered }
+    }
+}
