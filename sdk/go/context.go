@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
+	"reflect"
 	"sync/atomic"
 	"time"
 )
@@ -145,6 +146,11 @@ func (c *Context) CancelTimer(name string) { c.live().CancelTimer(name) }
 func (c *Context) Logf(format string, args ...any) { c.live().Log(fmt.Sprintf(format, args...)) }
 
 func decodeStored(key string, value []byte, target any) {
+	if v := reflect.ValueOf(target); v.Kind() == reflect.Pointer && !v.IsNil() {
+		if v = v.Elem(); plainOf(v.Type()).read(value, v, false) {
+			return
+		}
+	}
 	if err := decodeAll(newDecoder(value), target); err != nil {
 		panic(fmt.Errorf("cannot decode the value of key %q: %w", key, err))
 	}

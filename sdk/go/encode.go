@@ -47,6 +47,16 @@ func (l *loss) within(format string, key any) *loss {
 // encode panics on a value that JSON cannot keep, which is a bug in the machine.
 func encode(value any, p purpose) []byte {
 	root := reflect.ValueOf(value)
+	if root.IsValid() {
+		if data := plainOf(root.Type()).write(make([]byte, 0, 64), root, 0); data != nil {
+			return data
+		}
+	}
+	return encodeAny(value, p)
+}
+
+func encodeAny(value any, p purpose) []byte {
+	root := reflect.ValueOf(value)
 	// A pointer to an interface variable stands for its content, as the variable itself does.
 	if root.Kind() == reflect.Pointer && root.Elem().Kind() == reflect.Interface {
 		root = root.Elem().Elem()

@@ -56,6 +56,11 @@ type Routes map[string]Handler
 func Dispatch(routes Routes) Handler {
 	names := strings.Join(slices.Sorted(maps.Keys(routes)), ", ")
 	dispatch := func(ctx *Context, request []byte) ([]byte, error) {
+		if name, body, ok := readEnvelope(request); ok {
+			if handler, ok := routes[string(name)]; ok {
+				return handler(ctx, slices.Clip(body))
+			}
+		}
 		var envelope map[string]json.RawMessage
 		request = bytes.TrimPrefix(request, byteOrderMark)
 		err := json.Unmarshal(request, &envelope)
@@ -78,10 +83,15 @@ func Dispatch(routes Routes) Handler {
 // one field. A field that is missing or null keeps its zero value, unless it has the tag `lockstep:"required"`.
 func JSON[Request, Reply any](handler func(*Context, Request) (Reply, error)) Handler {
 	expected := shapeOf(reflect.TypeFor[Request](), map[reflect.Type]*shape{})
+	// A build saves these descriptions with the memory, so no call pays for them.
+	plainRequest, _ := plainOf(reflect.TypeFor[Request]()), plainOf(reflect.TypeFor[Reply]())
 	convert := func(ctx *Context, body []byte) ([]byte, error) {
-		var request Request
-		if err := decodeRequest(bytes.TrimPrefix(body, byteOrderMark), &request, expected); err != nil {
-			return nil, fmt.Errorf("invalid request: %w", err)
+		var request, zero Request
+		if !plainRequest.read(body, reflect.ValueOf(&request).Elem(), true) {
+			request = zero
+			if err := decodeRequest(bytes.TrimPrefix(body, byteOrderMark), &request, expected); err != nil {
+				return nil, fmt.Errorf("invalid request: %w", err)
+			}
 		}
 		reply, err := handler(ctx, request)
 		if err != nil {

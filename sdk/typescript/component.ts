@@ -10,6 +10,7 @@ import { toBytes, toText } from "./encoding.ts";
 import { installGlobals, show } from "./globals.ts";
 import { activate, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
 import { Answer, type Answered } from "./messages.ts";
+import { setNative } from "./native.ts";
 import { complete } from "./promises.ts";
 import { describeRoutes } from "./routes.ts";
 import { noteFailure } from "./stack.ts";
@@ -57,6 +58,7 @@ export function describe(call: Call): Uint8Array {
 function run<T>(call: Call, handler: (context: Context) => T | Promise<T>): T {
   const context = new Context(host, call, machine);
   current = context;
+  setNative(host);
   try {
     return complete(() => handler(context));
   } catch (error) {

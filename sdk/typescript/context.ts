@@ -4,6 +4,7 @@ import { type Data, keyToText, toBytes, toText } from "./encoding.ts";
 import { decode, encode, toJson } from "./json.ts";
 import type { Machine } from "./machine.ts";
 import { type Request, type Sent, toSent, type WithForm } from "./messages.ts";
+import { native } from "./native.ts";
 import { keyAfter, toOrdered, Writes } from "./writes.ts";
 
 /** The first page of a loop is small, because many loops need only one entry. */
@@ -121,12 +122,27 @@ export class Context {
 
   /** Returns the decoded value of a key. The type is not checked. */
   getJson<T>(key: Data): T | undefined {
+    if (native && this.#host && typeof key === "string" && key.isWellFormed()) {
+      const text = native.getJson(key);
+      if (text === null) return undefined;
+      try {
+        if (text) return JSON.parse(text);
+      } catch {
+        // The error below names the key.
+      }
+    }
     const value = this.get(key);
     return value && decodeStored<T>(key, value);
   }
 
   /** Sets a key to a value. */
   put(key: Data, value: Data): void {
+    if (native && this.#host && !this.#writes && typeof key === "string" && typeof value === "string") {
+      if (key.isWellFormed() && value.isWellFormed()) {
+        native.putText(key, value);
+        return;
+      }
+    }
     const bytes = toBytes(key);
     this.#live().put(bytes, toBytes(value));
     this.#writes?.add(key, bytes);

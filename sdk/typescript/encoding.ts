@@ -1,5 +1,7 @@
 /** Conversions between bytes and text. */
 
+import { native } from "./native.ts";
+
 /** Bytes, or text that stands for its UTF-8 encoding. */
 export type Data = Uint8Array | string;
 
@@ -10,7 +12,7 @@ const strictDecoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
 /** Encodes text as UTF-8, and returns bytes as they are. It throws if the text has an unpaired surrogate. */
 export function toBytes(data: Data): Uint8Array {
   if (typeof data === "string") {
-    if (data.isWellFormed()) return encoder.encode(data);
+    if (data.isWellFormed()) return native ? native.encodeUtf8(data) : encoder.encode(data);
     throw new TypeError(
       `the text ${JSON.stringify(data.slice(0, 64))} has an unpaired surrogate, which UTF-8 cannot keep`,
     );
@@ -21,7 +23,7 @@ export function toBytes(data: Data): Uint8Array {
 
 /** Decodes UTF-8. Invalid bytes become U+FFFD. */
 export function toText(bytes: Uint8Array): string {
-  return decoder.decode(bytes);
+  return (bytes instanceof Uint8Array ? native?.decodeUtf8(bytes) : null) ?? decoder.decode(bytes);
 }
 
 /**
@@ -30,7 +32,7 @@ export function toText(bytes: Uint8Array): string {
  */
 export function keyToText(key: Uint8Array): string {
   try {
-    return strictDecoder.decode(key);
+    return native?.decodeUtf8(key) ?? strictDecoder.decode(key);
   } catch {
     return Array.from(key, (byte) => String.fromCharCode(byte < 0x80 ? byte : 0xdc00 + byte)).join("");
   }

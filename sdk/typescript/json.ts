@@ -1,6 +1,7 @@
 /** Converts between values and JSON, and refuses a value that the conversion would change. */
 
 import type { Data } from "./encoding.ts";
+import { native } from "./native.ts";
 
 /**
  * Where JSON goes. The machine reads `store` and `text` again, so they must decode to an equal value. A `message` is a
@@ -18,7 +19,7 @@ const decoder = new TextDecoder("utf-8", { fatal: true });
 const { getOwnPropertySymbols, getPrototypeOf, prototype: OBJECT, values } = Object;
 const ARRAY = Array.prototype;
 const DATE = Date.prototype;
-const SAFE = Number.MAX_SAFE_INTEGER;
+const { isSafeInteger, MAX_SAFE_INTEGER: SAFE } = Number;
 
 /** Decodes JSON. An integer that a `number` cannot hold exactly becomes a `bigint`. */
 export function fromJson(data: Data): unknown {
@@ -35,6 +36,8 @@ export function toJson(value: unknown): string {
 
 /** Is {@link fromJson} for any purpose. */
 export function decode(data: Data, purpose: Purpose): unknown {
+  const simple = data instanceof Uint8Array && native?.decodeJson(data);
+  if (simple) return JSON.parse(simple);
   const text = typeof data === "string" ? data : decoder.decode(data);
   const value: unknown = JSON.parse(text);
   const hasMarks = purpose === "store" && text.includes(BIGINT_MARK);
@@ -47,7 +50,7 @@ export function decode(data: Data, purpose: Purpose): unknown {
     if (typeof item !== "number") return item;
     const token = tokens[item] ?? "";
     const number = Number(token);
-    const isBig = !Number.isSafeInteger(number) || (hasMarks && token.endsWith(BIGINT_MARK));
+    const isBig = !isSafeInteger(number) || (hasMarks && token.endsWith(BIGINT_MARK));
     if (isBig && !/[.eE]/.test(token)) return BigInt(token);
     overflows ||= !Number.isFinite(number);
     return number;
@@ -59,6 +62,7 @@ export function decode(data: Data, purpose: Purpose): unknown {
 
 /** Is {@link toJson} for any purpose. `name` starts the path in an error. */
 export function encode(value: unknown, purpose: Purpose, name: string): string {
+  if (value && isSafeInteger(value)) return `${value}`;
   return arePlain([value], purpose, 0) ? JSON.stringify(value) : new Writer(purpose, name).write(value, "");
 }
 
@@ -133,7 +137,7 @@ class Writer {
         if (isExact && Math.abs(value) > SAFE) return value.toExponential();
         return isExact && Object.is(value, -0) ? "-0" : String(value);
       case "bigint":
-        return this.#purpose === "store" && Number.isSafeInteger(Number(value)) ? value + BIGINT_MARK : String(value);
+        return this.#purpose === "store" && isSafeInteger(Number(value)) ? value + BIGINT_MARK : String(value);
       case "undefined":
         return isExact ? this.#refuse("undefined", "use null") : "null";
       case "object": {
@@ -152,7 +156,7 @@ class Writer {
   #part(value: unknown, key: string | number): string {
     const type = typeof value;
     if (type === "string") return JSON.stringify(value);
-    if (type === "boolean" || (value !== 0 && Number.isSafeInteger(value))) return String(value);
+    if (type === "boolean" || (value !== 0 && isSafeInteger(value))) return String(value);
     if (type === "bigint") return this.write(value, key);
     // A long list often stands beside the one field that needs a writer.
     if (Array.isArray(value) && arePlain([value], this.#purpose, 0)) return JSON.stringify(value);

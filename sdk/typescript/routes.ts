@@ -74,14 +74,15 @@ export function dispatch(routes: Record<string, Route>): AsyncHandler {
   const byName = new Map(Object.entries(routes));
   const names = [...byName.keys()].sort().join(", ");
   const dispatcher: AsyncHandler & Described = (context, request) => {
-    const [entry, ...others] = entries(request);
-    if (!entry || others.length > 0) {
+    const envelope = toEnvelope(request);
+    const keys = Object.keys(envelope);
+    if (keys.length !== 1) {
       throw new Rejection(`invalid request: expected a JSON object with one of these keys: ${names}`);
     }
-    const [name, body] = entry;
+    const name = keys[0] as string;
     const handler = byName.get(name);
     if (!handler) throw new Rejection(`invalid request: unknown name ${toJson(name)}; expected one of: ${names}`);
-    return andThen(handler(context, body, name), encodeReply);
+    return andThen(handler(context, envelope[name], name), encodeReply);
   };
   dispatcher[DESCRIPTION] = () => Object.fromEntries([...byName].map(([name, it]) => [name, descriptionOf(it) ?? {}]));
   return dispatcher;
@@ -96,10 +97,10 @@ function encodeReply(reply: unknown): string {
   return encode(reply ?? null, "message", "reply");
 }
 
-function entries(request: Uint8Array): [string, unknown][] {
+function toEnvelope(request: Uint8Array): Record<string, unknown> {
   try {
     const envelope = fromJson(request);
-    return typeof envelope === "object" && envelope !== null ? Object.entries(envelope) : [];
+    return typeof envelope === "object" && envelope !== null ? (envelope as Record<string, unknown>) : {};
   } catch (error) {
     throw new Rejection(`invalid request: ${error}`);
   }

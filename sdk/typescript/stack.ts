@@ -2,6 +2,7 @@
 
 import { toBytes } from "./encoding.ts";
 import { show } from "./globals.ts";
+import { setNative } from "./native.ts";
 
 /** The file and line that each line of the bundle came from. It leaves out the SDK and packages. */
 declare const lockstepOrigins: Record<number, string>;
@@ -29,6 +30,7 @@ export function noteFailure(error: unknown): string {
 
 /** Returns one line for each frame in the machine's own code, from the innermost, and then for each cause. */
 export function stack(): Uint8Array {
+  setNative(undefined);
   if (!failure) {
     Error.stackTraceLimit = FRAMES_MAX;
     Error.prepareStackTrace = (_, sites) =>

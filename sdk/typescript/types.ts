@@ -44,7 +44,7 @@ export const number: Type<number> = (value, path) => {
 
 /** An integer that a `number` holds exactly. */
 export const integer: Type<number> = (value, path) =>
-  Number.isSafeInteger(value) ? Number(value) : mismatch(value, path, "an integer between -2^53 and 2^53");
+  Number.isSafeInteger(value) ? (value as number) : mismatch(value, path, "an integer between -2^53 and 2^53");
 
 /** An integer of any size. */
 export const bigint: Type<bigint> = (value, path) => {
@@ -161,15 +161,22 @@ function toObject(value: unknown, path: string): Record<string, unknown> {
 
 /** An object with these fields. A request with another field is rejected, and a reply loses it. */
 export function object<F extends Fields>(fields: F): Type<Shape<F>> {
-  const members = Object.entries(fields).map(([name, type]) => ({ name, convert: guarded(type), ...traitsOf(type) }));
+  const names = Object.keys(fields);
+  const members = Object.entries(fields).map(([name, type]) => {
+    return { name, step: `.${name}`, convert: guarded(type), ...traitsOf(type) };
+  });
   const check: Type<Shape<F>> = (given, path) => {
     const value = toObject(given, path);
-    for (const name of Object.keys(value)) {
-      if (!Object.hasOwn(fields, name)) invalid(`${path}.${name}`, "is not a known field");
+    // These loops avoid iterators and calls, whose steps would add up. The keys usually have the order of the fields.
+    const keys = Object.keys(value);
+    for (let index = 0; index < keys.length; index++) {
+      const key = keys[index] as string;
+      if (key !== names[index] && !Object.hasOwn(fields, key)) invalid(`${path}.${key}`, "is not a known field");
     }
     const shape: Record<string, unknown> = {};
-    for (const { name, convert } of members) {
-      shape[name] = convert(Object.hasOwn(value, name) ? value[name] : undefined, `${path}.${name}`);
+    for (let index = 0; index < members.length; index++) {
+      const { name, step, convert } = members[index] as (typeof members)[number];
+      shape[name] = convert(keys[index] === name || Object.hasOwn(value, name) ? value[name] : undefined, path + step);
     }
     return shape as Shape<F>;
   };
@@ -183,10 +190,10 @@ export function object<F extends Fields>(fields: F): Type<Shape<F>> {
     const kept = { ...value };
     for (const name in kept) if (!Object.hasOwn(fields, name)) kept[name] = undefined;
     for (let index = 0; index < members.length; index++) {
-      const { name, fit } = members[index] as (typeof members)[number];
+      const { name, step, fit } = members[index] as (typeof members)[number];
       // A getter of a class counts, but a method of every object does not.
       const part = value[name];
-      kept[name] = fit(typeof part === "function" ? undefined : part, `${path}.${name}`);
+      kept[name] = fit(typeof part === "function" ? undefined : part, path + step);
     }
     return kept;
   };

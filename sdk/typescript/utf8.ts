@@ -1,7 +1,9 @@
 /**
- * Adds `TextEncoder` and `TextDecoder` to QuickJS. They go through Base64 and URI escapes, because those built-in
- * functions take far fewer steps than a loop in JavaScript.
+ * Adds `TextEncoder` and `TextDecoder` to QuickJS. Without the host, and for streams and invalid data, they go through
+ * Base64 and URI escapes. Those built-in functions take far fewer steps than a loop in JavaScript.
  */
+
+import { native } from "./native.ts";
 
 const Bytes = Uint8Array as unknown as { fromBase64(text: string): Uint8Array };
 
@@ -32,6 +34,7 @@ class Encoder {
   readonly encoding = "utf-8";
 
   encode(text = ""): Uint8Array {
+    if (native && typeof text === "string") return native.encodeUtf8(text.toWellFormed());
     return Bytes.fromBase64(btoa(isAscii(text) ? text : unescape(encodeURIComponent(text.toWellFormed()))));
   }
 }
@@ -52,12 +55,17 @@ class Decoder {
   decode(input: ArrayBuffer | ArrayBufferView = new Uint8Array(), options?: { stream?: boolean }): string {
     const isView = ArrayBuffer.isView(input);
     const bytes = isView ? new Uint8Array(input.buffer, input.byteOffset, input.byteLength) : new Uint8Array(input);
-    const binary = this.#incomplete + atob((bytes as unknown as { toBase64(): string }).toBase64());
-    this.#incomplete = (options?.stream && INCOMPLETE.exec(binary.slice(-3))?.[0]) || "";
-    const text = this.#decodeBinary(this.#incomplete ? binary.slice(0, -this.#incomplete.length) : binary);
+    const isWhole = !this.#incomplete && !options?.stream;
+    const text = (isWhole ? native?.decodeUtf8(bytes) : null) ?? this.#decodePart(bytes, options?.stream);
     const keepsBOM = this.ignoreBOM || this.#hasStarted;
     this.#hasStarted = !!options?.stream && (this.#hasStarted || text !== "");
     return !keepsBOM && text[0] === "\ufeff" ? text.slice(1) : text;
+  }
+
+  #decodePart(bytes: Uint8Array, isStream?: boolean): string {
+    const binary = this.#incomplete + atob((bytes as unknown as { toBase64(): string }).toBase64());
+    this.#incomplete = (isStream && INCOMPLETE.exec(binary.slice(-3))?.[0]) || "";
+    return this.#decodeBinary(this.#incomplete ? binary.slice(0, -this.#incomplete.length) : binary);
   }
 
   #decodeBinary(binary: string): string {
@@ -72,5 +80,3 @@ class Decoder {
 }
 
 Object.assign(globalThis, { TextEncoder: Encoder, TextDecoder: Decoder });
-
-export {};

@@ -1,4 +1,4 @@
-//! Runs a WASI reactor's initialization at build time, and saves the resulting memory in the module.
+//! Runs a module's initialization at build time, and saves the resulting memory in the module.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -12,8 +12,6 @@ use wasmtime_wizer::{InstanceState, SnapshotVal, ValType, Wizer};
 use crate::Error;
 use crate::pack::WASI;
 use crate::world::World;
-
-const INITIALIZE: &str = "_initialize";
 
 /// The instructions that the initialization may execute, which take a few seconds. Unit tests wait less.
 const FUEL: u64 = if cfg!(test) { 1_000_000 } else { 2_000_000_000 };
@@ -29,8 +27,8 @@ struct State {
     output: Vec<u8>,
 }
 
-/// Returns the initialized module. `stub` implements its WASI imports.
-pub fn preinitialize(module: &[u8], stub: &[u8]) -> Result<Vec<u8>, Error> {
+/// Returns the module after a call of this export. `stub` implements its WASI imports.
+pub fn preinitialize(module: &[u8], export: &str, stub: &[u8]) -> Result<Vec<u8>, Error> {
     let mut config = Config::new();
     // The code runs once, so compilation time matters more than its speed.
     config.consume_fuel(true).cranelift_opt_level(OptLevel::None);
@@ -39,7 +37,7 @@ pub fn preinitialize(module: &[u8], stub: &[u8]) -> Result<Vec<u8>, Error> {
     let limits = StoreLimitsBuilder::new().memory_size(MEMORY_BYTES_MAX).trap_on_grow_failure(true).build();
     let mut store = Store::new(&engine, State { limits, linked: None, output: Vec::new() });
     store.limiter(|state| &mut state.limits);
-    snapshot(&mut store, module, stub).map_err(|error| {
+    snapshot(&mut store, module, export, stub).map_err(|error| {
         let cause = match error.downcast_ref() {
             Some(Trap::OutOfFuel) => format!("it does not end within {FUEL} instructions"),
             _ => error.root_cause().to_string(),
@@ -49,13 +47,13 @@ pub fn preinitialize(module: &[u8], stub: &[u8]) -> Result<Vec<u8>, Error> {
     })
 }
 
-fn snapshot(store: &mut Store<State>, module: &[u8], stub: &[u8]) -> Result<Vec<u8>> {
+fn snapshot(store: &mut Store<State>, module: &[u8], export: &str, stub: &[u8]) -> Result<Vec<u8>> {
     let mut wizer = Wizer::new();
-    wizer.init_func(INITIALIZE);
+    wizer.init_func(export);
     let (context, instrumented) = wizer.instrument(module)?;
     store.set_fuel(FUEL)?;
     let instance = instantiate(store, &instrumented, stub)?;
-    instance.get_typed_func::<(), ()>(&mut *store, INITIALIZE)?.call(&mut *store, ())?;
+    instance.get_typed_func::<(), ()>(&mut *store, export)?.call(&mut *store, ())?;
     let mut initialized = Initialized { store, instance };
     match pin!(wizer.snapshot(&context, &mut initialized)).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(module) => module,

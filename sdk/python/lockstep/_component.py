@@ -13,6 +13,7 @@ from ._machine import Machine, run_backfill
 from ._messages import Answer
 from ._rejection import Rejection
 from ._routes import describe
+from ._warm_up import warm_up
 
 # componentize-py generates this module during the build.
 _Err = importlib.import_module("componentize_py_types").Err
@@ -26,7 +27,9 @@ if not isinstance(getattr(_module, "machine", None), Machine):
     raise TypeError("machine.py must define `machine = lockstep.Machine(...)`")
 _machine: Machine = _module.machine
 _DESCRIPTION = describe(_machine)
-# The first call of each instance would otherwise pay for this.
+# The first call of each instance would otherwise pay for this. Each call freezes what exists, garbage included.
+gc.collect()
+warm_up()
 gc.collect()
 gc.freeze()
 

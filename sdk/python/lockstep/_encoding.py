@@ -42,7 +42,7 @@ def from_json(data: Data, *, type: object = None) -> Any:
         return to_type(from_json(data), type)
     text = data if isinstance(data, str) else data.decode()
     try:
-        return _FINITE_DECODER.decode(text)
+        return _parse(_FINITE_DECODER, text)
     except OverflowError:
         # This raises the error, with the path of the number.
         _simplify(_DECODER.decode(text), "value", True, [])
@@ -51,7 +51,18 @@ def from_json(data: Data, *, type: object = None) -> Any:
 
 def from_stored(data: bytes) -> Any:
     """Decodes a stored value. Unlike a request, it cannot be sent back for having too large a number."""
-    return _DECODER.decode(data.decode())
+    return _parse(_DECODER, data.decode())
+
+
+def _parse(decoder: Any, text: str) -> Any:
+    """Is `decoder.decode`, whose search for white space takes more steps than the native scanner does."""
+    try:
+        value, end = decoder.scan_once(text, 0)
+        if end == len(text):
+            return value
+    except StopIteration:
+        pass
+    return decoder.decode(text)
 
 
 def to_json(value: object, *, type: object = None) -> bytes:
@@ -71,7 +82,11 @@ def to_message(value: object, name: str) -> bytes:
 def _encode(value: object, name: str, is_exact: bool) -> bytes:
     # The encoder finds most problems in far fewer steps than `_simplify`, but cannot say where they are.
     try:
-        data = (_REPLY_ENCODER if name == REPLY else _ENCODER).encode(value).encode()
+        if type(value) is int:
+            return b"%d" % value
+        # This is the native part of `_ENCODER.encode`, without the steps that lead to it.
+        encode = _make_encoder({}, _reply_form if name == REPLY else _form, _quote, None, ":", ",", False, False, False)
+        data = "".join(encode(value, 0)).encode()
         if type(value) in _SCALARS or _are_plain((value,), is_exact):
             return data
     except (TypeError, ValueError):
@@ -114,8 +129,7 @@ def _are_plain(items: Iterable[Any], is_exact: bool) -> bool:
             continue
         parts: Iterable[object]
         if isinstance(item, dict):
-            kinds = set(map(type, item))
-            if not kinds <= _TEXT and (is_exact or len(kinds) > 1):
+            if not _TEXT.issuperset(map(type, item)) and (is_exact or len(set(map(type, item))) > 1):
                 return False
             parts = item.values()
         elif isinstance(item, (list, tuple)):
@@ -221,6 +235,10 @@ def _form(value: object, is_reply: bool = False) -> object:
     return text
 
 
+def _reply_form(value: object) -> object:
+    return _form(value, True)
+
+
 def _fields(value: Any) -> dict[str, object]:
     return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
 
@@ -249,6 +267,5 @@ _SURROGATE_PAIR = re.compile(r"[\ud800-\udbff][\udc00-\udfff]")
 _FINITE_DECODER = json.JSONDecoder(parse_constant=_refuse, parse_float=_finite)
 _DECODER = json.JSONDecoder(parse_constant=_refuse)
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_form)
-_REPLY_ENCODER = json.JSONEncoder(
-    ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=lambda value: _form(value, True)
-)
+_quote = json.encoder.encode_basestring
+_make_encoder = vars(json.encoder)["c_make_encoder"]

@@ -187,9 +187,20 @@ impl Host {
     }
 }
 
-pub fn begin<M: Machine>(sequence: u64, time_ms: u64, seed: u64, version: u64) -> Context {
+/// Does what the first call of each block would otherwise do. `lockstep machine build` then saves the memory.
+pub fn prepare<M: Machine>() {
+    catch_panics();
+    #[cfg(feature = "schemars")]
+    crate::routes::schemas(M::describe);
+}
+
+fn catch_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| panic::set_hook(Box::new(abort)));
+}
+
+pub fn begin<M: Machine>(sequence: u64, time_ms: u64, seed: u64, version: u64) -> Context {
+    catch_panics();
     Context::new(Host, M::BACKFILLS, [sequence, time_ms, seed, version])
 }
 

@@ -132,6 +132,13 @@ fn panic_message(payload: &(dyn Any + Send)) -> &str {
 #[macro_export]
 macro_rules! export {
     ($machine:ty) => {
+        #[cfg(target_family = "wasm")]
+        const _: () = {
+            #[unsafe(export_name = "lockstep_prepare")]
+            extern "C" fn prepare() {
+                $crate::abi::prepare::<$machine>()
+            }
+        };
         $crate::export!(@function $machine, "apply", apply, data: *mut u8, length: usize);
         $crate::export!(@function $machine, "query", query, data: *mut u8, length: usize);
         $crate::export!(@function $machine, "on-timer", on_timer, data: *mut u8, length: usize);

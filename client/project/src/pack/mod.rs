@@ -2,6 +2,7 @@
 
 mod stub;
 
+use wasmparser::{Parser, Payload};
 use wit_component::{ComponentEncoder, StringEncoding};
 use wit_parser::Resolve;
 
@@ -11,9 +12,16 @@ use crate::world::World;
 
 pub const WASI: &str = "wasi_snapshot_preview1";
 
+/// The export with which the Rust SDK prepares its memory.
+const PREPARE: &str = "lockstep_prepare";
+
 /// Packs a module that imports only the host interface.
-pub fn pack(module: Vec<u8>) -> Result<Vec<u8>, Error> {
-    encoder(World::of_module(&module), module)?.encode().map_err(Error::invalid_machine)
+pub fn pack(mut module: Vec<u8>) -> Result<Vec<u8>, Error> {
+    let world = World::of_module(&module);
+    if has_export(&module, PREPARE) {
+        module = preinitialize(&module, PREPARE, &stub::stub(world, &module).map_err(Error::invalid_machine)?)?;
+    }
+    encoder(world, module)?.encode().map_err(Error::invalid_machine)
 }
 
 /// Packs a WASI reactor. Its initialization runs now, so that new instances start quickly. `finish` can change the
@@ -21,10 +29,17 @@ pub fn pack(module: Vec<u8>) -> Result<Vec<u8>, Error> {
 pub fn pack_wasi(module: &[u8], finish: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<Vec<u8>, Error> {
     let world = World::of_module(module);
     let stub = stub::stub(world, module).map_err(Error::invalid_machine)?;
-    let encoder = encoder(world, finish(preinitialize(module, &stub)?))?;
+    let encoder = encoder(world, finish(preinitialize(module, "_initialize", &stub)?))?;
     let stub_wit = format!("package lockstep:stub; world stub {{ import {}; }}", world.host);
     let stub = with_world(world, stub, Some(&stub_wit))?;
     encoder.adapter(WASI, &stub).and_then(|mut encoder| encoder.encode()).map_err(Error::invalid_machine)
+}
+
+fn has_export(module: &[u8], name: &str) -> bool {
+    Parser::new(0).parse_all(module).map_while(Result::ok).any(|payload| match payload {
+        Payload::ExportSection(all) => all.into_iter().flatten().any(|export| export.name == name),
+        _ => false,
+    })
 }
 
 fn encoder(world: World, module: Vec<u8>) -> Result<ComponentEncoder, Error> {

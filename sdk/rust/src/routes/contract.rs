@@ -32,8 +32,8 @@ pub fn enforce(
     Ok(if route["reply"].is_object() { fit(&schemas, &route["reply"], reply) } else { reply })
 }
 
-/// Reads the description once in each instance. A unit test can have several machines.
-fn schemas(describe: Describe) -> Rc<Schemas> {
+/// Reads the description once, which a build does before it saves the memory. A unit test can have several machines.
+pub fn schemas(describe: Describe) -> Rc<Schemas> {
     thread_local!(static LAST: RefCell<Option<(Describe, Rc<Schemas>)>> = const { RefCell::new(None) });
     LAST.with_borrow_mut(|last| {
         last.take_if(|(known, _)| !std::ptr::fn_addr_eq(*known, describe));

@@ -12,6 +12,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
 pub(crate) use self::contract::enforce;
+#[cfg(target_family = "wasm")]
+pub(crate) use self::contract::schemas;
 
 const CHECKABLE: RecursiveTransform<fn(&mut Schema)> = RecursiveTransform(scalars::remove_unsupported_pattern);
 
