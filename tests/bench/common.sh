@@ -46,3 +46,13 @@ run_bench() { # [--report] ARGUMENT…
   cd "$repository" || exit
   exec "$BENCH" "${options[@]}" "$@"
 }
+
+# Replaces the text between the markers of this name in tests/bench/RESULTS.md.
+write_results() { # NAME TABLES
+  local commit processor begin="/<!-- $1: begin -->/" end="/<!-- $1: end -->/"
+  commit=$(git -C "$repository" describe --always)
+  git -C "$repository" diff --quiet HEAD -- ':!*.md' ':!*.svg' || commit+=-dirty
+  processor=$(sed -n 's/^model name.*: //p; T; q' /proc/cpuinfo)
+  printf -- '- Commit %s, %s, on %s × %s.\n\n%s\n' "$commit" "$(date --utc +%F)" "$(nproc)" "$processor" "$2" |
+    sed -i -e "${begin}r /dev/stdin" -e "$begin,$end{/<!--/!d}" "$repository/tests/bench/RESULTS.md"
+}

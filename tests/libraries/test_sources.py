@@ -7,8 +7,8 @@ from processes import APPLICATION, REPOSITORY, run
 
 
 def test_go() -> None:
-    assert run("gofmt", "-d", "client/go", "tests/libraries", "tests/bench/goclient") == ""
-    for module in ["client/go", "tests/bench/goclient", APPLICATION]:
+    assert run("gofmt", "-d", "client/go", "tests/libraries", "tests/bench/goclient", "tests/bench/ledger") == ""
+    for module in ["client/go", "tests/bench/goclient", "tests/bench/ledger", APPLICATION]:
         run("go", "vet", "-C", module, "-trimpath", "./...")
     run("go", "test", "-C", "client/go", "-trimpath", "-count=1", "./...")
 
