@@ -39,6 +39,8 @@ struct GuestContext {
 
 /// The result of an export. Wasmtime copies the bytes, whose size the guest's memory limit bounds.
 type Returned<T> = (Result<T, Vec<u8>>,);
+/// A reply, or the text of a rejection.
+type Reply = Result<Vec<u8>, Vec<u8>>;
 
 struct Exports {
     /// The exports of an application are looked up for each call, so that a block without such calls pays nothing.
@@ -200,7 +202,7 @@ impl Guest {
         context: &Context,
         call: Call<'_>,
         budget: u64,
-    ) -> Result<(Result<Vec<u8>, Vec<u8>>, u64), Stop> {
+    ) -> Result<(Reply, u64), Stop> {
         self.is_interrupted = true;
         let returned = self.enter(context, call, budget);
         let ((result,), steps) = returned.map_err(|error| explain(&mut self.store, program, call, &error))?;

@@ -108,9 +108,25 @@ pub fn application_without_certain_failures() -> Vec<u8> {
     )
 }
 
+/// Returns an [`application`] for version 0.3.0 of the world, whose further requests reach the host's conversions:
+///
+/// | Request | Function | Reply |
+/// |---|---|---|
+/// | `encode TEXT` | `encode-utf8` | The bytes |
+/// | `decode BYTES` | `decode-utf8` | The text, or the error `not found` |
+/// | `json BYTES` | `decode-json` | The text |
+/// | `getjson KEY` | `get-json` | The text, or the error `not found` |
+/// | `puttext KEY VALUE` | `put-text` | `ok` |
+pub fn application_with_text() -> Vec<u8> {
+    latest_application(&include_str!("text.wat").replace("{application}", APPLICATION), "text")
+}
+
 fn with_deadlines(amend: &str) -> Vec<u8> {
-    let items = include_str!("deadlines.wat").replace("{application}", &showing_responses(amend));
-    component_of_world(DEADLINES_WIT, &extended_text(&items, &["application", "deadlines"]).replace("@0.2.0", "@0.3.0"))
+    latest_application(&include_str!("deadlines.wat").replace("{application}", &showing_responses(amend)), "deadlines")
+}
+
+fn latest_application(items: &str, server: &str) -> Vec<u8> {
+    component_of_world(DEADLINES_WIT, &extended_text(items, &["application", server]).replace("@0.2.0", "@0.3.0"))
 }
 
 /// `amend` takes the payload of the event from the stack, and leaves another one.

@@ -11,3 +11,4 @@ mod metering;
 mod restoring;
 mod stacks;
 mod support;
+mod text;
