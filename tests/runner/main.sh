@@ -151,21 +151,29 @@ finish_jobs() { # COUNT
   done
 }
 
+run_in_turn() { # STEP…
+  local step
+  for step; do echo "== $step" && run_step "$step"; done
+}
+
 # Steps that the user names all run in the foreground, one at a time.
 run_steps() { # SUITE
-  local step job=fg background
+  local step job=fg background beside=()
   [[ -z $1 ]] || ((${#steps[@]} == 0)) || start_job --background "${steps[@]}"
   background=${#groups[@]}
   for step in "${steps[@]}"; do
     [[ -z $1 ]] || job=$(job_of "$step")
     case $job in
-    with) echo "== $step" && start_job --beside "$step" ;;
+    with) beside+=("$step") ;;
     fg)
-      echo "== $step" && run_step "$step"
+      ((${#beside[@]} == 0)) || start_job --beside "${beside[@]}"
+      beside=()
+      run_in_turn "$step"
       finish_jobs "$background"
       ;;
     esac
   done
+  run_in_turn "${beside[@]}"
   finish_jobs 0
   for step in "${steps[@]}"; do
     grep -q "^$step " "$counts" || echo "$step 0 1" >>"$counts"
@@ -214,7 +222,7 @@ main() {
     return
     ;;
   '--background '*) counts=$2 && set_up && run_background "${@:3}"; return ;;
-  '--beside '*) counts=$2 && set_up && run_step "$3"; return ;;
+  '--beside '*) counts=$2 && set_up && run_in_turn "${@:3}"; return ;;
   all | fast | long | 'long --again') suite=$1 && mapfile -t steps < <(steps_of "$1") ;;
   *) steps=("$@") ;;
   esac
