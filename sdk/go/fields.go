@@ -85,6 +85,10 @@ func marshals(t reflect.Type) bool {
 	return t.Implements(reflect.TypeFor[json.Marshaler]()) || t.Implements(reflect.TypeFor[encoding.TextMarshaler]())
 }
 
+func isMutex(t reflect.Type) bool {
+	return t == reflect.TypeFor[sync.Mutex]() || t == reflect.TypeFor[sync.RWMutex]()
+}
+
 // listFields lists the fields of the last type, which the others embed.
 func listFields(types []reflect.Type, index []int) (fields []field) {
 	t := types[len(types)-1]
@@ -100,7 +104,7 @@ func listFields(types []reflect.Type, index []int) (fields []field) {
 		}
 		embeds := declared.Anonymous && inner.Kind() == reflect.Struct
 		switch {
-		case tag == "-" || inner == reflect.TypeFor[sync.Mutex]() || inner == reflect.TypeFor[sync.RWMutex]():
+		case tag == "-" || isMutex(inner):
 			continue
 		case embeds && name == "" && slices.Contains(types, inner):
 			next.dropped = shadowed

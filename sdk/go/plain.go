@@ -8,6 +8,7 @@ package lockstep
 import (
 	"encoding/json"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -35,6 +36,8 @@ type plainField struct {
 }
 
 var plains sync.Map
+
+var omitEmpty = []string{"omitempty"}
 
 func plainOf(t reflect.Type) *plain {
 	if known, ok := plains.Load(t); ok {
@@ -77,12 +80,12 @@ func mayHaveMethods(t reflect.Type) bool { return t.PkgPath() != "" || t.Kind() 
 // addFields reports whether all fields of a struct are plain.
 func (p *plain) addFields(t reflect.Type, known map[reflect.Type]*plain) bool {
 	layout := layoutOf(t)
-	if len(layout.fields) > 64 || len(layout.embeddedPointers) > 0 {
+	if len(layout.fields) > 64 || hasHiddenRules(t) {
 		return false
 	}
 	for position, f := range layout.fields {
 		declared := t.FieldByIndex(f.index)
-		hasPlainOptions := len(f.options) == 0 || len(f.options) == 1 && f.options[0] == "omitempty"
+		hasPlainOptions := len(f.options) == 0 || slices.Equal(f.options, omitEmpty) && omitsZero(declared.Type)
 		if !isKept(f) || !declared.IsExported() || !hasPlainOptions || strings.ContainsFunc(f.name, isUnusual) {
 			return false
 		}
@@ -92,6 +95,28 @@ func (p *plain) addFields(t reflect.Type, known map[reflect.Type]*plain) bool {
 		}
 	}
 	return true
+}
+
+// hasHiddenRules tells whether the fields of a struct's layout do not determine its JSON form. An embedded pointer may
+// be nil, and the layout lacks an exported mutex, which encoding/json writes.
+func hasHiddenRules(t reflect.Type) bool {
+	for position := range t.NumField() {
+		declared := t.Field(position)
+		inner, isPointer := declared.Type, declared.Type.Kind() == reflect.Pointer
+		if isPointer {
+			inner = inner.Elem()
+		}
+		embeds := declared.Anonymous && inner.Kind() == reflect.Struct
+		if declared.IsExported() && isMutex(inner) || embeds && (isPointer || hasHiddenRules(inner)) {
+			return true
+		}
+	}
+	return false
+}
+
+// omitsZero tells whether [field.omits] agrees with encoding/json about omitempty on this type.
+func omitsZero(t reflect.Type) bool {
+	return t.Kind() <= reflect.Float64 || t.Kind() >= reflect.Interface && t.Kind() <= reflect.Struct
 }
 
 func isUnusual(c rune) bool {

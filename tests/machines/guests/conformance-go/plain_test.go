@@ -9,6 +9,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"reflect"
+	"sync"
 	"testing"
 	"time"
 
@@ -108,6 +109,32 @@ func TestPlainValuesAreStoredAsEncodingJSONDoes(t *testing.T) {
 		if isRead != (err == nil) || isRead && !reflect.DeepEqual(found, expected) {
 			t.Fatalf("%q gave %+v (%v), not %+v (%v)", host.value, found, isRead, expected, err)
 		}
+	}
+}
+
+func TestTypesThatOnlySeemPlainAreStoredAsEncodingJSONDoes(t *testing.T) {
+	type withArray struct {
+		Position [2]int `json:"position,omitempty"`
+	}
+	type withMutex struct{ Lock sync.Mutex }
+	type Inner = PlainBase
+	type hidden = struct{ *Inner }
+	type outer struct {
+		hidden
+		Inner int `json:"-"`
+	}
+	host := &oneValue{}
+	ctx := lockstep.NewContext(host, 1, 0, 0, 1)
+	for _, value := range []any{withArray{}, &withMutex{}, outer{}} {
+		ctx.PutJSON("key", value)
+		if expected := marshalPlain(value); !bytes.Equal(host.value, expected) {
+			t.Errorf("stored %s, not %s", host.value, expected)
+		}
+	}
+	var found outer
+	host.value = []byte(`{"Depth":1}`)
+	if ctx.GetJSON("key", &found); found.Depth != 1 {
+		t.Errorf("read %+v", found)
 	}
 }
 
