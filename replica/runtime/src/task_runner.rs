@@ -1,9 +1,8 @@
 //! The threads `execution` and `queries`, which run the state machine beside consensus.
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -17,7 +16,7 @@ use crate::metrics::Metrics;
 
 /// The stack of a thread that runs a built-in machine.
 const BUILT_IN_STACK_BYTES: usize = 2 << 20;
-/// The time without a task after which a thread frees the machine's spare instances.
+/// The time without a task after which a thread frees the machine's spare instances. One for queries then ends.
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// Returns the number of tasks of reads that may run at a time. Even on one core, a slow query must not hold up the rest.
@@ -29,7 +28,8 @@ pub(crate) fn read_threads() -> usize {
 pub(crate) struct TaskRunners {
     setup: Setup,
     blocks: Runner,
-    /// A stack keeps the pages that it has touched, so a thread starts only when all others are busy.
+    /// A stack keeps the pages that it has touched, so a thread starts only when all others are busy, and ends when it
+    /// has been idle.
     reads: Vec<Runner>,
     /// Whether the memory is too small for a second stack. The engine then runs one task at a time.
     is_small: bool,
@@ -45,7 +45,34 @@ struct Setup {
 
 struct Runner {
     tasks: Sender<Task>,
-    is_busy: Arc<AtomicBool>,
+    state: SharedState,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Idle,
+    Busy,
+    Ended,
+}
+
+#[derive(Clone, Default)]
+struct SharedState(Arc<Mutex<State>>);
+
+impl SharedState {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Enters `next` if the thread is idle, and returns whether it was.
+    fn leave_idle(&self, next: State) -> bool {
+        let mut state = self.lock();
+        let was_idle = *state == State::Idle;
+        if was_idle {
+            *state = next;
+        }
+        was_idle
+    }
 }
 
 impl TaskRunners {
@@ -57,56 +84,56 @@ impl TaskRunners {
     ) -> io::Result<Self> {
         let setup = Setup { wasm, done: done.clone(), metrics: Arc::clone(metrics) };
         let is_small = lockstep_wasm::memory_limit().is_some_and(|bytes| bytes < OVERLAP_BYTES_MIN);
-        Ok(TaskRunners { blocks: Runner::start("execution", setup.clone())?, setup, reads: Vec::new(), is_small })
+        let blocks = Runner::start("execution", setup.clone(), false)?;
+        Ok(TaskRunners { setup, blocks, reads: Vec::new(), is_small })
     }
 
     pub fn run(&mut self, blocks: Option<Task>, reads: Vec<Task>) {
         blocks.into_iter().for_each(|task| self.blocks.run(task));
-        reads.into_iter().for_each(|task| self.idle_reader().run(task));
+        reads.into_iter().for_each(|task| self.claim_reader().run(task));
     }
 
     /// Returns a thread for reads, or that for blocks if none can start.
-    fn idle_reader(&mut self) -> &Runner {
-        if !self.is_small && self.reads.iter().all(Runner::is_busy) {
-            let started = Runner::start("queries", self.setup.clone());
-            self.reads.extend(started.inspect_err(|error| tracing::warn!(%error, "cannot start a thread for queries")));
+    fn claim_reader(&mut self) -> &Runner {
+        self.reads.retain(|runner| *runner.state.lock() != State::Ended);
+        let claim = |runner: &Runner| runner.state.leave_idle(State::Busy);
+        let position = self.reads.iter().position(claim).unwrap_or(self.reads.len());
+        if position == self.reads.len() && !self.is_small {
+            let started = Runner::start("queries", self.setup.clone(), true);
+            let started = started.inspect_err(|error| tracing::warn!(%error, "cannot start a thread for queries"));
+            self.reads.extend(started.ok().filter(claim));
         }
-        self.reads.iter().find(|runner| !runner.is_busy()).unwrap_or(&self.blocks)
+        self.reads.get(position).unwrap_or(&self.blocks)
     }
 }
 
 impl Runner {
     /// Starts a thread. Shutdown does not wait for it: a task writes no files, and a restart executes its blocks again.
-    fn start(name: &str, setup: Setup) -> io::Result<Runner> {
+    fn start(name: &str, setup: Setup, may_end: bool) -> io::Result<Runner> {
         let stack_bytes = if setup.wasm.is_some() { lockstep_wasm::STACK_BYTES } else { BUILT_IN_STACK_BYTES };
-        let ((tasks, queue), is_busy) = (channel(), Arc::new(AtomicBool::new(false)));
-        let runner = Runner { tasks, is_busy: Arc::clone(&is_busy) };
+        let ((tasks, queue), state) = (channel(), SharedState::default());
+        let runner = Runner { tasks, state: state.clone() };
         let thread = thread::Builder::new().name(name.to_owned()).stack_size(stack_bytes);
-        thread.spawn(move || serve(&setup, &queue, &is_busy)).map(|_| runner)
-    }
-
-    fn is_busy(&self) -> bool {
-        self.is_busy.load(Ordering::Relaxed)
+        thread.spawn(move || serve(&setup, &queue, &state, may_end)).map(|_| runner)
     }
 
     fn run(&self, task: Task) {
-        self.is_busy.store(true, Ordering::Relaxed);
-        self.tasks.send(task).expect("the threads outlive the core loop");
+        self.tasks.send(task).expect("a thread that may get a task does not end");
     }
 }
 
-fn serve(Setup { wasm, done, metrics }: &Setup, queue: &Receiver<Task>, is_busy: &AtomicBool) {
+fn serve(Setup { wasm, done, metrics }: &Setup, queue: &Receiver<Task>, state: &SharedState, may_end: bool) {
     let _guard = ExitOnPanic;
-    let rest = |_| {
+    let rest = |error: RecvTimeoutError| {
         wasm.iter().for_each(WasmMachine::release_instances);
-        queue.recv()
+        if may_end && state.leave_idle(State::Ended) { Err(error) } else { Ok(queue.recv()?) }
     };
     while let Ok(task) = queue.recv_timeout(IDLE_TIME).or_else(rest) {
         let started = Instant::now();
         let result = task.run();
         metrics.machine.task_seconds.observe(started.elapsed().as_secs_f64());
         // This precedes the result, so there are never more threads than the engine allows tasks.
-        is_busy.store(false, Ordering::Relaxed);
+        *state.lock() = State::Idle;
         if done.send(Control::Executed(result)).is_err() {
             return;
         }

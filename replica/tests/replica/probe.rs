@@ -41,7 +41,7 @@ pub async fn upload(replica: &Replica, id: CodeId, file: &[u8]) -> Result<(), St
 /// Asks for an activation until the code is not compiling any more. A step limit of 0 selects the default.
 pub async fn activate(replica: &Replica, id: CodeId, steps: u64) -> Result<(State, String), Status> {
     let limits = Some(v1::CodeLimits { steps, memory_bytes: 0 });
-    // The compiler has a low priority, so beside other tests it gets a tenth of a normal share of the processor.
+    // The compiler has a low priority, so beside other tests it gets less than a normal share of the processor.
     within(10 * TIMEOUT, "the voters have compiled the code", || async {
         let request = with_token(v1::ActivateCodeRequest { sha256: code_id_bytes(id), limits }, TOKEN);
         match replica.admin().activate_code(request).await.map(Response::into_inner) {

@@ -193,6 +193,14 @@ impl Replica {
         child.wait().expect("control the child process");
     }
 
+    /// Returns whether the process has a thread with this name.
+    #[cfg(target_os = "linux")]
+    pub fn has_thread(&self, name: &str) -> bool {
+        let id = self.child.as_ref().expect("the replica is running").id();
+        let mut threads = fs::read_dir(format!("/proc/{id}/task")).expect("list the threads").flatten();
+        threads.any(|thread| fs::read_to_string(thread.path().join("comm")).is_ok_and(|it| it.trim_end() == name))
+    }
+
     /// Sends a signal. For SIGSTOP, waits until the process has stopped, because its threads keep running briefly.
     pub fn signal(&self, signal: Signal) {
         let child = self.child.as_ref().expect("the replica is running");

@@ -1,7 +1,7 @@
-//! Tests of a replica thread that panics or stalls.
+//! Tests of a replica thread that ends, panics or stalls.
 //!
-//! No external input can cause that. These tests therefore run the replica inside a second process of this test binary,
-//! and inject the fault from a log subscriber, which runs on the thread that logs.
+//! No external input can cause the last two. Their tests therefore run the replica inside a second process of this test
+//! binary, and inject the fault from a log subscriber, which runs on the thread that logs.
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -188,4 +188,18 @@ async fn replica_whose_compiler_fails_stays_alive_but_is_not_ready() {
     upload(healthy, id_of(&file), &file).await.expect("a quorum is up");
     assert_eq!(activate(healthy, id_of(&file), 0).await.expect("a quorum is up").0, State::Active);
     assert_eq!([query(healthy, "variant").await, query(healthy, "count").await], ["2", "1"]);
+}
+
+/// Its stack would otherwise keep the memory of the deepest query.
+#[tokio::test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_thread_for_queries_ends_when_idle_and_starts_again() {
+    let service = with_probe(1).await;
+    let replica = &service.replicas[0];
+    for _ in 0..2 {
+        assert_eq!(query(replica, "count").await, "0");
+        assert!(replica.has_thread("queries"));
+        eventually("the thread has ended", || async { (!replica.has_thread("queries")).then_some(()) }).await;
+    }
 }

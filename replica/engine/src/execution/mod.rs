@@ -25,6 +25,7 @@ use lockstep_consensus::Moment;
 use lockstep_machine::{Executor, MachineView, Stats, Tables, Unavailable};
 use lockstep_types::{Block, Digest, FeatureLevel, Height, ImportState, LogTime, MachineStatus, Quota, planted};
 
+pub use reading::OVERLAP_BYTES_MIN;
 use reading::Reading;
 pub(crate) use reading::{Answers, ReadyRead};
 pub(crate) use task::ExecutedBlock;
@@ -36,11 +37,6 @@ use crate::output::NEVER;
 
 /// Microseconds between two attempts to end a stall.
 const STALL_RETRY: u64 = 20_000;
-/// Each task of reads needs an instance and a stack of its own, and this much of the memory limit. With less, reads take
-/// turns with the blocks.
-pub const OVERLAP_BYTES_MIN: u64 = 512 << 20;
-/// The same limit as a multiple of an instance's memory limit.
-const OVERLAP_INSTANCES_MIN: u64 = 8;
 
 /// The execution component.
 #[derive(Debug)]
@@ -200,10 +196,11 @@ impl Execution {
         self.overlapping_reads() > 0
     }
 
-    /// Returns the number of tasks of reads that the memory allows beside one of blocks.
     fn overlapping_reads(&self) -> usize {
-        let needed = OVERLAP_BYTES_MIN.max(OVERLAP_INSTANCES_MIN * self.summary.instance_memory_bytes);
-        self.memory_bytes.map_or(usize::MAX, |bytes| (bytes / needed) as usize)
+        let Summary { stats, instance_memory_bytes, .. } = self.summary;
+        // Writing or installing a snapshot can double the state.
+        let held_bytes = 2 * stats.state_bytes + stats.key_bytes + stats.reply_bytes;
+        self.memory_bytes.map_or(usize::MAX, |bytes| reading::tasks_max(bytes, held_bytes, instance_memory_bytes))
     }
 
     pub fn deadline(&self) -> Moment {

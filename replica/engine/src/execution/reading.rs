@@ -8,13 +8,28 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lockstep_consensus::Moment;
-use lockstep_types::Height;
+use lockstep_types::{CodeLimits, Height};
 
 use crate::client::{Answer, Operation, Token};
 use crate::output::NEVER;
 
 /// Microseconds between two looks at a running task.
 const CHECK_INTERVAL: u64 = 1_000;
+/// Reads beside blocks need a second instance and a second stack. They take turns with the blocks instead, unless the
+/// memory limit is at least this size.
+pub const OVERLAP_BYTES_MIN: u64 = 512 << 20;
+/// The same limit as a multiple of an instance's memory limit.
+const OVERLAP_INSTANCES_MIN: u64 = 8;
+
+/// Returns the number of tasks of reads that a memory limit allows beside one of blocks. The quota leaves room for only
+/// one, so further ones must fit beside what the state holds and the third of the memory that is for clients.
+pub(super) fn tasks_max(memory_bytes: u64, held_bytes: u64, instance_memory_bytes: u64) -> usize {
+    if memory_bytes < OVERLAP_BYTES_MIN.max(OVERLAP_INSTANCES_MIN * instance_memory_bytes) {
+        return 0;
+    }
+    let spare_bytes = (memory_bytes - memory_bytes / 3).saturating_sub(CodeLimits::PROCESS_BYTES + held_bytes);
+    (spare_bytes / CodeLimits::call_bytes(instance_memory_bytes)).saturating_sub(1).max(1) as usize
+}
 
 /// A read whose read index is applied.
 pub(crate) type ReadyRead = (Token, Operation);
@@ -108,5 +123,18 @@ impl Reading {
             unanswered.splice(..0, answered.drain(..).map(|(token, _)| token));
         }
         Answers { height: self.height, answered: std::mem::take(answered), unanswered }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn further_tasks_get_only_the_memory_that_the_state_leaves() {
+        let tasks = |memory: u64, held: u64, instance: u64| tasks_max(memory << 20, held << 20, instance << 20);
+        assert_eq!([511, 512, 1024, 2048].map(|memory| tasks(memory, 0, 64)), [0, 1, 2, 5]);
+        assert_eq!([400, 1300, 4000].map(|held| tasks(2048, held, 64)), [3, 1, 1]);
+        assert_eq!([256, 257].map(|instance| tasks(2048, 0, instance)), [1, 0]);
     }
 }

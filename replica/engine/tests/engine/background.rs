@@ -122,7 +122,7 @@ fn slow_query_delays_no_other_read() {
 
 #[test]
 fn memory_and_threads_bound_the_tasks_of_reads() {
-    for (memory_bytes, tasks) in [(2 * OVERLAP_BYTES_MIN - 1, 1), (2 * OVERLAP_BYTES_MIN, 2), (u64::MAX, 2)] {
+    for (memory_bytes, tasks) in [(OVERLAP_BYTES_MIN, 1), (2 * OVERLAP_BYTES_MIN, 2), (u64::MAX, 2)] {
         let (mut group, _) = start();
         let leader = group.leader().unwrap();
         group.deliver(leader, Event::Measured(with_memory(memory_bytes)));
