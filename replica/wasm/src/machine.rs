@@ -164,6 +164,11 @@ impl WasmMachine {
         self.programs().into_iter().for_each(|(program, is_active)| program.keep_spares(is_active.into()));
     }
 
+    /// Returns how often an instance of the loaded codes had to be created, because none could be restored.
+    pub fn instances_created(&self) -> u64 {
+        self.programs().iter().map(|(program, _)| program.guests_started()).sum()
+    }
+
     fn programs(&self) -> Vec<(Arc<Program>, bool)> {
         self.lock().cache.ready().map(|(program, is_active)| (Arc::clone(program), is_active)).collect()
     }

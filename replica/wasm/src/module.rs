@@ -17,6 +17,8 @@ use crate::error::CodeError;
 use crate::meter;
 
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+/// The size from which the default level of compression would add seconds to each edit, to save about a tenth.
+const QUICKLY_PACKED_BYTES_MIN: usize = 8 << 20;
 
 /// A component that implements the world and that Lockstep can meter. A clone shares the bytes.
 #[derive(Clone, PartialEq, Eq)]
@@ -109,9 +111,13 @@ fn check_format(content: &[u8]) -> Result<(), CodeError> {
 }
 
 fn pack(component: &[u8]) -> Result<Bytes, CodeError> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let packed = encoder.write_all(component).and_then(|()| encoder.finish()).expect("a Vec accepts every write");
-    if packed.len() > PACKED_CODE_BYTES_MAX { Err(CodeError::PackedTooLarge) } else { Ok(packed.into()) }
+    let compress = |level| {
+        let mut encoder = GzEncoder::new(Vec::new(), level);
+        let packed = encoder.write_all(component).and_then(|()| encoder.finish()).expect("a Vec accepts every write");
+        (packed.len() <= PACKED_CODE_BYTES_MAX).then(|| packed.into())
+    };
+    let quickly = (component.len() >= QUICKLY_PACKED_BYTES_MIN).then(|| compress(Compression::fast())).flatten();
+    quickly.or_else(|| compress(Compression::default())).ok_or(CodeError::PackedTooLarge)
 }
 
 fn hash(component: &[u8]) -> CodeId {

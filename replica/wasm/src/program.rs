@@ -3,6 +3,7 @@
 //! A block gets a guest that is indistinguishable from a new one, and pays the same steps for it. A used guest is
 //! [restored](Guest::restore) if possible. Otherwise, only its memories serve again.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lockstep_types::CodeLimits;
@@ -33,6 +34,7 @@ pub(crate) struct Program {
     contents: Vec<Arc<Contents>>,
     /// There are at most as many as there have been guests at one time. The last is the most recently used.
     spares: Mutex<Vec<Spare>>,
+    started: AtomicU64,
 }
 
 enum Spare {
@@ -64,6 +66,7 @@ impl Program {
             stack_sources: stack::Sources { has_export, source_map: setup.source_map },
             contents: setup.memories.iter().map(|image| Arc::clone(&images[*image as usize])).collect(),
             spares: Mutex::default(),
+            started: AtomicU64::new(0),
         })
     }
 
@@ -80,7 +83,16 @@ impl Program {
         };
         let mut host = Host::new(limits.memory_bytes, Arc::clone(log));
         host.sequence = sequence;
+        self.start(limits, host, memories, call)
+    }
+
+    fn start(&self, limits: CodeLimits, host: Host, memories: Memories, call: Call<'_>) -> Result<Guest, Stop> {
+        self.started.fetch_add(1, Ordering::Relaxed);
         Guest::start(self, limits, host, memories, call)
+    }
+
+    pub fn guests_started(&self) -> u64 {
+        self.started.load(Ordering::Relaxed)
     }
 
     pub fn put_back(&self, guest: Guest) {
@@ -121,7 +133,7 @@ impl Program {
             return Some(Spare::Memories(memories));
         }
         let host = Host::new(limits.memory_bytes, Arc::new(Log::Off));
-        Guest::start(self, limits, host, memories, Call::Describe).ok().map(Spare::Ready)
+        self.start(limits, host, memories, Call::Describe).ok().map(Spare::Ready)
     }
 
     fn spares(&self) -> MutexGuard<'_, Vec<Spare>> {

@@ -33,6 +33,7 @@ fn main() {
         uploads_do_not_displace_the_stored_code_in_use(&module);
         programs_with_one_library_have_their_own_data();
         one_of_the_machines_with_a_shared_directory_compiles(&module);
+        a_frozen_machine_does_not_keep_another_from_compiling(&module);
         a_local_fault_is_never_a_result(&module);
     }
 }
@@ -199,6 +200,14 @@ fn programs_with_one_library_have_their_own_data() {
     assert_eq!([0, 1, 0].map(|index| reply_length(&machine, &modules[index])), [3, 5, 3]);
     // The second file also has the part that was not compiled for it.
     assert_eq!(reply_length(&new(Compiler::ChildProcessWithin(64 << 10)), &modules[1]), 5);
+}
+
+fn a_frozen_machine_does_not_keep_another_from_compiling(module: &Module) {
+    let folder = tempfile::tempdir().unwrap();
+    let frozen = fs::File::open(folder.path()).unwrap();
+    frozen.lock().unwrap();
+    let options = Options::default().with_compiler(Compiler::ChildProcess).with_shared_directory(folder.path());
+    assert!(WasmMachine::new(options).load(&module.code(CodeLimits::default())).is_ok());
 }
 
 fn one_of_the_machines_with_a_shared_directory_compiles(module: &Module) {

@@ -47,7 +47,8 @@ var goals = []goal{
 	{"Latency of one read alone", "read-1", service, true, bounds(3, 3, 6)},
 }
 
-var editSecondsMax = map[string]float64{"rust": 10, "go": 10, "typescript": 4, "python": 15}
+// Rust has no goal, because Cargo takes nearly all of its time.
+var editSecondsMax = map[string]float64{"go": 10, "typescript": 4, "python": 15}
 
 func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 
@@ -70,7 +71,11 @@ func (r *results) print() {
 		cells := []string{"Seconds from an edit to its answer", ""}
 		for _, language := range measured {
 			seconds := median(r.edits[language])
-			cells = append(cells, verdict(seconds, editSecondsMax[language], seconds <= editSecondsMax[language]))
+			if bound, ok := editSecondsMax[language]; ok {
+				cells = append(cells, verdict(seconds, bound, seconds <= bound))
+			} else {
+				cells = append(cells, fmt.Sprintf("%.2f", seconds))
+			}
 		}
 		printRow(cells...)
 	}

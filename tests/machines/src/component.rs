@@ -18,6 +18,7 @@ use crate::scenario::Step;
 
 /// A new service that runs a component with the default limits.
 pub struct Component {
+    machine: WasmMachine,
     service: Sandbox,
     logs: Receiver<String>,
     traps: Receiver<Vec<String>>,
@@ -37,12 +38,12 @@ impl Component {
         }));
         let (module, limits) = (Module::from_file(file)?, CodeLimits::default());
         machine.load(&module.code(limits))?;
-        let mut service = Sandbox::new(Arc::new(machine)).with_seed(1);
+        let mut service = Sandbox::new(Arc::new(machine.clone())).with_seed(1);
         service.raise_level(FeatureLevel::DEADLINES);
         let destinations = ["payments", "mail"].map(|name| Destination::new(name, false));
         service.control(&Control::Declare(Declaration::new(destinations.into(), Vec::new())))?;
         service.deploy(module.id(), &module.packed(), limits)?;
-        Ok(Component { service, logs, traps })
+        Ok(Component { machine, service, logs, traps })
     }
 
     /// Repeats a request in one instance, so that the guest collects garbage, and prints the steps that it takes.
@@ -58,6 +59,12 @@ impl Component {
         }
         let (first, further) = (block(1).steps, (block(11).steps - block(1).steps) / 10);
         println!("steps: {first} for the first request of a block, {further} for each of the next ten");
+        block(1);
+        let created = self.machine.instances_created();
+        block(1);
+        if cfg!(target_os = "linux") && self.machine.instances_created() != created {
+            return Err(format!("the host cannot restore the instance after {request}").into());
+        }
         self.logs.try_iter().for_each(drop);
         Ok(())
     }

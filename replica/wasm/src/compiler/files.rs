@@ -39,11 +39,6 @@ pub(crate) struct Files<'a> {
 }
 
 impl Files<'_> {
-    /// Returns a lock on a shared directory. Its holder compiles, and the others then find its file.
-    pub(super) fn wait_for_turn(self) -> Option<File> {
-        self.is_shared.then(|| File::open(self.directory).ok())?.filter(|directory| directory.lock().is_ok())
-    }
-
     /// Returns what [`Self::write`] has stored for this code, unless that exceeds `bytes_max`.
     pub(super) fn read(self, id: CodeId, bytes_max: u64) -> io::Result<Vec<u8>> {
         let (mut file, mut output) = (File::open(self.path(id))?, Vec::new());

@@ -8,6 +8,7 @@ mod native;
 mod output;
 mod parent;
 mod split;
+mod turn;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

@@ -62,7 +62,11 @@ pub(super) fn load(output: Output<impl AsRef<[u8]>>, known: &[Arc<Program>]) -> 
     Program::link(&component, parts, output.setup).map_err(describe)
 }
 
-pub(super) fn serialize(part: &Module) -> Result<Vec<u8>, String> {
+pub(super) fn serialize(part: &Module, bytes_max: u64) -> Result<Vec<u8>, String> {
+    let image = part.image_range();
+    if (image.end.addr() - image.start.addr()) as u64 > bytes_max {
+        return Err("too little memory is free".into());
+    }
     part.serialize().map_err(describe)
 }
 

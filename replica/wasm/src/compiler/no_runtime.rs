@@ -23,6 +23,10 @@ impl Program {
         match self.impossible {}
     }
 
+    pub fn guests_started(&self) -> u64 {
+        match self.impossible {}
+    }
+
     pub fn keep_spares(&self, _: usize) {
         match self.impossible {}
     }
@@ -36,7 +40,7 @@ pub(super) fn load(_: Output<impl AsRef<[u8]>>, _: &[Arc<Program>]) -> Result<Pr
     Err(NO_RUNTIME.into())
 }
 
-pub(super) fn serialize(part: &Infallible) -> Result<Vec<u8>, String> {
+pub(super) fn serialize(part: &Infallible, _: u64) -> Result<Vec<u8>, String> {
     match *part {}
 }
 

@@ -14,6 +14,7 @@ use lockstep_types::codec::Writer;
 use rustix::process::Signal;
 
 use super::output::{self, Output};
+use super::turn::Turn;
 use super::{Files, PartId, Program, child, known_parts, memory, native};
 use crate::error::printable;
 use crate::module::Module;
@@ -46,7 +47,7 @@ pub(super) fn compile(
     known: &[Arc<Program>],
     files: Option<Files<'_>>,
 ) -> Result<Program, String> {
-    let _turn = files.and_then(Files::wait_for_turn);
+    let _turn = files.filter(|files| files.is_shared).and_then(|files| Turn::wait(files.directory));
     let stored = files.map(|files| load(&files.read(code.id, spare_bytes() / 3)?, known).map_err(io::Error::other));
     match stored {
         Some(Ok((compiled, _))) => {
@@ -63,7 +64,9 @@ pub(super) fn compile(
     let store = |files: Files<'_>| {
         let mut skipped = Writer::default();
         for (id, part) in compiled.parts.iter().filter(|(id, _)| !included.contains(id)) {
-            output::write_part(&mut skipped, *id, &native::serialize(part).map_err(io::Error::other)?);
+            // The writer makes a second copy, and may move it.
+            let native = native::serialize(part, spare_bytes() / 3).map_err(io::Error::other)?;
+            output::write_part(&mut skipped, *id, &native);
         }
         files.write(code.id, [&output, &skipped.finish()])
     };

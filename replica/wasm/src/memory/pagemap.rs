@@ -1,7 +1,6 @@
 //! Asks Linux which pages of a private mapping have been written. The kernel's `pagemap.rst` describes the format.
 
 use std::fs::File;
-use std::hint::black_box;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
@@ -13,18 +12,8 @@ const ENTRY_BYTES: usize = size_of::<u64>();
 /// Returns the offsets of the pages in a range that are not, or no longer, those of a file or untouched. Returns `None`
 /// if the system does not tell.
 pub(super) fn private_pages(start: *const u8, bytes: usize) -> Option<Vec<usize>> {
-    static PAGEMAP: LazyLock<Option<File>> =
-        LazyLock::new(|| File::open("/proc/self/pagemap").ok().filter(is_truthful));
-    read(PAGEMAP.as_ref()?, start, bytes)
-}
-
-/// A sandbox may answer with zeros, which would leave every change in place.
-fn is_truthful(pagemap: &File) -> bool {
-    let written = black_box(Box::new(1_u8));
-    read(pagemap, &raw const *written, 1).is_some_and(|pages| pages == [0])
-}
-
-fn read(pagemap: &File, start: *const u8, bytes: usize) -> Option<Vec<usize>> {
+    static PAGEMAP: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/pagemap").ok());
+    let pagemap = PAGEMAP.as_ref()?;
     let page_bytes = rustix::param::page_size();
     let mut entries = vec![[0; ENTRY_BYTES]; bytes.div_ceil(page_bytes)];
     pagemap.read_exact_at(entries.as_flattened_mut(), (start.addr() / page_bytes * ENTRY_BYTES) as u64).ok()?;

@@ -3,13 +3,13 @@
 #![allow(unsafe_code)]
 
 use std::fs::File;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::{io, ptr, slice};
 
 use rustix::mm::{self, MapFlags, MprotectFlags, ProtFlags};
 
 use super::pagemap;
-use crate::meter::setup::Image;
+use crate::meter::setup::{Image, PAGE_BYTES};
 
 /// The range of a 32-bit address.
 pub(super) const ADDRESSABLE_BYTES: usize = 4 << 30;
@@ -23,6 +23,39 @@ const KEPT_BYTES_MAX: usize = 8 << 20;
 const EXAMINED_BYTES_MAX: usize = 128 << 20;
 /// The cost of a page fault, in comparisons of a page.
 const FAULT_COST: usize = 16;
+
+/// A way to restore a region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Method {
+    /// Drops all private pages.
+    Release,
+    /// Overwrites them if that is cheaper.
+    Overwrite,
+}
+
+impl Method {
+    /// Returns the best one that works here. An emulator or a sandbox may report success and do nothing, or know no
+    /// private pages. Changes would then stay in place, and this replica would diverge.
+    fn best() -> Option<Method> {
+        static BEST: LazyLock<Option<Method>> =
+            LazyLock::new(|| [Method::Release, Method::Overwrite].into_iter().take_while(Method::works).last());
+        *BEST
+    }
+
+    /// Changes and restores a page of data and a page of zeros. The second round finds them private.
+    fn works(&self) -> bool {
+        let data = vec![1; PAGE_BYTES as usize];
+        let contents = Contents::new(Image { memory_bytes: 2 * PAGE_BYTES, start: 0, data });
+        let Ok(mut region) = Region::map(Arc::new(contents)) else { return false };
+        let bytes = [region.base, region.base.wrapping_add(PAGE_BYTES as usize)];
+        (0..2).all(|_| {
+            // SAFETY: Both bytes are accessible, and nothing else refers to them.
+            bytes.iter().for_each(|byte| unsafe { byte.write_volatile(2) });
+            // SAFETY: As above.
+            region.restore_by(*self).is_ok() && bytes.map(|byte| unsafe { byte.read_volatile() }) == [1, 0]
+        })
+    }
+}
 
 /// The initial state of a memory.
 pub(crate) struct Contents {
@@ -120,12 +153,16 @@ impl Region {
     /// Only a private page can have changed. It stays private, so that the next write needs no page fault. After a large
     /// block, most such pages are of no use, and they are released once they have cost as much as faults would.
     pub fn restore(&mut self) -> io::Result<()> {
+        self.restore_by(Method::best().ok_or(io::ErrorKind::Unsupported)?)
+    }
+
+    fn restore_by(&mut self, method: Method) -> io::Result<()> {
         let page_bytes = rustix::param::page_size();
         if self.contents.file.is_none() {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        let is_small = self.reached_bytes <= EXAMINED_BYTES_MAX;
-        let private = is_small.then(|| pagemap::private_pages(self.base, self.reached_bytes)).flatten();
+        let may_overwrite = method == Method::Overwrite && self.reached_bytes <= EXAMINED_BYTES_MAX;
+        let private = may_overwrite.then(|| pagemap::private_pages(self.base, self.reached_bytes)).flatten();
         let is_worthwhile =
             |pages: &Vec<usize>| pages.len() * page_bytes <= KEPT_BYTES_MAX && self.wasted <= pages.len() * FAULT_COST;
         let Some(private) = private.filter(is_worthwhile) else { return self.release() };
@@ -212,5 +249,15 @@ mod system {
 
     pub unsafe fn drop_private_pages(_: *mut u8, _: usize) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_methods_restore_data_and_zeros() {
+        assert_eq!(Method::best(), Some(Method::Overwrite), "releasing comes first, so it works too");
     }
 }

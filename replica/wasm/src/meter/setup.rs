@@ -6,7 +6,7 @@ use lockstep_types::codec::{Reader, Writer};
 use crate::rules::MEMORIES_MAX;
 
 /// The size of a WebAssembly page, which is a multiple of every host's page size.
-pub(super) const PAGE_BYTES: u64 = 64 << 10;
+pub(crate) const PAGE_BYTES: u64 = 64 << 10;
 
 pub(crate) struct Setup {
     /// The steps that an instantiation costs, apart from the size of the memories and the start functions.

@@ -44,6 +44,44 @@ fn memory_is_restored() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn instance_is_created_only_if_none_can_be_restored() {
+    let mut service = Service::probe();
+    let mut created_by = |request| {
+        let before = service.machine.instances_created();
+        _ = service.call(request);
+        service.machine.prepare_instances();
+        service.machine.instances_created() - before
+    };
+    let requests = ["increment", "reject no", "trap", "increment", "reply 500000", "increment"];
+    assert_eq!(requests.map(&mut created_by), [0, 0, 1, 0, 1, 0]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn idle_machine_keeps_one_instance() {
+    use lockstep_machine::{Context, StateMachine, Store};
+    use lockstep_types::{Digest, FeatureLevel, Height, LogTime};
+
+    let service = Service::probe();
+    let code = lockstep_wasm::Module::from_file(&lockstep_guests::probe(1)).unwrap().code(CodeLimits::default());
+    let (height, log_time, level) = (Height::default(), LogTime::default(), FeatureLevel::LATEST);
+    let context = Context { height, sequence: 1, log_time, clock: 0, version: 1, level, block_seed: Digest::of(&[]) };
+    let created_by_three_at_once = || {
+        let before = service.machine.instances_created();
+        let mut instances = [(); 3].map(|()| service.machine.instantiate(Some(&code)).unwrap());
+        for instance in &mut instances {
+            instance.query(&context, b"count", &Store::default()).unwrap();
+        }
+        service.machine.instances_created() - before
+    };
+    created_by_three_at_once();
+    assert_eq!(created_by_three_at_once(), 0);
+    service.machine.release_instances();
+    assert_eq!(created_by_three_at_once(), 2);
+}
+
+#[test]
 fn grown_memory_shrinks_and_is_zero_when_it_grows_again() {
     assert_restored(DATA, "(i32.eq (memory.size) (i32.const 1))", "(drop (memory.grow (i32.const 1)))");
     // The larger size is more than a restored memory keeps.
