@@ -14,8 +14,6 @@ mod example;
 mod language;
 #[cfg(feature = "build")]
 mod pack;
-#[cfg(feature = "build")]
-mod preinitialize;
 mod replace;
 #[cfg(feature = "build")]
 mod resource;

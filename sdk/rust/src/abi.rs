@@ -187,11 +187,16 @@ impl Host {
     }
 }
 
+/// The free heap with which an instance starts.
+const SPARE_HEAP_BYTES: usize = 256 << 10;
+
 /// Does what the first call of each block would otherwise do. `lockstep machine build` then saves the memory.
 pub fn prepare<M: Machine>() {
     catch_panics();
     #[cfg(feature = "schemars")]
     crate::routes::schemas(M::describe);
+    // A replica can restore an instance only if its memory has not grown.
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(SPARE_HEAP_BYTES)));
 }
 
 fn catch_panics() {

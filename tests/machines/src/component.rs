@@ -19,6 +19,8 @@ use crate::scenario::Step;
 /// A new service that runs a component with the default limits.
 pub struct Component {
     machine: WasmMachine,
+    /// Whether an instance must be restored. With an earlier Rust SDK, the first call grows the memory.
+    is_restorable: bool,
     service: Sandbox,
     logs: Receiver<String>,
     traps: Receiver<Vec<String>>,
@@ -43,7 +45,9 @@ impl Component {
         let destinations = ["payments", "mail"].map(|name| Destination::new(name, false));
         service.control(&Control::Declare(Declaration::new(destinations.into(), Vec::new())))?;
         service.deploy(module.id(), &module.packed(), limits)?;
-        Ok(Component { machine, service, logs, traps })
+        let world = b"lockstep:machine/host@0.3.0";
+        let is_restorable = cfg!(target_os = "linux") && file.windows(world.len()).any(|it| it == world);
+        Ok(Component { machine, is_restorable, service, logs, traps })
     }
 
     /// Repeats a request in one instance, so that the guest collects garbage, and prints the steps that it takes.
@@ -62,7 +66,7 @@ impl Component {
         block(1);
         let created = self.machine.instances_created();
         block(1);
-        if cfg!(target_os = "linux") && self.machine.instances_created() != created {
+        if self.is_restorable && self.machine.instances_created() != created {
             return Err(format!("the host cannot restore the instance after {request}").into());
         }
         self.logs.try_iter().for_each(drop);

@@ -1,13 +1,15 @@
 //! Packs a core WebAssembly module into a component of the machine world.
 
+pub mod data;
+mod preinitialize;
 mod stub;
 
 use wasmparser::{Parser, Payload};
 use wit_component::{ComponentEncoder, StringEncoding};
 use wit_parser::Resolve;
 
+use self::preinitialize::preinitialize;
 use crate::Error;
-use crate::preinitialize::preinitialize;
 use crate::world::World;
 
 pub const WASI: &str = "wasi_snapshot_preview1";

@@ -6,9 +6,10 @@
 use std::iter;
 
 use lockstep_wasm::{GoLayout, SourceMap};
-use wasmparser::{ConstExpr, DataKind, Operator, Parser, Payload};
+use wasmparser::{DataKind, Parser, Payload};
 
 use super::{Builder, Frame, append, count_functions};
+use crate::pack::data::constant;
 
 /// The start of `pcHeader`: the format's number, and the sizes of an instruction and a pointer.
 const HEADER: [u8; 8] = [0xf1, 0xff, 0xff, 0xff, 0, 0, 1, 8];
@@ -78,14 +79,6 @@ fn source_map(module: &[u8], import_paths: &[&str]) -> Option<SourceMap> {
         next = function + 1;
     }
     Some(SourceMap { go: Some(layout), ..builder.map })
-}
-
-fn constant(expression: &ConstExpr<'_>) -> Option<u32> {
-    match expression.get_operators_reader().read().ok()? {
-        Operator::I32Const { value } => Some(value as u32),
-        Operator::I64Const { value } => Some(value as u32),
-        _ => None,
-    }
 }
 
 /// The addresses of the runtime's tables.

@@ -9,8 +9,8 @@ use wasmtime::{
 };
 use wasmtime_wizer::{InstanceState, SnapshotVal, ValType, Wizer};
 
+use super::{WASI, data};
 use crate::Error;
-use crate::pack::WASI;
 use crate::world::World;
 
 /// The instructions that the initialization may execute, which take a few seconds. Unit tests wait less.
@@ -56,7 +56,7 @@ fn snapshot(store: &mut Store<State>, module: &[u8], export: &str, stub: &[u8]) 
     instance.get_typed_func::<(), ()>(&mut *store, export)?.call(&mut *store, ())?;
     let mut initialized = Initialized { store, instance };
     match pin!(wizer.snapshot(&context, &mut initialized)).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(module) => module,
+        Poll::Ready(module) => module.map(|module| data::join_segments(&module).unwrap_or(module)),
         Poll::Pending => unreachable!("the methods of Initialized do not wait"),
     }
 }
