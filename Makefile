@@ -93,7 +93,7 @@ torture: ## injects faults into real replicas under load; options: MINUTES=10 GR
 
 instructions: ## compares instruction counts of the hot paths with the expected ones; UPDATE=1 records them
 ifdef UPDATE
-	cargo run --release --locked --quiet -p lockstep-instructions -- --update
+	tests/instructions/run --update
 else
 	@tests/run instructions
 endif
