@@ -22,7 +22,8 @@ def test_refused_certificate_is_certain_and_quick(
             # A proxy may reset the connection while the client still writes the large request. Node.js reads nothing
             # after a failed write, so it can miss the alert, and the outcome is then rightly unknown.
             server.lingers = language == "typescript"
-            sizes = [0, 1_000_000] * 5
+            # That race does not depend on why the server refuses, so one case repeats it.
+            sizes = [0, 1_000_000] * (5 if case == "expired" else 1)
             for size in sizes:
                 assert "certificate" in client.fails("UnavailableError", "call", body="x" * size)["text"]
         eventually(lambda: len(server.connections) >= 4 * len(sizes))

@@ -221,7 +221,7 @@ pub const TESTS: &[Test] = &[
     Test {
         name: "roll",
         description: "a rollout under load evicts one pod at a time, the leader last, and loses nothing",
-        suite: Suite::Main,
+        suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(rollout::run(scope)),
     },
