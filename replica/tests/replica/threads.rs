@@ -190,7 +190,7 @@ async fn replica_whose_compiler_fails_stays_alive_but_is_not_ready() {
     assert_eq!([query(healthy, "variant").await, query(healthy, "count").await], ["2", "1"]);
 }
 
-/// Its stack would otherwise keep the memory of the deepest query.
+/// Its stack would otherwise keep the memory of the deepest query. The test waits twice for the idle time of 5 s.
 #[tokio::test]
 #[cfg(target_os = "linux")]
 #[ignore = "slow: tests/run units-long"]

@@ -176,6 +176,7 @@ fn watch(process: &mut Child, budget: u64, has_read: &Receiver<()>) -> io::Resul
         // A check reads a dozen files, so constant checks would take as much of a busy machine as the compiler gets.
         let intervals = (left / RESERVE_BYTES).clamp(1, WATCH_INTERVALS_MAX);
         if has_read.recv_timeout(WATCH_INTERVAL * intervals as u32) == Err(RecvTimeoutError::Disconnected) {
+            // The channel no longer blocks, and the standard library cannot wait for an exit with a timeout.
             thread::sleep(WATCH_INTERVAL);
         }
     }

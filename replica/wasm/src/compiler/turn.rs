@@ -32,6 +32,7 @@ impl Turn {
             if !matches!(error, TryLockError::WouldBlock) || seen_at.elapsed() > SILENCE_MAX {
                 return None;
             }
+            // A blocking lock has no timeout, so it would wait for a frozen holder too.
             thread::sleep(POLL_INTERVAL);
         }
         let (_until_dropped, dropped) = channel();
