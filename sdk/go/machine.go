@@ -67,6 +67,9 @@ func Dispatch(routes Routes) Handler {
 		var name string
 		for name = range envelope {
 		}
+		if _, ok := err.(*json.SyntaxError); ok {
+			return nil, fmt.Errorf("invalid request: %w; expected a JSON object with one of these keys: %s", err, names)
+		}
 		if err != nil || len(envelope) != 1 || !hasOneKey(request, envelope[name]) {
 			return nil, fmt.Errorf("invalid request: expected a JSON object with one of these keys: %s", names)
 		}

@@ -11,7 +11,7 @@ import { installGlobals, show } from "./globals.ts";
 import { activate, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
 import { Answer, type Answered } from "./messages.ts";
 import { setNative } from "./native.ts";
-import { complete } from "./promises.ts";
+import { complete, mayHaveWork } from "./promises.ts";
 import { describeRoutes } from "./routes.ts";
 import { noteFailure } from "./stack.ts";
 
@@ -28,11 +28,11 @@ export function register(load: () => Promise<{ default?: Machine }>): void {
 }
 
 export function apply(call: Call, request: Uint8Array): Uint8Array {
-  return run(call, (context) => answer(machine, "apply", context, request));
+  return respond(call, "apply", request);
 }
 
 export function query(call: Call, request: Uint8Array): Uint8Array {
-  return run(call, (context) => answer(machine, "query", context, request));
+  return respond(call, "query", request);
 }
 
 export function onTimer(call: Call, name: Uint8Array): void {
@@ -55,17 +55,46 @@ export function describe(call: Call): Uint8Array {
   return run(call, () => toBytes(describeRoutes(machine)));
 }
 
+/** Is {@link run} for a request. Most use no promise, and this saves them the steps of three closures. */
+function respond(call: Call, kind: "apply" | "query", request: Uint8Array): Uint8Array {
+  const context = new Context(host, call, machine);
+  current = context;
+  setNative(host);
+  let reply: Uint8Array | Promise<Uint8Array>;
+  try {
+    reply = answer(machine, kind, context, request);
+  } catch (error) {
+    // Each `throw` of an error takes thousands of steps.
+    if (!mayHaveWork) return fail(context, error);
+    return finish(context, () => {
+      throw error;
+    });
+  }
+  if (mayHaveWork) return finish(context, () => reply);
+  Context.end(context);
+  return reply as Uint8Array;
+}
+
 function run<T>(call: Call, handler: (context: Context) => T | Promise<T>): T {
   const context = new Context(host, call, machine);
   current = context;
   setNative(host);
+  return finish(context, () => handler(context));
+}
+
+function finish<T>(context: Context, start: () => T | Promise<T>): T {
   try {
-    return complete(() => handler(context));
-  } catch (error) {
-    // componentize-qjs turns a thrown value into the error of the result.
-    if (error instanceof Rejection) throw error.detail;
-    return host.abort(toBytes(show(error).toWellFormed() + noteFailure(error)));
-  } finally {
+    const result = complete(start);
     Context.end(context);
+    return result;
+  } catch (error) {
+    return fail(context, error);
   }
+}
+
+function fail(context: Context, error: unknown): never {
+  if (!(error instanceof Rejection)) return host.abort(toBytes(show(error).toWellFormed() + noteFailure(error)));
+  Context.end(context);
+  // componentize-qjs turns a thrown value into the error of the result.
+  throw error.detail;
 }

@@ -62,11 +62,11 @@ export interface Call {
  */
 export class Context {
   /** Increases with every request, timer and migration. A query gets the number of the last such call. */
-  readonly sequence: number;
+  declare readonly sequence: number;
   /** The current time, in milliseconds since 1970, also in a query. It never goes back between calls. */
-  readonly timeMs: number;
+  declare readonly timeMs: number;
   /** Counts the activations of code, from 1. */
-  readonly version: number;
+  declare readonly version: number;
   #host: Host | undefined;
   #random: bigint;
   /** The first loop makes this, so that other calls do not pay for it. */
@@ -150,7 +150,10 @@ export class Context {
 
   /** Sets a key to the JSON form of a value. It throws unless {@link getJson} would return an equal value. */
   putJson(key: Data, value: unknown): void {
-    this.put(key, encode(value, "store", "value"));
+    const text = encode(value, "store", "value");
+    // The encoder escapes unpaired surrogates.
+    if (native && this.#host && !this.#writes && typeof key === "string" && key.isWellFormed()) native.putText(key, text);
+    else this.put(key, text);
   }
 
   /** Removes a key, if it exists. */

@@ -62,8 +62,9 @@ export function decode(data: Data, purpose: Purpose): unknown {
 
 /** Is {@link toJson} for any purpose. `name` starts the path in an error. */
 export function encode(value: unknown, purpose: Purpose, name: string): string {
-  if (value && isSafeInteger(value)) return `${value}`;
-  return arePlain([value], purpose, 0) ? JSON.stringify(value) : new Writer(purpose, name).write(value, "");
+  if (typeof value === "number" && value && ((value | 0) === value || isSafeInteger(value))) return `${value}`;
+  const isPlain = typeof value === "object" && value ? hasPlainParts(value, purpose, 0) : arePlain([value], purpose, 0);
+  return isPlain ? JSON.stringify(value) : new Writer(purpose, name).write(value, "");
 }
 
 function hasUnsafeInteger(value: unknown): boolean {
@@ -82,20 +83,19 @@ function arePlain(items: unknown[], purpose: Purpose, depth: number, areProperti
       if (item && ((item as number) | 0) === item) continue;
       if (item === 0 ? 1 / item < 0 : !((item as number) <= SAFE && (item as number) >= -SAFE)) return false;
     } else if (type === "object") {
-      if (item === null) continue;
-      const prototype = getPrototypeOf(item);
-      // The depth ends a cycle.
-      if (depth > 32) return false;
-      if (prototype === OBJECT) {
-        if (getOwnPropertySymbols(item).length || !arePlain(values(item as object), purpose, depth + 1, true))
-          return false;
-      } else if (prototype === ARRAY) {
-        if (!arePlain(item as [], purpose, depth + 1) || values(item as []).length !== (item as []).length)
-          return false;
-      } else if (prototype !== DATE || purpose !== "message" || Number.isNaN((item as Date).getTime())) return false;
+      if (item !== null && !hasPlainParts(item as object, purpose, depth)) return false;
     } else if (type !== "boolean" && !(item === undefined && areProperties)) return false;
   }
   return true;
+}
+
+function hasPlainParts(item: object, purpose: Purpose, depth: number): boolean {
+  // The depth ends a cycle.
+  if (depth > 32) return false;
+  const prototype = getPrototypeOf(item);
+  if (prototype === OBJECT) return !getOwnPropertySymbols(item).length && arePlain(values(item), purpose, depth + 1, true);
+  if (prototype === ARRAY) return arePlain(item as [], purpose, depth + 1) && values(item).length === (item as []).length;
+  return prototype === DATE && purpose === "message" && !Number.isNaN((item as Date).getTime());
 }
 
 class Writer {
@@ -159,7 +159,7 @@ class Writer {
     if (type === "boolean" || (value !== 0 && isSafeInteger(value))) return String(value);
     if (type === "bigint") return this.write(value, key);
     // A long list often stands beside the one field that needs a writer.
-    if (Array.isArray(value) && arePlain([value], this.#purpose, 0)) return JSON.stringify(value);
+    if (Array.isArray(value) && hasPlainParts(value, this.#purpose, 0)) return JSON.stringify(value);
     this.#path.push(key);
     const text = this.write(value, key);
     this.#path.pop();

@@ -88,7 +88,8 @@ export function answer(
   request: Uint8Array,
 ): Uint8Array | Promise<Uint8Array> {
   if (!machine[kind]) throw new Rejection(`the machine has no ${kind === "apply" ? "request" : kind} handler`);
-  return andThen(machine[kind](context, request), toBytes);
+  const reply = machine[kind](context, request);
+  return typeof reply === "string" ? toBytes(reply) : andThen(reply, toBytes);
 }
 
 /** Returns whether `await` would wait for a value. */
@@ -98,7 +99,9 @@ export function isThenable<T>(value: T | PromiseLike<T>): value is PromiseLike<T
 
 /** Passes a result on once it is there. A synchronous call thus needs no promise. */
 export function andThen<T, U>(result: T | PromiseLike<T>, next: (value: T) => U): U | Promise<U> {
-  return isThenable(result) ? Promise.resolve(result).then(next) : next(result);
+  // This is `isThenable` without the steps of a call.
+  if (typeof (result as PromiseLike<T> | undefined)?.then !== "function") return next(result as T);
+  return Promise.resolve(result).then(next);
 }
 
 /** Returns the error of a call whose work cannot finish. `cause` is what its handler threw, if anything. */

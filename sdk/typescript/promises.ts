@@ -13,6 +13,8 @@ let jobs: (() => void)[] = [];
 /** The pending promises that the current call waits for. */
 const awaited = new Set<CallPromise>();
 const unhandled = new Map<CallPromise, unknown>();
+/** While this is false, the three above are empty, and a call needs no {@link complete}. */
+export let mayHaveWork = false;
 
 class CallPromise {
   #state: "pending" | "fulfilled" | "rejected" = "pending";
@@ -33,6 +35,7 @@ class CallPromise {
   then(onFulfilled?: Callback, onRejected?: Callback): CallPromise {
     const Species: typeof CallPromise = Reflect.get(this.constructor, Symbol.species) ?? CallPromise;
     return new Species((resolve, reject) => {
+      mayHaveWork = true;
       const react = () => {
         const isFulfilled = this.#state === "fulfilled";
         const callback = isFulfilled ? onFulfilled : onRejected;
@@ -64,6 +67,7 @@ class CallPromise {
   }
 
   #resolve(value: unknown): void {
+    mayHaveWork = true;
     try {
       if (value === this) throw new TypeError("a promise cannot resolve to itself");
       const then = Object(value) === value && (value as CallPromise).then;
@@ -75,6 +79,7 @@ class CallPromise {
   }
 
   #settle(state: "fulfilled" | "rejected", value: unknown): void {
+    mayHaveWork = true;
     this.#state = state;
     this.#value = value;
     if (this.#reactions.length > 0) {
@@ -155,6 +160,7 @@ export function complete<T>(start: () => T | PromiseLike<T>, isCall = true): T {
     awaited.clear();
     unhandled.clear();
   }
+  mayHaveWork = false;
   if (!outcome) throw unfinished();
   if ("error" in outcome) throw outcome.error;
   return outcome.value;

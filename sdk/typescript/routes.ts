@@ -1,10 +1,10 @@
 /** Dispatches JSON requests of the form `{"name": {…}}`, and describes their routes. */
 
 import type { Context } from "./context.ts";
-import { encode, fromJson, toJson } from "./json.ts";
+import { decode, encode, toJson } from "./json.ts";
 import { type AsyncHandler, andThen, type Handler, type Machine, Rejection } from "./machine.ts";
 import { type Fit, Mismatch, traitsOf } from "./schema.ts";
-import { type Fields, object, type Shape, type Type } from "./types.ts";
+import { boolean, type Fields, integer, object, type Shape, string, type Type } from "./types.ts";
 
 /** Answers the decoded body of a request with a value that has a JSON form. */
 export type Route<Reply = unknown> = (context: Context, body: unknown, name: string) => Reply;
@@ -50,14 +50,39 @@ export function route<F extends Fields>(
   { description, reply }: RouteOptions = {},
 ): Route {
   const check = object(fields);
+  const fitsAsItIs = recognizer(fields);
   const finish = reply && fitReply.bind(null, traitsOf(reply).fit);
   const checked: Route & Described = (context, body, name) => {
-    const result = handler(context, check(body, name));
+    const result = handler(context, fitsAsItIs?.(body) ? (body as Shape<F>) : check(body, name));
     return finish ? andThen(result, finish) : result;
   };
   const schemaOf = (type?: object) => type && traitsOf(type).schema();
   checked[DESCRIPTION] = () => ({ description, request: schemaOf(check), reply: schemaOf(reply) });
   return checked;
+}
+
+/** The result of `typeof` for the types that {@link recognizer} knows. */
+const KINDS = new Map<unknown, string>([
+  [boolean, "boolean"],
+  [integer, "number"],
+  [string, "string"],
+]);
+
+/** Returns a test for the usual body, which the check would only copy. It takes a third of the steps of that check. */
+function recognizer(fields: Fields): ((body: unknown) => boolean) | undefined {
+  const [names, kinds] = [Object.keys(fields), Object.values(fields).map((type) => KINDS.get(type))];
+  // An array would pass for an object without fields, or with indexes as their names.
+  if (names.length === 0 || kinds.includes(undefined) || !Number.isNaN(Number(names[0]))) return undefined;
+  return (body) => {
+    if (typeof body !== "object" || body === null) return false;
+    let index = 0;
+    for (const name in body) {
+      const value = (body as Record<string, number>)[name] as number;
+      if (name !== names[index] || typeof value !== kinds[index++]) return false;
+      if (typeof value === "number" && (value | 0) !== value && !Number.isSafeInteger(value)) return false;
+    }
+    return index === names.length;
+  };
 }
 
 function fitReply(fit: Fit, reply: unknown): unknown {
@@ -99,7 +124,7 @@ function encodeReply(reply: unknown): string {
 
 function toEnvelope(request: Uint8Array): Record<string, unknown> {
   try {
-    const envelope = fromJson(request);
+    const envelope = decode(request, "text");
     return typeof envelope === "object" && envelope !== null ? (envelope as Record<string, unknown>) : {};
   } catch (error) {
     throw new Rejection(`invalid request: ${error}`);

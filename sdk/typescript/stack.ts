@@ -46,7 +46,7 @@ export function stack(): Uint8Array {
 
 function thrownThrough(error: unknown): Frame[] {
   const text = error instanceof Error ? String(error.stack) : "";
-  return Array.from(text.matchAll(/^ +at (?:(.*) \()?.*?(?:\.js:(\d+):\d+)?\)?$/gm), ([, name = "", line = 0]) => ({
+  return Array.from(text.matchAll(/^ +at (?:(.*) \()?.*?(?:<input>:(\d+):\d+)?\)?$/gm), ([, name = "", line = 0]) => ({
     name,
     line: Number(line),
   }));

@@ -99,4 +99,10 @@ impl Error {
     pub(crate) fn invalid_machine(error: impl std::fmt::Display) -> Error {
         Error::InvalidMachine(format!("{error:#}"))
     }
+
+    /// The code that runs at build time has failed.
+    #[cfg(feature = "build")]
+    pub(crate) fn initialization(cause: impl std::fmt::Display) -> Error {
+        Error::InvalidMachine(format!("its initialization failed: {cause}").trim_end().to_owned())
+    }
 }

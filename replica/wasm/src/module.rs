@@ -1,8 +1,8 @@
 //! A user's code file: decompression, size limits and the hash.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::io::{Read, Write};
+use std::{fmt, panic, thread};
 
 use bytes::Bytes;
 use flate2::Compression;
@@ -35,12 +35,16 @@ impl Module {
     /// The file cannot be a state machine.
     pub fn from_file(file: &[u8]) -> Result<Module, CodeError> {
         let component = unpack(file)?;
-        meter::check(&component)?;
-        let packed = match component {
-            Cow::Borrowed(component) => pack(component)?,
-            Cow::Owned(_) => Bytes::copy_from_slice(file),
+        let identify = || match component {
+            Cow::Borrowed(component) => Ok(Module { id: hash(component), packed: pack(component)? }),
+            Cow::Owned(_) => Ok(Module { id: hash(&component), packed: Bytes::copy_from_slice(file) }),
         };
-        Ok(Module { id: hash(&component), packed })
+        // Both halves take about as long, and a user waits for them after each edit.
+        thread::scope(|scope| {
+            let other_half = thread::Builder::new().spawn_scoped(scope, identify);
+            meter::check(&component)?;
+            other_half.map_or_else(|_| identify(), |it| it.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+        })
     }
 
     /// Wraps code that the compiler process has checked.

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, NoReturn, Protocol, TypeVar, overload
 
 from ._convert import to_type
-from ._encoding import Data, from_stored, to_bytes, to_json, to_message
+from ._encoding import Data, encode_flat, from_stored, to_bytes, to_json, to_message
 from ._messages import Caller, Role
 from ._random import SplitMix
 from ._rejection import printable
@@ -123,14 +123,14 @@ class Context:
 
     def put(self, key: Data, value: Data) -> None:
         """Sets a key to a value."""
-        self._host.put(key := to_bytes(key), to_bytes(value))
+        self._host.put(key := to_bytes(key), value if type(value) is bytes else to_bytes(value))
         if self._recent is not None:
             self._recent.appendleft(key)
             self._writes += 1
 
     def put_json(self, key: Data, value: object, *, type: object = None) -> None:
         """Sets a key to the JSON form of a value. It accepts the same values as `to_json`."""
-        self.put(key, to_json(value, type=type))
+        self.put(key, (type is None and encode_flat(value)) or to_json(value, type=type))
 
     def delete(self, key: Data) -> None:
         """Removes a key, if it exists."""

@@ -79,11 +79,26 @@ def to_message(value: object, name: str) -> bytes:
     return _encode(value, name, False)
 
 
-def _encode(value: object, name: str, is_exact: bool) -> bytes:
-    # The encoder finds most problems in far fewer steps than `_simplify`, but cannot say where they are.
+def encode_flat(value: Any) -> bytes | None:
+    """Encodes an integer or a `dict` of scalars in few steps. The result decodes to the same values and types."""
     try:
         if type(value) is int:
             return b"%d" % value
+        if type(value) is not dict:
+            return None
+        for key, item in value.items():
+            if type(key) is not str or type(item) not in _SCALARS:
+                return None
+        return "".join(_encode_flat(value, 0)).encode()
+    except ValueError:
+        return None
+
+
+def _encode(value: object, name: str, is_exact: bool) -> bytes:
+    if data := encode_flat(value):
+        return data
+    # The encoder finds most problems in far fewer steps than `_simplify`, but cannot say where they are.
+    try:
         # This is the native part of `_ENCODER.encode`, without the steps that lead to it.
         encode = _make_encoder({}, _reply_form if name == REPLY else _form, _quote, None, ":", ",", False, False, False)
         data = "".join(encode(value, 0)).encode()
@@ -269,3 +284,4 @@ _DECODER = json.JSONDecoder(parse_constant=_refuse)
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_form)
 _quote = json.encoder.encode_basestring
 _make_encoder = vars(json.encoder)["c_make_encoder"]
+_encode_flat = _make_encoder(None, None, _quote, None, ":", ",", False, False, False)

@@ -12,13 +12,14 @@ from typing import Any
 from ._annotations import Field
 from ._context import Context
 from ._convert import REQUESTS, Convert, Mismatch
-from ._encoding import REPLY, from_json, from_stored, to_message
+from ._encoding import REPLY, encode_flat, from_json, from_stored, to_message
 from ._machine import Machine
 from ._rejection import Rejection
 from ._replies import Fit, fitter
 from ._schema import Schema, Schemas, documentation
 
 _Check = Callable[[Any], bool]
+_EXACT = (str, int, bool, list, dict, types.NoneType)
 
 
 def dispatch(**functions: Callable[..., object]) -> Callable[[Context, bytes], Any]:
@@ -78,6 +79,8 @@ class _Route:
             except TypeError as error:
                 raise TypeError(f"a request cannot have the field {name}.{field}: {error}") from None
         self._required = [field for field, it in self._request.items() if it.is_required]
+        # A value of this type passes the check of its field, which `call` can then skip.
+        self._types = {field: it.annotation for field, it in self._request.items() if it.annotation in _EXACT}
 
     @cached_property
     def _fit(self) -> Fit | None:
@@ -85,11 +88,12 @@ class _Route:
         return fitter(self._reply)
 
     def encode(self, reply: object) -> bytes:
-        data = to_message(reply, REPLY)
+        flat = encode_flat(reply)
+        data = flat or to_message(reply, REPLY)
         if self._fit is None:
             return data
         try:
-            fitted = self._fit(decoded := from_stored(data))
+            fitted = self._fit(decoded := reply if flat else from_stored(data))
         except Mismatch as mismatch:
             raise TypeError(f"the reply does not fit its annotation: {REPLY}{mismatch}") from None
         return data if fitted is decoded else to_message(fitted, REPLY)
@@ -108,6 +112,9 @@ class _Route:
             raise _invalid(f"{name} must be an object")
         arguments = {}
         for field, value in body.items():
+            if type(value) is self._types.get(field):
+                arguments[self._fields[field][0]] = value
+                continue
             if field not in self._fields:
                 raise _invalid(f"{name}.{field} is not a known field")
             parameter, check, convert = self._fields[field]
@@ -120,9 +127,10 @@ class _Route:
                 raise _invalid(f"{name}.{field}{mismatch}") from None
             except RecursionError:
                 raise _invalid(f"{name}.{field} is nested too deeply") from None
-        for field in self._required:
-            if field not in body:
-                raise _invalid(f"{name}.{field} is missing")
+        if len(body) < len(self._fields):
+            for field in self._required:
+                if field not in body:
+                    raise _invalid(f"{name}.{field} is missing")
         return self._function(context, **arguments)
 
 
@@ -137,7 +145,7 @@ def _checker(annotation: object) -> _Check | None:
         return lambda _: True
     if annotation is float:
         return lambda value: type(value) in (int, float)
-    if annotation in (str, int, bool, list, dict, types.NoneType):
+    if annotation in _EXACT:
         # isinstance would accept True as an int.
         return lambda value: type(value) is annotation
     if origin is typing.Literal and not any(isinstance(choice, enum.Enum) for choice in arguments):

@@ -1,7 +1,10 @@
 //! Packs a core WebAssembly module into a component of the machine world.
 
 pub mod data;
+mod engine;
+pub mod interpreter;
 mod preinitialize;
+mod sections;
 mod stub;
 
 use wasmparser::{Parser, Payload};

@@ -1,22 +1,14 @@
 //! Runs a module's initialization at build time, and saves the resulting memory in the module.
 
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
-
-use wasmtime::{
-    Caller, Config, Engine, Instance, Linker, Memory, Module, OptLevel, RegallocAlgorithm, Result, Store, StoreLimits,
-    StoreLimitsBuilder, Trap, Val, bail, format_err,
-};
+use wasmtime::{Caller, Instance, Linker, Memory, Module, Result, Store, StoreLimits, Trap, Val, bail, format_err};
 use wasmtime_wizer::{InstanceState, SnapshotVal, ValType, Wizer};
 
-use super::{WASI, data};
+use super::{WASI, data, engine};
 use crate::Error;
 use crate::world::World;
 
 /// The instructions that the initialization may execute, which take a few seconds. Unit tests wait less.
 const FUEL: u64 = if cfg!(test) { 1_000_000 } else { 2_000_000_000 };
-/// The highest memory limit that a service can have.
-const MEMORY_BYTES_MAX: usize = 1 << 30;
 /// The amount of the program's output that an error includes.
 const OUTPUT_BYTES_MAX: usize = 2048;
 
@@ -29,42 +21,26 @@ struct State {
 
 /// Returns the module after a call of this export. `stub` implements its WASI imports.
 pub fn preinitialize(module: &[u8], export: &str, stub: &[u8]) -> Result<Vec<u8>, Error> {
-    let mut config = Config::new();
-    // The code runs once, so compilation time matters more than its speed.
-    config.consume_fuel(true).cranelift_opt_level(OptLevel::None);
-    config.cranelift_regalloc_algorithm(RegallocAlgorithm::SinglePass);
-    let engine = Engine::new(&config).map_err(Error::invalid_machine)?;
-    let limits = StoreLimitsBuilder::new().memory_size(MEMORY_BYTES_MAX).trap_on_grow_failure(true).build();
-    let mut store = Store::new(&engine, State { limits, linked: None, output: Vec::new() });
+    let mut wizer = Wizer::new();
+    wizer.init_func(export);
+    let (context, instrumented) = wizer.instrument(module).map_err(Error::invalid_machine)?;
+    let compiled = engine::compile(|engine| Module::new(engine, &instrumented)).map_err(Error::invalid_machine)?;
+    let mut store = Store::new(compiled.engine(), State { limits: engine::limits(), linked: None, output: Vec::new() });
     store.limiter(|state| &mut state.limits);
-    snapshot(&mut store, module, export, stub).map_err(|error| {
-        let cause = match error.downcast_ref() {
-            Some(Trap::OutOfFuel) => format!("it does not end within {FUEL} instructions"),
-            _ => error.root_cause().to_string(),
-        };
+    let snapshot = engine::with_stack(|| {
+        store.set_fuel(FUEL)?;
+        let instance = instantiate(&mut store, World::of_module(module), &compiled, stub)?;
+        instance.get_typed_func::<(), ()>(&mut store, export)?.call(&mut store, ())?;
+        engine::finish(wizer.snapshot(&context, &mut Initialized { store: &mut store, instance }))
+    });
+    snapshot.map(|module| data::join_segments(&module).unwrap_or(module)).map_err(|error| {
         let output = String::from_utf8_lossy(&store.data().output);
-        Error::InvalidMachine(format!("its initialization failed: {cause}\n{output}").trim_end().to_owned())
+        Error::initialization(format_args!("{}\n{output}", engine::cause(&error, FUEL)))
     })
 }
 
-fn snapshot(store: &mut Store<State>, module: &[u8], export: &str, stub: &[u8]) -> Result<Vec<u8>> {
-    let mut wizer = Wizer::new();
-    wizer.init_func(export);
-    let (context, instrumented) = wizer.instrument(module)?;
-    store.set_fuel(FUEL)?;
-    let instance = instantiate(store, &instrumented, stub)?;
-    instance.get_typed_func::<(), ()>(&mut *store, export)?.call(&mut *store, ())?;
-    let mut initialized = Initialized { store, instance };
-    match pin!(wizer.snapshot(&context, &mut initialized)).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(module) => module.map(|module| data::join_segments(&module).unwrap_or(module)),
-        Poll::Pending => unreachable!("the methods of Initialized do not wait"),
-    }
-}
-
 /// The program and the stub import from each other, so the program's imports look up the stub when they are called.
-fn instantiate(store: &mut Store<State>, module: &[u8], stub: &[u8]) -> Result<Instance> {
-    let host = World::of_module(module).host;
-    let module = Module::new(store.engine(), module)?;
+fn instantiate(store: &mut Store<State>, World { host, .. }: World, module: &Module, stub: &[u8]) -> Result<Instance> {
     let mut linker = Linker::new(store.engine());
     linker.allow_shadowing(true);
     linker.func_wrap(host, "log", |mut caller: Caller<State>, address: u32, length: u32| -> Result<()> {
@@ -84,8 +60,8 @@ fn instantiate(store: &mut Store<State>, module: &[u8], stub: &[u8]) -> Result<I
             function.ok_or_else(|| format_err!("{name} is not available"))?.call(&mut caller, arguments, results)
         })?;
     }
-    linker.define_unknown_imports_as_traps(&module)?;
-    let instance = linker.instantiate(&mut *store, &module)?;
+    linker.define_unknown_imports_as_traps(module)?;
+    let instance = linker.instantiate(&mut *store, module)?;
     let memory = instance.get_memory(&mut *store, "memory").ok_or_else(|| format_err!("it exports no memory"))?;
     linker.define(&*store, "env", "memory", memory)?;
     let stub = Module::new(store.engine(), stub)?;

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs, io};
 
+use sha2::{Digest, Sha256};
+
 use crate::{Error, Language};
 
 /// Returns the component of the project at this absolute path.
@@ -70,6 +72,14 @@ fn cached(name: &str, install: impl FnOnce(&Path) -> Result<(), Error>) -> Resul
             .or_else(|error| if directory.is_dir() { Ok(()) } else { Err(Error::io("create", &directory)(error)) })?;
     }
     Ok(directory)
+}
+
+/// Returns the cache's directory for the base of an interpreter, which depends on these inputs. See
+/// [`crate::pack::interpreter`].
+fn cached_base(name: &str, inputs: &[&str], build: impl FnOnce(&Path) -> Result<(), Error>) -> Result<PathBuf, Error> {
+    let digest = Sha256::digest(inputs.join("\0"));
+    let suffix: String = digest[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+    cached(&format!("{name}-{suffix}"), build)
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {

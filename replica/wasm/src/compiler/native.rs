@@ -24,7 +24,8 @@ use crate::{memory, rules};
 /// Returns native code for a process of this executable that has the `known` parts.
 pub(super) fn precompile(metered: Metered, known: &[PartId], threads: usize) -> Result<Output<Vec<u8>>, String> {
     let Metered { component, setup } = metered;
-    let (engine, kind) = (engine(&setup)?, [u8::from(maps_addresses(&setup))]);
+    let maps_addresses = maps_addresses(&setup);
+    let (engine, kind) = (engine(maps_addresses)?, [u8::from(maps_addresses)]);
     let (rest, modules) = split::split(&component).unwrap_or_else(|| (component.clone(), Vec::new()));
     let parts: Vec<PartId> =
         modules.iter().map(|it| blake3::Hasher::new().update(&kind).update(it).finalize()).collect();
@@ -47,7 +48,7 @@ pub(super) fn precompile(metered: Metered, known: &[PartId], threads: usize) -> 
 /// and from this executable.
 #[allow(unsafe_code)]
 pub(super) fn load(output: Output<impl AsRef<[u8]>>, known: &[Arc<Program>]) -> Result<Program, String> {
-    let engine = engine(&output.setup)?;
+    let engine = engine(maps_addresses(&output.setup))?;
     let part = |id: &PartId| {
         if let Some(shared) = known.iter().flat_map(|program| &program.parts).find(|(known, _)| known == id) {
             return Ok(shared.clone());
@@ -79,9 +80,8 @@ fn describe(error: wasmtime::Error) -> String {
 }
 
 /// Each of the two engines is created at its first use.
-fn engine(setup: &Setup) -> Result<&'static Engine, String> {
+fn engine(maps_addresses: bool) -> Result<&'static Engine, String> {
     static ENGINES: [OnceLock<Result<Engine, String>>; 2] = [const { OnceLock::new() }; 2];
-    let maps_addresses = maps_addresses(setup);
     ENGINES[usize::from(maps_addresses)].get_or_init(|| new_engine(maps_addresses)).as_ref().map_err(String::clone)
 }
 

@@ -59,6 +59,7 @@ func TestTwoKeysForOneFieldAreRejected(t *testing.T) {
 		`{"lines":[{"count":1,"Count":2}]}`:        "request.lines[0].Count repeats the field count",
 		`{"named":{"a":{"count":1,"Count":2}}}`:    "request.named.a.Count repeats the field count",
 		`{"amount":1},"r":{"amount":1000}`:         "expected a JSON object with one of these keys",
+		`{"amount":1,}`:                            "invalid character '}'",
 		`{},"r":{}                               `: "expected a JSON object with one of these keys",
 	})
 }

@@ -20,7 +20,7 @@ use crate::files::module::{self, Target, short};
 use crate::files::resource::read_service;
 
 /// The interval at which the files are checked for changes.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The modification time and size of each file.
 type Stamps = Vec<(PathBuf, Option<(SystemTime, u64)>)>;

@@ -1,11 +1,12 @@
-//! Bundles a TypeScript project with esbuild, and embeds it in QuickJS with componentize-qjs.
+//! Bundles a TypeScript project with esbuild, and loads it into the QuickJS of componentize-qjs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
 
-use super::{Requirement, cached, read, write};
+use super::{Requirement, cached, cached_base, read, write};
+use crate::pack::interpreter;
 use crate::world::World;
 use crate::{Error, Language, sdk};
 
@@ -22,6 +23,7 @@ const WEB_PACKAGES: &[&str] = &[
 ];
 /// Their directory in the cache. Raise the number with each change of the list.
 const WEB_DIRECTORY: &str = "typescript-web-1";
+const LOADER: &str = include_str!("loader.js");
 const NODE: Requirement =
     Requirement { what: "Node.js with npm", remedy: "install version 20 or later from https://nodejs.org" };
 
@@ -33,14 +35,28 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     let sdk = project.join(sdk::locate(Language::TypeScript, project));
     let world = World::of_sdk(&sdk.join("component.ts"), ["onAnswer", "answerDetails"]);
     let web = (world != World::V0_1).then(|| install(WEB_DIRECTORY, WEB_PACKAGES)).transpose()?;
-    let script = write(scratch, "build.mjs", include_str!("typescript.mjs"))?;
-    let wit = write(scratch, "machine.wit", &world.wit_for_sdk(&sdk.join("stack.ts")))?;
-    let component = scratch.join("component.wasm");
-    NODE.run(
-        "the TypeScript build",
-        Command::new("node").current_dir(project).args([&script, &tools, &wit, &component]).args(web),
-    )?;
-    read(&component)
+    let build = write(scratch, "build.mjs", include_str!("build.mjs"))?;
+    let wit = world.wit_for_sdk(&sdk.join("stack.ts"));
+    let wit_path = write(scratch, "machine.wit", &wit)?;
+    let node = |target: &str, output: &Path| {
+        let mut node = Command::new("node");
+        node.current_dir(project).arg(&build).arg(target).args([&tools, &wit_path, output]).args(&web);
+        NODE.run("the TypeScript build", &mut node)
+    };
+    let output = scratch.join("output");
+    // An older SDK would not recognize its own frames in a stack trace from the loader's `eval`.
+    if world != World::V0_3 {
+        node("component", &output)?;
+        return read(&output);
+    }
+    node("scripts", &output)?;
+    let base = cached_base("quickjs", &[COMPILERS[0], LOADER, &wit], |directory| {
+        write(scratch, "loader.js", LOADER)?;
+        node("base", &directory.join("base.wasm"))
+    })?;
+    let scripts = String::from_utf8_lossy(&read(&output)?).into_owned();
+    let scripts: Vec<&str> = scripts.splitn(2, '\n').collect();
+    Ok(interpreter::load(&read(&base.join("base.wasm"))?, &scripts, ())?)
 }
 
 /// Returns a directory in the cache that has these packages.

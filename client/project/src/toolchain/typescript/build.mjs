@@ -1,10 +1,13 @@
-// Builds the TypeScript project in the current directory. Usage: node build.mjs TOOLS WIT OUTPUT [WEB-PACKAGES]
-import { existsSync, writeFileSync } from "node:fs";
+// Usage: node build.mjs TARGET TOOLS WIT OUTPUT [WEB-PACKAGES]
+//
+// The target `scripts` is the project in the current directory, as two scripts for loader.js. The first has one line.
+// `component` is that project in a component, and `base` is the loader in one.
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { createRequire, SourceMap } from "node:module";
 import { dirname, join } from "node:path";
 import { pathToFileURL } from "node:url";
 
-const [tools, witPath, output, webPackages] = process.argv.slice(2);
+const [target, tools, witPath, output, webPackages] = process.argv.slice(2);
 const require = createRequire(join(tools, "package.json"));
 
 const sdk = existsSync("lockstep") ? "lockstep" : "node_modules/lockstep-sdk";
@@ -18,14 +21,17 @@ if (!runsPromises) {
 }
 const reportsStacks = existsSync(`${sdk}/stack.ts`);
 
+const EXPORTS = `{ apply, migrate, onTimer, query${webPackages ? ", backfill, describe, onAnswer" : ""} }`;
+const isScript = target === "scripts";
+
 // The SDK comes first, so that the machine's top-level code finds `console` and `TextEncoder`. The dynamic import makes
 // esbuild move that code into a function, where it can compile a top-level `await`.
 const ENTRY = `
 import { register } from "./${sdk}/component.ts";
-export { apply, migrate, onTimer, query } from "./${sdk}/component.ts";
-${webPackages ? `export { backfill, describe, onAnswer } from "./${sdk}/component.ts";` : ""}
-${reportsStacks ? `export { stack } from "./${sdk}/stack.ts";` : ""}
+${isScript ? "import" : "export"} ${EXPORTS} from "./${sdk}/component.ts";
+${reportsStacks ? `${isScript ? "import" : "export"} { stack } from "./${sdk}/stack.ts";` : ""}
 ${runsPromises ? 'register(() => import("./machine.ts"));' : 'import machine from "./machine.ts"; register(machine);'}
+${isScript ? `lockstepLoader.finish({ ...${EXPORTS}, stack });` : ""}
 `;
 
 // Corrections of the code that esbuild generates. None adds a line, so the source map stays valid.
@@ -74,6 +80,12 @@ async function link(web = { imports: [] }) {
     build.onResolve({ filter: /^lockstep-package:/ }, ({ path, kind }) => {
       return build.resolve(path.split(":")[1], { kind, resolveDir: webPackages });
     });
+    if (isScript) {
+      build.onResolve({ filter: /^lockstep:machine\/host@/ }, () => ({ path: "host", namespace: "lockstep" }));
+      build.onLoad({ filter: /^host$/, namespace: "lockstep" }, () => ({
+        contents: "export default lockstepLoader.host;",
+      }));
+    }
     build.onResolve({ filter: /^lockstep-data$/ }, () => ({ path: "data", namespace: "lockstep" }));
     build.onLoad({ filter: /^/, namespace: "lockstep" }, () => ({
       contents: JSON.stringify(web.data),
@@ -124,7 +136,7 @@ async function bundle() {
     format: "esm",
     logLevel: "error",
     sourcemap: "external",
-    supported: { "async-await": !runsPromises },
+    supported: { "async-await": !runsPromises, "import-meta": !isScript },
     target: "es2022",
   });
   const corrected = runsPromises ? CORRECTIONS.reduce((text, [from, to]) => text.replace(from, to), code) : code;
@@ -174,23 +186,29 @@ function explain(message, lines) {
   });
 }
 
+async function componentize(jsSource) {
+  const options = { witPath, jsSource, world: "machine", stubWasi: true, sync: true };
+  return (await require("componentize-qjs").componentize(options)).component;
+}
+
 let lines = [];
-try {
+
+async function buildProject() {
   const { code, map } = await bundle();
   lines = origins(code, map);
   const ownLines = Object.fromEntries(Object.entries(lines).filter(([, origin]) => origin));
-  let jsSource = `${compact(code, map)}\nglobalThis.lockstepOrigins = ${JSON.stringify(ownLines)};\n`;
+  let tables = `globalThis.lockstepOrigins = ${JSON.stringify(ownLines)};`;
   // One string takes less memory than its arrays, and only a failed call needs them.
   const names = reportsStacks && JSON.stringify(functionNames(code, lines));
-  if (names) jsSource += `globalThis.lockstepFunctions = ${JSON.stringify(names)};\n`;
-  const { component } = await require("componentize-qjs").componentize({
-    witPath,
-    jsSource,
-    world: "machine",
-    stubWasi: true,
-    sync: true,
-  });
-  writeFileSync(output, component);
+  if (names) tables += `globalThis.lockstepFunctions = ${JSON.stringify(names)};`;
+  const program = compact(code, map);
+  // In strict mode, the variables of an evaluated script are its own, as those of a module are.
+  return isScript ? `${tables}\n"use strict"; ${program}` : componentize(`${program}\n${tables}\n`);
+}
+
+try {
+  const loader = () => readFileSync(new URL("loader.js", import.meta.url), "utf8");
+  writeFileSync(output, await (target === "base" ? componentize(loader()) : buildProject()));
 } catch (error) {
   // esbuild has already printed its own errors.
   if (!error.errors) console.error(explain(error.message, lines).trim());
