@@ -28,11 +28,11 @@ export function register(load: () => Promise<{ default?: Machine }>): void {
 }
 
 export function apply(call: Call, request: Uint8Array): Uint8Array {
-  return respond(call, "apply", request);
+  return runRequest(call, "apply", request);
 }
 
 export function query(call: Call, request: Uint8Array): Uint8Array {
-  return respond(call, "query", request);
+  return runRequest(call, "query", request);
 }
 
 export function onTimer(call: Call, name: Uint8Array): void {
@@ -56,7 +56,7 @@ export function describe(call: Call): Uint8Array {
 }
 
 /** Is {@link run} for a request. Most use no promise, and this saves them the steps of three closures. */
-function respond(call: Call, kind: "apply" | "query", request: Uint8Array): Uint8Array {
+function runRequest(call: Call, kind: "apply" | "query", request: Uint8Array): Uint8Array {
   const context = new Context(host, call, machine);
   current = context;
   setNative(host);
@@ -65,12 +65,12 @@ function respond(call: Call, kind: "apply" | "query", request: Uint8Array): Uint
     reply = answer(machine, kind, context, request);
   } catch (error) {
     // Each `throw` of an error takes thousands of steps.
-    if (!mayHaveWork) return fail(context, error);
-    return finish(context, () => {
+    if (!mayHaveWork) return failCall(context, error);
+    return finishCall(context, () => {
       throw error;
     });
   }
-  if (mayHaveWork) return finish(context, () => reply);
+  if (mayHaveWork) return finishCall(context, () => reply);
   Context.end(context);
   return reply as Uint8Array;
 }
@@ -79,20 +79,20 @@ function run<T>(call: Call, handler: (context: Context) => T | Promise<T>): T {
   const context = new Context(host, call, machine);
   current = context;
   setNative(host);
-  return finish(context, () => handler(context));
+  return finishCall(context, () => handler(context));
 }
 
-function finish<T>(context: Context, start: () => T | Promise<T>): T {
+function finishCall<T>(context: Context, start: () => T | Promise<T>): T {
   try {
     const result = complete(start);
     Context.end(context);
     return result;
   } catch (error) {
-    return fail(context, error);
+    return failCall(context, error);
   }
 }
 
-function fail(context: Context, error: unknown): never {
+function failCall(context: Context, error: unknown): never {
   if (!(error instanceof Rejection)) return host.abort(toBytes(show(error).toWellFormed() + noteFailure(error)));
   Context.end(context);
   // componentize-qjs turns a thrown value into the error of the result.

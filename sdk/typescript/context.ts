@@ -152,8 +152,9 @@ export class Context {
   putJson(key: Data, value: unknown): void {
     const text = encode(value, "store", "value");
     // The encoder escapes unpaired surrogates.
-    if (native && this.#host && !this.#writes && typeof key === "string" && key.isWellFormed()) native.putText(key, text);
-    else this.put(key, text);
+    if (native && this.#host && !this.#writes && typeof key === "string" && key.isWellFormed()) {
+      native.putText(key, text);
+    } else this.put(key, text);
   }
 
   /** Removes a key, if it exists. */

@@ -93,8 +93,12 @@ function hasPlainParts(item: object, purpose: Purpose, depth: number): boolean {
   // The depth ends a cycle.
   if (depth > 32) return false;
   const prototype = getPrototypeOf(item);
-  if (prototype === OBJECT) return !getOwnPropertySymbols(item).length && arePlain(values(item), purpose, depth + 1, true);
-  if (prototype === ARRAY) return arePlain(item as [], purpose, depth + 1) && values(item).length === (item as []).length;
+  if (prototype === OBJECT) {
+    return !getOwnPropertySymbols(item).length && arePlain(values(item), purpose, depth + 1, true);
+  }
+  if (prototype === ARRAY) {
+    return arePlain(item as [], purpose, depth + 1) && values(item).length === (item as []).length;
+  }
   return prototype === DATE && purpose === "message" && !Number.isNaN((item as Date).getTime());
 }
 

@@ -30,11 +30,13 @@ def create(failures: Mapping[str, str]) -> list[str]:
     loaded = {vars(module).get("__file__") for module in _modules().values()}
     sources = {path for path in paths if path.endswith(".py")}
     omitted_modules = sources - loaded
-    for path, _ in _files.smallest(sources - loaded):
+    # The quick build keeps bytecode from one run to the next.
+    compile_file = getattr(sys.modules.get("lockstep_loader"), "compile_file", compile)
+    for path, source in _files.smallest(sources - loaded):
         omitted_modules.remove(path)
         # The file may be a template, or for another version of Python.
         with contextlib.suppress(SyntaxError, ValueError, RecursionError):
-            _code[path] = marshal.dumps(SourceFileLoader(path, path).get_code(path))
+            _code[path] = marshal.dumps(compile_file(source, path, "exec", dont_inherit=True))
 
     def get_code(_context: Context, loader: SourceFileLoader, name: str) -> object:
         if loader.path in _code:

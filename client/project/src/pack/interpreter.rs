@@ -169,7 +169,7 @@ impl<O: Send> ComponentInstanceState for Loaded<'_, O> {
 mod tests {
     use super::*;
 
-    /// Returns a base whose loader has this body. `$text` and `$length` are its input, and the result at 32 is an error.
+    /// Returns a base whose loader has this body. Its input is `$text` and `$length`. The result at 32 is an error.
     fn base(loader: &str) -> Vec<u8> {
         let export = |(name, extra): (&str, String)| {
             format!("(func (export {name:?}) (param i64 i64 i64 i64 {extra}) (result i32) unreachable)")

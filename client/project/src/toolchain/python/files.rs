@@ -1,14 +1,14 @@
-//! Answers the questions of `lockstep_loader.py` about files and the time.
+//! Answers the questions of `lockstep_loader.py` about files, the time and random bytes.
 //!
-//! A question is a word, a space and a path. An answer is `=` and the result, or the name of an error number.
+//! A question is a word, a space and its subject, usually a path. An answer is `=` and the result, or the name of an error number.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 use std::{fs, str};
 
 use sha2::{Digest, Sha256};
@@ -24,6 +24,7 @@ pub(super) struct Files {
     mounts: BTreeMap<String, PathBuf>,
     /// Has at most one file for each path in the program, which projects share.
     bytecode: PathBuf,
+    started: Instant,
 }
 
 impl Files {
@@ -32,7 +33,7 @@ impl Files {
         let provided = ["bundled", "python", "world"].map(|name| (name.to_owned(), base.join(name)));
         let mounts = (0..).map(|index: usize| index.to_string()).zip(search_path).chain(provided);
         let mounts = mounts.filter_map(|(name, path)| Some((name, path.canonicalize().ok()?))).collect();
-        Files { mounts, bytecode: base.join("bytecode") }
+        Files { mounts, bytecode: base.join("bytecode"), started: Instant::now() }
     }
 
     /// Returns the real path of a file. As in WASI, neither `..` nor a symbolic link leads out of a mount.
@@ -50,11 +51,17 @@ impl Files {
     fn answer(&self, question: &str, path: &Path) -> io::Result<Vec<u8>> {
         match question {
             "time" => Ok(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_string().into()),
+            "elapsed" => Ok(self.started.elapsed().as_nanos().to_string().into()),
+            "random" => {
+                let size: u16 = path.to_string_lossy().parse().map_err(|_| ErrorKind::Unsupported)?;
+                let mut bytes = vec![0; size.into()];
+                fs::File::open("/dev/urandom")?.read_exact(&mut bytes).map(|()| bytes)
+            }
             "read" => fs::read(self.resolve(path, true)?),
             "list" => list(&self.resolve(path, true)?),
             "stat" | "lstat" => {
                 let it = fs::symlink_metadata(self.resolve(path, question == "stat")?)?;
-                Ok(format!("{} {} {} {}", it.mode(), it.ino(), it.size(), it.mtime()).into())
+                Ok(format!("{} {} {} {} {}", it.mode(), it.ino(), it.size(), it.mtime(), it.mtime_nsec()).into())
             }
             "bytecode" => Ok(fs::read(self.bytecode_of(path.as_os_str().as_bytes())).unwrap_or_default()),
             _ => Err(ErrorKind::Unsupported.into()),

@@ -1,8 +1,8 @@
 """The program of the base. It imports the project, whose exports then replace its own.
 
-The base has no WASI, so this module gives the top-level code the files and the time that `files.rs` offers. Any other
-use of the outside traps, and the build starts again with componentize-py. A replacement here must therefore either
-behave as the original does, or call the original.
+The base has no WASI, so this module gives the top-level code what `files.rs` offers. Any other use of the outside
+traps, and the build starts again with componentize-py. A replacement here must therefore either behave as the original
+does, or trap.
 """
 
 import _imp
@@ -10,16 +10,19 @@ import builtins
 import contextlib
 import errno
 import importlib
+import importlib.util
 import io
 import marshal
 import os
 import posix
+import random
 import sys
 import time
+import tokenize
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from importlib.machinery import SourceFileLoader
-from types import CodeType
+from types import CodeType, TracebackType
 from typing import Any, NoReturn
 
 # componentize-py generates these modules.
@@ -58,8 +61,9 @@ def _replace(owners: list[Any], name: str, replacement: Callable[..., object]) -
 
 def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> os.stat_result:
     question = "stat" if follow_symlinks else "lstat"
-    mode, inode, size, seconds = map(int, _ask(question, path if dir_fd is None else dir_fd).split())
-    times = dict.fromkeys(["st_atime_ns", "st_mtime_ns", "st_ctime_ns"], seconds * 10**9)
+    mode, inode, size, seconds, rest = map(int, _ask(question, path if dir_fd is None else dir_fd).split())
+    names = ["st_atime", "st_mtime", "st_ctime"]
+    times = dict.fromkeys(names, seconds + rest / 10**9) | {f"{name}_ns": seconds * 10**9 + rest for name in names}
     return os.stat_result((mode, inode, 0, 1, 0, 0, size, seconds, seconds, seconds), times)
 
 
@@ -101,37 +105,45 @@ def _open(
 
 
 def _get_code(loader: SourceFileLoader, _name: str) -> CodeType:
-    """Keeps bytecode with its source, because the time and size in a `.pyc` file can miss a quick edit."""
-    source = _ask("read", loader.path)
+    # An import hook may change the code.
+    if type(loader) is not SourceFileLoader or "source_to_code" in vars(SourceFileLoader):
+        _trap()
+    return compile_file(_ask("read", loader.path), loader.path, "exec", dont_inherit=True)
+
+
+def compile_file(source: bytes, path: str, mode: str, dont_inherit: bool) -> CodeType:
+    """Is `compile` for a module. It keeps bytecode with its source, because a `.pyc` file can miss a quick edit."""
     code: CodeType
     with contextlib.suppress(EOFError, TypeError, ValueError):
-        known, code = marshal.loads(_ask("bytecode", loader.path))
+        known, code = marshal.loads(_ask("bytecode", path))
         if known == source:
             return code
-    code = _compile(source, loader.path, "exec", dont_inherit=True)
-    _HOST.put(os.fsencode(loader.path), marshal.dumps((source, code)))
-    return code
-
-
-def _compile(source: Any, filename: Any, *arguments: Any, **keywords: Any) -> Any:
-    """CPython opens the file of a syntax error with WASI, unless it cannot encode the name."""
     try:
-        code = _COMPILE(source, "\ud800", *arguments, **keywords)
+        # CPython opens the file of a syntax error with WASI, unless it cannot encode the name.
+        code = compile(source, "\ud800", mode, dont_inherit=dont_inherit)
     except SyntaxError as error:
-        error.filename = os.fsdecode(filename)
+        error.filename = path
         raise
-    if isinstance(code, CodeType):
-        _imp._fix_co_filename(code, os.fsdecode(filename))
+    vars(_imp)["_fix_co_filename"](code, path)
+    _HOST.put(os.fsencode(path), marshal.dumps((source, code)))
     return code
 
 
-def _now() -> int:
-    return int(_ask("time"))
+def _replace_clock(name: str, question: str) -> None:
+    _replace([time], name, lambda: int(_ask(question)) / 10**9)
+    _replace([time], f"{name}_ns", lambda: int(_ask(question)))
+
+
+def _urandom(size: int) -> bytes:
+    return _ask("random", f"{size:d}")
 
 
 def _load(roots: int) -> Any:
     sys.path[:] = [*_PROVIDED[:2], *(f"/{index}" for index in range(roots)), _PROVIDED[2], *_STANDARD_PATH]
     sys.path_importer_cache.clear()
+    random.seed(_urandom(32))
+    if importlib.util.find_spec("sitecustomize"):
+        importlib.import_module("sitecustomize")
     component = importlib.import_module("lockstep._component")
     for warning in component.WARNINGS:
         _ask("warn", warning.encode(errors="replace"))
@@ -158,19 +170,15 @@ class WitWorld:
                 setattr(WitWorld, name, export)
 
 
-def _own(error: BaseException) -> Any:
-    """Returns the traceback from the first frame of the project on, or else all of it."""
-    entries = list(_entries(error.__traceback__))
-    paths = [entry.tb_frame.f_code.co_filename for entry in entries]
-    own = (path.startswith("/0/") and not path.startswith("/0/lockstep/") for path in paths)
-    is_syntax = isinstance(error, SyntaxError) and (error.filename or "").startswith("/")
-    return next((entry for entry, is_own in zip(entries, own) if is_own), None if is_syntax else entries[0])
-
-
-def _entries(entry: Any) -> Iterator[Any]:
+def _own(error: BaseException) -> TracebackType | None:
+    """Returns the traceback from the first frame of the project on. A syntax error in a file needs no other frame."""
+    entry = error.__traceback__
     while entry:
-        yield entry
+        path = entry.tb_frame.f_code.co_filename
+        if path.startswith("/0/") and not path.startswith("/0/lockstep/"):
+            return entry
         entry = entry.tb_next
+    return None if isinstance(error, SyntaxError) and (error.filename or "").startswith("/") else error.__traceback__
 
 
 def _copy(directory: str) -> None:
@@ -183,22 +191,22 @@ def _copy(directory: str) -> None:
                 copy.write(source.read())
 
 
-# These use WASI while they load.
-importlib.import_module("random")
+# Like `random`, this module uses WASI while it loads.
 importlib.import_module("selectors")
 for _directory in _PROVIDED:
     _copy(_directory)
 _STANDARD_PATH = sys.path[sys.path.index(_PROVIDED[2]) + 1 :]
-_COMPILE = compile
 
 _replace([posix, os], "stat", _stat)
 _replace([posix, os], "lstat", lambda path, *, dir_fd=None: _stat(path, dir_fd=dir_fd, follow_symlinks=False))
 _replace([posix, os], "listdir", _listdir)
 _replace([io, builtins, sys.modules["_io"]], "open", _open)
+_replace([tokenize], "_builtin_open", _open)
+_replace([posix, os], "urandom", _urandom)
+_replace([random], "_urandom", _urandom)
 _replace([SourceFileLoader], "get_data", lambda _, path: _ask("read", path))
 _replace([SourceFileLoader], "get_code", _get_code)
 _CLOCKS = {name: time.get_clock_info(name) for name in ("time", "monotonic", "perf_counter")}
 _replace([time], "get_clock_info", lambda name: _CLOCKS.get(name) or _trap())
 for _name in _CLOCKS:
-    _replace([time], _name, lambda: _now() / 10**9)
-    _replace([time], f"{_name}_ns", _now)
+    _replace_clock(_name, "time" if _name == "time" else "elapsed")

@@ -1,7 +1,8 @@
 //! Loads a Python project into the CPython of componentize-py.
 //!
-//! The quick way is [`interpreter::load`], in which the top-level code has the clock and can read files. If it needs
-//! more, or has an old SDK, componentize-py builds the whole component. The code sees the same paths in both.
+//! The quick way is [`interpreter::load`], in which the top-level code has the clock, random bytes and files to
+//! read. If it needs more, or has an old SDK, componentize-py builds the whole component. The code sees the same paths
+//! in both.
 
 mod files;
 
@@ -34,6 +35,8 @@ for warning in getattr(_component, "WARNINGS", []):
 "#;
 
 const LOADER: &str = include_str!("lockstep_loader.py");
+const SLOW_BUILD: &str = "this build takes longer, because the top-level code uses more of the operating system than \
+    reading files, time.time and os.urandom";
 
 pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     let sdk = project.join(sdk::locate(Language::Python, project));
@@ -52,37 +55,37 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     let environment = own_environment.or_else(|| env::var_os("VIRTUAL_ENV").map(|path| project.join(path)));
 
     if world == World::V0_3 {
-        let base = cached_base("cpython", &[COMPONENTIZE_VERSION, LOADER, &wit], |base| build_base(base, &wit))?;
+        let base =
+            cached_base("cpython", &[COMPONENTIZE_VERSION, LOADER, &wit], |base| build_base(project, base, &wit))?;
         let roots = [search_path.clone(), site_packages(project, environment.as_deref())].concat();
         let (count, files) = (roots.len().to_string(), Files::new(&base, roots));
         match interpreter::load(&read(&base.join("base.wasm"))?, &[&count], files) {
-            Err(Failure::Trapped(_)) => eprintln!(
-                "note: this build takes longer, because the top-level code needs more than files to read and the `time` \
-                 module"
-            ),
+            Err(Failure::Trapped(_)) => eprintln!("note: {SLOW_BUILD}"),
             loaded => return Ok(loaded?),
         }
     }
     write(scratch, "lockstep_entry.py", ENTRY)?;
     let component = scratch.join("component.wasm");
-    componentize("lockstep_entry", &wit, &search_path, environment.as_deref(), &component)?;
+    componentize(project, "lockstep_entry", &wit, &search_path, environment.as_deref(), &component)?;
     eprint!("{}", fs::read_to_string(scratch.join("lockstep_entry.py.warnings")).unwrap_or_default());
     read(&component)
 }
 
 /// Fills a directory with the base, and with the files that the loader copies out of componentize-py.
-fn build_base(directory: &Path, wit: &str) -> Result<(), Error> {
+fn build_base(project: &Path, directory: &Path, wit: &str) -> Result<(), Error> {
     // An empty environment keeps the user's packages out of the base.
     let (environment, empty) = (directory.join("empty"), directory.join("empty/lib/site-packages"));
     fs::create_dir_all(&empty).map_err(Error::io("create", &empty))?;
     write(directory, "lockstep_loader.py", LOADER)?;
     // The SDK takes a module in the first directory for one of the project's.
     let search_path = [empty, directory.to_owned()];
-    componentize("lockstep_loader", wit, &search_path, Some(&environment), &directory.join("base.wasm"))
+    componentize(project, "lockstep_loader", wit, &search_path, Some(&environment), &directory.join("base.wasm"))
 }
 
-/// Runs componentize-py in the first directory of the search path. The second gets the WIT.
+/// Runs componentize-py in the project, which may select its own `python3`. The second directory of the search path
+/// gets the WIT.
 fn componentize(
+    project: &Path,
     module: &str,
     wit: &str,
     search_path: &[PathBuf],
@@ -91,7 +94,7 @@ fn componentize(
 ) -> Result<(), Error> {
     let tools = package("componentize-py", COMPONENTIZE_VERSION, "")?;
     let mut command = Command::new("python3");
-    command.current_dir(&search_path[0]).env("PYTHONPATH", &tools).envs(environment.map(|path| ("VIRTUAL_ENV", path)));
+    command.current_dir(project).env("PYTHONPATH", &tools).envs(environment.map(|path| ("VIRTUAL_ENV", path)));
     command.arg(tools.join("bin/componentize-py")).args(["--quiet", "--world", "machine", "--wit-path"]);
     command.arg(write(&search_path[1], "machine.wit", wit)?).args(["componentize", "--stub-wasi"]);
     for directory in search_path {
