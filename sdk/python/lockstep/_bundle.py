@@ -31,12 +31,13 @@ def create(failures: Mapping[str, str]) -> list[str]:
     sources = {path for path in paths if path.endswith(".py")}
     omitted_modules = sources - loaded
     # The quick build keeps bytecode from one run to the next.
-    compile_file = getattr(sys.modules.get("lockstep_loader"), "compile_file", compile)
+    quick = sys.modules.get("lockstep_loader")
     for path, source in _files.smallest(sources - loaded):
         omitted_modules.remove(path)
         # The file may be a template, or for another version of Python.
         with contextlib.suppress(SyntaxError, ValueError, RecursionError):
-            _code[path] = marshal.dumps(compile_file(source, path, "exec", dont_inherit=True))
+            code = quick.compile_file(path) if quick else compile(source, path, "exec", dont_inherit=True)
+            _code[path] = marshal.dumps(code)
 
     def get_code(_context: Context, loader: SourceFileLoader, name: str) -> object:
         if loader.path in _code:

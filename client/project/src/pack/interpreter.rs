@@ -8,7 +8,7 @@
 
 use wasm_encoder::ComponentSectionId;
 use wasmtime::component::{Component, ComponentType, Instance, Lift, Linker, Lower, WasmList};
-use wasmtime::{Result, Store, StoreContextMut, StoreLimits, Trap, bail};
+use wasmtime::{FrameInfo, Result, Store, StoreContextMut, StoreLimits, Trap, WasmBacktrace, bail};
 use wasmtime_wizer::{ComponentInstanceState, Wizer};
 
 use super::{data, engine, sections};
@@ -17,6 +17,9 @@ use crate::world::World;
 
 /// The instructions that loading may execute, which take about a minute. Unit tests wait less.
 const FUEL: u64 = if cfg!(test) { 1_000_000 } else { 100_000_000_000 };
+
+/// The frames that lead from a use of WASI through the C library to a function that a user recognizes.
+const CALLERS_MAX: usize = 6;
 
 /// What a loader can ask for. An error ends the loading as [`Failure::Trapped`].
 pub trait Outside: Send + 'static {
@@ -64,29 +67,30 @@ struct Call {
 }
 
 /// Passes each text to the loader of a base for the current world, and returns the finished component.
-pub fn load(base: &[u8], texts: &[&str], outside: impl Outside) -> Result<Vec<u8>, Failure> {
+pub fn load<O: Outside>(base: &[u8], texts: &[&str], outside: O) -> Result<(Vec<u8>, O), Failure> {
     let mut parts = sections::sections(base).map_err(invalid)?;
     let (id, largest) = parts.iter_mut().max_by_key(|(_, data)| data.len()).ok_or_else(|| invalid("it is empty"))?;
     // componentize-qjs wraps the interpreter's component together with one that stands in for WASI.
     if *id == u8::from(ComponentSectionId::Component) {
-        *largest = load(largest, texts, outside)?.into();
-        return Ok(sections::component(&parts));
+        let (loaded, outside) = load(largest, texts, outside)?;
+        *largest = loaded.into();
+        return Ok((sections::component(&parts), outside));
     }
-    let loaded = run_loader(base, texts, outside)?;
+    let (loaded, outside) = run_loader(base, texts, outside)?;
     let mut parts = sections::sections(&loaded).map_err(invalid)?;
     for (_, module) in parts.iter_mut().filter(|(id, _)| *id == u8::from(ComponentSectionId::CoreModule)) {
         if let Some(smaller) = data::join_segments(module) {
             *module = smaller.into();
         }
     }
-    Ok(sections::component(&parts))
+    Ok((sections::component(&parts), outside))
 }
 
 fn invalid(error: impl std::fmt::Display) -> Failure {
     Failure::Failed(Error::invalid_machine(error))
 }
 
-fn run_loader(base: &[u8], texts: &[&str], outside: impl Outside) -> Result<Vec<u8>, Failure> {
+fn run_loader<O: Outside>(base: &[u8], texts: &[&str], outside: O) -> Result<(Vec<u8>, O), Failure> {
     let wizer = Wizer::new();
     let (context, instrumented) = wizer.instrument_component(base).map_err(invalid)?;
     let compiled = engine::compile(|engine| Component::new(engine, &instrumented)).map_err(invalid)?;
@@ -105,12 +109,17 @@ fn run_loader(base: &[u8], texts: &[&str], outside: impl Outside) -> Result<Vec<
         engine::finish(wizer.snapshot_component(&context, &mut Loaded { store: &mut store, instance })).map(Ok)
     });
     match loaded {
-        Ok(Ok(component)) => Ok(component),
+        Ok(Ok(component)) => Ok((component, store.into_data().outside)),
         Ok(Err(message)) => Err(Failure::Failed(Error::initialization(String::from_utf8_lossy(&message)))),
+        Err(error) if error.downcast_ref() == Some(&Trap::OutOfFuel) => {
+            Err(Failure::Failed(Error::initialization(engine::cause(&error, FUEL))))
+        }
         Err(error) => {
-            let cause = engine::cause(&error, FUEL);
-            let is_endless = error.downcast_ref() == Some(&Trap::OutOfFuel);
-            Err(if is_endless { Failure::Failed(Error::initialization(cause)) } else { Failure::Trapped(cause) })
+            let frames = error.downcast_ref().map_or(&[][..], WasmBacktrace::frames);
+            let callers = frames.iter().filter_map(FrameInfo::func_name).take(CALLERS_MAX);
+            Err(Failure::Trapped(
+                callers.fold(error.root_cause().to_string(), |text, name| format!("{text}, in {name}")),
+            ))
         }
     }
 }
@@ -194,8 +203,8 @@ mod tests {
     fn component_keeps_the_memory_and_the_globals_of_its_loader() {
         let append = "(memory.copy (global.get $end) (local.get $text) (local.get $length))
             (global.set $end (i32.add (global.get $end) (local.get $length))) (i32.const 0)";
-        let loaded = load(&base(append), &["one", "two"], ()).unwrap();
-        let loaded = load(&loaded, &["three"], ()).unwrap();
+        let (loaded, ()) = load(&base(append), &["one", "two"], ()).unwrap();
+        let (loaded, ()) = load(&loaded, &["three"], ()).unwrap();
         assert!(loaded.windows(11).any(|window| window == b"onetwothree"));
         lockstep_wasm::Module::from_file(&loaded).unwrap();
     }

@@ -22,8 +22,14 @@ const TOOL_FILES: [&str; 2] = ["-wasm32-wasi.so", "componentize-py.toml"];
 pub(super) struct Files {
     /// The directories that the program sees below its root.
     mounts: BTreeMap<String, PathBuf>,
-    /// Has at most one file for each path in the program, which projects share.
+    /// Has at most one file for each path in the program, which projects share. It starts with the digests of the
+    /// source and the bytecode. The time and size in a `.pyc` file could miss a quick edit.
     bytecode: PathBuf,
+    /// The digest of the source that the program is compiling.
+    compiling: [u8; 32],
+    /// The size of the bytecode that the cache has gained.
+    pub compiled_bytes: usize,
+    pub warnings: String,
     started: Instant,
 }
 
@@ -33,7 +39,14 @@ impl Files {
         let provided = ["bundled", "python", "world"].map(|name| (name.to_owned(), base.join(name)));
         let mounts = (0..).map(|index: usize| index.to_string()).zip(search_path).chain(provided);
         let mounts = mounts.filter_map(|(name, path)| Some((name, path.canonicalize().ok()?))).collect();
-        Files { mounts, bytecode: base.join("bytecode"), started: Instant::now() }
+        Files {
+            mounts,
+            bytecode: base.join("bytecode"),
+            compiling: [0; 32],
+            compiled_bytes: 0,
+            warnings: String::new(),
+            started: Instant::now(),
+        }
     }
 
     /// Returns the real path of a file. As in WASI, neither `..` nor a symbolic link leads out of a mount.
@@ -48,7 +61,7 @@ impl Files {
         if real.starts_with(mount) { Ok(real) } else { Err(ErrorKind::PermissionDenied.into()) }
     }
 
-    fn answer(&self, question: &str, path: &Path) -> io::Result<Vec<u8>> {
+    fn answer(&mut self, question: &str, path: &Path) -> io::Result<Vec<u8>> {
         match question {
             "time" => Ok(UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos().to_string().into()),
             "elapsed" => Ok(self.started.elapsed().as_nanos().to_string().into()),
@@ -63,9 +76,21 @@ impl Files {
                 let it = fs::symlink_metadata(self.resolve(path, question == "stat")?)?;
                 Ok(format!("{} {} {} {} {}", it.mode(), it.ino(), it.size(), it.mtime(), it.mtime_nsec()).into())
             }
-            "bytecode" => Ok(fs::read(self.bytecode_of(path.as_os_str().as_bytes())).unwrap_or_default()),
+            "code" => self.code(path),
             _ => Err(ErrorKind::Unsupported.into()),
         }
+    }
+
+    /// Returns `b` and the bytecode of a module, or `s` and its source.
+    fn code(&mut self, path: &Path) -> io::Result<Vec<u8>> {
+        let source = fs::read(self.resolve(path, true)?)?;
+        self.compiling = Sha256::digest(&source).into();
+        let kept = fs::read(self.bytecode_of(path.as_os_str().as_bytes())).unwrap_or_default();
+        let intact = kept.strip_prefix(&self.compiling).and_then(|rest| rest.split_first_chunk::<32>());
+        Ok(match intact.filter(|(digest, bytecode)| Sha256::digest(bytecode)[..] == digest[..]) {
+            Some((_, bytecode)) => [b"b", bytecode].concat(),
+            None => [b"s", &source[..]].concat(),
+        })
     }
 
     fn bytecode_of(&self, path: &[u8]) -> PathBuf {
@@ -91,7 +116,7 @@ impl Outside for Files {
         let mut words = key.splitn(2, |byte| *byte == b' ');
         let (question, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
         if question == b"warn" {
-            eprintln!("warning: {}", String::from_utf8_lossy(path));
+            self.warnings += &format!("warning: {}\n", String::from_utf8_lossy(path));
             return Ok(Some(b"=".into()));
         }
         Ok(Some(match self.answer(str::from_utf8(question)?, Path::new(OsStr::from_bytes(path))) {
@@ -111,10 +136,10 @@ impl Outside for Files {
         let keep = || -> io::Result<()> {
             fs::create_dir_all(&self.bytecode)?;
             let file = tempfile::NamedTempFile::new_in(&self.bytecode)?;
-            fs::write(&file, bytecode)?;
+            fs::write(&file, [&self.compiling[..], &Sha256::digest(bytecode), bytecode].concat())?;
             Ok(file.into_temp_path().persist(self.bytecode_of(path))?)
         };
-        _ = keep();
+        self.compiled_bytes += keep().map_or(0, |()| bytecode.len());
         Ok(())
     }
 }
@@ -124,6 +149,22 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn bytecode_serves_only_its_source_and_only_intact() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut files = Files::new(directory.path(), vec![directory.path().to_owned()]);
+        let mut code = |source: &str, compiled: Option<&str>| {
+            fs::write(directory.path().join("a.py"), source).unwrap();
+            let answer = files.get(b"code /0/a.py").unwrap().unwrap();
+            compiled.inspect(|compiled| files.put(b"/0/a.py", compiled.as_bytes()).unwrap());
+            String::from_utf8(answer).unwrap()
+        };
+        assert_eq!([code("one", Some("1")), code("one", None), code("two", Some("2"))], ["=sone", "=b1", "=stwo"]);
+        let kept = fs::read_dir(directory.path().join("bytecode")).unwrap().next().unwrap().unwrap().path();
+        fs::write(&kept, &fs::read(&kept).unwrap()[..64]).unwrap();
+        assert_eq!(code("two", None), "=stwo");
+    }
 
     #[test]
     fn program_reads_only_inside_its_mounts() {

@@ -6,9 +6,10 @@ does, or trap.
 """
 
 import _imp
+import ast
 import builtins
-import contextlib
 import errno
+import functools
 import importlib
 import importlib.util
 import io
@@ -30,6 +31,7 @@ _HOST = importlib.import_module("wit_world.imports.host")
 _Err = importlib.import_module("componentize_py_types").Err
 
 _PROVIDED = ["/python", "/world", "/bundled"]
+_SEED = random.Random.seed
 _is_loading = False
 
 
@@ -108,30 +110,43 @@ def _get_code(loader: SourceFileLoader, _name: str) -> CodeType:
     # An import hook may change the code.
     if type(loader) is not SourceFileLoader or "source_to_code" in vars(SourceFileLoader):
         _trap()
-    return compile_file(_ask("read", loader.path), loader.path, "exec", dont_inherit=True)
+    return compile_file(loader.path)
 
 
-def compile_file(source: bytes, path: str, mode: str, dont_inherit: bool) -> CodeType:
-    """Is `compile` for a module. It keeps bytecode with its source, because a `.pyc` file can miss a quick edit."""
+def compile_file(path: str) -> CodeType:
+    """Returns the code of a module. The SDK uses this too."""
+    answer = _ask("code", path)
     code: CodeType
-    with contextlib.suppress(EOFError, TypeError, ValueError):
-        known, code = marshal.loads(_ask("bytecode", path))
-        if known == source:
-            return code
-    try:
-        # CPython opens the file of a syntax error with WASI, unless it cannot encode the name.
-        code = compile(source, "\ud800", mode, dont_inherit=dont_inherit)
-    except SyntaxError as error:
-        error.filename = path
-        raise
-    vars(_imp)["_fix_co_filename"](code, path)
-    _HOST.put(os.fsencode(path), marshal.dumps((source, code)))
+    if answer.startswith(b"b"):
+        code = marshal.loads(memoryview(answer)[1:])
+    else:
+        code = _without_file(compile, answer[1:], path, "exec", dont_inherit=True)
+        vars(_imp)["_fix_co_filename"](code, path)
+        _HOST.put(os.fsencode(path), marshal.dumps(code))
     return code
+
+
+def _without_file(parse: Any, source: object, filename: Any = "<unknown>", *arguments: Any, **keywords: Any) -> Any:
+    """CPython opens the file of a syntax error with WASI, unless it cannot encode the name."""
+    try:
+        return parse(source, "\ud800", *arguments, **keywords)
+    except SyntaxError as error:
+        error.filename = os.fsdecode(filename)
+        raise
+
+
+def _seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
+    _SEED(generator, _urandom(32) if a is None else a, version)
 
 
 def _replace_clock(name: str, question: str) -> None:
     _replace([time], name, lambda: int(_ask(question)) / 10**9)
     _replace([time], f"{name}_ns", lambda: int(_ask(question)))
+
+
+def _default_to_now(name: str) -> None:
+    convert = getattr(time, name)
+    _replace([time], name, lambda seconds=None: convert(int(_ask("time")) // 10**9 if seconds is None else seconds))
 
 
 def _urandom(size: int) -> bytes:
@@ -204,9 +219,13 @@ _replace([io, builtins, sys.modules["_io"]], "open", _open)
 _replace([tokenize], "_builtin_open", _open)
 _replace([posix, os], "urandom", _urandom)
 _replace([random], "_urandom", _urandom)
+_replace([random.Random], "seed", _seed)
+_replace([ast], "parse", functools.partial(_without_file, ast.parse))
 _replace([SourceFileLoader], "get_data", lambda _, path: _ask("read", path))
 _replace([SourceFileLoader], "get_code", _get_code)
 _CLOCKS = {name: time.get_clock_info(name) for name in ("time", "monotonic", "perf_counter")}
 _replace([time], "get_clock_info", lambda name: _CLOCKS.get(name) or _trap())
 for _name in _CLOCKS:
     _replace_clock(_name, "time" if _name == "time" else "elapsed")
+for _name in ("ctime", "gmtime", "localtime"):
+    _default_to_now(_name)

@@ -35,6 +35,9 @@ for warning in getattr(_component, "WARNINGS", []):
 "#;
 
 const LOADER: &str = include_str!("lockstep_loader.py");
+/// The compiler's garbage stays in the saved memory, and could take a component over the size limit. A build that has
+/// made more bytecode than this therefore runs again, with that bytecode.
+const COMPILED_BYTES_MAX: usize = 512 << 10;
 const SLOW_BUILD: &str = "this build takes longer, because the top-level code uses more of the operating system than \
     reading files, time.time and os.urandom";
 
@@ -58,9 +61,8 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
         let base =
             cached_base("cpython", &[COMPONENTIZE_VERSION, LOADER, &wit], |base| build_base(project, base, &wit))?;
         let roots = [search_path.clone(), site_packages(project, environment.as_deref())].concat();
-        let (count, files) = (roots.len().to_string(), Files::new(&base, roots));
-        match interpreter::load(&read(&base.join("base.wasm"))?, &[&count], files) {
-            Err(Failure::Trapped(_)) => eprintln!("note: {SLOW_BUILD}"),
+        match load(&base, &roots) {
+            Err(Failure::Trapped(cause)) => eprintln!("note: {SLOW_BUILD} ({cause})"),
             loaded => return Ok(loaded?),
         }
     }
@@ -69,6 +71,17 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     componentize(project, "lockstep_entry", &wit, &search_path, environment.as_deref(), &component)?;
     eprint!("{}", fs::read_to_string(scratch.join("lockstep_entry.py.warnings")).unwrap_or_default());
     read(&component)
+}
+
+fn load(base: &Path, roots: &[PathBuf]) -> Result<Vec<u8>, Failure> {
+    let component = read(&base.join("base.wasm")).map_err(Failure::Failed)?;
+    let attempt = || interpreter::load(&component, &[&roots.len().to_string()], Files::new(base, roots.to_vec()));
+    let (mut loaded, mut files) = attempt()?;
+    if files.compiled_bytes > COMPILED_BYTES_MAX {
+        (loaded, files) = attempt()?;
+    }
+    eprint!("{}", files.warnings);
+    Ok(loaded)
 }
 
 /// Fills a directory with the base, and with the files that the loader copies out of componentize-py.

@@ -56,7 +56,7 @@ pub fn compile(project: &Path, scratch: &Path) -> Result<Vec<u8>, Error> {
     })?;
     let scripts = String::from_utf8_lossy(&read(&output)?).into_owned();
     let scripts: Vec<&str> = scripts.splitn(2, '\n').collect();
-    Ok(interpreter::load(&read(&base.join("base.wasm"))?, &scripts, ())?)
+    Ok(interpreter::load(&read(&base.join("base.wasm"))?, &scripts, ())?.0)
 }
 
 /// Returns a directory in the cache that has these packages.
