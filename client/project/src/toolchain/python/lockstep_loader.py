@@ -116,11 +116,11 @@ def _get_code(loader: SourceFileLoader, _name: str) -> CodeType:
 def compile_file(path: str) -> CodeType:
     """Returns the code of a module. The SDK uses this too."""
     answer = _ask("code", path)
-    code: CodeType
-    if answer.startswith(b"b"):
-        code = marshal.loads(memoryview(answer)[1:])
-    else:
-        code = _without_file(compile, answer[1:], path, "exec", dont_inherit=True)
+    is_compiled, content = answer.startswith(b"b"), answer[1:]
+    code: CodeType = (
+        marshal.loads(content) if is_compiled else _without_file(compile, content, path, "exec", dont_inherit=True)
+    )
+    if not is_compiled:
         vars(_imp)["_fix_co_filename"](code, path)
         _HOST.put(os.fsencode(path), marshal.dumps(code))
     return code
@@ -176,6 +176,8 @@ class WitWorld:
         try:
             exports = _load(int(roots))
         except BaseException as error:
+            # To suggest a keyword, `traceback` compiles variants of a wrong statement.
+            _replace([builtins], "compile", functools.partial(_without_file, compile))
             report = "".join(traceback.format_exception(type(error), error, _own(error))) + output.getvalue()[-2048:]
             raise _Err(f"\n{report}".encode(errors="replace")) from None
         _is_loading = False
