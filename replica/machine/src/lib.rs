@@ -29,6 +29,7 @@
 //! | [`key_value`] | [`KeyValue`], the built-in key-value machine |
 //! | [`faults`] | [`KeyValueWithFaults`], which diverges on request for drills and tests |
 //! | [`store`] | [`Store`], the ordered map that holds a machine's state |
+//! | `index` | Indexes over the fields of JSON records, and [`Store::search`] |
 //! | `entries` | The data structures behind the store |
 //! | [`snapshot`] | The conversion of the state to chunks of bytes and back |
 //! | `export` | [`Export`], which turns a state into the commands that import it into a new service |
@@ -50,6 +51,7 @@
 pub mod executor;
 mod export;
 pub mod faults;
+mod index;
 pub mod key_value;
 mod kind;
 pub mod machine;
@@ -71,6 +73,7 @@ pub use executor::{
 };
 pub use export::Export;
 pub use faults::KeyValueWithFaults;
+pub use index::{Found, INDEXES_MAX};
 pub use key_value::KeyValue;
 pub use kind::MachineKind;
 pub use machine::{Code, Context, Inputs, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};

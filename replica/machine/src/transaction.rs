@@ -5,6 +5,7 @@ use std::sync::Arc;
 use lockstep_types::outbox::{Declaration, HttpRequest, NAME_BYTES_MAX, TAG_BYTES_MAX, is_name};
 use lockstep_types::{Failure, FailureCode};
 
+use crate::index::{CANNOT_DECLARE, Indexes};
 use crate::store::{Store, Value};
 
 /// The access that a call has to the replicated state. Reads see the call's own writes.
@@ -86,12 +87,12 @@ impl Transaction {
     /// Sets `key` to `value`.
     ///
     /// # Errors
-    /// The key, the value or the total size of the call's writes exceeds its limit.
+    /// The key, the value or the total size of the call's writes exceeds its limit, or an index refuses the value.
     pub fn put(&mut self, key: &[u8], value: impl AsRef<[u8]>) -> Result<(), Failure> {
         let value = value.as_ref();
         require(key.len() <= Store::KEY_BYTES_MAX, FailureCode::KeyTooLarge)?;
         require(value.len() <= Store::VALUE_BYTES_MAX, FailureCode::ValueTooLarge)?;
-        self.charge(key.len() + value.len())?;
+        self.charge_write(key, Some(value))?;
         self.store.put(key, value);
         Ok(())
     }
@@ -101,8 +102,50 @@ impl Transaction {
     /// # Errors
     /// The total size of the call's writes exceeds its limit.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
-        self.charge(key.len())?;
+        self.charge_write(key, None)?;
         Ok(self.store.delete(key))
+    }
+
+    /// Declares all indexes of the code, as `{NAME: {"prefix": TEXT, "fields": [PATH, …], "unique": BOOLEAN}, …}`. A
+    /// migration does this before its first write. [`Store::search`] reads an index.
+    ///
+    /// # Errors
+    /// The declaration is invalid, or this is not its time.
+    pub fn declare_indexes(&mut self, declaration: &[u8]) -> Result<(), Failure> {
+        let declared = self.with_indexes(|indexes, this| indexes.declare(declaration, &this.store));
+        declared.unwrap_or_else(|| Err(misuse(CANNOT_DECLARE, "only a migration at feature level 6 can do that")))
+    }
+
+    /// Returns the steps that the indexes have taken since the last use of this method. A machine that limits the steps
+    /// of a call adds them to its own. The block pays for the rest.
+    pub fn take_index_steps(&mut self) -> u64 {
+        self.store.indexes.as_mut().map_or(0, |indexes| std::mem::take(&mut indexes.steps))
+    }
+
+    pub(crate) fn finish_migration(&mut self) -> Result<(), Failure> {
+        self.with_indexes(|indexes, this| indexes.finish_migration(&this.store)).unwrap_or(Ok(()))
+    }
+
+    /// Counts the size of a write that is about to happen, and brings the indexes in line with it.
+    #[inline]
+    fn charge_write(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Failure> {
+        let content = key.len() + value.map_or(0, <[u8]>::len);
+        let indexed = self.with_indexes(|indexes, this| {
+            let changes = indexes.plan(&this.store, key, value)?;
+            this.charge(content + changes.sizes().map(|size| CHANGE_OVERHEAD + size).sum::<usize>())?;
+            indexes.apply(changes);
+            Ok(())
+        });
+        indexed.unwrap_or_else(|| self.charge(content))
+    }
+
+    /// Returns `None` if the executor has lent no indexes to this call.
+    #[inline]
+    fn with_indexes<T>(&mut self, work: impl FnOnce(&mut Indexes, &mut Self) -> T) -> Option<T> {
+        let mut indexes = self.store.indexes.take()?;
+        let result = work(&mut indexes, self);
+        self.store.indexes = Some(indexes);
+        Some(result)
     }
 
     /// Appends an event to the service's history, which clients can watch.

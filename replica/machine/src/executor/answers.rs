@@ -9,7 +9,6 @@ use lockstep_types::{Failure, FailureCode, planted};
 use super::run::Run;
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer};
 use crate::system::{Ended, Progressed, Record, Stamp, Stop};
-use crate::transaction::Transaction;
 
 /// The size up to which an answer is kept even on a full service.
 const SMALL_ANSWER_BYTES: u64 = 256;
@@ -141,7 +140,7 @@ impl Run<'_> {
 
     /// The handler may use the space of the message, so that a backlog which has filled the quota can drain.
     fn handle_answer(&mut self, record: &Record, answer: &Answer, allowed_size: u64) -> Result<(), Failure> {
-        self.call(Transaction::WRITE_BYTES_MAX, allowed_size + record.bytes(), |instance, context, transaction| {
+        self.call(allowed_size + record.bytes(), |instance, context, transaction| {
             instance.on_answer(context, answer, &record.tag, transaction).map(|()| Bytes::new())
         })?;
         if !planted!("answered-message-kept") {

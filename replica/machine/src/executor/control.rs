@@ -7,8 +7,9 @@ use lockstep_types::control::Control;
 use lockstep_types::{Failure, FailureCode};
 
 use super::run::Run;
+use crate::index::Phase;
+use crate::index::catalog::State;
 use crate::system::{Job, Progress};
-use crate::transaction::Transaction;
 
 /// The steps after which a backfill ends its batch. The block's requests wait that long, which is about 10 ms.
 const BATCH_STEPS: u64 = 1_000_000;
@@ -19,7 +20,7 @@ const BATCH_KEYS: usize = 1024;
 
 /// The reason why a job must be retried.
 pub(super) struct JobFailure {
-    /// The key at which a backfill has stopped.
+    /// The key at which a backfill or an index has stopped.
     pub key: Option<Bytes>,
     pub failure: Failure,
 }
@@ -82,7 +83,26 @@ impl Run<'_> {
         match job {
             Job::Answer(destination, id) => Ok(self.continue_answer(destination, id)?),
             Job::Backfill(name) => self.system.backfill(name).map_or(Ok(()), |progress| self.run_batch(name, progress)),
+            Job::Index(_, id) => self.run_index_batch(id),
         }
+    }
+
+    /// The machine takes no part in this batch, so it is not a call. It may exceed the quota by its own size.
+    fn run_index_batch(&mut self, id: u32) -> Result<(), JobFailure> {
+        if self.system.index(id).is_some_and(|index| matches!(index.state, State::Building(_))) {
+            if self.free_bytes() == 0 {
+                return Err(Failure::from(FailureCode::QuotaExceeded).into());
+            } else if self.system.registers.quota.is_disk_low() {
+                return Err(Failure::from(FailureCode::DiskFull).into());
+            }
+        }
+        let mut indexes = self.system.lend_indexes(Phase::Serving);
+        let advanced = indexes.advance(id, self.transaction.store());
+        self.tally.steps += indexes.steps;
+        self.system.take_back(*indexes);
+        advanced.map_err(|(key, failure)| JobFailure { key: Some(key), failure })?;
+        self.system.schedule_indexes(|other| other == id);
+        Ok(())
     }
 
     /// Converts the next keys of a backfill. Each has a call of its own, so no batch can be too large for the limits.
@@ -92,11 +112,10 @@ impl Run<'_> {
             let start = progress.last.as_deref().map_or(Bound::Included(&*progress.prefix), Bound::Excluded);
             let next = self.transaction.store().range(start, Bound::Unbounded).next();
             let next = next.filter(|(key, _)| key.starts_with(&progress.prefix)).map(|(_, value)| value.clone());
-            let converted =
-                self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
-                    let entry = next.as_ref().map(|value| (value.key(), &**value));
-                    instance.backfill(context, name, entry, transaction).map(|()| Bytes::new())
-                });
+            let converted = self.call(self.state_bytes(), |instance, context, transaction| {
+                let entry = next.as_ref().map(|value| (value.key(), &**value));
+                instance.backfill(context, name, entry, transaction).map(|()| Bytes::new())
+            });
             match (converted, next) {
                 (Err(failure), next) => {
                     result = Err(JobFailure { key: next.map(|value| Bytes::copy_from_slice(value.key())), failure });

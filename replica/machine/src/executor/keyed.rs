@@ -8,7 +8,6 @@ use lockstep_types::{Digest, FailureCode, Outcome};
 
 use super::run::{Run, outcome_bytes};
 use crate::system::{Arrival, Recall};
-use crate::transaction::Transaction;
 
 impl Run<'_> {
     /// Executes a request at most once for its key. `request` is `None` if the leader has refused it, and `index` is
@@ -52,10 +51,12 @@ impl Run<'_> {
             return failed(FailureCode::Busy);
         }
         let before = self.context.sequence;
-        let outcome = request.map_or(Err(FailureCode::DiskFull.into()), |request| self.request(request)).into();
-        // A request that never reached the machine may be sent again with the same key. A refusal is final, because
-        // the client is told that no copy of its request will be executed.
-        if self.context.sequence != before || request.is_none() {
+        let result = request.map_or(Err(FailureCode::DiskFull.into()), |request| self.request(request));
+        // A request that never reached the machine may be sent again with the same key, and so may one that has met a
+        // building index. A refusal is final, because the client is told that no copy of its request will be executed.
+        let must_wait = self.system.has_indexes() && result.as_ref().is_err_and(|it| it.code == FailureCode::Busy);
+        let outcome = result.into();
+        if (self.context.sequence != before && !must_wait) || request.is_none() {
             self.system.remember(key, digest, &outcome, source);
         }
         outcome
@@ -67,7 +68,7 @@ impl Run<'_> {
         use FailureCode::{Busy, DiskFull, NoCode, QuotaExceeded};
         let room = self.free_bytes().saturating_add(self.system.replaced_bytes(arrival));
         let (store_bytes, needed) = (self.transaction.store().bytes(), |reply: usize| Arrival::OVERHEAD + reply as u64);
-        let result = self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
+        let result = self.call(self.state_bytes(), |instance, context, transaction| {
             let reply = instance.apply(context, request, transaction)?;
             let growth = (transaction.store().bytes() + needed(reply.len())).saturating_sub(store_bytes);
             if growth <= room { Ok(reply) } else { Err(QuotaExceeded.into()) }

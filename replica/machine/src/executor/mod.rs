@@ -108,9 +108,9 @@ pub struct Applied {
 /// A timer whose handler failed. No client waits for it, so the replica reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedTimer {
-    /// The name of the timer, or `answer DESTINATION/ID` or `backfill NAME` for those handlers.
+    /// The name of the timer, or `answer DESTINATION/ID`, `backfill NAME` or `index NAME/ID` for those jobs.
     pub name: Bytes,
-    /// The key that a backfill could not convert.
+    /// The key that a backfill could not convert, or an index could not take.
     pub key: Option<Bytes>,
     /// The reason.
     pub failure: Failure,
@@ -131,7 +131,7 @@ pub struct Stats {
     pub answered_from_table: u64,
     /// The total number of evicted sessions.
     pub evictions: u64,
-    /// The size of the store, the timers and the messages, which the quota bounds.
+    /// The size of the store, its indexes, the timers and the messages, which the quota bounds.
     pub state_bytes: u64,
     /// The size of the remembered idempotency keys and their replies.
     pub key_bytes: u64,

@@ -54,13 +54,9 @@ impl Executor {
             code => Ok(code),
         };
         let view = self.machine.runs_code().then(|| Box::new(self.view()));
-        QueryState {
-            machine: Arc::clone(&self.machine),
-            code,
-            context: self.context(),
-            store: self.store.share(),
-            view,
-        }
+        let mut store = self.store.share();
+        store.indexes = self.system.share_indexes();
+        QueryState { machine: Arc::clone(&self.machine), code, context: self.context(), store, view }
     }
 
     /// Returns a reader that serves queries from the state at [`Executor::applied`].

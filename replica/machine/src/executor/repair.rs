@@ -12,6 +12,7 @@ use lockstep_types::outbox::MessageState;
 use lockstep_types::{Digest, Failure, FailureCode, Outcome};
 
 use super::run::Run;
+use crate::index::Phase;
 use crate::system::Recall;
 use crate::transaction::Transaction;
 
@@ -31,7 +32,7 @@ impl Run<'_> {
             Recall::Executed(_) | Recall::New => {}
         }
         let (repair, before) = (self.narrow(repair), self.context.sequence);
-        let result = self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
+        let result = self.call_in(Phase::Repairing, self.state_bytes(), |instance, context, transaction| {
             instance.repair(context, &repair, transaction)
         });
         if let (Ok(_), Repair::RetryMessages(destination, ids)) = (&result, &repair) {

@@ -15,6 +15,7 @@ use smallvec::SmallVec;
 use super::control::JobFailure;
 use super::ordered_reads::{Read, Reads};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
+use crate::index::Phase;
 use crate::machine::{Context, Instance, StateMachine};
 use crate::store::Store;
 use crate::system::{Stamp, Stop, System, message_bytes};
@@ -204,9 +205,7 @@ impl Run<'_> {
     }
 
     pub(super) fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
-        self.call(Transaction::WRITE_BYTES_MAX, self.state_bytes(), |instance, context, transaction| {
-            instance.apply(context, request, transaction)
-        })
+        self.call(self.state_bytes(), |instance, context, transaction| instance.apply(context, request, transaction))
     }
 
     /// Advances the clock and fires the timers that are due. They may use half of the block's budget, so that they
@@ -231,7 +230,7 @@ impl Run<'_> {
             let fired = match job {
                 Some(job) => self.run_job(job),
                 None => self
-                    .call(Transaction::WRITE_BYTES_MAX, size, |instance, context, transaction| {
+                    .call(size, |instance, context, transaction| {
                         instance.on_timer(context, &name, transaction).map(|()| Bytes::new())
                     })
                     .map(drop)
@@ -288,8 +287,9 @@ impl Run<'_> {
         self.context.version += 1;
         if !is_active {
             let size = self.state_bytes() + MIGRATION_ALLOWANCE;
-            let migrated = self.call(Transaction::MIGRATION_BYTES_MAX, size, |instance, context, transaction| {
-                instance.migrate(context, transaction).map(|()| Bytes::new())
+            let migrated = self.call_in(Phase::Declaring, size, |instance, context, transaction| {
+                instance.migrate(context, transaction)?;
+                transaction.finish_migration().map(|()| Bytes::new())
             });
             if let Err(failure) = migrated {
                 let outgoing = if planted!("failed-code-runs") { self.instances.active.take() } else { outgoing };
@@ -298,6 +298,7 @@ impl Run<'_> {
                 self.system.record_failed_migration(id, limits, &failure);
                 return Err(failure);
             }
+            self.system.schedule_indexes(|_| true);
         }
         self.system.activate(code, limits);
         self.describe();
@@ -319,7 +320,17 @@ impl Run<'_> {
     #[inline]
     pub(super) fn call(
         &mut self,
-        bytes_max: usize,
+        allowed_size: u64,
+        call: impl FnOnce(&mut dyn Instance, &Context, &mut Transaction) -> Result<Bytes, Failure>,
+    ) -> Result<Bytes, Failure> {
+        self.call_in(Phase::Serving, allowed_size, call)
+    }
+
+    /// Is [`Run::call`] for a migration or a repair too.
+    #[inline]
+    pub(super) fn call_in(
+        &mut self,
+        phase: Phase,
         allowed_size: u64,
         call: impl FnOnce(&mut dyn Instance, &Context, &mut Transaction) -> Result<Bytes, Failure>,
     ) -> Result<Bytes, Failure> {
@@ -328,10 +339,22 @@ impl Run<'_> {
         }
         let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
         self.context.sequence += 1;
-        self.transaction.begin(bytes_max);
+        let is_migration = phase == Phase::Declaring;
+        self.transaction.begin(if is_migration {
+            Transaction::MIGRATION_BYTES_MAX
+        } else {
+            Transaction::WRITE_BYTES_MAX
+        });
+        if self.system.has_indexes() || (is_migration && self.system.level() >= FeatureLevel::DEADLINES) {
+            self.transaction.store_mut().indexes = Some(self.system.lend_indexes(phase));
+        }
         let steps = instance.steps();
         let mut result = bounded(call(instance, &self.context, &mut self.transaction));
         self.tally.steps = self.tally.steps.saturating_add(instance.steps().saturating_sub(steps));
+        let indexes_before = self.transaction.store_mut().indexes.take().map(|indexes| {
+            self.tally.steps = self.tally.steps.saturating_add(indexes.steps);
+            self.system.take_back(*indexes)
+        });
         let (Ok(output) | Err(Failure { detail: output, .. })) = &result;
         self.tally.bytes += self.transaction.bytes() + output.len();
 
@@ -353,7 +376,10 @@ impl Run<'_> {
         match result {
             Ok(_) => self.transaction.commit(),
             Err(_) if planted!("failed-call-kept") => self.transaction.commit(),
-            Err(_) => self.transaction.roll_back(),
+            Err(_) => {
+                self.transaction.roll_back();
+                indexes_before.into_iter().for_each(|before| self.system.roll_back_indexes(before));
+            }
         }
         result
     }

@@ -15,6 +15,8 @@ use tree::{PREFETCH_BATCH, Place, Tree};
 pub use value::Value;
 use value::{append_bytes, append_with};
 
+use crate::index::Indexes;
+
 /// A map from byte strings to byte strings, in key order. It also records the writes of the current block, in order.
 ///
 /// The store can be frozen for a snapshot in constant time. Later writes copy only the parts that they share with the
@@ -30,6 +32,8 @@ pub struct Store {
     writes: Vec<u8>,
     /// The writes since [`Store::commit`]: the offset of each in `writes`, and the value that it replaced.
     undo: Vec<(usize, Option<Value>)>,
+    /// The indexes over the entries. Only the store of a call or a query has them.
+    pub(crate) indexes: Option<Box<Indexes>>,
 }
 
 /// The entries of a [`Store`] at one moment. A clone takes constant time.
@@ -170,6 +174,15 @@ impl Store {
         self.entries.range(start, end).map(|entry| (entry.key(), entry))
     }
 
+    /// Iterates over the entries below `end` and down to `start`, from the highest key.
+    pub fn range_back<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&[u8]>,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Value)> + use<'a> {
+        self.entries.below(end).map(|entry| (entry.key(), entry)).take_while(move |(key, _)| *key >= start)
+    }
+
     /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -196,9 +209,10 @@ impl Store {
         FrozenStore(self.entries.clone())
     }
 
-    /// Returns a store with the same entries and no write set, in constant time.
-    pub(crate) fn share(&self) -> Store {
-        Store { entries: self.entries.clone(), ..Store::default() }
+    /// Returns a store with the same entries and indexes and no write set, in constant time.
+    pub fn share(&self) -> Store {
+        let indexes = self.indexes.as_ref().map(|indexes| Box::new(indexes.share()));
+        Store { entries: self.entries.clone(), indexes, ..Store::default() }
     }
 
     /// Inserts an entry from a snapshot, without recording a write. Its key must be greater than all others.

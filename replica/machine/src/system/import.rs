@@ -6,6 +6,7 @@ use lockstep_types::{DecodeError, Deployment, Digest, FeatureLevel, ImportProgre
 
 use super::{System, code, deliveries, events, idempotency, inbox, jobs, outbox, retries, timers};
 use crate::export::RECORD_BYTES_MAX;
+use crate::index;
 use crate::snapshot::CHUNK_BYTES_MAX;
 
 pub(super) const IMPORT: u8 = b'i';
@@ -36,8 +37,15 @@ pub(crate) fn is_exported(key: &[u8]) -> bool {
     use {code::CHUNKS, events::EVENTS, retries::RETRIES};
     let tables =
         [CHUNKS, EVENTS, idempotency::BY_KEY, idempotency::BY_AGE, timers::BY_NAME, timers::BY_DEADLINE, RETRIES];
-    let of_applications =
-        [code::DESCRIPTION, inbox::RESULTS, jobs::BACKFILLS, deliveries::DELIVERIES, deliveries::TURNS];
+    let of_applications = [
+        code::DESCRIPTION,
+        inbox::RESULTS,
+        jobs::BACKFILLS,
+        deliveries::DELIVERIES,
+        deliveries::TURNS,
+        index::CATALOG,
+        index::ENTRIES,
+    ];
     key.first()
         .is_some_and(|table| [&tables[..], &of_applications, &outbox::EXPORTED].iter().any(|it| it.contains(table)))
 }

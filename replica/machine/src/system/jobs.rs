@@ -1,5 +1,5 @@
-//! The calls that Lockstep owes a machine: the batches of a backfill, and the answers that its handler could not get
-//! at once.
+//! The work that Lockstep owes a machine: the batches of a backfill or an index, and the answers that its handler could
+//! not get at once.
 //!
 //! Each job has a timer, so it gets the timers' share of a block, their backoff and their reports of failures.
 
@@ -29,6 +29,8 @@ pub(crate) enum Job<'a> {
     /// The destination and the id of a message.
     Answer(&'a str, u64),
     Backfill(&'a str),
+    /// The name and the id of an index.
+    Index(&'a str, u32),
 }
 
 impl Job<'_> {
@@ -42,6 +44,7 @@ impl fmt::Display for Job<'_> {
         match self {
             Job::Answer(destination, id) => write!(f, "answer {destination}/{id}"),
             Job::Backfill(name) => write!(f, "backfill {name}"),
+            Job::Index(name, id) => write!(f, "index {name}/{id}"),
         }
     }
 }
@@ -77,6 +80,13 @@ impl System {
                 (Job::Answer(destination, id), numbered(if has_entry { DELIVERIES } else { STATES }, destination, id))
             }
             ("backfill", name) => (Job::Backfill(name), entry_of(name)),
+            ("index", index) => {
+                let (name, id) = index.split_once('/')?;
+                return self
+                    .index(id.parse().ok()?)
+                    .filter(|it| it.definition.name == name)
+                    .map(|it| Job::Index(name, it.id));
+            }
             _ => return None,
         };
         self.store.get(&entry).map(|_| job)

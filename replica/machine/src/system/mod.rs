@@ -22,6 +22,8 @@
 //! | `import` | `i`, field | What a running import keeps between its steps |
 //! | `inbox` | `x`, stream | The time of its last message, and the digest of its caller |
 //! | `inbox` | `x`, stream, lane | Id of the last message, digest of its request, and its outcome |
+//! | `indexes` | `I`, index, values of the fields, end of the record's key | The size of what precedes that end |
+//! | `indexes` | `J` | The definition and the progress of each index |
 //! | `jobs` | `f`, name | Prefix, last key and number of keys of a backfill |
 //! | `outbox` | `d` | Destinations, workers, pause and generation |
 //! | `outbox` | `n` | The last id and the last ticket |
@@ -46,6 +48,7 @@ mod events;
 mod idempotency;
 mod import;
 mod inbox;
+mod indexes;
 mod inquiries;
 mod inspection;
 mod jobs;
@@ -56,6 +59,7 @@ mod retries;
 mod timers;
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -77,6 +81,8 @@ pub(crate) use registers::Registers;
 pub use retries::{RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, TIMER_RETRY_MS};
 pub use timers::{TICK_MAX, TIMERS_MAX};
 
+use crate::index;
+use crate::index::catalog::Index;
 use crate::machine::Code;
 use crate::store::{FrozenStore, Store, Value};
 use crate::transaction::{Effects, misuse};
@@ -114,6 +120,8 @@ pub(crate) struct System {
     /// The size of the results that the inbox keeps for each stream.
     senders: OrdMap<Stream, u64>,
     key_holdings: idempotency::Holdings,
+    /// A copy of the entry that defines the indexes.
+    catalog: Arc<Vec<Index>>,
 }
 
 /// Sums over the tables. A snapshot does not store them.
@@ -131,6 +139,7 @@ struct Totals {
     message_bytes: u64,
     backfills: u64,
     owners: u64,
+    index_bytes: u64,
 }
 
 impl System {
@@ -144,6 +153,7 @@ impl System {
             outbox: Outbox::default(),
             senders: OrdMap::new(),
             key_holdings: OrdMap::new(),
+            catalog: Arc::default(),
         }
     }
 
@@ -161,16 +171,16 @@ impl System {
         self.level() >= FeatureLevel::CLOCKS
     }
 
-    /// Returns the size of the timers, the outbox and the inbox, which count against the quota.
+    /// Returns the size of the timers, the outbox, the inbox and the indexes, which count against the quota.
     #[inline]
     pub fn counted_bytes(&self) -> u64 {
-        self.totals.timer_bytes + self.totals.message_bytes
+        self.totals.timer_bytes + self.totals.message_bytes + self.totals.index_bytes
     }
 
     /// Returns the same size after a call's effects.
     pub fn counted_bytes_after(&self, effects: &Effects) -> u64 {
         let sent: u64 = effects.messages.iter().map(|message| message_bytes(&message.request, &message.tag)).sum();
-        self.timer_bytes_after(&effects.timers) + self.totals.message_bytes + sent
+        self.timer_bytes_after(&effects.timers) + self.totals.message_bytes + sent + self.totals.index_bytes
     }
 
     /// Applies the effects of a call, apart from its messages and their deadlines.
@@ -221,6 +231,10 @@ impl System {
             Some((&jobs::BACKFILLS, name)) => self.restore_backfill(name, value)?,
             Some((&owners::SOURCES, session)) if self.level() >= FeatureLevel::DEADLINES => {
                 owners::check_source(session, value)?
+            }
+            Some((&index::CATALOG, [])) if self.level() >= FeatureLevel::DEADLINES => self.restore_catalog(value)?,
+            Some((&index::ENTRIES, _)) if self.level() >= FeatureLevel::DEADLINES => {
+                self.restore_index_entry(key, value)?
             }
             Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
             Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {

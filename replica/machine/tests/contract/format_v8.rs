@@ -12,7 +12,7 @@ use crate::attempts::{application, begin, end, fail, response, succeed};
 use crate::format_v2::{check_damage, chunks, restore};
 use crate::format_v7::check_list;
 use crate::script::keyed;
-use crate::shares;
+use crate::{indexes, shares};
 
 /// Returns a service with a message in each state.
 fn deliveries() -> Sandbox {
@@ -80,7 +80,15 @@ fn v8_sources_yield_the_frozen_state() {
 }
 
 #[test]
+fn v8_indexes_yield_the_frozen_state() {
+    let frozen = Fixtures::of("v8", "indexes");
+    check_state(&frozen, &indexes::seats());
+    frozen.finish();
+}
+
+#[test]
 fn damaged_snapshots_are_rejected_or_canonical() {
+    check_damage(&indexes::seats());
     check_damage(&sources());
     check_damage(&deliveries());
 }

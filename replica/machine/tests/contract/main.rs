@@ -14,6 +14,7 @@ mod format_v8;
 mod idempotency;
 mod import;
 mod inbox;
+mod indexes;
 mod outbox;
 mod quota;
 mod renumbering;

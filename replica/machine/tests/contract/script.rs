@@ -93,12 +93,22 @@ impl Interpreter {
                 "deadline" => transaction.set_deadline(number(first) as u64, number(second) as u64)?,
                 "stop" => transaction.cancel_message(number(first) as u64)?,
                 "backfill" => transaction.start_backfill(first.into(), second.into())?,
+                "indexes" => transaction.declare_indexes(rest.as_bytes())?,
+                "search" => reply = search(transaction.store(), rest)?.into(),
                 "nothing" | "application" => {}
                 _ => panic!("unknown operation {operation:?}"),
             }
         }
         Ok(reply.into())
     }
+}
+
+/// Takes `INDEX SEARCH`, and returns the keys of the page and then `|CURSOR`, if there is one.
+fn search(store: &Store, arguments: &str) -> Result<String, Failure> {
+    let (index, search) = arguments.split_once(' ').unwrap();
+    let found = store.search(index, search.as_bytes())?;
+    let keys: Vec<_> = found.records.iter().map(|(key, _)| key.escape_ascii().to_string()).collect();
+    Ok(keys.join(" ") + &found.cursor.map(|cursor| format!("|{cursor}")).unwrap_or_default())
 }
 
 impl Instance for Interpreter {
@@ -109,6 +119,9 @@ impl Instance for Interpreter {
     fn query(&mut self, _: &Context, key: &[u8], store: &Store) -> Result<Bytes, Failure> {
         if key == b"caller" {
             return Ok(self.whoami().into());
+        }
+        if let Some(rest) = key.strip_prefix(b"search ") {
+            return search(store, str::from_utf8(rest).unwrap()).map(Bytes::from);
         }
         store.get(key).map(|value| value.to_bytes()).ok_or_else(|| Failure::rejected("missing"))
     }

@@ -28,7 +28,7 @@ use triomphe::Arc;
 
 use super::Value;
 use node::{CAPACITY, Fences, MERGE_BELOW, Node, Split};
-use range::Range;
+use range::{Below, Range};
 
 /// The number of keys to prefetch together. It is about the number of loads that a CPU can have in flight, and their
 /// data fits in the L1 cache.
@@ -116,6 +116,11 @@ impl Tree {
     /// Iterates over the entries from `start` to `end` in key order.
     pub fn range<'a>(&'a self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Range<'a> {
         Range::new(&self.root, start, end)
+    }
+
+    /// Iterates over the entries below `end`, from the highest key.
+    pub fn below<'a>(&'a self, end: Option<&[u8]>) -> Below<'a> {
+        Below::new(&self.root, end)
     }
 
     /// Loads the nodes and the entries of up to [`PREFETCH_BATCH`] keys into the CPU cache. A lookup is a chain of

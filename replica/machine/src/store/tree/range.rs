@@ -92,3 +92,38 @@ impl<'a> Iterator for Range<'a> {
         Some(entry)
     }
 }
+
+/// An iterator over the entries below a key, from the highest.
+pub(in crate::store) struct Below<'a> {
+    /// The children of each ancestor that precede the current leaf.
+    ancestors: ArrayVec<Iter<'a, Arc<Node>>, DEPTH_MAX>,
+    leaf: Iter<'a, Value>,
+}
+
+impl<'a> Below<'a> {
+    pub(super) fn new(mut node: &'a Node, end: Option<&[u8]>) -> Self {
+        let mut ancestors = ArrayVec::new();
+        while !node.is_leaf() {
+            let index = end.map_or(node.children.len() - 1, |key| node.child_index(key));
+            ancestors.push(node.children[..index].iter());
+            node = &node.children[index];
+        }
+        let count = end.map_or(node.entries.len(), |key| node.search(key).unwrap_or_else(|index| index));
+        Below { ancestors, leaf: node.entries[..count].iter() }
+    }
+}
+
+impl<'a> Iterator for Below<'a> {
+    type Item = &'a Value;
+
+    fn next(&mut self) -> Option<&'a Value> {
+        while self.leaf.as_slice().is_empty() {
+            match self.ancestors.last_mut()?.next_back() {
+                None => _ = self.ancestors.pop(),
+                Some(node) if node.is_leaf() => self.leaf = node.entries.iter(),
+                Some(node) => self.ancestors.push(node.children.iter()),
+            }
+        }
+        self.leaf.next_back()
+    }
+}

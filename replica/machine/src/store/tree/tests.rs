@@ -83,6 +83,9 @@ proptest! {
             let bounds = (start.as_ref().map(Vec::as_slice), end.as_ref().map(Vec::as_slice));
             let expected = model.keys().map(Vec::as_slice).filter(|key| RangeBounds::<[u8]>::contains(&bounds, *key));
             prop_assert!(tree.range(bounds.0, bounds.1).map(Value::key).eq(expected));
+            let end = if let Bound::Included(end) | Bound::Excluded(end) = bounds.1 { Some(end) } else { None };
+            let below = model.keys().rev().filter(|key| end.is_none_or(|end| key.as_slice() < end));
+            prop_assert!(tree.below(end).map(Value::key).eq(below.map(Vec::as_slice)));
         }
     }
 }
@@ -103,6 +106,7 @@ fn inner_nodes_split_and_merge_in_any_order() {
             }
         }
         assert_eq!(check(&tree, &model), (1, 1), "an empty tree is one leaf");
+        assert!(full.0.below(None).map(Value::key).eq(full.1.keys().rev().map(Vec::as_slice)));
         assert_eq!(check(&full.0, &full.1).1, 3, "the clone is intact and has inner nodes below its root");
     }
 }

@@ -1,0 +1,169 @@
+//! Reads a page of an index.
+
+use std::fmt::Write;
+use std::ops::Bound;
+
+use lockstep_types::Failure;
+use lockstep_types::outbox::NAME_BYTES_MAX;
+
+use super::catalog::{Index, State};
+use super::json::Json;
+use super::{order, still_building, suffix_of};
+use crate::store::{Store, Value};
+use crate::transaction::misuse;
+
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 1000;
+/// A page ends after the record that takes it above this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+const CANNOT_SEARCH: &str = "cannot search the index";
+
+/// A page of records.
+#[derive(Debug, Default)]
+pub struct Found<'a> {
+    /// The keys and values, in the order of the search.
+    pub records: Vec<(&'a [u8], &'a Value)>,
+    /// The cursor for the next page, unless this one is the last. It is the last entry in hexadecimal.
+    pub cursor: Option<String>,
+}
+
+/// A search, as a range of entries.
+struct Search {
+    start: Vec<u8>,
+    /// The first key after the range.
+    end: Vec<u8>,
+    is_reverse: bool,
+    limit: usize,
+}
+
+impl Store {
+    /// Returns a page of the records in an index. `search` is a JSON object, in which each member is optional:
+    ///
+    /// | Member | Meaning |
+    /// |---|---|
+    /// | `equal` | An array with the values of the first fields |
+    /// | `gt`, `gte`, `lt`, `lte` | Bounds on the next field. Only values of a bound's type are within it. |
+    /// | `prefix` | A string with which the next field starts |
+    /// | `reverse` | Whether the highest values come first |
+    /// | `limit` | The most records to return, from 1 to 1,000. The default is 100. |
+    /// | `cursor` | That of the previous page. No cursor leads out of the range. |
+    ///
+    /// A member that is `null` counts as missing. Records with equal fields are in the order of their keys.
+    ///
+    /// # Errors
+    /// The index is unknown or still building, or the search or its cursor is malformed.
+    pub fn search(&self, name: &str, search: &[u8]) -> Result<Found<'_>, Failure> {
+        let is_it = |index: &&Index| index.definition.name == name && index.state != State::Dropped;
+        let found = self.indexes.as_deref().and_then(|all| Some((&all.tables, all.catalog.iter().find(is_it)?)));
+        let (tables, index) = found.ok_or_else(|| {
+            let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX + 1)];
+            misuse(CANNOT_SEARCH, &format!("the machine declares no index \"{name}\""))
+        })?;
+        let Search { start, end, is_reverse, limit } = Search::parse(index, search)?;
+        if index.state != State::Ready {
+            return Err(still_building(index));
+        }
+        Ok(if is_reverse {
+            self.page(index, tables.range_back(&start, Some(&end)), limit)
+        } else {
+            self.page(index, tables.range(Bound::Included(&start), Bound::Excluded(&end)), limit)
+        })
+    }
+
+    fn page<'e>(&self, index: &Index, entries: impl Iterator<Item = (&'e [u8], &'e Value)>, limit: usize) -> Found<'_> {
+        let (mut found, mut bytes, mut last) = (Found::default(), 0, &[][..]);
+        let (mut key, prefix_bytes) = (index.definition.prefix.clone().into_bytes(), index.definition.prefix.len());
+        for (count, (entry, value)) in entries.enumerate() {
+            if count == limit || bytes > PAGE_BYTES {
+                let mut cursor = String::new();
+                last.iter().skip(index.start().len()).for_each(|byte| _ = write!(cursor, "{byte:02x}"));
+                found.cursor = Some(cursor);
+                break;
+            }
+            key.truncate(prefix_bytes);
+            key.extend(suffix_of(entry, value).unwrap_or_default());
+            if let Some(record) = self.get(&key) {
+                found.records.push((record.key(), record));
+                bytes += key.len() + record.len();
+            }
+            last = entry;
+        }
+        found
+    }
+}
+
+impl Search {
+    fn parse(index: &Index, text: &[u8]) -> Result<Search, Failure> {
+        let invalid = |problem: &str| misuse(&format!("{CANNOT_SEARCH} {}", index.definition.name), problem);
+        let mut members = Vec::new();
+        let visited = Json::parse(text).and_then(|all| all.members(|name, value| members.push((name, value))));
+        visited.map_err(|_| invalid("the search is not a JSON object"))?;
+        members.retain(|(_, value)| *value != Json::Null);
+
+        let equal = members.iter().rfind(|(name, _)| *name == b"equal").map_or(Ok(Vec::new()), |(_, it)| it.items());
+        let equal = equal.map_err(|_| invalid("equal is not an array"))?;
+        let followed_by = |mut key: Vec<u8>, (position, value): (usize, Json<'_>)| {
+            let field = index.definition.fields.get(position).ok_or_else(|| invalid("it has too few fields"))?;
+            order::append(&mut key, value).map_err(|kind| invalid(&format!("the value for {field} is {kind}")))?;
+            Ok::<_, Failure>(key)
+        };
+        let base = equal.iter().copied().enumerate().try_fold(index.start(), followed_by)?;
+        let mut search = Search { end: after(&base), start: base.clone(), is_reverse: false, limit: LIMIT_DEFAULT };
+        let mut cursor = None;
+        for (name, value) in members {
+            match (name, value) {
+                (b"gt" | b"gte" | b"lt" | b"lte", _) | (b"prefix", Json::String(_)) => {
+                    let bound = followed_by(base.clone(), (equal.len(), value))?;
+                    let tags = order::tags_of_type(value);
+                    let [least, beyond] = [tags.start, tags.end].map(|tag| [&base[..], &[tag]].concat());
+                    match (name, bound.strip_suffix(&order::STRING_END)) {
+                        (b"gt", _) => search.narrow(after(&bound), beyond),
+                        (b"gte", _) => search.narrow(bound, beyond),
+                        (b"lt", _) => search.narrow(least, bound),
+                        (b"prefix", Some(open)) => search.narrow(open.to_vec(), after(open)),
+                        _ => search.narrow(least, after(&bound)),
+                    }
+                }
+                (b"reverse", Json::Bool(is_reverse)) => search.is_reverse = is_reverse,
+                (b"limit", _) => search.limit = limit(value).ok_or_else(|| invalid("limit must be from 1 to 1,000"))?,
+                (b"cursor", Json::String(b"")) | (b"equal", _) => {}
+                // A client has supplied the cursor, so a bad one is no bug in the machine.
+                (b"cursor", _) => cursor = Some(from_hex(value).ok_or_else(|| Failure::rejected("invalid cursor"))?),
+                _ => {
+                    let name = name[..name.len().min(NAME_BYTES_MAX)].escape_ascii();
+                    return Err(invalid(&format!("the member \"{name}\" is unknown or has the wrong type")));
+                }
+            }
+        }
+        match cursor.map(|cursor| [index.start(), cursor].concat()) {
+            Some(last) if search.is_reverse => search.end = search.end.min(last),
+            Some(last) => search.start = search.start.max([last, vec![0]].concat()),
+            None => {}
+        }
+        Ok(search)
+    }
+
+    fn narrow(&mut self, start: Vec<u8>, end: Vec<u8>) {
+        self.start = std::mem::take(&mut self.start).max(start);
+        self.end = std::mem::take(&mut self.end).min(end);
+    }
+}
+
+/// Returns the least key above all that start with this part of an entry.
+fn after(start: &[u8]) -> Vec<u8> {
+    let last = start.iter().rposition(|byte| *byte != u8::MAX).expect("an entry starts with its table");
+    [&start[..last], &[start[last] + 1]].concat()
+}
+
+fn limit(value: Json<'_>) -> Option<usize> {
+    let Json::Number(digits) = value else { return None };
+    str::from_utf8(digits).ok()?.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit))
+}
+
+fn from_hex(value: Json<'_>) -> Option<Vec<u8>> {
+    let Json::String(digits) = value else { return None };
+    let (pairs, []) = digits.as_chunks() else { return None };
+    let digit = |digit: u8| char::from(digit).to_digit(16);
+    pairs.iter().map(|&[high, low]| Some((digit(high)? << 4 | digit(low)?) as u8)).collect()
+}
