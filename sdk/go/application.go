@@ -4,7 +4,8 @@ package lockstep
 
 import "errors"
 
-// An Application is a [Machine] that can also handle answers and run backfills. Each handler is optional.
+// An Application is a [Machine] that can also handle answers, run backfills and have indexes. Each handler is
+// optional.
 //
 // It is a type of its own, because a new field in Machine would break the programs that list its fields without names.
 type Application struct {
@@ -19,6 +20,8 @@ type Application struct {
 	OnAnswer func(ctx *Context, answer Answer) error
 	// Backfills holds what [Context.StartBackfill] can name.
 	Backfills map[string]Backfill
+	// Indexes holds what [SearchJSON] can read.
+	Indexes map[string]Index
 }
 
 // A Backfill converts many keys between other calls. After an error, Lockstep repeats the call like a timer.

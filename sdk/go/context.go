@@ -99,12 +99,28 @@ func (c *Context) Range(start, end string) iter.Seq2[string, []byte] { return c.
 
 // Prefix iterates over the keys that start with the prefix, as [Context.Range] does.
 func (c *Context) Prefix(prefix string) iter.Seq2[string, []byte] {
+	return c.scan(prefix, endOf(prefix))
+}
+
+// RangeReverse is [Context.Range] from the highest key down.
+func (c *Context) RangeReverse(start, end string) iter.Seq2[string, []byte] {
+	return c.scanBack(start, &end)
+}
+
+// PrefixReverse is [Context.Prefix] from the highest key down.
+func (c *Context) PrefixReverse(prefix string) iter.Seq2[string, []byte] {
+	return c.scanBack(prefix, endOf(prefix))
+}
+
+// endOf returns the least key above all with this prefix, if there is one.
+func endOf(prefix string) *string {
 	for last := len(prefix) - 1; last >= 0; last-- {
 		if prefix[last] != 0xff {
-			return c.Range(prefix, prefix[:last]+string([]byte{prefix[last] + 1}))
+			end := prefix[:last] + string([]byte{prefix[last] + 1})
+			return &end
 		}
 	}
-	return c.scan(prefix, nil)
+	return nil
 }
 
 // PrefixJSON is [Context.Prefix] with decoded values. It panics if a value does not fit the type.

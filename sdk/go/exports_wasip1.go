@@ -57,10 +57,7 @@ func exportOnTimer(sequence, timeMillis, seed, version uint64, address, length u
 func exportMigrate(sequence, timeMillis, seed, version uint64) unsafe.Pointer {
 	defer abortOnPanic()
 	ctx, _ := begin(sequence, timeMillis, seed, version, list{})
-	if registered.Migrate == nil {
-		return finish(nil, nil)
-	}
-	return finish(nil, registered.Migrate(ctx))
+	return finish(nil, registered.Activate(ctx))
 }
 
 //go:wasmexport on-answer

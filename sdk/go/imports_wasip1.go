@@ -21,6 +21,15 @@ func hostDelete(key string)
 //go:wasmimport lockstep:machine/host@0.3.0 scan
 func hostScan(start string, hasEnd bool, end string, limit uint32, result unsafe.Pointer)
 
+//go:wasmimport lockstep:machine/host@0.3.0 scan-back
+func hostScanBack(start string, hasEnd bool, end string, limit uint32, result unsafe.Pointer)
+
+//go:wasmimport lockstep:machine/host@0.3.0 declare-indexes
+func hostDeclareIndexes(declaration string)
+
+//go:wasmimport lockstep:machine/host@0.3.0 search
+func hostSearch(index, search string, result unsafe.Pointer)
+
 //go:wasmimport lockstep:machine/host@0.3.0 emit
 func hostEmit(topic, payload string)
 
@@ -73,6 +82,7 @@ func (l list) text() string { return view(elements[byte](l)) }
 var (
 	getResult    variant
 	scanResult   list
+	searchResult [2]list
 	callerResult [2]list
 	details      struct {
 		attempts   uint32
@@ -146,11 +156,36 @@ func (wasmHost) Scan(start string, end *string, limit uint32) (entries []Entry) 
 		} else {
 			hostScan(start, true, *end, limit, unsafe.Pointer(&scanResult))
 		}
-		entries = make([]Entry, scanResult.length)
-		for index, pair := range elements[[2]list](scanResult) {
-			entries[index] = Entry{view(elements[byte](pair[0])), elements[byte](pair[1])}
-		}
+		entries = scanResult.entries()
 	})
+	return entries
+}
+
+func (wasmHost) ScanBack(start string, end *string, limit uint32) (entries []Entry) {
+	exclusively(func() {
+		if end == nil {
+			hostScanBack(start, false, "", limit, unsafe.Pointer(&scanResult))
+		} else {
+			hostScanBack(start, true, *end, limit, unsafe.Pointer(&scanResult))
+		}
+		entries = scanResult.entries()
+	})
+	return entries
+}
+
+func (wasmHost) Search(index string, search []byte) (entries []Entry, cursor string) {
+	exclusively(func() {
+		hostSearch(index, view(search), unsafe.Pointer(&searchResult))
+		entries, cursor = searchResult[0].entries(), searchResult[1].text()
+	})
+	return entries, cursor
+}
+
+func (l list) entries() []Entry {
+	entries := make([]Entry, l.length)
+	for index, pair := range elements[[2]list](l) {
+		entries[index] = Entry{view(elements[byte](pair[0])), elements[byte](pair[1])}
+	}
 	return entries
 }
 
@@ -183,4 +218,5 @@ func (wasmHost) CancelTimer(name string)                  { hostCancelTimer(name
 func (wasmHost) SetDeadline(id, delayMillis uint64)       { hostSetDeadline(id, delayMillis) }
 func (wasmHost) CancelMessage(id uint64)                  { hostCancelMessage(id) }
 func (wasmHost) StartBackfill(name, prefix string)        { hostStartBackfill(name, prefix) }
+func (wasmHost) DeclareIndexes(declaration []byte)        { hostDeclareIndexes(view(declaration)) }
 func (wasmHost) Log(text string)                          { hostLog(text) }

@@ -79,3 +79,27 @@ func (c *Context) scan(start string, end *string) iter.Seq2[string, []byte] {
 		}
 	}
 }
+
+// scanBack drops the rest of its page after any write.
+func (c *Context) scanBack(start string, bound *string) iter.Seq2[string, []byte] {
+	return func(yield func(string, []byte) bool) {
+		for end, limit := bound, uint32(firstPage); ; {
+			seen := c.writes.watch()
+			page := c.live().(IndexHost).ScanBack(start, end, limit)
+			if len(page) == 0 {
+				return
+			}
+			limit = min(4*limit, pageMax)
+			for _, entry := range page {
+				end = &entry.Key
+				if !yield(entry.Key, entry.Value) {
+					return
+				}
+				if c.writes.watch() != seen {
+					limit = 1
+					break
+				}
+			}
+		}
+	}
+}

@@ -1,6 +1,7 @@
 /** The information about a call, and its access to the replicated state. */
 
 import { type Data, keyToText, toBytes, toText } from "./encoding.ts";
+import type { Page, Search } from "./indexes.ts";
 import { decode, encode, toJson } from "./json.ts";
 import type { Machine } from "./machine.ts";
 import { type Request, type Sent, toSent, type WithForm } from "./messages.ts";
@@ -33,10 +34,23 @@ export interface ApplicationHost extends Host {
   startBackfill(name: string, prefix: Uint8Array): void;
 }
 
-/** The whole interface of a context, which Lockstep and `testing.ts` implement. */
+/** What a host must also implement for deadlines. */
 export interface DeadlineHost extends ApplicationHost {
   setDeadline(id: bigint, delayMs: bigint): void;
   cancelMessage(id: bigint): void;
+}
+
+/** What a host must also implement for indexes and for loops in reverse. */
+export interface IndexHost extends DeadlineHost {
+  scanBack(start: Uint8Array, end: Uint8Array | null, limit: number): Entry[];
+  declareIndexes(declaration: Uint8Array): void;
+  search(index: string, search: Uint8Array): [entries: Entry[], cursor: string];
+}
+
+/** The direction of a loop over keys. */
+export interface Direction {
+  /** Whether the highest key comes first. */
+  reverse?: boolean;
 }
 
 /** The verified identity behind a call. */
@@ -87,9 +101,14 @@ export class Context {
     context.#host = undefined;
   }
 
-  #live(): DeadlineHost {
+  /** Passes the machine's indexes to the host, at the start of a migration. Only hosts need this method. */
+  static declareIndexes(context: Context, indexes: Machine["indexes"]): void {
+    context.#live().declareIndexes?.(toBytes(toJson(indexes ?? {})));
+  }
+
+  #live(): IndexHost {
     if (!this.#host) throw new Error("the context belongs to a call that has ended");
-    return this.#host as DeadlineHost;
+    return this.#host as IndexHost;
   }
 
   /** Who made the request. */
@@ -168,10 +187,11 @@ export class Context {
    * Iterates in byte order from `start` up to but excluding `end`. Each step gives the next key and its value as they
    * are then, so a loop sees its own changes to later keys.
    */
-  *range(start: Data, end?: Data): Generator<Entry, void> {
+  *range(start: Data, end?: Data, direction?: Direction): Generator<Entry, void> {
     const bound = end === undefined ? null : toBytes(end);
     this.#writes ??= new Writes();
     const writes = this.#writes;
+    if (direction?.reverse) return yield* this.#rangeBack(toBytes(start), bound, writes);
     for (let next = toBytes(start), limit = FIRST_PAGE; ; ) {
       const page = this.#live().scan(next, bound, limit);
       const lastKey = page.at(-1)?.[0];
@@ -199,19 +219,45 @@ export class Context {
     }
   }
 
+  /** Any write drops the rest of the page. */
+  *#rangeBack(start: Uint8Array, bound: Uint8Array | null, writes: Writes): Generator<Entry, void> {
+    for (let end = bound, limit = FIRST_PAGE; ; ) {
+      const [page, seen] = [this.#live().scanBack(start, end, limit), writes.count];
+      if (page.length === 0) return;
+      limit = Math.min(4 * limit, PAGE_MAX);
+      for (const entry of page) {
+        // The caller may change the bytes of the key.
+        end = entry[0].slice();
+        yield entry;
+        this.#live();
+        if (writes.count === seen) continue;
+        limit = 1;
+        break;
+      }
+    }
+  }
+
   /** Iterates over the keys that start with `prefix`, as {@link range} does. */
-  prefix(prefix: Data): Generator<Entry, void> {
+  prefix(prefix: Data, direction?: Direction): Generator<Entry, void> {
     const start = toBytes(prefix);
     const last = start.findLastIndex((byte) => byte !== 0xff);
-    if (last < 0) return this.range(start);
+    if (last < 0) return this.range(start, undefined, direction);
     const end = new Uint8Array(start.subarray(0, last + 1));
     end[last] = (end[last] ?? 0) + 1;
-    return this.range(start, end);
+    return this.range(start, end, direction);
   }
 
   /** Is {@link prefix} with the keys as text and the values decoded. */
-  *prefixJson<T>(prefix: Data): Generator<[key: string, value: T], void> {
-    for (const [key, value] of this.prefix(prefix)) yield [keyToText(key), decodeStored<T>(key, value)];
+  *prefixJson<T>(prefix: Data, direction?: Direction): Generator<[key: string, value: T], void> {
+    for (const [key, value] of this.prefix(prefix, direction)) yield [keyToText(key), decodeStored<T>(key, value)];
+  }
+
+  /** Returns a page of the records in one of the machine's `indexes`. The type is not checked. */
+  search<T>(index: string, search: Search = {}): Page<T> {
+    const request = toBytes(encode(search, "message", "search"));
+    const [entries, cursor] = this.#live().search(String(index).toWellFormed(), request);
+    const items = entries.map((entry) => decodeStored<T>(entry[0], entry[1]));
+    return { items, keys: entries.map((entry) => keyToText(entry[0])), cursor: cursor || undefined };
   }
 
   /** Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters. */

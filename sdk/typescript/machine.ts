@@ -1,7 +1,8 @@
 /** The handlers of a state machine. */
 
-import type { Context, Entry } from "./context.ts";
+import { Context, type Entry } from "./context.ts";
 import { type Data, toBytes, toText } from "./encoding.ts";
+import type { Index } from "./indexes.ts";
 import type { Answer } from "./messages.ts";
 
 /** Answers a request. */
@@ -30,6 +31,8 @@ export interface Machine {
   onAnswer?: (context: Context, answer: Answer) => void;
   /** The conversions that `context.startBackfill` can start, by name. */
   backfills?: Record<string, Backfill>;
+  /** The indexes that `context.search` can read, by name. */
+  indexes?: Record<string, Index>;
 }
 
 /** Converts many keys while the service answers requests. After an exception, a call is repeated like a timer. */
@@ -77,6 +80,7 @@ export function callBackfill(
 
 /** Calls the handler for a migration. Only hosts need this function. */
 export function activate(machine: Machine, context: Context): void | Promise<void> {
+  Context.declareIndexes(context, machine.indexes);
   return andThen(machine.migrate?.(context), refuseGenerator);
 }
 

@@ -52,7 +52,7 @@ export class Service {
   /** The names that `context.send` accepts. */
   destinations: string[];
   #machine: Machine = {};
-  #state: State = { store: new Map(), jobs: new Map(), outbox: new Map(), lastMessage: 0 };
+  #state: State = { store: new Map(), jobs: new Map(), outbox: new Map(), lastMessage: 0, indexes: {} };
   #sequence = 0;
   #clock = 0;
   /** The sum of all advances, with the fractions that the clock does not show. */
@@ -161,7 +161,8 @@ export class Service {
   upgrade(machine: Machine): void | Promise<void> {
     return this.#inOrder(() => {
       this.#sequence++;
-      const migrate = (context: Context) => activate(machine, context);
+      const migrate = (context: Context, transaction: Transaction) =>
+        andThen(activate(machine, context), () => transaction.buildIndexes());
       const migrated = this.#run(MIGRATION_BYTES_MAX, this.#version + 1, migrate, SYSTEM, machine);
       return andThen(migrated, () => {
         this.#machine = machine;

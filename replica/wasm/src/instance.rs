@@ -68,7 +68,7 @@ impl WasmInstance {
         };
         let host = guest.host();
         host.access = match &mut state {
-            State::Read(store) => Access::Read(store.freeze()),
+            State::Read(store) => Access::Read(store.share()),
             State::Write(transaction) => {
                 mem::swap(*transaction, &mut host.transaction);
                 Access::Write

@@ -98,11 +98,21 @@ func (s *Service) UpgradeApplication(machine lockstep.Application) error {
 	s.sequence++
 	previous := s.machine
 	s.machine = machine
-	if machine.Migrate != nil {
-		if err := s.run(migrationBytesMax, s.version+1, machine.Migrate); err != nil {
-			s.machine = previous
+	migrate := func(ctx *lockstep.Context) error {
+		t := s.running.Load()
+		t.indexes = nil
+		if err := machine.Activate(ctx); err != nil {
 			return err
 		}
+		defer t.lock()()
+		for key := range t.store {
+			t.checkIndexes(key)
+		}
+		return nil
+	}
+	if err := s.run(migrationBytesMax, s.version+1, migrate); err != nil {
+		s.machine = previous
+		return err
 	}
 	s.version++
 	s.retrySoon()
@@ -144,6 +154,7 @@ func (s *Service) execute(
 ) (string, error) {
 	t := &transaction{clock: s.clock, store: maps.Clone(s.Store), pending: s.pending.clone(), bytesMax: bytesMax}
 	t.caller, t.destinations, t.failed = caller, s.destinations, make(chan struct{})
+	t.indexes = s.machine.Indexes
 	ctx := s.machine.NewContext(t, s.sequence, startMillis+s.clock/1000, s.sequence, version)
 	s.running.Store(t)
 	defer s.running.Store(nil)

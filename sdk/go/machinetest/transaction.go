@@ -43,6 +43,7 @@ type transaction struct {
 	pending
 	caller       lockstep.Caller
 	destinations []string
+	indexes      map[string]lockstep.Index
 }
 
 func (t *transaction) Get(key string) ([]byte, bool) {
@@ -59,6 +60,7 @@ func (t *transaction) Put(key string, value []byte) {
 	t.require(len(key) <= keyBytesMax, "key_too_large")
 	t.require(len(value) <= valueBytesMax, "value_too_large")
 	t.store[key] = string(value)
+	t.checkIndexes(key)
 }
 
 func (t *transaction) Delete(key string) {
@@ -67,10 +69,19 @@ func (t *transaction) Delete(key string) {
 	delete(t.store, key)
 }
 
-func (t *transaction) Scan(start string, end *string, limit uint32) (page []lockstep.Entry) {
+func (t *transaction) Scan(start string, end *string, limit uint32) []lockstep.Entry {
+	return t.scan(start, end, limit, 1)
+}
+
+func (t *transaction) ScanBack(start string, end *string, limit uint32) []lockstep.Entry {
+	return t.scan(start, end, limit, -1)
+}
+
+func (t *transaction) scan(start string, end *string, limit uint32, sign int) (page []lockstep.Entry) {
 	defer t.lock()()
 	size := 0
-	for _, key := range slices.Sorted(maps.Keys(t.store)) {
+	order := func(left, right string) int { return sign * strings.Compare(left, right) }
+	for _, key := range slices.SortedFunc(maps.Keys(t.store), order) {
 		if key >= start && (end == nil || key < *end) && len(page) < int(limit) && size <= scanBytesMax {
 			page = append(page, lockstep.Entry{Key: key, Value: []byte(t.store[key])})
 			size += len(key) + len(t.store[key])

@@ -6,6 +6,7 @@ so all state must be in the store, which `Context` gives access to.
 
 from ._context import Context
 from ._encoding import Data, from_json, to_json
+from ._indexes import Index, Page
 from ._machine import AsyncHandler, Backfill, Handler, Machine
 from ._messages import Answer, Caller
 from ._rejection import Rejection
@@ -19,7 +20,9 @@ __all__ = [
     "Context",
     "Data",
     "Handler",
+    "Index",
     "Machine",
+    "Page",
     "Rejection",
     "dispatch",
     "from_json",

@@ -9,7 +9,7 @@ from . import _abort, _files, _imports, _stack, _stdlib, _work
 from ._abort import HOST
 from ._context import Context
 from ._encoding import to_bytes
-from ._machine import Machine, run_backfill
+from ._machine import Machine, run_backfill, run_migration
 from ._messages import Answer
 from ._rejection import Rejection
 from ._routes import describe
@@ -54,7 +54,7 @@ class WitWorld:
         _run(call, lambda context: _machine.on_timer(context, name.decode(errors="replace")))
 
     def migrate(self, call: _Call) -> None:
-        _run(call, _machine.migrate)
+        _run(call, lambda context: run_migration(_machine, context))
 
     def on_answer(
         self,

@@ -4,13 +4,14 @@ import builtins
 import math
 import random
 from collections import deque
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import islice
 from typing import Any, NoReturn, Protocol, TypeVar, overload
 
 from ._convert import to_type
 from ._encoding import Data, encode_flat, from_stored, to_bytes, to_json, to_message
+from ._indexes import Page
 from ._messages import Caller, Role
 from ._random import SplitMix
 from ._rejection import printable
@@ -32,6 +33,9 @@ class Host(Protocol):
     def put(self, key: bytes, value: bytes) -> None: ...
     def delete(self, key: bytes) -> None: ...
     def scan(self, start: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]: ...
+    def scan_back(self, start: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]: ...
+    def declare_indexes(self, declaration: bytes) -> None: ...
+    def search(self, index: str, search: bytes) -> tuple[list[tuple[bytes, bytes]], str]: ...
     def emit(self, topic: str, payload: bytes) -> None: ...
     def set_timer(self, name: bytes, delay_ms: int) -> None: ...
     def cancel_timer(self, name: bytes) -> None: ...
@@ -66,7 +70,7 @@ class EndedHost:
         raise Ended
 
     get = put = delete = scan = emit = set_timer = cancel_timer = caller = start_backfill = log = _refuse
-    send = set_deadline = cancel_message = _refuse
+    send = set_deadline = cancel_message = scan_back = declare_indexes = search = _refuse
 
 
 class Context:
@@ -139,14 +143,17 @@ class Context:
             self._recent.appendleft(key)
             self._writes += 1
 
-    def range(self, start: Data, end: Data | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Iterates in byte order from `start` up to but excluding `end`.
+    def range(self, start: Data, end: Data | None = None, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Iterates in byte order from `start` up to but excluding `end`, or in reverse.
 
         Each step gives the next key and its value as they are then, so a loop sees its own changes to later keys.
         """
         low, high = to_bytes(start), None if end is None else to_bytes(end)
         if self._recent is None:
             self._recent = deque(maxlen=_RECENT_WRITES_MAX)
+        if reverse:
+            yield from self._range_back(low, high)
+            return
         recent, limit = self._recent, _FIRST_PAGE
         while page := self._host.scan(low, high, limit):
             seen, last, limit = self._writes, page[-1][0], min(4 * limit, _PAGE_MAX)
@@ -162,24 +169,65 @@ class Context:
                     seen = self._writes
             low = entry[0] + b"\0"
 
-    def prefix(self, prefix: Data) -> Iterator[tuple[bytes, bytes]]:
+    def _range_back(self, low: bytes, high: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """Any write drops the rest of the page."""
+        limit = _FIRST_PAGE
+        while page := self._host.scan_back(low, high, limit):
+            seen, limit = self._writes, min(4 * limit, _PAGE_MAX)
+            for entry in page:
+                high = entry[0]
+                yield entry
+                if self._writes != seen or type(self._host) is EndedHost:
+                    limit = 1
+                    break
+
+    def prefix(self, prefix: Data, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Iterates over the keys that start with `prefix`, as `range` does."""
         stem = to_bytes(prefix).rstrip(b"\xff")
-        return self.range(prefix, stem[:-1] + bytes([stem[-1] + 1]) if stem else None)
+        return self.range(prefix, stem[:-1] + bytes([stem[-1] + 1]) if stem else None, reverse=reverse)
 
     @overload
-    def prefix_json(self, prefix: Data, *, type: builtins.type[T]) -> Iterator[tuple[str, T]]: ...
+    def prefix_json(
+        self, prefix: Data, *, type: builtins.type[T], reverse: bool = False
+    ) -> Iterator[tuple[str, T]]: ...
     @overload
-    def prefix_json(self, prefix: Data, *, type: object = None) -> Iterator[tuple[str, Any]]: ...
-    def prefix_json(self, prefix: Data, *, type: object = None) -> Iterator[tuple[str, Any]]:
+    def prefix_json(self, prefix: Data, *, type: object = None, reverse: bool = False) -> Iterator[tuple[str, Any]]: ...
+    def prefix_json(self, prefix: Data, *, type: object = None, reverse: bool = False) -> Iterator[tuple[str, Any]]:
         """Is `prefix` with the keys as text and the values decoded.
 
         Invalid UTF-8 in a key becomes surrogates. Such keys stay distinct, and the other methods refuse them as text.
         """
         return (
             (key.decode(errors="surrogateescape"), _decode_stored(key, value, type))
-            for key, value in self.prefix(prefix)
+            for key, value in self.prefix(prefix, reverse=reverse)
         )
+
+    def search(
+        self,
+        index: str,
+        *,
+        equal: Sequence[object] = (),
+        gt: object = None,
+        gte: object = None,
+        lt: object = None,
+        lte: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        cursor: str | None = None,
+        type: builtins.type[T] | None = None,
+    ) -> Page[T]:
+        """Returns a page of the records in one of `Machine.indexes`, converted to `type`.
+
+        `equal` has the values of the first fields. The bounds and `prefix` apply to the next field, and admit only
+        values of their own type. `limit` is from 1 to 1,000, and 100 by default. `cursor` is that of the previous page,
+        and it is safe to take it from a client.
+        """
+        bounds = {"equal": equal, "gt": gt, "gte": gte, "lt": lt, "lte": lte, "prefix": prefix}
+        search = to_message(bounds | {"reverse": reverse, "limit": limit, "cursor": cursor}, "search")
+        entries, following = self._host.search(_text(index), search)
+        keys = [key.decode(errors="surrogateescape") for key, _ in entries]
+        return Page([_decode_stored(key, value, type) for key, value in entries], keys, following or None)
 
     def emit(self, topic: str, payload: Data) -> None:
         """Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters."""

@@ -4,7 +4,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from ._context import Context
-from ._encoding import Data
+from ._encoding import Data, to_message
+from ._indexes import Index
 from ._messages import Answer
 from ._rejection import Rejection
 
@@ -62,6 +63,14 @@ class Machine:
     """Handles the answer to a message of `Context.send`. After an exception, it is repeated like a timer."""
     backfills: Mapping[str, Backfill] = field(default_factory=dict, hash=False)
     """The backfills that `Context.start_backfill` can name."""
+    indexes: Mapping[str, Index] = field(default_factory=dict, hash=False)
+    """The indexes that `Context.search` can read."""
+
+
+def run_migration(machine: Machine, context: Context) -> object:
+    """Declares the indexes, and calls the handler."""
+    context._host.declare_indexes(to_message(dict(machine.indexes), "indexes"))
+    return machine.migrate(context)
 
 
 def run_backfill(machine: Machine, context: Context, name: str, entry: tuple[bytes, bytes] | None) -> object:

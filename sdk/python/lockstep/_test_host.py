@@ -1,10 +1,12 @@
 """The host of one call in `lockstep.testing`."""
 
+import json
 import re
 from collections.abc import Container
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
+from . import _test_indexes
 from ._messages import Caller, Role
 from ._test_delivery import Delivery, Message
 from ._test_rules import header_bytes, request_problems
@@ -61,6 +63,7 @@ class Transaction:
     destinations: Container[str]
     last_id: int
     bytes_max: int
+    indexes: dict[str, Any]
     events: list[Event] = field(default_factory=list)
     backfills: dict[str, Cursor] = field(default_factory=dict)
     exceeded: tuple[str, str] | None = None
@@ -75,19 +78,40 @@ class Transaction:
         self.require(len(key) <= _KEY_BYTES_MAX, "key_too_large")
         self.require(len(value) <= _VALUE_BYTES_MAX, "value_too_large")
         self.store[key] = value
+        self.check_indexes(key)
 
     def delete(self, key: bytes) -> None:
         self._change(len(key))
         self.store.pop(key, None)
 
-    def scan(self, start: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
+    def scan(self, start: bytes, end: bytes | None, limit: int, reverse: bool = False) -> list[tuple[bytes, bytes]]:
         page, size = [], 0
-        for key in sorted(key for key in self.store if key >= start and (end is None or key < end))[:limit]:
+        keys = (key for key in self.store if key >= start and (end is None or key < end))
+        for key in sorted(keys, reverse=reverse)[:limit]:
             page.append((key, self.store[key]))
             size += len(key) + len(self.store[key])
             if size > _SCAN_BYTES_MAX:
                 break
         return page
+
+    def scan_back(self, start: bytes, end: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
+        return self.scan(start, end, limit, reverse=True)
+
+    def declare_indexes(self, declaration: bytes) -> None:
+        self.indexes = json.loads(declaration)
+
+    def check_indexes(self, key: bytes) -> None:
+        for code, detail in _test_indexes.problems(self.indexes, self.store, key):
+            self.require(False, code, detail)
+
+    def search(self, index: str, search: bytes) -> tuple[list[tuple[bytes, bytes]], str]:
+        problem = f'cannot search the index: the machine declares no index "{index}"'
+        self.require(index in self.indexes, "trapped", problem)
+        try:
+            keys, cursor = _test_indexes.search(self.indexes[index], self.store, json.loads(search))
+        except (TypeError, ValueError):
+            self.require(False, "rejected", "invalid cursor")
+        return [(key, self.store[key]) for key in keys], cursor
 
     def emit(self, topic: str, payload: bytes) -> None:
         self._change(len(topic) + len(payload))

@@ -12,7 +12,7 @@ from typing import Any
 from . import _routes, _stdlib, _work
 from ._context import Context, Headers, http_content
 from ._encoding import Data, from_json, to_bytes, to_message
-from ._machine import AsyncHandler, Machine, run_backfill
+from ._machine import AsyncHandler, Machine, run_backfill, run_migration
 from ._messages import Caller
 from ._rejection import Rejection
 from ._test_delivery import Delivery, Message, first_in_queue
@@ -62,6 +62,7 @@ class Service:
         self._tasks: dict[Task, Due] = {}
         self._deliveries: dict[int, Delivery] = {}
         self._backfills: dict[str, Cursor] = {}
+        self._indexes: dict[str, Any] = {}
         self._sequence = self._clock = self._elapsed_ns = self._version = self._last_id = 0
         self.upgrade(machine)
 
@@ -85,7 +86,7 @@ class Service:
     def upgrade(self, machine: Machine) -> None:
         """Activates other code. If its migration fails, the previous code stays active."""
         self._sequence += 1
-        self._run(_MIGRATION_BYTES_MAX, self._version + 1, machine, machine.migrate)
+        self._run(_MIGRATION_BYTES_MAX, self._version + 1, machine, lambda context: run_migration(machine, context))
         self._machine = machine
         self._version += 1
         for task, due in self._tasks.items():
@@ -237,12 +238,15 @@ class Service:
             destinations=self.destinations,
             last_id=self._last_id,
             bytes_max=bytes_max,
+            indexes=self._indexes,
         )
         context = Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version, code.backfills)
         try:
             result = _work.complete(context, handler)
             reply = to_bytes(result) if replies else b""
             transaction.require(len(reply) <= _REPLY_BYTES_MAX, "reply_too_large")
+            for key in transaction.store if transaction.indexes != self._indexes else ():
+                transaction.check_indexes(key)
             fits = len(self._backfills | transaction.backfills) <= _BACKFILLS_MAX
             transaction.require(fits, "trapped", "cannot start the backfill: only 16 may run at once")
         except KeyboardInterrupt:
@@ -257,6 +261,6 @@ class Service:
             gc.unfreeze()
         self.store, self._tasks, self._last_id = transaction.store, transaction.tasks, transaction.last_id
         self.events += transaction.events
-        self._deliveries = transaction.deliveries
+        self._deliveries, self._indexes = transaction.deliveries, transaction.indexes
         self._backfills |= transaction.backfills
         return reply

@@ -27,6 +27,25 @@ mod imports {
             limit: u32,
             result: *mut super::List<[super::List<u8>; 2]>,
         );
+        #[link_name = "scan-back"]
+        pub fn scan_back(
+            start: *const u8,
+            start_length: usize,
+            has_end: u32,
+            end: *const u8,
+            end_length: usize,
+            limit: u32,
+            result: *mut super::List<[super::List<u8>; 2]>,
+        );
+        #[link_name = "declare-indexes"]
+        pub fn declare_indexes(declaration: *const u8, length: usize);
+        pub fn search(
+            index: *const u8,
+            index_length: usize,
+            search: *const u8,
+            search_length: usize,
+            result: *mut super::Found,
+        );
         pub fn emit(topic: *const u8, topic_length: usize, payload: *const u8, payload_length: usize);
         #[link_name = "set-timer"]
         pub fn set_timer(name: *const u8, length: usize, delay_ms: u64);
@@ -69,6 +88,9 @@ struct List<T>(*mut T, usize);
 struct OptionalList(u8, List<u8>);
 
 #[repr(C)]
+struct Found(List<[List<u8>; 2]>, List<u8>);
+
+#[repr(C)]
 struct Details(u32, u8, u16);
 
 /// Takes ownership of a list.
@@ -82,6 +104,11 @@ unsafe fn take<T>(data: *mut T, length: usize) -> Vec<T> {
 /// Is [`take`] for text.
 unsafe fn take_text(data: *mut u8, length: usize) -> String {
     String::from_utf8_lossy(&unsafe { take(data, length) }).into_owned()
+}
+
+/// Is [`take`] for keys and values.
+unsafe fn take_entries(List(data, length): List<[List<u8>; 2]>) -> Vec<Entry> {
+    unsafe { take(data, length).into_iter().map(|[key, value]| (take(key.0, key.1), take(value.0, value.1))).collect() }
 }
 
 #[unsafe(no_mangle)]
@@ -118,12 +145,22 @@ impl Host {
         unsafe { imports::delete(key.as_ptr(), key.len()) }
     }
 
-    pub fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32) -> Vec<Entry> {
+    pub fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32, is_reverse: bool) -> Vec<Entry> {
         let (has_end, end) = (end.is_some().into(), end.unwrap_or_default());
         let mut page = List(ptr::null_mut(), 0);
+        let scan = if is_reverse { imports::scan_back } else { imports::scan };
         unsafe {
-            imports::scan(start.as_ptr(), start.len(), has_end, end.as_ptr(), end.len(), limit, &mut page);
-            take(page.0, page.1).into_iter().map(|[key, value]| (take(key.0, key.1), take(value.0, value.1))).collect()
+            scan(start.as_ptr(), start.len(), has_end, end.as_ptr(), end.len(), limit, &mut page);
+            take_entries(page)
+        }
+    }
+
+    pub fn search(&self, index: &str, search: &[u8]) -> (Vec<Entry>, String) {
+        let mut found = Found(List(ptr::null_mut(), 0), List(ptr::null_mut(), 0));
+        unsafe {
+            imports::search(index.as_ptr(), index.len(), search.as_ptr(), search.len(), &mut found);
+            let Found(entries, List(cursor, length)) = found;
+            (take_entries(entries), take_text(cursor, length))
         }
     }
 
@@ -228,6 +265,10 @@ pub unsafe fn on_timer<M: Machine>(mut context: Context, name: *mut u8, length: 
 }
 
 pub unsafe fn migrate<M: Machine>(mut context: Context) -> *const usize {
+    if !M::INDEXES.is_empty() {
+        let declaration = crate::index::declaration(M::INDEXES);
+        unsafe { imports::declare_indexes(declaration.as_ptr(), declaration.len()) }
+    }
     finish(M::migrate(&mut context).map(|()| Vec::new()))
 }
 

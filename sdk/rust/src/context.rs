@@ -14,7 +14,7 @@ use crate::encoding::{Stored, decode, encode, to_json};
 use crate::entries::{Entries, Shared};
 #[cfg(not(target_family = "wasm"))]
 pub(crate) use crate::testing::Host;
-use crate::{Backfill, Caller, Message};
+use crate::{Backfill, Caller, Message, Page, Search};
 
 pub(crate) type Entry = (Vec<u8>, Vec<u8>);
 
@@ -29,7 +29,7 @@ pub struct Context {
     /// Counts the activations of code, from 1.
     pub version: u64,
     random: Cell<u64>,
-    host: Host,
+    pub(crate) host: Host,
     /// Is set by the first iterator, so that other calls do not pay for it.
     iterators: OnceLock<Arc<Shared>>,
     backfills: &'static [Backfill],
@@ -141,6 +141,16 @@ impl Context {
         let prefix = prefix.as_ref();
         let last = prefix.iter().rposition(|byte| *byte != 0xff);
         self.entries(prefix, last.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat()))
+    }
+
+    /// Returns a page of the records in one of [`Machine::INDEXES`](crate::Machine::INDEXES).
+    ///
+    /// # Panics
+    /// If a record does not fit the type.
+    pub fn search<T: DeserializeOwned>(&self, index: &str, search: Search) -> Page<T> {
+        let (entries, cursor) = self.host.search(index, &search.to_json());
+        let (items, keys) = entries.into_iter().map(|(key, value)| (decode_stored::<T>(&key, &value), key)).unzip();
+        Page { items, keys, cursor: Some(cursor).filter(|cursor| !cursor.is_empty()) }
     }
 
     /// Appends an event to the service's history. The topic consists of 1 to 128 visible ASCII characters.

@@ -60,12 +60,19 @@ pub struct Entries {
     limit: u32,
     /// The number of writes that the page reflects.
     seen: usize,
+    /// Whether the iterator goes down from `end`, which is then the last key that it has passed.
+    is_reverse: bool,
 }
 
 impl Entries {
     pub(crate) fn new(host: Host, call: &Arc<Shared>, start: &[u8], end: Option<Vec<u8>>) -> Self {
         let (call, page) = (Arc::downgrade(call), Vec::new().into_iter());
-        Entries { host, call, page, start: start.to_vec(), end, limit: FIRST_PAGE, seen: 0 }
+        Entries { host, call, page, start: start.to_vec(), end, limit: FIRST_PAGE, seen: 0, is_reverse: false }
+    }
+
+    /// Gives the remaining keys from the highest down.
+    pub fn reverse(self) -> Self {
+        Entries { page: Vec::new().into_iter(), is_reverse: true, ..self }
     }
 
     /// Decodes the keys as text and the values as JSON. The iterator panics if a value does not fit the type.
@@ -87,7 +94,10 @@ impl Entries {
     fn drop_stale_page(&mut self) {
         let call = self.call.upgrade().expect("the iterator belongs to a call that has ended");
         let keys = call.keys();
-        if self.page.as_slice().last().is_some_and(|(last, _)| keys.may_have_changed(self.seen, &self.start, last)) {
+        let is_stale = |(last, _): &Entry| {
+            if self.is_reverse { keys.writes != self.seen } else { keys.may_have_changed(self.seen, &self.start, last) }
+        };
+        if self.page.as_slice().last().is_some_and(is_stale) {
             // A loop that writes ahead of itself would drop a large page again.
             (self.page, self.limit) = (Vec::new().into_iter(), 1);
         }
@@ -101,12 +111,16 @@ impl Iterator for Entries {
     fn next(&mut self) -> Option<Entry> {
         self.drop_stale_page();
         if self.page.len() == 0 {
-            self.page = self.host.scan(&self.start, self.end.as_deref(), self.limit).into_iter();
+            self.page = self.host.scan(&self.start, self.end.as_deref(), self.limit, self.is_reverse).into_iter();
             self.limit = (4 * self.limit).min(PAGE_MAX);
         }
         let (key, value) = self.page.next()?;
-        self.start.clone_from(&key);
-        self.start.push(0);
+        if self.is_reverse {
+            self.end = Some(key.clone());
+        } else {
+            self.start.clone_from(&key);
+            self.start.push(0);
+        }
         Some((key, value))
     }
 }

@@ -33,6 +33,7 @@ mod context;
 #[doc(hidden)]
 pub mod encoding;
 mod entries;
+mod index;
 mod message;
 #[cfg(feature = "schemars")]
 mod routes;
@@ -47,6 +48,7 @@ pub use caller::{Caller, Role};
 pub use context::Context;
 pub use encoding::{Stored, from_json, to_json};
 pub use entries::Entries;
+pub use index::{Index, Page, Search};
 pub use message::{Answer, Message};
 #[cfg(feature = "schemars")]
 pub use routes::Routes;
@@ -55,6 +57,9 @@ pub use routes::Routes;
 pub trait Machine {
     /// The backfills that [`Context::start_backfill`] can name.
     const BACKFILLS: &'static [Backfill] = &[];
+
+    /// The indexes that [`Context::search`] can read.
+    const INDEXES: &'static [Index] = &[];
 
     /// Executes a request that may change the state.
     fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>>;

@@ -1,9 +1,12 @@
 /** The state of a test service, and the host through which one call changes it. */
 
-import type { Caller, DeadlineHost, Entry } from "../context.ts";
+import type { Caller, Entry, IndexHost } from "../context.ts";
 import { toText } from "../encoding.ts";
+import type { Index, Search } from "../indexes.ts";
+import { fromJson } from "../json.ts";
 import type { Sent } from "../messages.ts";
 import { type Delivery, isStopped } from "./delivery.ts";
+import * as indexes from "./indexes.ts";
 import { Message, problemOfMessage, sizeOfMessage } from "./message.ts";
 
 /** A timer without a delay is due as soon as any time has passed. */
@@ -51,6 +54,7 @@ export interface State {
   /** The keys are the ids of messages, in order. */
   outbox: Map<number, Delivery>;
   lastMessage: number;
+  indexes: Record<string, Index>;
 }
 
 /** What a call gets apart from the state. */
@@ -72,11 +76,12 @@ export function answerJob(id: number, deadline: number): [key: string, job: Job]
 }
 
 /** The host of one call. It works on a copy of the state. */
-export class Transaction implements DeadlineHost, State {
+export class Transaction implements IndexHost, State {
   readonly store: Map<string, Uint8Array>;
   readonly jobs: Map<string, Job>;
   readonly outbox: Map<number, Delivery>;
   lastMessage: number;
+  indexes: Record<string, Index>;
   readonly events: Event[] = [];
   /** An exceeded limit fails the call, even if the machine catches the exception. */
   failure: Failure | undefined;
@@ -88,6 +93,7 @@ export class Transaction implements DeadlineHost, State {
     this.jobs = new Map(state.jobs);
     this.outbox = new Map(state.outbox);
     this.lastMessage = state.lastMessage;
+    this.indexes = state.indexes;
     this.#setting = setting;
   }
 
@@ -100,6 +106,7 @@ export class Transaction implements DeadlineHost, State {
     this.require(key.length <= KEY_BYTES_MAX, "key_too_large");
     this.require(value.length <= VALUE_BYTES_MAX, "value_too_large");
     this.store.set(toHex(key), new Uint8Array(value));
+    indexes.check(this.indexes, this.store, toHex(key), this.#fail);
   }
 
   delete(key: Uint8Array): void {
@@ -107,17 +114,37 @@ export class Transaction implements DeadlineHost, State {
     this.store.delete(toHex(key));
   }
 
-  scan(start: Uint8Array, end: Uint8Array | null, limit: number): Entry[] {
+  scan(start: Uint8Array, end: Uint8Array | null, limit: number, sign = 1): Entry[] {
     const [low, high] = [toHex(start), end && toHex(end)];
     const entries = [...this.store].filter(([key]) => key >= low && (high === null || key < high));
     const page: Entry[] = [];
     let size = 0;
-    for (const [key, value] of entries.sort(([a], [b]) => (a < b ? -1 : 1))) {
+    for (const [key, value] of entries.sort(([a], [b]) => (a < b ? -sign : sign))) {
       if (page.length === limit || size > SCAN_BYTES_MAX) break;
       page.push([fromHex(key), value.slice()]);
       size += key.length / 2 + value.length;
     }
     return page;
+  }
+
+  scanBack(start: Uint8Array, end: Uint8Array | null, limit: number): Entry[] {
+    return this.scan(start, end, limit, -1);
+  }
+
+  declareIndexes(declaration: Uint8Array): void {
+    this.indexes = fromJson(declaration) as Record<string, Index>;
+  }
+
+  /** Fails unless the indexes can hold all records, as the end of a migration does. */
+  buildIndexes(): void {
+    for (const key of this.store.keys()) indexes.check(this.indexes, this.store, key, this.#fail);
+  }
+
+  search(name: string, search: Uint8Array): [entries: Entry[], cursor: string] {
+    const index = Object.hasOwn(this.indexes, name) ? this.indexes[name] : undefined;
+    if (!index) return this.#fail("trapped", `cannot search the index: the machine declares no index "${name}"`);
+    const [keys, cursor] = indexes.search(index, this.store, fromJson(search) as Search, this.#fail);
+    return [keys.map((key) => [fromHex(key), (this.store.get(key) as Uint8Array).slice()]), cursor];
   }
 
   emit(topic: string, payload: Uint8Array): void {
@@ -189,6 +216,11 @@ export class Transaction implements DeadlineHost, State {
     if (!condition) this.failure ??= new Failure(code, detail);
     if (this.failure) throw this.failure;
   }
+
+  readonly #fail = (code: string, detail: string): never => {
+    this.failure ??= new Failure(code, detail);
+    throw this.failure;
+  };
 
   #requireWritable(): void {
     this.require(this.#setting.bytesMax > 0, "read_only");

@@ -12,6 +12,7 @@ use super::{order, still_building, suffix_of};
 use crate::store::{Store, Value};
 use crate::transaction::misuse;
 
+const SEARCH_BYTES_MAX: usize = 64 << 10;
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
 /// A page ends after the record that takes it above this size.
@@ -96,6 +97,9 @@ impl Store {
 impl Search {
     fn parse(index: &Index, text: &[u8]) -> Result<Search, Failure> {
         let invalid = |problem: &str| misuse(&format!("{CANNOT_SEARCH} {}", index.definition.name), problem);
+        if text.len() > SEARCH_BYTES_MAX {
+            return Err(Failure::rejected("the search or its cursor is larger than 64 KiB"));
+        }
         let mut members = Vec::new();
         let visited = Json::parse(text).and_then(|all| all.members(|name, value| members.push((name, value))));
         visited.map_err(|_| invalid("the search is not a JSON object"))?;

@@ -3,12 +3,13 @@
 //! A function that returns a [`Failure`] as its error ends the call with that failure. Arguments stay in the guest's
 //! memory until they have been paid for.
 
+mod indexes;
 mod text;
 
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lockstep_machine::{FrozenStore, Outgoing, Transaction};
+use lockstep_machine::{Outgoing, Store, Transaction};
 use lockstep_types::outbox::{HEADERS_MAX, HttpRequest};
 use lockstep_types::{Caller, Failure, FailureCode};
 use wasmtime::component::{Linker, WasmList, WasmStr};
@@ -31,7 +32,7 @@ pub(crate) enum Access {
     /// No state. Start functions get this, because the calls before which they run depend on the batching.
     None,
     /// The state of a query.
-    Read(FrozenStore),
+    Read(Store),
     /// [`Host::transaction`].
     Write,
 }
@@ -92,23 +93,32 @@ impl Host {
         (self.steps, self.steps_max) = (0, bytes / rules::GROWTH_BYTES_PER_STEP);
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let value = match &self.access {
-            Access::None => return Err(no_access()),
-            Access::Read(store) => store.get(key),
-            Access::Write => self.transaction.store().get(key),
-        };
-        Ok(value.map(|value| value.to_vec()))
-    }
-
-    fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32) -> Result<Vec<Entry>> {
-        let limit = if end.is_some_and(|end| end <= start) { 0 } else { limit };
-        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start)));
+    fn store(&self) -> Result<&Store> {
         match &self.access {
             Access::None => Err(no_access()),
-            Access::Read(store) => Ok(page(store.range(Bound::Included(start), end), limit)),
-            Access::Write => Ok(page(self.transaction.store().range(Bound::Included(start), end), limit)),
+            Access::Read(store) => Ok(store),
+            Access::Write => Ok(self.transaction.store()),
         }
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        Ok(self.store()?.get(key).map(|value| value.to_vec()))
+    }
+
+    /// Sets or deletes a key, and pays for that and for the work of the indexes.
+    fn write(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        let transaction = self.change(key.len() + value.map_or(0, <[u8]>::len))?;
+        match value {
+            Some(value) => transaction.put(key, value)?,
+            None => _ = transaction.delete(key)?,
+        }
+        let steps = transaction.take_index_steps();
+        self.charge(steps, 0)
+    }
+
+    fn charge_entries(&mut self, entries: &[Entry]) -> Result<()> {
+        let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+        self.charge(CALL_STEPS * entries.len() as u64, bytes)
     }
 
     /// Pays for a change of this size, and returns the transaction in which to make it.
@@ -163,7 +173,8 @@ pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     host.func_wrap("get", get)?;
     host.func_wrap("put", put)?;
     host.func_wrap("delete", delete)?;
-    host.func_wrap("scan", scan)?;
+    host.func_wrap("scan", scan::<false>)?;
+    host.func_wrap("scan-back", scan::<true>)?;
     host.func_wrap("emit", emit)?;
     host.func_wrap("set-timer", set_timer)?;
     host.func_wrap("cancel-timer", cancel_timer)?;
@@ -180,6 +191,8 @@ pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     host.func_wrap("decode-json", text::decode_json)?;
     host.func_wrap("get-json", text::get_json)?;
     host.func_wrap("put-text", text::put_text)?;
+    host.func_wrap("declare-indexes", indexes::declare)?;
+    host.func_wrap("search", indexes::search)?;
     Ok(linker)
 }
 
@@ -192,21 +205,27 @@ fn get(mut guest: Guest<'_>, (key,): (List,)) -> Result<(Option<Vec<u8>>,)> {
 
 fn put(mut guest: Guest<'_>, (key, value): (List, List)) -> Result<()> {
     let (key, value) = (copy(&guest, &key), copy(&guest, &value));
-    Ok(guest.data_mut().change(key.len() + value.len())?.put(&key, value)?)
+    guest.data_mut().write(&key, Some(&value))
 }
 
 fn delete(mut guest: Guest<'_>, (key,): (List,)) -> Result<()> {
     let key = copy(&guest, &key);
-    guest.data_mut().change(key.len())?.delete(&key)?;
-    Ok(())
+    guest.data_mut().write(&key, None)
 }
 
-fn scan(mut guest: Guest<'_>, (start, end, limit): (List, Option<List>, u32)) -> Result<(Vec<Entry>,)> {
+fn scan<const IS_BACK: bool>(
+    mut guest: Guest<'_>,
+    (start, end, limit): (List, Option<List>, u32),
+) -> Result<(Vec<Entry>,)> {
     guest.data_mut().charge(CALL_STEPS, start.len() + end.as_ref().map_or(0, List::len))?;
-    let end = end.as_ref().map(|end| end.as_le_slice(&guest));
-    let entries = guest.data().scan(start.as_le_slice(&guest), end, limit)?;
-    let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
-    guest.data_mut().charge(CALL_STEPS * entries.len() as u64, bytes)?;
+    let (start, end) = (start.as_le_slice(&guest), end.as_ref().map(|end| end.as_le_slice(&guest)));
+    let store = guest.data().store()?;
+    let entries = if IS_BACK {
+        page(store.range_back(start, end), limit)
+    } else {
+        page(store.range(Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded)), limit)
+    };
+    guest.data_mut().charge_entries(&entries)?;
     Ok((entries,))
 }
 

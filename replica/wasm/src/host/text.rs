@@ -35,7 +35,7 @@ pub(super) fn get_json(mut guest: Guest<'_>, (key,): (WasmStr,)) -> Result<(Opti
 pub(super) fn put_text(mut guest: Guest<'_>, (key, value): (WasmStr, WasmStr)) -> Result<()> {
     let copy = |text: WasmStr| text.to_str(&guest).map(|text| prefix(text.as_bytes(), COPIED_BYTES_MAX).to_vec());
     let (key, value) = (copy(key)?, copy(value)?);
-    Ok(guest.data_mut().change(key.len() + value.len())?.put(&key, value)?)
+    guest.data_mut().write(&key, Some(&value))
 }
 
 /// Returns the text of simple JSON as `machine.wit` defines it, and otherwise an empty text.

@@ -2,14 +2,15 @@
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::delivery::Delivery;
 use super::tasks::{Cursor, Pending, SOON, Task};
-use super::{Event, Sent, Service, require, rules, trap};
+use super::{Event, Sent, Service, indexes, require, rules, trap};
 use crate::context::Entry;
-use crate::{Caller, Message};
+use crate::{Caller, Index, Message};
 
 const KEY_BYTES_MAX: usize = 4 << 10;
 const VALUE_BYTES_MAX: usize = 1028 << 10;
@@ -27,6 +28,7 @@ pub(super) struct Transaction {
     pub events: Vec<Event>,
     pub logs: Vec<String>,
     destinations: Vec<String>,
+    indexes: &'static [Index],
     caller: Caller,
     clock: Duration,
     bytes_left: usize,
@@ -41,6 +43,7 @@ impl Host {
             store: service.store.clone(),
             pending: service.pending.clone(),
             destinations: service.destinations.clone(),
+            indexes: service.handlers.indexes,
             clock: service.clock,
             caller,
             bytes_left,
@@ -60,16 +63,35 @@ impl Host {
         require(key.len() <= KEY_BYTES_MAX, "key_too_large");
         require(value.len() <= VALUE_BYTES_MAX, "value_too_large");
         self.change(key.len() + value.len()).store.insert(key.to_vec(), value.to_vec());
+        let Transaction { store, indexes, .. } = &*self.0.borrow();
+        indexes::check(indexes, store, key);
+    }
+
+    /// Ends the call unless the indexes can hold all records, as the end of a migration does.
+    pub(crate) fn build_indexes(&self) {
+        let Transaction { store, indexes, .. } = &*self.0.borrow();
+        store.keys().for_each(|key| indexes::check(indexes, store, key));
+    }
+
+    pub fn search(&self, name: &str, search: &[u8]) -> (Vec<Entry>, String) {
+        let Transaction { store, indexes, .. } = &*self.0.borrow();
+        match indexes.iter().find(|index| index.name == name) {
+            Some(index) => indexes::search(index, store, search),
+            None => trap(format!("cannot search the index: the machine declares no index {name:?}")),
+        }
     }
 
     pub fn delete(&self, key: &[u8]) {
         self.change(key.len()).store.remove(key);
     }
 
-    pub fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32) -> Vec<Entry> {
-        let (mut page, mut size) = (Vec::new(), 0);
-        for (key, value) in self.0.borrow().store.range(start.to_vec()..).take(limit as usize) {
-            if size > SCAN_BYTES_MAX || end.is_some_and(|end| &key[..] >= end) {
+    pub fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32, is_reverse: bool) -> Vec<Entry> {
+        let (mut page, mut size, store) = (Vec::new(), 0, &self.0.borrow().store);
+        let end = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(start)));
+        let mut range = store.range::<[u8], _>((Bound::Included(start), end));
+        let entries = std::iter::from_fn(|| if is_reverse { range.next_back() } else { range.next() });
+        for (key, value) in entries.take(limit as usize) {
+            if size > SCAN_BYTES_MAX {
                 break;
             }
             size += key.len() + value.len();

@@ -5,6 +5,7 @@
 
 mod delivery;
 mod host;
+mod indexes;
 mod outbox;
 mod rules;
 mod tasks;
@@ -17,7 +18,7 @@ pub(crate) use host::Host;
 pub use outbox::Sent;
 use tasks::{Pending, SOON};
 
-use crate::{Answer, Backfill, Caller, Context, Machine, Rejection, Role};
+use crate::{Answer, Backfill, Caller, Context, Index, Machine, Rejection, Role};
 
 /// The start of the year 2030.
 const START_MS: u64 = 1_893_456_000_000;
@@ -72,6 +73,7 @@ struct Handlers {
     on_timer: fn(&mut Context, &str) -> crate::Result<()>,
     on_answer: fn(&mut Context, &Answer) -> crate::Result<()>,
     backfills: &'static [Backfill],
+    indexes: &'static [Index],
 }
 
 impl Handlers {
@@ -82,6 +84,7 @@ impl Handlers {
             on_timer: M::on_timer,
             on_answer: M::on_answer,
             backfills: M::BACKFILLS,
+            indexes: M::INDEXES,
         }
     }
 }
@@ -145,8 +148,10 @@ impl Service {
     pub fn upgrade<M: Machine>(&mut self) -> Result<(), Failure> {
         self.sequence += 1;
         let previous = std::mem::replace(&mut self.handlers, Handlers::of::<M>());
-        self.run(SYSTEM, MIGRATION_BYTES_MAX, self.version + 1, M::migrate)
-            .inspect_err(|_| self.handlers = previous)?;
+        self.run(SYSTEM, MIGRATION_BYTES_MAX, self.version + 1, |context| {
+            M::migrate(context).map(|()| context.host.build_indexes())
+        })
+        .inspect_err(|_| self.handlers = previous)?;
         self.version += 1;
         // New code retries at once.
         self.pending.tasks.values_mut().filter(|due| due.failures > 0).for_each(|due| due.at = self.clock + SOON);
@@ -217,4 +222,8 @@ fn require(condition: bool, code: &'static str) {
 
 fn trap(detail: impl Into<String>) -> ! {
     panic::resume_unwind(Box::new(failure("trapped", detail)))
+}
+
+fn reject(detail: impl Into<String>) -> ! {
+    panic::resume_unwind(Box::new(failure("rejected", detail)))
 }

@@ -16,6 +16,7 @@ func application() lockstep.Application {
 	for n := range 17 {
 		all.Backfills[fmt.Sprint(n)] = lockstep.Backfill{Each: mark}
 	}
+	all.Indexes = indexes
 	return all
 }
 

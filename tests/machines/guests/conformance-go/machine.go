@@ -125,6 +125,10 @@ func read(ctx *lockstep.Context, name, a, b string) string {
 		return fmt.Sprint(len(keys(ctx.Prefix(a))))
 	case "walk":
 		return walk(ctx, a)
+	case "back":
+		return back(ctx, a, b)
+	case "search":
+		return search(ctx, a, b)
 	case "binary":
 		for _, key := range []string{"\xfe\xff", "\xfe\xff\x00", "\xff", "\xff\xff", "\xff\xff\xff"} {
 			ctx.Put(key, nil)

@@ -13,7 +13,7 @@ from random import Random, random
 from typing import Literal
 
 from cases import CASES
-from lockstep import Answer, Backfill, Context, Machine, Rejection, dispatch
+from lockstep import Answer, Backfill, Context, Index, Machine, Page, Rejection, dispatch, from_json
 from ordinary import ROUTES
 
 
@@ -41,6 +41,25 @@ def walk(context: Context, prefix: str) -> str:
             else:
                 context.delete(change)
     return " ".join(visited)
+
+
+def back(context: Context, prefix: str, doomed: str = "") -> str:
+    visited = []
+    for key, _ in context.prefix(prefix, reverse=True):
+        visited.append(key.decode())
+        if doomed:
+            context.delete(doomed)
+    return " ".join(visited)
+
+
+def search(context: Context, index: str, json: str) -> str:
+    arguments, pages = from_json(json), []
+    while True:
+        page: Page[dict[str, int]] = context.search(index, **arguments)
+        pages.append(" ".join(f"{key}={item.get('n', 0)}" for key, item in zip(page.keys, page.items, strict=True)))
+        if page.cursor is None:
+            return "|".join(pages)
+        arguments["cursor"] = page.cursor
 
 
 def binary(context: Context) -> str:
@@ -90,6 +109,8 @@ OPERATIONS: dict[str, Callable[..., object]] = {
     "range": lambda context, start, end: b" ".join(key for key, _ in context.range(start, end)).decode(),
     "count": lambda context, prefix: len(list(context.prefix(prefix))),
     "walk": walk,
+    "back": back,
+    "search": search,
     "binary": binary,
     "context": lambda context: f"{context.sequence} {context.time_ms} {context.version}",
     "random": lambda context: context.random.getrandbits(64),
@@ -185,6 +206,7 @@ machine = Machine(
     on_timer=on_timer,
     migrate=migrate,
     on_answer=on_answer,
+    indexes={"place": Index("seat/", ["row", "at.price"]), "mail": Index("user/", ["mail"], unique=True)},
     backfills={"mark": Backfill(mark, lambda context: context.emit("marked", caller(context)))}
     | {str(name): Backfill(mark) for name in ["a/b", *range(17)]},
 )

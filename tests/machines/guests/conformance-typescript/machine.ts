@@ -1,7 +1,17 @@
 /** The machine for `scenarios/conformance.txt`, which describes its operations. */
 
 import { CASES } from "./cases.ts";
-import { type Context, dispatch, type Machine, Rejection, route, t, toText } from "./lockstep/index.ts";
+import {
+  type Context,
+  dispatch,
+  fromJson,
+  type Machine,
+  Rejection,
+  route,
+  type Search,
+  t,
+  toText,
+} from "./lockstep/index.ts";
 
 console.log("top-level code may log", new TextEncoder().encode("and encode"));
 
@@ -28,6 +38,23 @@ const OPERATIONS: Record<string, (context: Context, a: string, b: string) => unk
   json: (context, key) => context.getJson(key),
   prefix: (context, prefix) => keys(context.prefix(prefix)).join(" "),
   range: (context, start, end) => keys(context.range(start, end)).join(" "),
+  back(context, prefix, doomed) {
+    const visited = [];
+    for (const [key] of context.prefix(prefix, { reverse: true })) {
+      visited.push(toText(key));
+      if (doomed) context.delete(doomed);
+    }
+    return visited.join(" ");
+  },
+  search(context, index, json) {
+    const [search, pages] = [fromJson(json) as Search, [] as string[]];
+    do {
+      const { items, keys, cursor } = context.search<{ n?: number }>(index, search);
+      pages.push(keys.map((key, position) => `${key}=${items[position]?.n ?? 0}`).join(" "));
+      search.cursor = cursor;
+    } while (search.cursor);
+    return pages.join("|");
+  },
   count: (context, prefix) => [...context.prefix(prefix)].length,
   walk(context, prefix) {
     const visited = [];
@@ -122,6 +149,10 @@ export default {
     if (context.get("details")) context.emit("details", `${answer.attempts}|${answer.uncertain}|${answer.lastStatus}`);
     if (tag === "json") context.emit("text", answer.json<{ text: string }>().text);
     if (context.get("broken")) throw new Rejection("broken");
+  },
+  indexes: {
+    place: { prefix: "seat/", fields: ["row", "at.price"] },
+    mail: { prefix: "user/", fields: ["mail"], unique: true },
   },
   backfills: {
     ...Object.fromEntries(["a/b", ...Array(17).keys()].map((name) => [name, { each() {} }])),

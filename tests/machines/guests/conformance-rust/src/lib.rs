@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use lockstep::{
-    Answer, Backfill, Context, Entries, Machine, Message, Result, Routes, from_json, json, reject, to_json,
+    Answer, Backfill, Context, Entries, Index, Machine, Message, Result, Routes, Search, from_json, json, reject,
+    to_json,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -35,6 +36,9 @@ impl Machine for Conformance {
         }
         all
     };
+
+    const INDEXES: &[Index] =
+        &[Index::new("place", "seat/", &["row", "at.price"]), Index::new("mail", "user/", &["mail"]).unique()];
 
     fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
         match from_json(request)? {
@@ -142,6 +146,16 @@ fn write(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
         ["cancel", name, _] => context.cancel_timer(name),
         ["backfill", name, prefix] => context.start_backfill(name, prefix),
         ["walk", prefix, _] => return Ok(Some(walk(context, prefix))),
+        ["back", prefix, doomed] => {
+            let entries = context.prefix(prefix).reverse();
+            let visit = |(key, _)| {
+                if !doomed.is_empty() {
+                    context.delete(doomed);
+                }
+                text(key)
+            };
+            return Ok(Some(entries.map(visit).collect::<Vec<_>>().join(" ")));
+        }
         ["binary", ..] => {
             [&b"\xfe\xff"[..], b"\xfe\xff\x00", b"\xff", b"\xff\xff", b"\xff\xff\xff"]
                 .iter()
@@ -196,6 +210,7 @@ fn read(context: &Context, op: [&str; 3]) -> Result<Option<String>> {
         ["prefix", prefix, _] => keys(context.prefix(prefix)),
         ["range", start, end] => keys(context.range(start, end)),
         ["count", prefix, _] => context.prefix(prefix).count().to_string(),
+        ["search", index, json] => search(context, index, &from_json(json.as_bytes())?),
         ["context", ..] => format!("{} {} {}", context.sequence, context.time_ms, context.version),
         ["caller", ..] => caller(context),
         ["random", ..] => context.random().to_string(),
@@ -207,6 +222,25 @@ fn read(context: &Context, op: [&str; 3]) -> Result<Option<String>> {
         ["reject", message, _] => reject!("{message}"),
         [_, message, _] => panic!("{message}"),
     }))
+}
+
+fn search(context: &Context, index: &str, json: &serde_json::Value) -> String {
+    let mut search = json["equal"].as_array().into_iter().flatten().fold(Search::new(), Search::equal);
+    search = search.gt(&json["gt"]).gte(&json["gte"]).lt(&json["lt"]).lte(&json["lte"]).cursor(json["cursor"].as_str());
+    search = json["prefix"]
+        .as_str()
+        .into_iter()
+        .fold(search, Search::prefix)
+        .limit(json["limit"].as_u64().unwrap_or(100) as u32);
+    search = if json["reverse"] == true { search.reverse() } else { search };
+    let mut pages = Vec::new();
+    loop {
+        let page = context.search::<serde_json::Value>(index, search.clone());
+        let show = |(key, item): (_, serde_json::Value)| format!("{}={}", text(key), item["n"].as_u64().unwrap_or(0));
+        pages.push(page.keys.into_iter().zip(page.items).map(show).collect::<Vec<_>>().join(" "));
+        let Some(cursor) = page.cursor else { return pages.join("|") };
+        search = search.cursor(Some(&cursor));
+    }
 }
 
 fn keys(entries: Entries) -> String {

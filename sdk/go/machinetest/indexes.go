@@ -1,0 +1,147 @@
+package machinetest
+
+// This file searches and checks the indexes by reading all their records.
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"math/big"
+	"runtime"
+	"slices"
+	"strings"
+
+	"lockstep.dev/lockstep"
+)
+
+// A row has the values of a record's fields, and then its key in hexadecimal.
+type row []any
+
+const (
+	nullType = iota
+	boolType
+	numberType
+	stringType
+	nestedType
+)
+
+func typeOf(value any) int {
+	switch value.(type) {
+	case nil:
+		return nullType
+	case bool:
+		return boolType
+	case json.Number:
+		return numberType
+	case string:
+		return stringType
+	}
+	return nestedType
+}
+
+func compareValues(left, right any) int {
+	if typeOf(left) == numberType && typeOf(right) == numberType {
+		a, _ := new(big.Rat).SetString(fmt.Sprint(left))
+		b, _ := new(big.Rat).SetString(fmt.Sprint(right))
+		return a.Cmp(b)
+	}
+	return cmp.Or(cmp.Compare(typeOf(left), typeOf(right)), strings.Compare(fmt.Sprint(left), fmt.Sprint(right)))
+}
+
+func compareRows(left, right row) int { return slices.CompareFunc(left, right, compareValues) }
+
+func decodeExactly(data []byte, target any) error {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.UseNumber()
+	return decoder.Decode(target)
+}
+
+// rowOf returns nil unless the index covers the record.
+func rowOf(index lockstep.Index, key, value string) (values row) {
+	var record map[string]any
+	if !strings.HasPrefix(key, index.Prefix) || decodeExactly([]byte(value), &record) != nil || record == nil {
+		return nil
+	}
+	for _, path := range index.Fields {
+		var part any = record
+		for name := range strings.SplitSeq(path, ".") {
+			parent, _ := part.(map[string]any)
+			part = parent[name]
+		}
+		values = append(values, part)
+	}
+	return append(values, hex.EncodeToString([]byte(key)))
+}
+
+// rows returns the rows that start with these values.
+func (t *transaction) rows(index lockstep.Index, start row) (rows []row) {
+	for key, value := range t.store {
+		if r := rowOf(index, key, value); len(r) > len(start) && compareRows(r[:len(start)], start) == 0 {
+			rows = append(rows, r)
+		}
+	}
+	return rows
+}
+
+// checkIndexes ends the call unless each index can hold the stored record of a key.
+func (t *transaction) checkIndexes(key string) {
+	for name, index := range t.indexes {
+		r := rowOf(index, key, t.store[key])
+		if at := slices.IndexFunc(r, func(value any) bool { return typeOf(value) == nestedType }); at >= 0 {
+			_, isArray := r[at].([]any)
+			kind := map[bool]string{true: "an array", false: "an object"}[isArray]
+			t.trap(fmt.Sprintf("the index %s cannot hold a record: its field %s is %s", name, index.Fields[at], kind))
+		}
+		if index.Unique && r != nil && !slices.Contains(r, nil) && len(t.rows(index, r[:len(r)-1])) > 1 {
+			fields := strings.Join(index.Fields, " and ")
+			t.fail("rejected", fmt.Sprintf("the unique index %s already has a record with this %s", name, fields))
+			runtime.Goexit()
+		}
+	}
+}
+
+func (t *transaction) DeclareIndexes(declaration []byte) {
+	defer t.lock()()
+	if err := json.Unmarshal(declaration, &t.indexes); err != nil {
+		t.trap("cannot declare the indexes: " + err.Error())
+	}
+}
+
+func (t *transaction) Search(name string, request []byte) (page []lockstep.Entry, cursor string) {
+	defer t.lock()()
+	var search lockstep.Search
+	index, isDeclared := t.indexes[name]
+	if !isDeclared || decodeExactly(request, &search) != nil {
+		t.trap(fmt.Sprintf("cannot search the index: the machine declares no index %q", name))
+	}
+	var last row
+	if text, err := hex.DecodeString(search.Cursor); err != nil || (len(text) > 0 && decodeExactly(text, &last) != nil) {
+		t.fail("rejected", "invalid cursor")
+		runtime.Goexit()
+	}
+	sign := map[bool]int{false: 1, true: -1}[search.Reverse]
+	rows := slices.DeleteFunc(t.rows(index, search.Equal), func(r row) bool {
+		return !isWithin(r[len(search.Equal)], search) || (last != nil && sign*compareRows(r, last) <= 0)
+	})
+	slices.SortFunc(rows, func(left, right row) int { return sign * compareRows(left, right) })
+	if limit := cmp.Or(search.Limit, 100); len(rows) > limit {
+		text, _ := json.Marshal(rows[limit-1])
+		rows, cursor = rows[:limit], hex.EncodeToString(text)
+	}
+	for _, r := range rows {
+		key, _ := hex.DecodeString(fmt.Sprint(r[len(r)-1]))
+		page = append(page, lockstep.Entry{Key: string(key), Value: []byte(t.store[string(key)])})
+	}
+	return page, cursor
+}
+
+func isWithin(value any, search lockstep.Search) bool {
+	holds := func(bound any, orders ...int) bool {
+		return bound == nil || (typeOf(bound) == typeOf(value) && slices.Contains(orders, compareValues(value, bound)))
+	}
+	text, _ := value.(string)
+	return holds(search.GT, 1) && holds(search.GTE, 0, 1) && holds(search.LT, -1) && holds(search.LTE, 0, -1) &&
+		strings.HasPrefix(text, search.Prefix)
+}

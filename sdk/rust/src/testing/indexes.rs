@@ -1,0 +1,89 @@
+//! Searches and checks the indexes by reading all their records.
+
+use std::cmp::Ordering::{self, Equal, Greater, Less};
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::{reject, trap};
+use crate::Index;
+use crate::context::Entry;
+
+type Store = BTreeMap<Vec<u8>, Vec<u8>>;
+/// The values of a record's fields, and its key.
+type Row = (Vec<Value>, Vec<u8>);
+
+fn type_of(value: &Value) -> usize {
+    [value.is_null(), value.is_boolean(), value.is_number(), value.is_string()].iter().take_while(|is| !**is).count()
+}
+
+fn compare(left: &Value, right: &Value) -> Ordering {
+    let integer = |value: &Value| value.as_number()?.as_i128();
+    let by_number = match (integer(left), integer(right)) {
+        (Some(left), Some(right)) => left.cmp(&right),
+        _ => left.as_f64().partial_cmp(&right.as_f64()).unwrap_or(Equal),
+    };
+    let by_others = (left.as_bool(), left.as_str()).cmp(&(right.as_bool(), right.as_str()));
+    type_of(left).cmp(&type_of(right)).then(by_number).then(by_others)
+}
+
+/// Compares as many values as the shorter list has.
+fn compare_all(left: &[Value], right: &[Value]) -> Ordering {
+    left.iter().zip(right).fold(Equal, |order, (left, right)| order.then(compare(left, right)))
+}
+
+fn row(index: &Index, key: &[u8], value: &[u8]) -> Option<Row> {
+    key.strip_prefix(index.prefix.as_bytes())?;
+    let record = serde_json::from_slice(value).ok().filter(Value::is_object)?;
+    let field = |path: &&str| path.split('.').fold(&record, |parent, name| &parent[name]).clone();
+    Some((index.fields.iter().map(field).collect(), key.to_vec()))
+}
+
+/// Returns the rows that start with these values.
+fn rows(index: &Index, store: &Store, start: &[Value]) -> Vec<Row> {
+    let all = store.iter().filter_map(|(key, value)| row(index, key, value));
+    all.filter(|(values, _)| compare_all(values, start) == Equal).collect()
+}
+
+/// Ends the call unless each index can hold the stored record of a key.
+pub(super) fn check(indexes: &[Index], store: &Store, key: &[u8]) {
+    for index @ Index { name, fields, .. } in indexes {
+        let Some((values, _)) = row(index, key, &store[key]) else { continue };
+        if let Some((path, value)) = fields.iter().zip(&values).find(|(_, it)| it.is_array() || it.is_object()) {
+            let kind = if value.is_array() { "an array" } else { "an object" };
+            trap(format!("the index {name} cannot hold a record: its field {path} is {kind}"));
+        }
+        if index.is_unique && !values.contains(&Value::Null) && rows(index, store, &values).len() > 1 {
+            reject(format!("the unique index {name} already has a record with this {}", fields.join(" and ")));
+        }
+    }
+}
+
+pub(super) fn search(index: &Index, store: &Store, search: &[u8]) -> (Vec<Entry>, String) {
+    let search: Value = serde_json::from_slice(search).expect("the SDK has made the search");
+    let equal = search["equal"].as_array().expect("the SDK has made the search");
+    let order = |left: &Row, right: &Row| {
+        let order = compare_all(&left.0, &right.0).then(left.1.cmp(&right.1));
+        if search["reverse"] == true { order.reverse() } else { order }
+    };
+    let last = search["cursor"].as_str().filter(|cursor| !cursor.is_empty());
+    let last: Option<Row> =
+        last.map(|cursor| serde_json::from_str(cursor).unwrap_or_else(|_| reject("invalid cursor")));
+    let mut rows = rows(index, store, equal);
+    rows.retain(|row| {
+        let value = row.0.get(equal.len()).unwrap_or(&Value::Null);
+        let holds = |(name, orders): (&str, [Ordering; 2])| {
+            let bound = &search[name];
+            bound.is_null() || (type_of(bound) == type_of(value) && orders.contains(&compare(value, bound)))
+        };
+        [("gt", [Greater; 2]), ("gte", [Greater, Equal]), ("lt", [Less; 2]), ("lte", [Less, Equal])]
+            .into_iter()
+            .all(holds)
+            && search["prefix"].as_str().is_none_or(|start| value.as_str().is_some_and(|it| it.starts_with(start)))
+            && last.as_ref().is_none_or(|last| order(row, last) == Greater)
+    });
+    rows.sort_by(order);
+    let limit = search["limit"].as_u64().unwrap_or(100).max(1) as usize;
+    let cursor = if rows.len() > limit { json!(rows[limit - 1]).to_string() } else { String::new() };
+    (rows.into_iter().take(limit).map(|(_, key)| (key.clone(), store[&key].clone())).collect(), cursor)
+}

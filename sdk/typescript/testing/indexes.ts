@@ -1,0 +1,81 @@
+/** Searches and checks the indexes of a test service by reading all their records. */
+
+import type { Index, Scalar, Search } from "../indexes.ts";
+import { fromJson, toJson } from "../json.ts";
+
+/** The values of a record's fields, and then its key in hexadecimal. */
+type Row = (Scalar | null)[];
+type Store = Map<string, Uint8Array>;
+type Fail = (code: string, detail: string) => never;
+
+const TYPES = ["object", "boolean", "number", "string"];
+const typeOf = (value: unknown) => TYPES.indexOf(typeof value === "bigint" ? "number" : typeof value);
+const hex = (text: string) => Buffer.from(text).toString("hex");
+
+function compare(left: Row, right: Row): number {
+  for (const [position, value] of left.entries()) {
+    const [a, b] = [value, right[position]].map((it) => (typeof it === "string" ? hex(it) : (it ?? 0))) as [0, 0];
+    const order = typeOf(value) - typeOf(right[position] ?? null) || Number(a > b) - Number(a < b);
+    if (order) return order;
+  }
+  return 0;
+}
+
+function parse(json: Uint8Array): unknown {
+  try {
+    return fromJson(json);
+  } catch {
+    return undefined;
+  }
+}
+
+const isObject = (value: unknown) => typeof value === "object" && value !== null && !Array.isArray(value);
+
+function rowOf({ prefix, fields }: Index, key: string, value: Uint8Array): Row | undefined {
+  const record = key.startsWith(hex(prefix)) ? parse(value) : undefined;
+  const member = (parent: unknown, name: string) =>
+    isObject(parent) && Object.hasOwn(parent as object, name) ? (parent as Record<string, unknown>)[name] : null;
+  return isObject(record) ? [...(fields.map((path) => path.split(".").reduce(member, record)) as Row), key] : undefined;
+}
+
+function rowsOf(index: Index, store: Store): Row[] {
+  return [...store].map(([key, value]) => rowOf(index, key, value)).filter((row) => row !== undefined);
+}
+
+/** Fails unless each index can hold the stored record of a key. */
+export function check(indexes: Record<string, Index>, store: Store, key: string, fail: Fail): void {
+  for (const [name, index] of Object.entries(indexes)) {
+    const values = rowOf(index, key, store.get(key) as Uint8Array)?.slice(0, -1) ?? [null];
+    const nested = values.findIndex((value) => typeof value === "object" && value !== null);
+    if (nested >= 0) {
+      const kind = Array.isArray(values[nested]) ? "an array" : "an object";
+      fail("trapped", `the index ${name} cannot hold a record: its field ${index.fields[nested]} is ${kind}`);
+    }
+    const isDuplicate = (row: Row) => row.at(-1) !== key && compare(values, row) === 0;
+    if (index.unique && !values.includes(null) && rowsOf(index, store).some(isDuplicate)) {
+      fail("rejected", `the unique index ${name} already has a record with this ${index.fields.join(" and ")}`);
+    }
+  }
+}
+
+/** Returns the keys of a page in hexadecimal, and the next cursor. */
+export function search(index: Index, store: Store, wanted: Search, fail: Fail): [keys: string[], cursor: string] {
+  const [equal, limit, sign] = [[...(wanted.equal ?? [])], wanted.limit ?? 100, wanted.reverse ? -1 : 1];
+  const last = wanted.cursor ? parse(Buffer.from(String(wanted.cursor), "hex")) : [];
+  if (!Array.isArray(last)) fail("rejected", "invalid cursor");
+  const isWithin = (row: Row) => {
+    const value = row[equal.length] ?? null;
+    const holds = (bound: Scalar | null | undefined, ...orders: number[]) =>
+      bound === undefined ||
+      bound === null ||
+      (typeOf(bound) === typeOf(value) && orders.includes(compare([value], [bound])));
+    const hasPrefix =
+      typeof wanted.prefix !== "string" || (typeof value === "string" && value.startsWith(wanted.prefix));
+    const isBounded =
+      holds(wanted.gt, 1) && holds(wanted.gte, 0, 1) && holds(wanted.lt, -1) && holds(wanted.lte, 0, -1);
+    return compare(equal, row) === 0 && hasPrefix && isBounded && (last.length === 0 || sign * compare(row, last) > 0);
+  };
+  const rows = rowsOf(index, store).filter(isWithin);
+  const page = rows.sort((a, b) => sign * compare(a, b)).slice(0, limit);
+  return [page.map((row) => row.at(-1) as string), rows.length > limit ? hex(toJson(page.at(-1))) : ""];
+}
