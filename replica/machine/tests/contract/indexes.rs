@@ -214,10 +214,13 @@ fn export_carries_the_indexes() {
     assert_eq!(copy.executor().stats().state_bytes, original.executor().stats().state_bytes);
 }
 
+/// A row, and maybe a price.
+type Seat = (i8, Option<i8>);
+
 #[derive(Clone, Debug)]
 enum Step {
-    /// The keys with their rows and prices, and whether the call then fails.
-    Write(Vec<(u8, Option<(i8, Option<i8>)>)>, bool),
+    /// The keys with their new records, and whether the call then fails.
+    Write(Vec<(u8, Option<Seat>)>, bool),
     Declare(bool),
     Tick,
     Restart,
