@@ -273,7 +273,7 @@ fn explain(store: &mut Store<Host>, program: &Program, call: Call<'_>, error: &w
     let admission = store.data().log.admit(LogKind::Trap);
     if admission != Admission::Nothing {
         let cause = match &failure {
-            // The host adds its steps to the guest's after the handler has returned, so there is no stack.
+            // The host adds its steps to the guest's after the handler has returned, so no frames remain.
             Some(failure @ Failure { code: FailureCode::OutOfSteps, .. }) if frames.is_empty() => {
                 format!("{failure}, by the time that the handler returned")
             }

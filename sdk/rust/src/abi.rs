@@ -9,8 +9,10 @@ use std::cell::RefCell;
 use std::sync::Once;
 use std::{panic, ptr};
 
+use serde_json::json;
+
 use crate::context::Entry;
-use crate::{Answer, Caller, Context, Machine, Message, Rejection, Result, Role};
+use crate::{Answer, Caller, Context, Index, Machine, Message, Rejection, Result, Role};
 
 mod imports {
     #[link(wasm_import_module = "lockstep:machine/host@0.3.0")]
@@ -266,10 +268,18 @@ pub unsafe fn on_timer<M: Machine>(mut context: Context, name: *mut u8, length: 
 
 pub unsafe fn migrate<M: Machine>(mut context: Context) -> *const usize {
     if !M::INDEXES.is_empty() {
-        let declaration = crate::index::declaration(M::INDEXES);
+        let declaration = declaration(M::INDEXES);
         unsafe { imports::declare_indexes(declaration.as_ptr(), declaration.len()) }
     }
     finish(M::migrate(&mut context).map(|()| Vec::new()))
+}
+
+/// Returns the argument of the host's `declare-indexes`. A repeated name stays, so that the host reports it.
+fn declaration(indexes: &[Index]) -> String {
+    let member = |it: &Index| {
+        format!("{}:{}", json!(it.name), json!({ "prefix": it.prefix, "fields": it.fields, "unique": it.is_unique }))
+    };
+    format!("{{{}}}", indexes.iter().map(member).collect::<Vec<_>>().join(","))
 }
 
 pub unsafe fn describe<M: Machine>(_: Context) -> *const usize {

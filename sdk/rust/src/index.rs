@@ -1,7 +1,6 @@
 //! The types with which a machine declares and searches indexes.
 
 use serde::Serialize;
-use serde_json::json;
 
 use crate::encoding::to_json;
 
@@ -24,15 +23,6 @@ impl Index {
     pub const fn unique(self) -> Self {
         Index { is_unique: true, ..self }
     }
-}
-
-/// Returns the argument of the host's `declare-indexes`. A repeated name stays, so that the host reports it.
-#[cfg_attr(not(target_family = "wasm"), allow(dead_code))]
-pub(crate) fn declaration(indexes: &[Index]) -> String {
-    let member = |it: &Index| {
-        format!("{}:{}", json!(it.name), json!({ "prefix": it.prefix, "fields": it.fields, "unique": it.is_unique }))
-    };
-    format!("{{{}}}", indexes.iter().map(member).collect::<Vec<_>>().join(","))
 }
 
 /// A range of an index, and the page of it to return. A bound or a cursor that is `None` has no effect.

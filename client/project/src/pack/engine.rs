@@ -12,7 +12,7 @@ const GUEST_STACK_BYTES: usize = 16 << 20;
 /// The stack of a thread that runs the code.
 const STACK_BYTES: usize = GUEST_STACK_BYTES + (2 << 20);
 
-/// Calls `compile` with an engine that counts fuel. Winch is about ten times as fast as Cranelift, but lacks some
+/// Calls `compile` with an engine that counts fuel. Winch compiles much faster than Cranelift, but lacks some
 /// instructions and processors.
 pub(super) fn compile<T>(compile: impl Fn(&Engine) -> Result<T>) -> Result<T> {
     let mut config = Config::new();

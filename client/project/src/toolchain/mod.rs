@@ -77,9 +77,12 @@ fn cached(name: &str, install: impl FnOnce(&Path) -> Result<(), Error>) -> Resul
 /// Returns the cache's directory for the base of an interpreter, which depends on these inputs. See
 /// [`crate::pack::interpreter`].
 fn cached_base(name: &str, inputs: &[&str], build: impl FnOnce(&Path) -> Result<(), Error>) -> Result<PathBuf, Error> {
-    let digest = Sha256::digest(inputs.join("\0"));
-    let suffix: String = digest[..6].iter().map(|byte| format!("{byte:02x}")).collect();
-    cached(&format!("{name}-{suffix}"), build)
+    cached(&format!("{name}-{}", &sha256(inputs.join("\0").as_bytes())[..12]), build)
+}
+
+/// Returns a digest in hexadecimal.
+fn sha256(content: &[u8]) -> String {
+    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {

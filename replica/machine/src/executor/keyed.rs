@@ -53,7 +53,7 @@ impl Run<'_> {
         let before = self.context.sequence;
         let result = request.map_or(Err(FailureCode::DiskFull.into()), |request| self.request(request));
         // A request that never reached the machine may be sent again with the same key, and so may one that has met a
-        // building index. A refusal is final, because the client is told that no copy of its request will be executed.
+        // building index. A refusal is final, because it promises that no copy of the request will be executed.
         let must_wait = self.system.has_indexes() && result.as_ref().is_err_and(|it| it.code == FailureCode::Busy);
         let outcome = result.into();
         if (self.context.sequence != before && !must_wait) || request.is_none() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_types::Failure;
 
 use super::catalog::{Index, State};
-use super::{Indexes, cannot_index, search_steps, under};
+use super::{Indexes, cannot_index, search_steps};
 use crate::store::Store;
 
 /// The most records or entries in a batch.
@@ -49,7 +49,7 @@ impl Indexes {
             (index.state, result) = self.add_batch(index, last, records);
         } else {
             let start = index.start();
-            let entries: Vec<_> = under(&self.tables, &start).take(BATCH_KEYS).map(|(_, it)| it.clone()).collect();
+            let entries: Vec<_> = self.tables.under(&start).take(BATCH_KEYS).map(|(_, it)| it.clone()).collect();
             entries.iter().for_each(|entry| self.remove(entry.key()));
             if entries.len() < BATCH_KEYS {
                 catalog.remove(position);

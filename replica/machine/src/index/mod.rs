@@ -17,7 +17,6 @@ mod json;
 mod order;
 mod search;
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use lockstep_types::quota::ENTRY_OVERHEAD;
@@ -27,7 +26,7 @@ pub use catalog::INDEXES_MAX;
 use catalog::{CATALOG_MAX, Definition, Head, Index, State};
 pub use search::Found;
 
-use crate::store::{Store, Value};
+use crate::store::Store;
 use crate::transaction::misuse;
 
 /// The table of the entries. The value of each is the size of its head, in two bytes.
@@ -50,7 +49,7 @@ pub(crate) struct Indexes {
     pub tables: Store,
     /// The size of all entries, as the quota counts it.
     pub bytes: u64,
-    /// The work that nobody has been charged for yet.
+    /// The steps that are not yet counted in the call or the block.
     pub steps: u64,
     pub phase: Phase,
 }
@@ -60,7 +59,7 @@ pub(crate) struct Indexes {
 pub(crate) enum Phase {
     /// A migration has neither declared its indexes nor written.
     Declaring,
-    /// The rest of a migration, or a repair. These must be able to remove what stops a build, so they do not wait for it.
+    /// The rest of a migration, or a repair. These may have to remove what stops a build, so they do not wait for it.
     Repairing,
     Serving,
 }
@@ -102,7 +101,7 @@ impl Indexes {
             let id = (0..CATALOG_MAX as u32).find(|id| catalog.iter().all(|index| index.id != *id));
             let id = id.filter(|_| catalog.len() < CATALOG_MAX);
             let id = id.ok_or_else(|| misuse(CANNOT_DECLARE, "too many earlier ones are still being removed"))?;
-            let is_empty = under(records, definition.prefix.as_bytes()).next().is_none();
+            let is_empty = records.under(definition.prefix.as_bytes()).next().is_none();
             catalog.push(Index { id, definition, state: if is_empty { State::Ready } else { State::Building(None) } });
         }
         self.phase = Phase::Repairing;
@@ -158,7 +157,7 @@ impl Indexes {
             return Err(cannot_index(index, "its fields and its key together are larger than 4 KiB"));
         }
         let must_be_unique = index.definition.is_unique && !head.has_null;
-        if must_be_unique && under(&self.tables, &head.bytes).any(|(other, _)| other != entry) {
+        if must_be_unique && self.tables.under(&head.bytes).any(|(other, _)| other != entry) {
             let Definition { name, fields, .. } = &index.definition;
             let fields = fields.join(" and ");
             return Err(Failure::rejected(format!("the unique index {name} already has a record with this {fields}")));
@@ -201,10 +200,6 @@ pub(crate) fn entry_bytes(entry: &[u8]) -> u64 {
 /// Returns the end of the record's key in an entry, or `None` if the entry is malformed.
 pub(crate) fn suffix_of<'a>(entry: &'a [u8], value: &[u8]) -> Option<&'a [u8]> {
     entry.get(usize::from(u16::from_be_bytes(value.try_into().ok()?))..)
-}
-
-fn under<'a>(store: &'a Store, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Value)> {
-    store.range(Bound::Included(prefix), Bound::Unbounded).take_while(move |(key, _)| key.starts_with(prefix))
 }
 
 fn search_steps(index: &Index, record: &[u8]) -> u64 {

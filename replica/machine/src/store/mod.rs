@@ -174,6 +174,11 @@ impl Store {
         self.entries.range(start, end).map(|entry| (entry.key(), entry))
     }
 
+    /// Iterates over the entries whose keys start with `prefix`, in key order.
+    pub(crate) fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Value)> {
+        self.range(Bound::Included(prefix), Bound::Unbounded).take_while(move |(key, _)| key.starts_with(prefix))
+    }
+
     /// Iterates over the entries below `end` and down to `start`, from the highest key.
     pub fn range_back<'a>(
         &'a self,

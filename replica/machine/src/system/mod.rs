@@ -272,8 +272,7 @@ impl System {
 
     /// Iterates over the entries with a prefix, without the prefix in their keys.
     fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Value)> {
-        let entries = self.store.range(Bound::Included(prefix), Bound::Unbounded);
-        entries.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value)))
+        self.store.under(prefix).map(|(key, value)| (&key[prefix.len()..], value))
     }
 
     fn decoded<T>(&self, key: &[u8], read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>) -> Option<T> {

@@ -1,4 +1,4 @@
-//! An index always agrees with its records, and nobody reads one that is half built.
+//! An index always agrees with its records, and a search fails while it is half built.
 
 use std::collections::BTreeMap;
 

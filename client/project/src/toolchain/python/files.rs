@@ -1,6 +1,7 @@
 //! Answers the questions of `lockstep_loader.py` about files, the time and random bytes.
 //!
-//! A question is a word, a space and its subject, usually a path. An answer is `=` and the result, or the name of an error number.
+//! A question is a word, a space and its subject, usually a path. An answer is `=` and the result, or the name of an
+//! error number.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -15,6 +16,7 @@ use sha2::{Digest, Sha256};
 use wasmtime::{Result, bail};
 
 use crate::pack::interpreter::Outside;
+use crate::toolchain::sha256;
 
 /// componentize-py links such a file into the component, or generates code for it.
 const TOOL_FILES: [&str; 2] = ["-wasm32-wasi.so", "componentize-py.toml"];
@@ -94,7 +96,7 @@ impl Files {
     }
 
     fn bytecode_of(&self, path: &[u8]) -> PathBuf {
-        self.bytecode.join(Sha256::digest(path)[..16].iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        self.bytecode.join(&sha256(path)[..32])
     }
 }
 
