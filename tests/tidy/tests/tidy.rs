@@ -13,6 +13,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("lockstep-guests", &[]),
     ("lockstep-s3", &[]),
     ("lockstep-tls", &[]),
+    ("lockstep-users", &[]),
     ("lockstep-consensus", &["lockstep-types"]),
     ("lockstep-proof", &["lockstep-types"]),
     ("lockstep-bft", &["lockstep-consensus", "lockstep-proof", "lockstep-types"]),

@@ -1,0 +1,10 @@
+//! Tests the settings, discovery and tokens through the public API.
+
+mod discovery;
+mod settings;
+mod tokens;
+
+/// Returns keys, and a token for each algorithm, that another library made.
+fn vectors() -> serde_json::Value {
+    serde_json::from_str(include_str!("vectors.json")).unwrap()
+}
