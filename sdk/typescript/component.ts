@@ -6,13 +6,13 @@ import "./utf8.ts";
 import host from "lockstep:machine/host@0.3.0";
 import { createConsole } from "./console.ts";
 import { type Call, Context, type Entry } from "./context.ts";
+import { checkDescription, describeRoutes } from "./description.ts";
 import { toBytes, toText } from "./encoding.ts";
 import { installGlobals, show } from "./globals.ts";
 import { activate, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
 import { Answer, type Answered } from "./messages.ts";
 import { setNative } from "./native.ts";
 import { complete, mayHaveWork } from "./promises.ts";
-import { describeRoutes } from "./routes.ts";
 import { noteFailure } from "./stack.ts";
 
 let machine: Machine = {};
@@ -24,6 +24,7 @@ export function register(load: () => Promise<{ default?: Machine }>): void {
   if (typeof load !== "function") throw new Error("this SDK needs version 0.1.2 or later of the lockstep program");
   const exported = complete(load, false).default;
   if (!exported) throw new Error("machine.ts must export a machine as its default");
+  checkDescription(exported);
   machine = exported;
 }
 

@@ -2,10 +2,12 @@
 
 import { type Data, keyToText, toBytes, toText } from "./encoding.ts";
 import type { Page, Search } from "./indexes.ts";
-import { decode, encode, toJson } from "./json.ts";
+import { decode, encode, fromJson, toJson } from "./json.ts";
 import type { Machine } from "./machine.ts";
 import { type Request, type Sent, toSent, type WithForm } from "./messages.ts";
 import { native } from "./native.ts";
+import { Rejection } from "./rejection.ts";
+import { type Hash, isData, isSignature } from "./signatures.ts";
 import { keyAfter, toOrdered, Writes } from "./writes.ts";
 
 /** The first page of a loop is small, because many loops need only one entry. */
@@ -47,6 +49,14 @@ export interface IndexHost extends DeadlineHost {
   search(index: string, search: Uint8Array): [entries: Entry[], cursor: string];
 }
 
+/** What a host must also implement for users, signatures and schedules. */
+export interface WebHost extends IndexHost {
+  callerClaims(): Uint8Array;
+  hmac(hash: string, key: Uint8Array, data: Uint8Array): Uint8Array;
+  setSchedule(name: Uint8Array, cron: string, zone: string): void;
+  cancelSchedule(name: Uint8Array): void;
+}
+
 /** The direction of a loop over keys. */
 export interface Direction {
   /** Whether the highest key comes first. */
@@ -55,10 +65,23 @@ export interface Direction {
 
 /** The verified identity behind a call. */
 export interface Caller {
-  /** The common name of a certificate, or a signing key in hexadecimal. It is empty for `anonymous` and `system`. */
+  /** The common name of a certificate, a signing key in hexadecimal, or the id of a user. It is otherwise empty. */
   readonly name: string;
-  /** A caller without either is `anonymous`. Timers, answers, migrations and backfills run as `system`. */
-  readonly role: "anonymous" | "read" | "write" | "admin" | "system";
+  /**
+   * A caller without any of those is a `guest` on the web port, and `anonymous` elsewhere. Timers, answers, migrations
+   * and backfills run as `system`.
+   */
+  readonly role: "anonymous" | "read" | "write" | "admin" | "system" | "user" | "guest";
+}
+
+/** A caller with a valid bearer token. */
+export interface User {
+  /** Is `ISSUER#SUBJECT`. Use it in keys, because a subject is unique only within its issuer. */
+  readonly id: string;
+  readonly issuer: string;
+  readonly subject: string;
+  /** The claims of the token that the service's configuration selects. */
+  readonly claims: Readonly<Record<string, unknown>>;
 }
 
 /** The `context` record of `machine.wit`. */
@@ -106,15 +129,38 @@ export class Context {
     context.#live().declareIndexes?.(toBytes(toJson(indexes ?? {})));
   }
 
-  #live(): IndexHost {
+  #live(): WebHost {
     if (!this.#host) throw new Error("the context belongs to a call that has ended");
-    return this.#host as IndexHost;
+    return this.#host as WebHost;
   }
 
   /** Who made the request. */
   get caller(): Caller {
     const [name, role] = this.#live().caller();
     return { name, role };
+  }
+
+  /** The user who made the request. For any other caller, this throws a rejection with the status 401. */
+  get user(): User {
+    const [id, role] = this.#live().caller();
+    if (role !== "user")
+      throw new Rejection({ code: "unauthenticated", message: "the caller is not a user" }, { status: 401 });
+    const [split, claims] = [id.indexOf("#"), fromJson(this.#live().callerClaims()) as User["claims"]];
+    return { id, issuer: id.slice(0, split), subject: id.slice(split + 1), claims };
+  }
+
+  /** Returns the HMAC of the data. */
+  hmac(hash: Hash, key: Data, data: Data): Uint8Array {
+    return this.#live().hmac(String(hash).toWellFormed(), toBytes(key), toBytes(data));
+  }
+
+  /**
+   * Returns whether a signature is the HMAC of the data, as bytes or in hexadecimal or base64. The comparison takes
+   * constant time. The result is false if the key is empty, or if anything is missing or malformed.
+   */
+  verifyHmac(hash: Hash, key: Data | null | undefined, data: Data, signature: Data | null | undefined): boolean {
+    if (!isData(key) || key.length === 0 || !isData(data) || !isData(signature)) return false;
+    return isSignature(this.hmac(hash, key, data), signature);
   }
 
   /** Returns a random number from 0 up to but excluding 1. The series differs for each `sequence`, and is not secret. */
@@ -279,6 +325,19 @@ export class Context {
   /** Cancels a timer, if it is set. */
   cancelTimer(name: string): void {
     this.#live().cancelTimer(toBytes(name));
+  }
+
+  /**
+   * Makes Lockstep call `onTimer` at each time that matches the five fields of `cron` in a time zone. This replaces a
+   * schedule of the same name. An equal one stays as it is, so `migrate` may set it.
+   */
+  setSchedule(name: string, cron: string, zone = "UTC"): void {
+    this.#live().setSchedule(toBytes(name), String(cron).toWellFormed(), String(zone).toWellFormed());
+  }
+
+  /** Cancels a schedule, if it is set. */
+  cancelSchedule(name: string): void {
+    this.#live().cancelSchedule(toBytes(name));
   }
 
   /**

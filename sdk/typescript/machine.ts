@@ -1,9 +1,12 @@
 /** The handlers of a state machine. */
 
 import { Context, type Entry } from "./context.ts";
-import { type Data, toBytes, toText } from "./encoding.ts";
+import { type Data, toBytes } from "./encoding.ts";
 import type { Index } from "./indexes.ts";
 import type { Answer } from "./messages.ts";
+import { Rejection } from "./rejection.ts";
+
+export { Rejection };
 
 /** Answers a request. */
 export type Handler = (context: Context, request: Uint8Array) => Data;
@@ -41,17 +44,6 @@ export interface Backfill {
   each: (context: Context, key: Uint8Array, value: Uint8Array) => void;
   /** Runs after the last key. */
   done?: (context: Context) => void;
-}
-
-/** Rejects a request. The client gets the detail. Any other exception counts as a bug, and fails the call as a trap. */
-export class Rejection extends Error {
-  override readonly name = "Rejection";
-  readonly detail: Uint8Array;
-
-  constructor(detail: Data) {
-    super(typeof detail === "string" ? detail : toText(detail));
-    this.detail = toBytes(typeof detail === "string" ? detail.toWellFormed() : detail);
-  }
 }
 
 /** Calls the handler for a timer. Only hosts need this function. */

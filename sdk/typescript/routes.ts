@@ -1,8 +1,9 @@
 /** Dispatches JSON requests of the form `{"name": {…}}`, and describes their routes. */
 
 import type { Context } from "./context.ts";
+import { descriptionOf, requireDescription, setDescription } from "./description.ts";
 import { decode, encode, toJson } from "./json.ts";
-import { type AsyncHandler, andThen, type Handler, type Machine, Rejection } from "./machine.ts";
+import { type AsyncHandler, andThen, type Handler, Rejection } from "./machine.ts";
 import { type Fit, Mismatch, traitsOf } from "./schema.ts";
 import { boolean, type Fields, integer, object, type Shape, string, type Type } from "./types.ts";
 
@@ -17,22 +18,20 @@ type HandlerOf<R extends Record<string, Route>> = true extends { [N in keyof R]:
   ? AsyncHandler
   : Handler;
 
-/** What the service's OpenAPI document says about a route, apart from its fields. */
+/** Who may call a route from the web: callers with a valid token, or also guests. */
+export type Access = "users" | "anyone";
+
+/** What the machine's description says about a route, apart from its fields. */
 export interface RouteOptions<Reply = unknown> {
+  /** Without this, the route is closed to users and guests. Other callers reach every route. */
+  access?: Access;
   description?: string;
   /** A reply loses the fields that this type lacks, and fails the call if it does not fit otherwise. */
   reply?: Type<Reply>;
 }
 
 /** Accepts the literals of a handler, which the compiler infers as constants. */
-type Frozen<T> = T extends object ? { readonly [Name in keyof T]: Frozen<T[Name]> } : T;
-
-/** The part of the machine's description that each result of `route` and `dispatch` gives. */
-const DESCRIPTION = Symbol("description");
-
-type Described = { [DESCRIPTION]?: () => object };
-
-const descriptionOf = (handler?: object) => (handler as Described | undefined)?.[DESCRIPTION]?.();
+export type Frozen<T> = T extends object ? { readonly [Name in keyof T]: Frozen<T[Name]> } : T;
 
 /** Returns a route that rejects a body unless it has exactly these fields. */
 export function route<F extends Fields, Reply = unknown>(
@@ -47,18 +46,24 @@ export function route<F extends Fields, Declared, const Reply extends Frozen<Dec
 export function route<F extends Fields>(
   fields: F,
   handler: (context: Context, request: Shape<F>) => unknown,
-  { description, reply }: RouteOptions = {},
+  { access, description, reply }: RouteOptions = {},
 ): Route {
+  if (access !== undefined) {
+    // The build checks no types.
+    if (access !== "users" && access !== "anyone") throw new TypeError(`access is ${access}, not "users" or "anyone"`);
+    requireDescription();
+  }
   const check = object(fields);
   const fitsAsItIs = recognizer(fields);
   const finish = reply && fitReply.bind(null, traitsOf(reply).fit);
-  const checked: Route & Described = (context, body, name) => {
+  const checked: Route = (context, body, name) => {
     const result = handler(context, fitsAsItIs?.(body) ? (body as Shape<F>) : check(body, name));
     return finish ? andThen(result, finish) : result;
   };
-  const schemaOf = (type?: object) => type && traitsOf(type).schema();
-  checked[DESCRIPTION] = () => ({ description, request: schemaOf(check), reply: schemaOf(reply) });
-  return checked;
+  return setDescription(checked, (definitions) => {
+    const schemaOf = (type?: object) => type && traitsOf(type).schema(definitions);
+    return { access, description, request: schemaOf(check), reply: schemaOf(reply) };
+  });
 }
 
 /** The result of `typeof` for the types that {@link recognizer} knows. */
@@ -98,7 +103,7 @@ export function dispatch<R extends Record<string, Route>>(routes: R): HandlerOf<
 export function dispatch(routes: Record<string, Route>): AsyncHandler {
   const byName = new Map(Object.entries(routes));
   const names = [...byName.keys()].sort().join(", ");
-  const dispatcher: AsyncHandler & Described = (context, request) => {
+  const dispatcher: AsyncHandler = (context, request) => {
     const envelope = toEnvelope(request);
     const keys = Object.keys(envelope);
     if (keys.length !== 1) {
@@ -109,13 +114,9 @@ export function dispatch(routes: Record<string, Route>): AsyncHandler {
     if (!handler) throw new Rejection(`invalid request: unknown name ${toJson(name)}; expected one of: ${names}`);
     return andThen(handler(context, envelope[name], name), encodeReply);
   };
-  dispatcher[DESCRIPTION] = () => Object.fromEntries([...byName].map(([name, it]) => [name, descriptionOf(it) ?? {}]));
-  return dispatcher;
-}
-
-/** Returns the result of `describe` in `machine.wit`. Only hosts need this function. */
-export function describeRoutes(machine: Machine): string {
-  return JSON.stringify({ calls: descriptionOf(machine.apply), queries: descriptionOf(machine.query) });
+  return setDescription(dispatcher, (definitions) =>
+    Object.fromEntries([...byName].map(([name, it]) => [name, descriptionOf(it, definitions) ?? {}])),
+  );
 }
 
 function encodeReply(reply: unknown): string {

@@ -16,13 +16,16 @@ export class Mismatch extends Rejection {
 /** A JSON Schema of draft 2020-12. */
 export type Schema = Record<string, unknown>;
 
+/** The schemas of the named types in a description. */
+export type Definitions = Map<string, Schema>;
+
 /** Returns a part of a reply without its undeclared fields, or throws if it does not fit its type. */
 export type Fit = (value: unknown, path: string) => unknown;
 
 /** The description of a type. */
 export interface Traits {
-  /** Runs only when the machine describes itself. */
-  schema: () => Schema;
+  /** Refers to named types if it gets definitions to add them to. With `isInline`, it spells out the outermost type. */
+  schema: (definitions?: Definitions, isInline?: boolean) => Schema;
   /** Whether the type is known to reject a missing field. */
   isRequired: boolean;
   fit: Fit;

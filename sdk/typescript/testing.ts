@@ -6,12 +6,13 @@
  */
 
 import { type Caller, Context } from "./context.ts";
+import { checkDescription, describeRoutes } from "./description.ts";
 import { type Data, toBytes } from "./encoding.ts";
 import { encode, fromJson } from "./json.ts";
 import { activate, andThen, answer, callBackfill, callOnAnswer, fire, type Machine, Rejection } from "./machine.ts";
 import { Answer, type Content, encodeContent } from "./messages.ts";
 import { completeInNode } from "./node.ts";
-import { describeRoutes } from "./routes.ts";
+import { denial, GUEST, type TestCaller, user } from "./testing/callers.ts";
 import * as deliveries from "./testing/delivery.ts";
 import { type Message, problemOfResponse } from "./testing/message.ts";
 import {
@@ -20,12 +21,13 @@ import {
   type Event,
   Failure,
   type Job,
+  type Schedule,
   type State,
   Transaction,
   toHex,
 } from "./testing/transaction.ts";
 
-export { type Event, Failure, type Message };
+export { type Event, Failure, GUEST, type Message, type Schedule, type TestCaller, user };
 
 const START_MS = Date.UTC(2030, 0);
 const RETRY_MS = 5_000;
@@ -47,12 +49,19 @@ export class Service {
   readonly events: Event[] = [];
   /** The lines that `context.log` wrote. */
   readonly logs: string[] = [];
-  /** Who makes the following calls and queries. */
-  caller: Caller = { name: "", role: "anonymous" };
+  /** Who makes the following calls and queries. {@link user} and {@link GUEST} reach only the routes that are open. */
+  caller: TestCaller = { name: "", role: "anonymous" };
   /** The names that `context.send` accepts. */
   destinations: string[];
   #machine: Machine = {};
-  #state: State = { store: new Map(), jobs: new Map(), outbox: new Map(), lastMessage: 0, indexes: {} };
+  #state: State = {
+    store: new Map(),
+    jobs: new Map(),
+    outbox: new Map(),
+    lastMessage: 0,
+    indexes: {},
+    schedules: new Map(),
+  };
   #sequence = 0;
   #clock = 0;
   /** The sum of all advances, with the fractions that the clock does not show. */
@@ -136,6 +145,22 @@ export class Service {
     return this.#deliver(id, (delivery) => delivery);
   }
 
+  /** Returns the schedules that are set. {@link advance} does not fire them. */
+  schedules(): Schedule[] {
+    return this.#inOrder(() =>
+      [...this.#state.schedules].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, it]) => ({ ...it })),
+    );
+  }
+
+  /** Runs `onTimer` for one of {@link schedules} now. */
+  fireSchedule(name: string): void | Promise<void> {
+    return this.#inOrder(() => {
+      if (!this.#state.schedules.has(toHex(toBytes(name)))) throw new RangeError(`schedule ${name} is not set`);
+      this.#sequence++;
+      return this.#run(WRITE_BYTES_MAX, this.#version, (context) => fire(this.#machine, context, name));
+    });
+  }
+
   /** Returns the names of the running backfills. */
   backfills(): string[] {
     return this.#inOrder(() =>
@@ -160,6 +185,7 @@ export class Service {
   /** Activates other code. If its migration fails, the previous code stays active. */
   upgrade(machine: Machine): void | Promise<void> {
     return this.#inOrder(() => {
+      checkDescription(machine);
       this.#sequence++;
       const migrate = (context: Context, transaction: Transaction) =>
         andThen(activate(machine, context), () => transaction.buildIndexes());
@@ -275,6 +301,8 @@ export class Service {
       return reply;
     };
     return this.#inOrder(() => {
+      const problem = denial(this.#machine, kind, caller, toBytes(request));
+      if (problem) throw new Failure("permission_denied", problem);
       if (kind === "apply") this.#sequence++;
       const handler = (context: Context) => andThen(answer(this.#machine, kind, context, toBytes(request)), bounded);
       return this.#run(bytesMax, this.#version, handler, caller);

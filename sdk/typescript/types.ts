@@ -1,9 +1,10 @@
 /** Types that check requests and replies at run time, and from which the compiler infers their static types. */
 
+import { requireDescription } from "./description.ts";
 import { encode, fromJson } from "./json.ts";
 import { compile, isConstraint, supported } from "./keywords.ts";
 import { Rejection } from "./machine.ts";
-import { type Fit, isOwn, Mismatch, type Schema, setTraits, traitsOf } from "./schema.ts";
+import { type Fit, isOwn, Mismatch, type Schema, setTraits, type Traits, traitsOf } from "./schema.ts";
 
 /** Returns the value if it has the type, and rejects the request otherwise. `path` names the value in the message. */
 export type Type<T> = (value: unknown, path: string) => T;
@@ -102,8 +103,12 @@ export function oneOf<const T extends string>(...choices: T[]): Type<T> {
 /** The same type with more keywords in its schema, such as `description` or `minimum`. A value must satisfy them. */
 export function annotated<T>(type: Type<T>, keywords: Schema): Type<T> {
   const [convert, inner] = [guarded(type), traitsOf(type)];
-  const schema = () => supported({ ...inner.schema(), ...keywords });
-  if (!isConstraint(keywords)) return setTraits(convert.bind(null), { ...inner, schema });
+  const isNarrower = isConstraint(keywords);
+  const schema: Traits["schema"] = (definitions, isInline) => ({
+    ...inner.schema(definitions, isInline || isNarrower),
+    ...supported(keywords),
+  });
+  if (!isNarrower) return setTraits(convert.bind(null), { ...inner, schema });
   // These keywords decide which parts `additionalProperties` and `items` apply to.
   const { properties = {}, patternProperties, prefixItems } = schema();
   const declared = Object.fromEntries(Object.keys(properties as object).map((name) => [name, true]));
@@ -130,13 +135,33 @@ export function annotated<T>(type: Type<T>, keywords: Schema): Type<T> {
   return setTraits(check, { schema, isRequired: inner.isRequired, fit });
 }
 
+/** The same type, whose schema the description has once under this name. A generated client gets a type of that name. */
+export function named<T>(name: string, type: Type<T>): Type<T> {
+  if (typeof name !== "string" || !/^[\w.-]+$/.test(name)) {
+    throw new TypeError(`the name of a type must consist of letters, digits, -, _ or ., but is ${name}`);
+  }
+  requireDescription();
+  const inner = traitsOf(type);
+  const schema: Traits["schema"] = (definitions, isInline) => {
+    const content = inner.schema(definitions, isInline);
+    if (!definitions || isInline) return content;
+    if (JSON.stringify(definitions.get(name) ?? content) !== JSON.stringify(content)) {
+      throw new TypeError(`two different types have the name ${name}`);
+    }
+    definitions.set(name, content);
+    return { $ref: `#/$defs/${name}` };
+  };
+  return setTraits(guarded(type).bind(null), { ...inner, schema });
+}
+
 /** A value that may be missing or `null`. */
 export function optional<T>(type: Type<T>): Type<T | undefined> {
   const [convert, inner] = [guarded(type), traitsOf(type)];
   const check: Type<T | undefined> = (value, path) =>
     value === undefined || value === null ? undefined : convert(value, path);
   const fit: Fit = (value, path) => (value === undefined || value === null ? value : inner.fit(value, path));
-  return setTraits(check, { schema: () => ({ anyOf: [inner.schema(), { type: "null" }] }), isRequired: false, fit });
+  const schema: Traits["schema"] = (definitions) => ({ anyOf: [inner.schema(definitions), { type: "null" }] });
+  return setTraits(check, { schema, isRequired: false, fit });
 }
 
 /** An array. */
@@ -148,7 +173,7 @@ export function array<T>(item: Type<T>): Type<T[]> {
       Array.isArray(value) ? value.map((v, at) => convert(v, `${path}[${at}]`)) : mismatch(value, path, "an array");
   const fitItems = each(inner.fit);
   const fit: Fit = (value, path) => fitItems(toPlain(value), path);
-  const schema = () => ({ type: "array", items: inner.schema() });
+  const schema: Traits["schema"] = (definitions) => ({ type: "array", items: inner.schema(definitions) });
   return setTraits(each(guarded(item)), { schema, isRequired: true, fit });
 }
 
@@ -197,9 +222,9 @@ export function object<F extends Fields>(fields: F): Type<Shape<F>> {
     }
     return kept;
   };
-  const schema = () => ({
+  const schema: Traits["schema"] = (definitions) => ({
     type: "object",
-    properties: Object.fromEntries(members.map(({ name, schema }) => [name, schema()])),
+    properties: Object.fromEntries(members.map(({ name, schema }) => [name, schema(definitions)])),
     required: members.filter(({ isRequired }) => isRequired).map(({ name }) => name),
     additionalProperties: false,
   });

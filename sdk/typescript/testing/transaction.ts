@@ -1,10 +1,12 @@
 /** The state of a test service, and the host through which one call changes it. */
 
-import type { Caller, Entry, IndexHost } from "../context.ts";
-import { toText } from "../encoding.ts";
+import { createHmac } from "node:crypto";
+import type { Caller, Entry, WebHost } from "../context.ts";
+import { toBytes, toText } from "../encoding.ts";
 import type { Index, Search } from "../indexes.ts";
-import { fromJson } from "../json.ts";
+import { fromJson, toJson } from "../json.ts";
 import type { Sent } from "../messages.ts";
+import type { TestCaller } from "./callers.ts";
 import { type Delivery, isStopped } from "./delivery.ts";
 import * as indexes from "./indexes.ts";
 import { Message, problemOfMessage, sizeOfMessage } from "./message.ts";
@@ -25,11 +27,18 @@ export class Failure extends Error {
   readonly code: string;
   /** The machine's rejection or exception. */
   readonly detail: string;
+  /** The status of a rejection that has one. */
+  declare readonly status?: number;
+  /** The decoded body of such a rejection. */
+  declare readonly body?: unknown;
 
   constructor(code: string, detail = "", cause?: unknown) {
     super(`${code}: ${detail}`, { cause });
     this.code = code;
     this.detail = detail;
+    const [, status, body] =
+      (code === "rejected" && /^\{"lockstep\.status":(4\d\d),"body":(.+)\}$/s.exec(detail)) || [];
+    if (body) Object.assign(this, { status: Number(status), body: fromJson(body) });
   }
 }
 
@@ -37,6 +46,13 @@ export class Failure extends Error {
 export interface Event {
   topic: string;
   payload: Uint8Array;
+}
+
+/** The arguments of `context.setSchedule`. */
+export interface Schedule {
+  name: string;
+  cron: string;
+  zone: string;
 }
 
 /** A call that the service makes by itself, and repeats until it succeeds. */
@@ -55,6 +71,7 @@ export interface State {
   outbox: Map<number, Delivery>;
   lastMessage: number;
   indexes: Record<string, Index>;
+  schedules: Map<string, Schedule>;
 }
 
 /** What a call gets apart from the state. */
@@ -62,7 +79,7 @@ export interface Setting {
   clock: number;
   /** Is 0 in a query. */
   bytesMax: number;
-  caller: Caller;
+  caller: TestCaller;
   destinations: string[];
   logs: string[];
 }
@@ -76,12 +93,13 @@ export function answerJob(id: number, deadline: number): [key: string, job: Job]
 }
 
 /** The host of one call. It works on a copy of the state. */
-export class Transaction implements IndexHost, State {
+export class Transaction implements WebHost, State {
   readonly store: Map<string, Uint8Array>;
   readonly jobs: Map<string, Job>;
   readonly outbox: Map<number, Delivery>;
   lastMessage: number;
   indexes: Record<string, Index>;
+  readonly schedules: Map<string, Schedule>;
   readonly events: Event[] = [];
   /** An exceeded limit fails the call, even if the machine catches the exception. */
   failure: Failure | undefined;
@@ -94,6 +112,7 @@ export class Transaction implements IndexHost, State {
     this.outbox = new Map(state.outbox);
     this.lastMessage = state.lastMessage;
     this.indexes = state.indexes;
+    this.schedules = new Map(state.schedules);
     this.#setting = setting;
   }
 
@@ -167,6 +186,26 @@ export class Transaction implements IndexHost, State {
 
   caller(): [name: string, role: Caller["role"]] {
     return [this.#setting.caller.name, this.#setting.caller.role];
+  }
+
+  callerClaims(): Uint8Array {
+    return toBytes(toJson(this.#setting.caller.claims ?? {}));
+  }
+
+  hmac(hash: string, key: Uint8Array, data: Uint8Array): Uint8Array {
+    this.require(/^sha(1|256|512)$/.test(hash), "trapped", `cannot compute the HMAC: unknown hash "${hash}"`);
+    return new Uint8Array(createHmac(hash, key).update(data).digest());
+  }
+
+  setSchedule(name: Uint8Array, cron: string, zone: string): void {
+    this.cancelSchedule(name);
+    this.schedules.set(toHex(name), { name: toText(name), cron, zone });
+  }
+
+  cancelSchedule(name: Uint8Array): void {
+    this.#change(name.length);
+    this.require(name.length <= TIMER_NAME_BYTES_MAX, "key_too_large");
+    this.schedules.delete(toHex(name));
   }
 
   send(...sent: Sent): bigint {
