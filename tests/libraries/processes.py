@@ -23,6 +23,8 @@ DRIVERS = {
     "python": [os.environ.get("PYTHON", sys.executable), "driver.py"],
     "typescript": ["node", "driver.mjs"],
 }
+# The client for browsers has neither events nor certificates.
+CALLERS = {**DRIVERS, "browser": ["node", "driver.mjs", "browser"]}
 
 
 def run(*command: str | Path, cwd: Path = REPOSITORY) -> str:
@@ -53,7 +55,7 @@ class Driver:
     """
 
     def __init__(self, language: str, endpoints: list[str], **settings: object) -> None:
-        command = [*DRIVERS[language], json.dumps({"endpoints": endpoints, "timeoutMs": 60_000, **settings})]
+        command = [*CALLERS[language], json.dumps({"endpoints": endpoints, "timeoutMs": 60_000, **settings})]
         self.process = subprocess.Popen(command, cwd=APPLICATION, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
     def send(self, do: str, route: str = "r", **fields: object) -> None:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from processes import DRIVERS, Driver, eventually
+from processes import CALLERS, Driver, eventually
 from scripted import OK, STREAM, Scripted, error, page, replayed, response, with_header
 
 NO_LEADER = error(503, "no_leader")
@@ -38,7 +38,7 @@ def server() -> Iterator[Scripted]:
         yield server
 
 
-@pytest.fixture(scope="module", params=DRIVERS)
+@pytest.fixture(scope="module", params=CALLERS)
 def client(request: pytest.FixtureRequest, server: Scripted) -> Iterator[Driver]:
     with Driver(request.param, [server.address]) as client:
         yield client
@@ -101,6 +101,7 @@ def test_page_of_a_proxy_ends_no_query_and_no_stream(language: str) -> None:
                 assert (len(proxy.requests), len(replica.requests)) == (2, 1)
 
 
+@pytest.mark.parametrize("language", CALLERS)
 def test_client_stays_with_the_service_that_has_served_it(language: str) -> None:
     with (
         Scripted(of_service(OURS, OK), WRONG_SERVICE) as reused,
@@ -127,6 +128,7 @@ def test_new_client_uses_the_service_of_most_endpoints(language: str, do: str) -
         assert (services_named(foreign), foreign.questions) == ([OURS], 1)
 
 
+@pytest.mark.parametrize("language", CALLERS)
 def test_new_client_sends_nothing_while_two_services_are_level(language: str) -> None:
     with (
         Scripted(WRONG_SERVICE, service=OTHER) as foreign,
@@ -145,6 +147,7 @@ def test_release_that_names_no_service_is_asked_once(language: str) -> None:
         assert (old.questions, services_named(old)) == (2, [None, None])
 
 
+@pytest.mark.parametrize("language", CALLERS)
 def test_client_follows_a_restored_service_unless_a_call_is_uncertain(language: str, server: Scripted) -> None:
     with Driver(language, [server.address]) as client:
         server.play(of_service(OURS, OK), WRONG_SERVICE, of_service(OTHER, OK), b"", WRONG_SERVICE, OK)
@@ -191,7 +194,7 @@ def test_bad_request_is_not_sent(server: Scripted, client: Driver) -> None:
     assert server.requests == []
 
 
-def test_stream_resumes_after_its_last_complete_message(server: Scripted, client: Driver) -> None:
+def test_stream_resumes_after_its_last_complete_message(server: Scripted, language: str) -> None:
     large = "é\u2028" * 50_000
     server.play(
         STREAM + b"id: 4\n\n",
@@ -200,13 +203,15 @@ def test_stream_resumes_after_its_last_complete_message(server: Scripted, client
         STREAM + b'id: 7\n\nid: 8\ndata: {"topic":"b","payload":"%s"}\n\nevent: error\ndata: {}\n\n' % large.encode(),
         error(410, "compacted"),
     )
-    assert client.ok("watch", topic="a&b") == 4
-    assert client.ok("next", count=2) == [[5, "a", "ff00"], [8, "b", large.encode().hex()]]
-    assert client.fails("RefusedError", "next", count=1)["code"] == "compacted"
+    with Driver(language, [server.address]) as client:
+        assert client.ok("watch", topic="a&b") == 4
+        assert client.ok("next", count=2) == [[5, "a", "ff00"], [8, "b", large.encode().hex()]]
+        assert client.fails("RefusedError", "next", count=1)["code"] == "compacted"
     resumed = [request.path.removeprefix("/v1/events?topic=a%26b") for request in server.requests]
     assert resumed == ["", "&after=4", "&after=7", "&after=7", "&after=8"]
 
 
+@pytest.mark.parametrize("language", CALLERS)
 def test_deadline_follows_only_the_servers_clock(language: str, server: Scripted) -> None:
     with Driver(language, [server.address]) as client:
         previous, started = 0, time.monotonic()
@@ -219,6 +224,7 @@ def test_deadline_follows_only_the_servers_clock(language: str, server: Scripted
             previous = clock
 
 
+@pytest.mark.parametrize("language", CALLERS)
 def test_timeout_says_whether_the_call_may_have_arrived(language: str) -> None:
     with socket.socket() as port:
         port.bind(("127.0.0.1", 0))

@@ -97,7 +97,7 @@ def test_generated_client_is_typed_and_works(service: Service) -> None:
     run("openapi-typescript", f"http://{address}/v1/openapi.json", "--output", "bank.mts", cwd=APPLICATION)
     run("tsc", "--strict", "--skipLibCheck", "--module", "nodenext", "generated.mts", cwd=APPLICATION)
     output = run("node", "generated.mjs", f"http://{address}", cwd=APPLICATION)
-    assert json.loads(output) == [105, "rejected"]
+    assert json.loads(output) == [105, "rejected", True, 110]
 
 
 def test_certificate_decides_what_a_client_may_do(language: str, secure: Service) -> None:

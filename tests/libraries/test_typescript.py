@@ -1,6 +1,7 @@
-"""The values that the TypeScript library sends, and those that it refuses because JSON would change them."""
+"""What only the TypeScript library has: its checks of values, its entry for browsers, tokens and subscriptions."""
 
 import json
+import re
 
 from processes import APPLICATION, run
 from scripted import OK, Scripted
@@ -52,3 +53,16 @@ def test_other_values_are_sent() -> None:
     with Scripted(OK) as server:
         outcomes(server, [*(f'call("r", {value})' for value in SENT), """callRaw('{"r":"😀"}')"""])
         assert [json.loads(request.body)["r"] for request in server.requests] == [*SENT.values(), "😀"]
+
+
+def test_tokens_and_subscriptions() -> None:
+    run("node", "--test", "live.test.mjs", cwd=APPLICATION)
+
+
+def test_browser_entry_imports_only_files_beside_it() -> None:
+    names = ["./browser.js"]
+    for name in names:
+        source = (APPLICATION / "node_modules/lockstep-client/dist" / name).read_text()
+        names += set(re.findall(r'(?:from|import) ?\(?"([^"]+)"', source)) - set(names)
+        assert all(re.fullmatch(r"\./[a-z-]+\.js", it) for it in names), names
+    assert "./retry.js" in names

@@ -1,5 +1,8 @@
 /** The errors that callers see. Each class says what became of the request. */
 
+import { toText } from "./bytes.js";
+import { parseJson } from "./json.js";
+
 /** The base of this library's errors. */
 export class LockstepError extends Error {
   override readonly name: string = this.constructor.name;
@@ -9,6 +12,8 @@ export class LockstepError extends Error {
 export class MachineError extends LockstepError {
   /** The machine's own message. */
   readonly detail: string;
+  /** The JSON body of a rejection with a `status`. */
+  readonly body?: unknown;
 
   constructor(
     /** `rejected` if the machine returned an error, and otherwise a cause such as `trapped`. */
@@ -17,12 +22,19 @@ export class MachineError extends LockstepError {
     /** Whether the service has returned the stored result of the idempotency key, and not executed the call again. */
     readonly replayed = false,
     isOwnKey = false,
+    /** The HTTP status that the machine has given its rejection, if any. */
+    readonly status?: number,
   ) {
-    const detail = Buffer.from(detailBytes).toString();
+    const detail = toText(detailBytes);
     // With a random key, the stored result comes from an earlier attempt of the same call, so it is not stale.
     const note = replayed && isOwnKey ? "; this is the stored result of the idempotency key" : "";
     super(`${code}: ${JSON.stringify(detail)}${note}`);
     this.detail = detail;
+    try {
+      if (status) this.body = parseJson(detail);
+    } catch {
+      // A machine without an SDK can write any body, and `detail` still has it.
+    }
   }
 }
 

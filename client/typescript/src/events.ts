@@ -1,13 +1,11 @@
 /** Event streams, which resume on another endpoint without a gap or a duplicate. */
 
-import type { IncomingMessage } from "node:http";
-import { type Endpoint, RESPONSE_BYTES_MAX } from "./endpoint.js";
+import { bytesIn } from "./bytes.js";
+import type { Endpoint, HttpResponse } from "./endpoint.js";
 import { UnavailableError } from "./errors.js";
-import { bytesIn, fromJson } from "./json.js";
+import { fromJson } from "./json.js";
+import { messagesOf } from "./messages.js";
 import { PAUSE_MS_MAX, type Rotation, sleep } from "./retry.js";
-
-/** A server sends something every 10 seconds. */
-const SILENCE_MS_MAX = 15_000;
 
 export interface EventOptions {
   /** Selects the events whose topic has this prefix. */
@@ -40,7 +38,7 @@ type Messages = AsyncGenerator<[position: number, event?: MachineEvent], never>;
 export class EventStream implements AsyncIterable<MachineEvent> {
   readonly #closed = new AbortController();
   #position = 0;
-  #source?: { endpoint: Endpoint; response: IncomingMessage; messages: Messages };
+  #source?: { endpoint: Endpoint; response: HttpResponse; messages: Messages };
 
   private constructor(
     private readonly rotation: Rotation,
@@ -61,7 +59,7 @@ export class EventStream implements AsyncIterable<MachineEvent> {
   /** Ends the stream, and a loop that waits for it. */
   close(): void {
     this.#closed.abort();
-    this.#source?.response.destroy();
+    this.#source?.response.close();
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<MachineEvent, void> {
@@ -92,7 +90,7 @@ export class EventStream implements AsyncIterable<MachineEvent> {
     this.#source = await this.rotation.retry(undefined, this.#closed.signal, async (endpoint, options) => {
       const response = await endpoint.open(path, options);
       this.rotation.confirm(response);
-      const messages = messagesOf(response.setTimeout(SILENCE_MS_MAX, () => response.destroy()));
+      const messages = eventsOf(response);
       // The first message has only the position.
       [this.#position] = (await messages.next()).value;
       return { endpoint, response, messages };
@@ -104,19 +102,11 @@ export class EventStream implements AsyncIterable<MachineEvent> {
  * Yields the complete messages with an id. It skips the server's last message, which is an error, because the next
  * connection gets that error again if it lasts.
  */
-async function* messagesOf(response: IncomingMessage): Messages {
-  let rest = "";
-  for await (const chunk of response.setEncoding("utf8")) {
-    const messages = (rest + chunk).split("\n\n");
-    rest = messages.pop() ?? "";
-    for (const message of messages) {
-      const lines = message.split("\n");
-      const [id, data] = ["id: ", "data: "].map((name) => lines.find((it) => it.startsWith(name))?.slice(name.length));
-      if (!id) continue;
-      const fields = data && JSON.parse(data);
-      yield [Number(id), fields && new MachineEvent(Number(id), fields.topic, bytesIn(fields, "payload"))];
-    }
-    if (rest.length > RESPONSE_BYTES_MAX) break;
+async function* eventsOf(response: HttpResponse): Messages {
+  for await (const { id, data } of messagesOf(response)) {
+    if (!id) continue;
+    const fields = data && JSON.parse(data);
+    yield [Number(id), fields && new MachineEvent(Number(id), fields.topic, bytesIn(fields, "payload") as Buffer)];
   }
   throw new Error("the stream has ended");
 }

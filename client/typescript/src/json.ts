@@ -1,8 +1,8 @@
 /** JSON that keeps large integers exact. They pass through the built-in functions as strings with a random mark. */
 
-import { randomUUID } from "node:crypto";
+import { randomText } from "./bytes.js";
 
-const MARK = randomUUID();
+const MARK = randomText();
 const MARKED = new RegExp(`"${MARK}(-?\\d+)"`, "g");
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 const UTF8 = new TextDecoder("utf-8", { fatal: true });
@@ -51,9 +51,12 @@ function isData(object: object): boolean {
   return true;
 }
 
-/** Decodes an integer that a `number` cannot hold exactly as a `bigint`. */
 export function fromJson<T>(bytes: Uint8Array): T {
-  const text = UTF8.decode(bytes);
+  return parseJson(UTF8.decode(bytes));
+}
+
+/** Decodes an integer that a `number` cannot hold exactly as a `bigint`. */
+export function parseJson<T>(text: string): T {
   const value = JSON.parse(text);
   if (!/\d{16}/.test(text)) return value;
   const isLarge = (token: string): boolean => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
@@ -61,10 +64,4 @@ export function fromJson<T>(bytes: Uint8Array): T {
     text.replace(STRING_OR_NUMBER, (token) => (isLarge(token) ? `"${MARK}${token}"` : token)),
     (_, item: unknown) => (typeof item === "string" && item.startsWith(MARK) ? BigInt(item.slice(MARK.length)) : item),
   );
-}
-
-/** Returns a field that the server sends either as text or in base64. */
-export function bytesIn(fields: Record<string, unknown>, name: string): Buffer {
-  const binary = fields[`${name}_base64`];
-  return typeof binary === "string" ? Buffer.from(binary, "base64") : Buffer.from(String(fields[name] ?? ""));
 }

@@ -1,10 +1,9 @@
 /** Decides where and for how long a request is retried (docs/reference/http-api.md#write-a-client). */
 
-import type { IncomingMessage, OutgoingHttpHeaders } from "node:http";
-import { setTimeout as delay } from "node:timers/promises";
 import { takeCensus } from "./census.js";
-import { type Endpoint, Failure, SERVICE } from "./endpoint.js";
-import { MachineError, RefusedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
+import { type AttemptOptions, type Endpoint, Failure, type HttpResponse, SERVICE } from "./endpoint.js";
+import { RefusedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
+import type { Credentials } from "./token.js";
 
 /** A call's last attempt expires this plus `ATTEMPT_LIFE_MS` after its first, well within the key's 2 minutes. */
 const TIMEOUT_MS_MAX = 60_000;
@@ -15,6 +14,8 @@ const PAUSE_MS_MIN = 10;
 export const PAUSE_MS_MAX = 500;
 const LEVEL = "the endpoints belong to different services; list those of only one, or give its id";
 const NO_ANSWER = "the endpoints have not named their service in time";
+const NO_TOKEN = "the function `token` has not returned in time";
+const LATE = Symbol("late");
 
 /** A call's idempotency key, and whether the caller has chosen it. */
 export interface Key {
@@ -22,7 +23,7 @@ export interface Key {
   isOwn: boolean;
 }
 
-type Attempt<T> = (endpoint: Endpoint, options: { signal: AbortSignal; headers: OutgoingHttpHeaders }) => Promise<T>;
+type Attempt<T> = (endpoint: Endpoint, options: AttemptOptions) => Promise<T>;
 
 /** The id and the endpoints of a service, and the endpoint at which new requests start. */
 export class Rotation {
@@ -38,6 +39,7 @@ export class Rotation {
     readonly endpoints: Endpoint[],
     readonly timeoutMs: number,
     readonly givenService: string | undefined,
+    readonly credentials: Credentials | undefined,
   ) {
     if (!endpoints[0]) throw new TypeError("at least one endpoint is required");
     if (!(timeoutMs > 0 && timeoutMs <= TIMEOUT_MS_MAX)) {
@@ -55,31 +57,42 @@ export class Rotation {
     const [started, date] = [performance.now(), Date.now()];
     let [endpoint, patience, pause] = [this.#current, PATIENCE_MS_MIN, PAUSE_MS_MIN];
     let [isUncertain, corrected, untrusted, cause] = [false, false, 0, "no attempt was made"];
-    let [service, failures, hasChosen] = [this.#service, 0, false];
+    let [service, failures, hasChosen, hasRenewed] = [this.#service, 0, false, false];
     const refusals = new Map<Endpoint, string>();
+    // The monotonic clock stops while the computer sleeps, and the other one can go back.
+    const timeLeft = (): number => this.timeoutMs - Math.max(performance.now() - started, Date.now() - date);
     while (!signal?.aborted && untrusted < this.endpoints.length) {
-      // The monotonic clock stops while the computer sleeps, and the other one can go back.
-      const now = performance.now();
-      const remaining = this.timeoutMs - Math.max(now - started, Date.now() - date);
+      const remaining = timeLeft();
       if (remaining <= 0) break;
       // Each round of attempts starts with a census, until the service is known.
       if (!service && !hasChosen && failures % this.endpoints.length === 0) {
         const problem = await this.#chooseService(remaining, signal);
         // A question that the timeout has cut short says less than the previous result.
         if (problem && (problem === LEVEL || (cause !== LEVEL && !failures))) cause = problem;
-        if (problem) await sleep(Math.max(Math.min(PAUSE_MS_MAX, now + remaining - performance.now()), 0), signal);
+        if (problem) await sleep(Math.max(Math.min(PAUSE_MS_MAX, timeLeft()), 0), signal);
         hasChosen = !problem;
         continue;
       }
       hasChosen = false;
+      let authorization: string | undefined | typeof LATE;
+      try {
+        if (this.credentials) authorization = await within(remaining, signal, this.credentials.header());
+      } catch (error) {
+        if (!isUncertain) throw error;
+        cause = `the function \`token\` has failed: ${error}`;
+        break;
+      }
+      if (authorization === LATE && !failures) cause = NO_TOKEN;
+      if (authorization === LATE || signal?.aborted || timeLeft() <= 0) break;
       const controller = new AbortController();
       const abort = (): void => controller.abort();
-      const timer = setTimeout(abort, Math.min(patience, remaining));
+      const timer = setTimeout(abort, Math.min(patience, timeLeft()));
       signal?.addEventListener("abort", abort);
       service ??= this.#service;
-      const deadline = Math.floor(endpoint.clock + now + ATTEMPT_LIFE_MS);
+      const deadline = Math.floor(endpoint.clock + performance.now() + ATTEMPT_LIFE_MS);
       const headers = {
-        ...(key && { "Idempotency-Key": key.text, "Lockstep-Deadline": deadline }),
+        ...(key && { "Idempotency-Key": key.text, "Lockstep-Deadline": String(deadline) }),
+        ...(authorization && { Authorization: authorization }),
         ...(service && { [SERVICE]: service }),
       };
       let failure: Failure;
@@ -91,9 +104,13 @@ export class Rotation {
         clearTimeout(timer);
         signal?.removeEventListener("abort", abort);
       }
-      if (failure.isRecorded) throw new MachineError(failure.code, failure.detail, failure.isReplayed, key?.isOwn);
+      if (failure.isRecorded) throw failure.toMachineError(key?.isOwn);
       isUncertain ||= key !== undefined && failure.mayHaveExecuted;
       cause = `${endpoint.url}: ${failure.message}`;
+      if (failure.code === "unauthenticated" && this.credentials?.refuse(authorization) && !hasRenewed) {
+        hasRenewed = true;
+        continue;
+      }
       if (failure.isLocal) refusals.set(endpoint, failure.code);
       else refusals.delete(endpoint);
       if (++failures >= this.endpoints.length && this.#wasReplaced(service, [...refusals.values()])) {
@@ -123,9 +140,9 @@ export class Rotation {
   }
 
   /** Takes the id of the service from a response with status 200, or checks it against the given one. */
-  confirm(response: IncomingMessage): void {
-    const named = response.headers[SERVICE]?.toString();
-    if (this.givenService && this.givenService !== named) throw Failure.ofPage(response.destroy());
+  confirm(response: HttpResponse): void {
+    const named = response.header(SERVICE);
+    if (this.givenService && this.givenService !== named) throw Failure.ofPage(response);
     this.#service ??= named;
     this.#isUnnamed ||= !this.#service;
   }
@@ -138,14 +155,9 @@ export class Rotation {
       if (winners.length === 1 && winners[0] !== this.#formerService) this.#service ??= winners[0];
       return winners.length > 1;
     });
-    const wait = new AbortController();
-    const abort = (): void => wait.abort();
-    signal?.addEventListener("abort", abort);
-    const late = delay(timeoutMs, NO_ANSWER, { signal: wait.signal }).catch(() => NO_ANSWER);
-    const problem = await Promise.race([this.#census.then((isLevel) => (isLevel ? LEVEL : undefined)), late]);
-    signal?.removeEventListener("abort", abort);
-    abort();
-    return problem;
+    const isLevel = await within(timeoutMs, signal, this.#census);
+    if (isLevel === LATE) return NO_ANSWER;
+    return isLevel ? LEVEL : undefined;
   }
 
   /** Forgets a learned id if most endpoints have refused it, as they do after a restore. */
@@ -165,6 +177,21 @@ export class Rotation {
 }
 
 /** Waits for a random time up to `mostMs`, or until the signal aborts. */
-export function sleep(mostMs: number, signal: AbortSignal | undefined): Promise<void> {
-  return delay((mostMs * (1 + Math.random())) / 2, undefined, { signal }).catch(() => {});
+export async function sleep(mostMs: number, signal: AbortSignal | undefined): Promise<void> {
+  await within((mostMs * (1 + Math.random())) / 2, signal);
+}
+
+/** Waits for a promise, until the time is up or the signal aborts. */
+function within<T>(ms: number, signal: AbortSignal | undefined, promise?: Promise<T>): Promise<T | typeof LATE> {
+  let [timer, giveUp] = [undefined as ReturnType<typeof setTimeout> | undefined, (): void => {}];
+  return new Promise<T | typeof LATE>((resolve, reject) => {
+    giveUp = () => resolve(LATE);
+    timer = setTimeout(giveUp, ms);
+    promise?.then(resolve, reject);
+    if (signal?.aborted) giveUp();
+    signal?.addEventListener("abort", giveUp);
+  }).finally(() => {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", giveUp);
+  });
 }

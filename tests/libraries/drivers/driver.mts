@@ -2,6 +2,7 @@
 
 import { createInterface } from "node:readline";
 import { Client, type EventStream, type MachineEvent } from "lockstep-client";
+import { Client as BrowserClient } from "lockstep-client/browser";
 
 interface Command {
   do: string;
@@ -13,8 +14,8 @@ interface Command {
   after?: number;
 }
 
-const settings = JSON.parse(process.argv[2]);
-const client = new Client(settings.endpoints, settings);
+const settings = JSON.parse(process.argv[process.argv.length - 1]);
+const client = new (process.argv[2] === "browser" ? BrowserClient : Client)(settings.endpoints, settings);
 const streams: EventStream[] = [];
 let events: AsyncIterator<MachineEvent>;
 
@@ -34,7 +35,7 @@ async function perform({ do: action, route, body, key, count, topic, after }: Co
       await Promise.all(Array.from({ length: 8 }, caller));
       return results;
     case "watch": {
-      const stream = await client.events({ topic, after });
+      const stream = await (client as Client).events({ topic, after });
       streams.push(stream);
       events = stream[Symbol.asyncIterator]();
       return stream.position;

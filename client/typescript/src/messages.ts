@@ -1,0 +1,35 @@
+/** Reads server-sent events, in the form in which Lockstep writes them. */
+
+import { type HttpResponse, RESPONSE_BYTES_MAX } from "./endpoint.js";
+
+/** A server sends something every 10 seconds. */
+const SILENCE_MS_MAX = 15_000;
+
+export interface Message {
+  id?: string;
+  event?: string;
+  data?: string;
+}
+
+/** Yields the complete messages. It closes the response at the end, and when that stays silent. */
+export async function* messagesOf(response: HttpResponse): AsyncGenerator<Message, void> {
+  const decoder = new TextDecoder();
+  let [rest, silence] = ["", setTimeout(response.close, SILENCE_MS_MAX)];
+  try {
+    for await (const chunk of response.body) {
+      clearTimeout(silence);
+      const messages = (rest + decoder.decode(chunk, { stream: true })).split("\n\n");
+      rest = messages.pop() ?? "";
+      for (const message of messages) {
+        const lines = message.split("\n");
+        const field = (name: string): string | undefined => lines.find((it) => it.startsWith(name))?.slice(name.length);
+        yield { id: field("id: "), event: field("event: "), data: field("data: ") };
+      }
+      if (rest.length > RESPONSE_BYTES_MAX) break;
+      silence = setTimeout(response.close, SILENCE_MS_MAX);
+    }
+  } finally {
+    clearTimeout(silence);
+    response.close();
+  }
+}
