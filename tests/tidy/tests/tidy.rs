@@ -175,7 +175,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "lockstep-operator",
-        &["lockstep-api", "lockstep-client", "lockstep-telemetry", "lockstep-tls", "lockstep-types", "lockstep-wasm"],
+        &[
+            "lockstep-api",
+            "lockstep-client",
+            "lockstep-telemetry",
+            "lockstep-tls",
+            "lockstep-types",
+            "lockstep-users",
+            "lockstep-wasm",
+        ],
     ),
     ("lockstep-delivery-queue", &["lockstep-types"]),
     (
