@@ -9,9 +9,10 @@ mod watch;
 use std::time::Duration;
 
 use bytes::Bytes;
+use lockstep_proof::PublicKey;
 use lockstep_session::{Outcome, Rejection, Ticket};
 use lockstep_types::FailureCode;
-use lockstep_types::control::Inquiry;
+use lockstep_types::control::{Control, Inquiry};
 use tokio::time::Instant;
 
 pub use self::error::MachineError;
@@ -20,7 +21,7 @@ use crate::client::{check_size, outcome_of};
 use crate::driver::{Call, Reply};
 use crate::outbox::Outbox;
 use crate::state::State;
-use crate::{Client, Resolution};
+use crate::{Client, ClientError, Resolution};
 
 /// A client of a service's state machine, obtained from [`Client::machine`]. Requests and replies are bytes in the
 /// machine's own encoding.
@@ -94,6 +95,37 @@ impl Machine {
     /// See [`MachineError`].
     pub async fn description(&self) -> Result<Bytes, MachineError> {
         control::inquire(&self.0, None, &Inquiry::Description).await
+    }
+
+    /// Sets whether a client key of a Byzantine service may act for users and guests, as the web port of a gateway does.
+    /// The key is in hexadecimal. Only the admin may make this request.
+    ///
+    /// # Errors
+    /// See [`MachineError`]. The request is rejected if the key is not authorized.
+    pub async fn trust_gateway(&self, key: &str, is_trusted: bool) -> Result<(), MachineError> {
+        let rejected = |reason: String| MachineError::from(ClientError::Rejected { reason });
+        let parsed: PublicKey = key.parse().map_err(|_| rejected("a key has 64 hexadecimal digits".to_owned()))?;
+        let reply = control::change(&self.0, None, &Control::TrustGateway(parsed.0, is_trusted)).await?;
+        if *reply == [1] { Ok(()) } else { Err(rejected(format!("{parsed} is not an authorized client key"))) }
+    }
+
+    /// Returns the client keys that may act for users and guests, in hexadecimal. The admin key always may.
+    ///
+    /// # Errors
+    /// See [`MachineError`].
+    pub async fn gateways(&self) -> Result<Vec<String>, MachineError> {
+        let keys = control::inquire(&self.0, None, &Inquiry::Gateways).await?;
+        Ok(keys.as_chunks().0.iter().map(|key| PublicKey(*key).to_string()).collect())
+    }
+
+    /// Returns the number of the last call in a Byzantine service. While it stays the same, so does the state.
+    ///
+    /// # Errors
+    /// See [`MachineError`].
+    pub async fn sequence(&self) -> Result<u64, MachineError> {
+        let reply = control::inquire(&self.0, None, &Inquiry::Sequence).await?;
+        let malformed = |_| ClientError::Reply { reason: "the reply is not the number of a call".to_owned() }.into();
+        (*reply).try_into().map(u64::from_be_bytes).map_err(malformed)
     }
 
     /// Returns the calls that deliver and manage the machine's messages.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use lockstep_bft::Fault;
 use lockstep_consensus::{Envelope, Moment, Reject};
+use lockstep_machine::reads::Changed;
 use lockstep_machine::{FailedTimer, MachineView};
 use lockstep_proof::{Encoding, Receipt};
 use lockstep_types::{BlockRef, Digest, Epoch, Height, LogTime, SessionId, Slot, SnapshotRef};
@@ -115,6 +116,8 @@ pub struct AppliedBlock {
     pub answered_from_table: u32,
     /// The timers whose handlers failed.
     pub failed_timers: Vec<FailedTimer>,
+    /// What the block has changed for live queries.
+    pub changed: Changed,
 }
 
 /// An append-only builder of the next [`Output`].

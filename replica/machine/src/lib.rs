@@ -57,7 +57,9 @@ mod kind;
 pub mod machine;
 #[cfg(test)]
 mod model;
+pub mod openings;
 pub mod operation;
+pub mod reads;
 pub mod sandbox;
 mod sessions;
 pub mod snapshot;

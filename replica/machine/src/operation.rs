@@ -16,6 +16,8 @@ pub enum Operation {
     Read(Bytes),
     /// The same for a caller that is not anonymous. A command has its caller in its encoding.
     ReadAs(Box<(Caller, Bytes)>),
+    /// The same for a live query. The reply is an encoded [`Traced`](crate::reads::Traced).
+    Trace(Box<(Caller, Bytes)>),
     /// An admin's linearizable read of the keys or timers of a user's machine.
     Inspect(Box<Inspection>),
     /// A read without a query. Once it is answered, the last published view of the machine includes everything
@@ -29,7 +31,7 @@ impl Operation {
     pub fn query(&self) -> Option<&[u8]> {
         match self {
             Operation::Read(query) => Some(query),
-            Operation::ReadAs(read) => Some(&read.1),
+            Operation::ReadAs(read) | Operation::Trace(read) => Some(&read.1),
             Operation::Command(_) | Operation::Inspect(_) | Operation::Barrier => None,
         }
     }
@@ -39,7 +41,7 @@ impl Operation {
     pub fn size(&self) -> usize {
         match self {
             Operation::Command(bytes) | Operation::Read(bytes) => bytes.len(),
-            Operation::ReadAs(read) => read.1.len(),
+            Operation::ReadAs(read) | Operation::Trace(read) => read.1.len(),
             Operation::Inspect(_) | Operation::Barrier => 0,
         }
     }

@@ -44,7 +44,11 @@ impl Trace {
     pub fn arrived(&mut self, token: Token, operation: &Operation, reply: &ReplyTo) {
         let (kind, id) = match operation {
             Operation::Command(bytes) => ("command", session_id(bytes)),
-            Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier => ("read", None),
+            Operation::Read(_)
+            | Operation::ReadAs(_)
+            | Operation::Trace(_)
+            | Operation::Inspect(_)
+            | Operation::Barrier => ("read", None),
         };
         let id: Arc<str> = id.unwrap_or_else(|| caller_id(reply, token)).into();
         tracing::debug!(target: TARGET, request = %id, kind, "request received");

@@ -2,6 +2,9 @@
 //!
 //! In the crash model, the replica that checked the certificate puts the caller in front of the encoded command, so
 //! that every replica and every replay sees the same one. A frame of the Byzantine model already has its signer.
+//!
+//! Users and guests are *visitors*: callers from the web, who reach only the routes that the machine opens to them. They
+//! sign nothing, so in the Byzantine model a gateway [vouches](Caller::vouch) for them inside its own request.
 
 use alloc::sync::Arc;
 
@@ -11,6 +14,11 @@ use crate::codec::{Reader, Writer};
 use crate::command::WITH_CALLER;
 use crate::ids::Digest;
 use crate::source::Source;
+
+/// The start of a request in which a gateway vouches for a visitor. No text starts like this.
+const VOUCHED: &[u8] = b"\xfflockstep visitor\0";
+/// Stands between the name and the claims of a user. JSON cannot contain it.
+const BEFORE_CLAIMS: char = '\0';
 
 /// What Lockstep knows about the rights of a [`Caller`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -27,10 +35,14 @@ pub enum CallerRole {
     Admin = 3,
     /// Lockstep itself, for timers, answers and migrations.
     System = 4,
+    /// The holder of a valid token from an OpenID Connect issuer.
+    User = 5,
+    /// A client of the web port without a token.
+    Guest = 6,
 }
 
 impl CallerRole {
-    /// The roles that a client can have.
+    /// The roles that a client of the client port can have without a token.
     pub const OF_CLIENTS: [CallerRole; 4] = [Self::Anonymous, Self::Read, Self::Write, Self::Admin];
 
     /// Returns the name that a machine sees.
@@ -41,14 +53,23 @@ impl CallerRole {
             CallerRole::Write => "write",
             CallerRole::Admin => "admin",
             CallerRole::System => "system",
+            CallerRole::User => "user",
+            CallerRole::Guest => "guest",
         }
+    }
+
+    /// Returns whether the role reaches only the routes that the machine opens to it.
+    #[inline]
+    pub fn is_visitor(self) -> bool {
+        matches!(self, CallerRole::User | CallerRole::Guest)
     }
 }
 
 /// A name and a role. The default is anonymous, and a clone shares the name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Caller {
-    name: Option<Arc<str>>,
+    /// The name and, for a user, the claims.
+    text: Option<Arc<str>>,
     role: CallerRole,
 }
 
@@ -56,20 +77,55 @@ impl Caller {
     /// The maximum size of a name. X.509 allows a common name 64 characters.
     pub const NAME_BYTES_MAX: usize = 256;
     /// A client without a certificate or a key.
-    pub const ANONYMOUS: Caller = Caller { name: None, role: CallerRole::Anonymous };
+    pub const ANONYMOUS: Caller = Caller { text: None, role: CallerRole::Anonymous };
     /// The holder of the admin token.
-    pub const ADMIN: Caller = Caller { name: None, role: CallerRole::Admin };
+    pub const ADMIN: Caller = Caller { text: None, role: CallerRole::Admin };
     /// Lockstep itself.
-    pub const SYSTEM: Caller = Caller { name: None, role: CallerRole::System };
+    pub const SYSTEM: Caller = Caller { text: None, role: CallerRole::System };
+    /// A client of the web port without a token.
+    pub const GUEST: Caller = Caller { text: None, role: CallerRole::Guest };
+    /// The maximum size of a user's name and claims together.
+    pub const USER_BYTES_MAX: usize = 5 << 10;
 
-    /// Returns a caller. A name that is too long counts as none, because a shortened one could be somebody else's.
+    /// Returns a caller. A name that is too long counts as none, because a shortened one could be somebody else's. The
+    /// result of [`split`] is a valid argument for every role.
     pub fn new(name: &str, role: CallerRole) -> Self {
-        Caller { name: (1..=Self::NAME_BYTES_MAX).contains(&name.len()).then(|| name.into()), role }
+        let bytes_max = if role == CallerRole::User { Self::USER_BYTES_MAX } else { Self::NAME_BYTES_MAX };
+        Caller { text: (1..=bytes_max).contains(&name.len()).then(|| name.into()), role }
     }
 
-    /// Returns the common name of the certificate, or the signing key in hexadecimal. It is empty if there is none.
+    /// Returns a user, whose name is `ISSUER#SUBJECT`. `claims` is a JSON object. The result is `None` if the name would
+    /// be ambiguous, or the parts are too large.
+    pub fn user(issuer: &str, subject: &str, claims: &str) -> Option<Self> {
+        let text = alloc::format!("{issuer}#{subject}{BEFORE_CLAIMS}{claims}");
+        let is_valid = !issuer.contains('#') && !claims.contains(BEFORE_CLAIMS) && text.len() <= Self::USER_BYTES_MAX;
+        is_valid.then(|| Caller::new(&text, CallerRole::User))
+    }
+
+    /// Returns the common name of the certificate, the signing key in hexadecimal, or a user's `ISSUER#SUBJECT`. It is
+    /// empty if there is none.
     pub fn name(&self) -> &str {
-        self.name.as_deref().unwrap_or_default()
+        self.name_and_claims().0
+    }
+
+    /// Returns the selected claims of a user's token as a JSON object, which is empty for any other caller.
+    pub fn claims(&self) -> &str {
+        self.name_and_claims().1
+    }
+
+    /// Returns whether this is the caller that [`split`] has found.
+    #[inline]
+    pub fn is(&self, text: &str, role: CallerRole) -> bool {
+        self.role == role && self.text() == text
+    }
+
+    fn text(&self) -> &str {
+        self.text.as_deref().unwrap_or_default()
+    }
+
+    fn name_and_claims(&self) -> (&str, &str) {
+        let parts = Some(self.text()).filter(|_| self.role == CallerRole::User);
+        parts.and_then(|text| text.rsplit_once(BEFORE_CLAIMS)).unwrap_or((self.text(), "{}"))
     }
 
     /// Returns the role.
@@ -77,7 +133,7 @@ impl Caller {
         self.role
     }
 
-    /// Returns the value by which the state remembers whose reply it holds.
+    /// Returns the value by which the state remembers whose reply it holds. A user keeps it when the claims change.
     pub fn digest(&self) -> Digest {
         Digest::of_parts(&[b"lockstep caller", &[self.role as u8], self.name().as_bytes()])
     }
@@ -87,10 +143,26 @@ impl Caller {
         if self.role == CallerRole::Anonymous {
             return command;
         }
-        let mut out = Writer::with_capacity(6 + self.name().len() + command.len());
-        out.u8(WITH_CALLER).u8(self.role as u8).bytes(self.name().as_bytes()).raw(&command);
+        let mut out = Writer::with_capacity(6 + self.text().len() + command.len());
+        out.u8(WITH_CALLER).u8(self.role as u8).bytes(self.text().as_bytes()).raw(&command);
         out.finish().into()
     }
+
+    /// Returns the request with which a gateway passes on the request of this visitor.
+    pub fn vouch(&self, request: Bytes) -> Bytes {
+        [VOUCHED, &self.wrap(request)].concat().into()
+    }
+}
+
+/// Returns whether a request to a machine claims to come from [`Caller::vouch`].
+#[inline]
+pub fn is_vouched(request: &[u8]) -> bool {
+    request.starts_with(VOUCHED)
+}
+
+/// Splits what [`Caller::vouch`] has joined, as [`split`] does.
+pub fn split_vouched(request: &[u8]) -> Option<(&str, CallerRole, &[u8])> {
+    split_fields(request.strip_prefix(VOUCHED)?.strip_prefix(&[WITH_CALLER])?).filter(|(_, role, _)| role.is_visitor())
 }
 
 /// Splits what [`Caller::wrap`] has joined into the name, the role and the command. Other input is an anonymous command.
@@ -103,7 +175,9 @@ pub fn split(command: &[u8]) -> (&str, CallerRole, &[u8]) {
 
 fn split_fields(fields: &[u8]) -> Option<(&str, CallerRole, &[u8])> {
     let mut reader = Reader::new(fields);
-    let role = *CallerRole::OF_CLIENTS.get(usize::from(reader.u8("role").ok()?))?;
+    let number = reader.u8("role").ok()?;
+    let mut roles = CallerRole::OF_CLIENTS.into_iter().chain([CallerRole::User, CallerRole::Guest]);
+    let role = roles.find(|role| *role as u8 == number)?;
     let name = str::from_utf8(reader.bytes("name").ok()?).ok()?;
     Some((name, role, &fields[fields.len() - reader.remaining()..]))
 }
@@ -112,4 +186,11 @@ fn split_fields(fields: &[u8]) -> Option<(&str, CallerRole, &[u8])> {
 #[inline]
 pub fn without_caller(command: &[u8]) -> &[u8] {
     split(command).2
+}
+
+/// Returns an encoded command in a form that a release without callers can execute. A visitor stays, because an
+/// anonymous caller would reach every route.
+pub fn for_older_release(command: &[u8]) -> &[u8] {
+    let (_, role, anonymous) = split(command);
+    if role.is_visitor() { command } else { anonymous }
 }

@@ -22,12 +22,15 @@ pub const BATCH_MAX: usize = 1024;
 
 const DECLARE: u8 = 2;
 const REPORT: u8 = 11;
+const TRUST_GATEWAY: u8 = 12;
 const HISTORY: u8 = 6;
+const GATEWAYS: u8 = 7;
+const SEQUENCE: u8 = 8;
 
 /// Returns the feature level that a service needs for an encoded change or inquiry.
 pub fn required_level(request: &[u8]) -> FeatureLevel {
     match request {
-        [CONTROL, REPORT, ..] | [INQUIRY, HISTORY, ..] => FeatureLevel::DEADLINES,
+        [CONTROL, REPORT | TRUST_GATEWAY, ..] | [INQUIRY, HISTORY | GATEWAYS | SEQUENCE, ..] => FeatureLevel::DEADLINES,
         _ => FeatureLevel::CLOCKS,
     }
 }
@@ -76,6 +79,9 @@ pub enum Control {
     Repair([u8; 16], Repair),
     /// Begins and ends attempts. The reply is a list with a [`Reply`](crate::attempt::Reply) for each.
     Report(Vec<Report>),
+    /// Sets whether a client key of a Byzantine service may vouch for visitors. The reply is the byte 1, or 0 if no such
+    /// key is authorized.
+    TrustGateway([u8; 32], bool),
 }
 
 impl Control {
@@ -98,6 +104,7 @@ impl Control {
             (out, Control::SetSalt(salt)) => out.u8(9).raw(salt),
             (out, Control::Repair(nonce, repair)) => repair.write(out.u8(10).raw(nonce)),
             (out, Control::Report(reports)) => out.u8(REPORT).list(reports, Report::write),
+            (out, Control::TrustGateway(key, is_trusted)) => out.u8(TRUST_GATEWAY).raw(key).u8((*is_trusted).into()),
         })
     }
 
@@ -115,6 +122,7 @@ impl Control {
             9 => reader.array("salt").map(Control::SetSalt),
             10 => Ok(Control::Repair(reader.array("nonce")?, Repair::read(reader)?)),
             REPORT => reader.list(BATCH_MAX, "the number of reports", Report::read).map(Control::Report),
+            TRUST_GATEWAY => Ok(Control::TrustGateway(reader.array("client key")?, reader.flag("trust")?)),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }
@@ -136,6 +144,10 @@ pub enum Inquiry {
     Inspect(Inspection),
     /// The reply is a list with the [`History`](crate::attempt::History) of each of these messages to a destination.
     History(String, Vec<u64>),
+    /// The reply has the 32 bytes of each client key that may vouch for visitors.
+    Gateways,
+    /// The reply is the number of the last call, in eight bytes. No query can have a new result without a new call.
+    Sequence,
 }
 
 impl Inquiry {
@@ -148,7 +160,7 @@ impl Inquiry {
     /// Returns who may make this request.
     pub fn authority(&self) -> Authority {
         match self {
-            Inquiry::Description | Inquiry::Status => Authority::Client,
+            Inquiry::Description | Inquiry::Status | Inquiry::Gateways | Inquiry::Sequence => Authority::Client,
             Inquiry::Fetch(_) => Authority::Worker,
             Inquiry::List(_) | Inquiry::Inspect(_) | Inquiry::History(..) => Authority::Admin,
         }
@@ -159,6 +171,8 @@ impl Inquiry {
         Writer::encode(|out| match (out.u8(INQUIRY), self) {
             (out, Inquiry::Description) => out.u8(1),
             (out, Inquiry::Status) => out.u8(2),
+            (out, Inquiry::Gateways) => out.u8(GATEWAYS),
+            (out, Inquiry::Sequence) => out.u8(SEQUENCE),
             (out, Inquiry::Fetch(cursors)) => out.u8(3).list(cursors, Cursor::write),
             (out, Inquiry::List(cursor)) => cursor.write(out.u8(4)),
             (out, Inquiry::Inspect(inspection)) => inspection.write(out.u8(5)),
@@ -173,6 +187,8 @@ impl Inquiry {
         Reader::decode(fields(INQUIRY, request)?, |reader| match reader.u8("inquiry")? {
             1 => Ok(Inquiry::Description),
             2 => Ok(Inquiry::Status),
+            GATEWAYS => Ok(Inquiry::Gateways),
+            SEQUENCE => Ok(Inquiry::Sequence),
             3 => reader.list(DESTINATIONS_MAX, "the number of cursors", Cursor::read).map(Inquiry::Fetch),
             4 => Cursor::read(reader).map(Inquiry::List),
             5 => Inspection::read(reader).map(Inquiry::Inspect),

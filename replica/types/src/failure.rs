@@ -15,7 +15,7 @@ pub struct Failure {
     /// The kind of failure.
     pub code: FailureCode,
     /// The machine's error for [`FailureCode::Rejected`], or its panic message for [`FailureCode::Trapped`]. For
-    /// [`FailureCode::PermissionDenied`], which never reaches the log, it is the explanation. Otherwise empty.
+    /// [`FailureCode::PermissionDenied`], it is the explanation. Otherwise empty.
     pub detail: Bytes,
 }
 

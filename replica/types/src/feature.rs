@@ -26,7 +26,8 @@ impl FeatureLevel {
     pub const CLOCKS: FeatureLevel = FeatureLevel(5);
     /// Adds snapshot format 6 and code for version 0.3.0 of the world. For the outbox, it adds recorded attempts,
     /// deadlines, the order of answers, and a share of the quota for each destination. It also shares the session
-    /// table and the idempotency keys among clients, lifts the limit on the number of timers, and adds indexes.
+    /// table and the idempotency keys among clients, lifts the limit on the number of timers, and adds indexes,
+    /// schedules, users and guests.
     pub const DEADLINES: FeatureLevel = FeatureLevel(6);
     /// The highest level that this release supports.
     pub const LATEST: FeatureLevel = FeatureLevel::DEADLINES;

@@ -24,7 +24,7 @@ pub(crate) const VERSION: &str = "0.3.0";
 const WORLDS: [World; 3] = [
     World { version: "0.1.0", host: "lockstep:machine/host@0.1.0", level: FeatureLevel::BASE, sizes: (9, 4) },
     World { version: "0.2.0", host: "lockstep:machine/host@0.2.0", level: FeatureLevel::CLOCKS, sizes: (12, 7) },
-    World { version: VERSION, host: "lockstep:machine/host@0.3.0", level: FeatureLevel::DEADLINES, sizes: (23, 7) },
+    World { version: VERSION, host: "lockstep:machine/host@0.3.0", level: FeatureLevel::DEADLINES, sizes: (27, 7) },
 ];
 
 impl World {
@@ -40,7 +40,7 @@ impl World {
     }
 }
 
-const HOST_FUNCTIONS: [(&str, &str); 23] = [
+const HOST_FUNCTIONS: [(&str, &str); 27] = [
     ("get", "func(list<u8>) -> option<list<u8>>"),
     ("put", "func(list<u8>, list<u8>)"),
     ("delete", "func(list<u8>)"),
@@ -64,6 +64,10 @@ const HOST_FUNCTIONS: [(&str, &str); 23] = [
     ("scan-back", "func(list<u8>, option<list<u8>>, u32) -> list<tuple<list<u8>, list<u8>>>"),
     ("declare-indexes", "func(list<u8>)"),
     ("search", "func(string, list<u8>) -> tuple<list<tuple<list<u8>, list<u8>>>, string>"),
+    ("caller-claims", "func() -> list<u8>"),
+    ("hmac", "func(string, list<u8>, list<u8>) -> list<u8>"),
+    ("set-schedule", "func(list<u8>, string, string)"),
+    ("cancel-schedule", "func(list<u8>)"),
 ];
 
 const EXPORTS: [(&str, &str); 7] = [

@@ -121,6 +121,31 @@ pub fn application_with_text() -> Vec<u8> {
     latest_application(&include_str!("text.wat").replace("{application}", APPLICATION), "text")
 }
 
+/// Returns an [`application`] for version 0.3.0 of the world that opens routes to visitors. Its replies are not JSON.
+///
+/// | Route | Open to | Body | Effect |
+/// |---|---|---|---|
+/// | `me` | Users | Any | Replies with `NAME ROLE CLAIMS` |
+/// | `do` | Users | A string with a request of the probe | That of the request. The string cannot have escapes. |
+/// | `go` | Anyone | The same | The same |
+/// | `no` | Nobody | The same | The same |
+/// | `hi` | Anyone, as a webhook with the header `X-Signature` | Any | Replies with the whole request |
+/// | `st` | Anyone | Any JSON | Rejects the request with status 409 and this body |
+///
+/// Each but the webhook is a call and a query. The further request `hmac HASH KEY DATA` replies with the bytes.
+pub fn web() -> Vec<u8> {
+    let routes = r#""me":{"access":"users"},"do":{"access":"users"},"go":{"access":"anyone"},"st":{"access":"anyone"}"#;
+    let description = format!(
+        r#"{{"calls":{{{routes},"no":{{}},"hi":{{"webhook":{{"headers":["X-Signature"]}}}}}},"queries":{{{routes}}}}}"#
+    );
+    let application = APPLICATION
+        .replace("(i32.const 256) (i32.const 47)", &format!("(i32.const 512) (i32.const {})", description.len()));
+    let items = include_str!("web.wat").replace("{description}", &description.replace('"', "\\\""));
+    let text = extended_text(&items.replace("{application}", &application), &["application", "web"]);
+    let text = text.replace("(call $serve (local.get 0)", "(call $route (local.get 0)");
+    component_of_world(DEADLINES_WIT, &text.replace("@0.2.0", "@0.3.0"))
+}
+
 fn with_deadlines(amend: &str) -> Vec<u8> {
     latest_application(&include_str!("deadlines.wat").replace("{application}", &showing_responses(amend)), "deadlines")
 }

@@ -105,7 +105,12 @@ impl<D: Disk> Engine<D> {
             },
             Event::Request {
                 token,
-                operation: Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier,
+                operation:
+                    Operation::Read(_)
+                    | Operation::ReadAs(_)
+                    | Operation::Trace(_)
+                    | Operation::Inspect(_)
+                    | Operation::Barrier,
                 ..
             } if let Some(refusal) = self.read_refusal() => {
                 self.outbox.reply(token, Answer::Refused(refusal));

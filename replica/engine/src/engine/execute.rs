@@ -205,7 +205,7 @@ impl<D: Disk> Engine<D> {
     fn on_block_executed(
         &mut self,
         now: Moment,
-        ExecutedBlock { block, applied, digest, writes, frozen, replies }: ExecutedBlock,
+        ExecutedBlock { block, applied, digest, writes, changed, frozen, replies }: ExecutedBlock,
     ) {
         let reference = block.reference();
         self.outbox.report_applied(AppliedBlock {
@@ -216,6 +216,7 @@ impl<D: Disk> Engine<D> {
             executed: applied.executed,
             answered_from_table: applied.answered_from_table,
             failed_timers: applied.failed_timers,
+            changed,
         });
         self.divergence.on_applied(reference.height, digest, writes);
 

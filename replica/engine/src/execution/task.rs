@@ -1,6 +1,7 @@
 //! A bounded piece of work for the state machine, which can run on any thread.
 
 use bytes::Bytes;
+use lockstep_machine::reads::Changed;
 use lockstep_machine::{Applied, Executor, Frozen, QueryState, Store, Unavailable};
 use lockstep_proof::{Body, Replies};
 use lockstep_types::{Block, Caller, Digest, LogTime, Outcome, block};
@@ -56,6 +57,7 @@ pub(crate) struct ExecutedBlock {
     pub digest: Digest,
     /// A prefix of the block's encoded writes.
     pub writes: Bytes,
+    pub changed: Changed,
     /// The state, if the block is a snapshot point.
     pub frozen: Option<Box<Frozen>>,
     /// The Merkle tree of the replies, in the Byzantine model.
@@ -91,12 +93,14 @@ fn apply(
         if is_inline && executor.is_slow(&commands) {
             return Err(Obstacle::SlowBlock);
         }
+        let before = executor.context();
         let applied = executor.try_apply(block.header(), block.hash(), &commands).map_err(Obstacle::Unavailable)?;
         steps += applied.steps;
         let writes = executor.writes();
         executed.push(ExecutedBlock {
             digest: executor.digest(),
             writes: Bytes::copy_from_slice(&writes[..writes.len().min(KEPT_WRITE_BYTES)]),
+            changed: executor.changed_since(&before),
             frozen: applied.snapshot_point.then(|| Box::new(executor.freeze())),
             replies: executor.is_byzantine().then(|| {
                 let body = Body::from_bytes(block.body()).unwrap_or_default();
@@ -123,9 +127,13 @@ fn answer(state: QueryState, time: LogTime, reads: &Batch) -> Result<(), Unavail
         let Some((token, read)) = progress.waiting.pop_front() else { break };
         progress.started += 1;
         drop(progress);
-        reader.set_caller(if let Operation::ReadAs(read) = &read { &read.0 } else { &Caller::ANONYMOUS });
+        reader.set_caller(match &read {
+            Operation::ReadAs(read) | Operation::Trace(read) => &read.0,
+            _ => &Caller::ANONYMOUS,
+        });
         let result = match &read {
             Operation::Inspect(inspection) => reader.inspect(inspection),
+            Operation::Trace(read) => Ok(reader.trace(&read.1).encode()),
             read => read.query().map_or(Ok(Bytes::new()), |query| reader.query(query)),
         };
         let answer = match result {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use lockstep_types::caller::without_caller;
+use lockstep_types::caller::{for_older_release, without_caller};
 use lockstep_types::command::{COMMAND_BYTES_MAX, is_leader_only, preferred_level, wanted_level};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
 use lockstep_types::{BlockRef, FailureCode, FeatureLevel, Height, Invalid, Outcome, Slot, View, block, planted};
@@ -139,7 +139,7 @@ impl Commands {
             }
             let (submitter, command) = self.queue.pop_front().expect("the queue is not empty");
             self.queue_bytes -= command.len();
-            commands.push(if keeps_callers { command } else { command.slice_ref(without_caller(&command)) });
+            commands.push(if keeps_callers { command } else { command.slice_ref(for_older_release(&command)) });
             submitters.push(submitter);
         }
         (block::encode_body(&commands), Proposal(submitters))

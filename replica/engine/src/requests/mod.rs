@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lockstep_consensus::{Moment, ReadId, ReadOutcome, Standing};
-use lockstep_types::caller::without_caller;
+use lockstep_types::caller::for_older_release;
 use lockstep_types::{BlockRef, Command, FeatureLevel, Height, Outcome, Slot};
 
 use crate::client::{Answer, Operation, Refusal, Token};
@@ -188,13 +188,20 @@ impl Requests {
         match self.pending.start_attempt(now, token, forward_to) {
             Some(Operation::Command(command)) => {
                 let is_for_older = !is_leader && self.older_peers.contains(&leader);
-                let command = if is_for_older { command.slice_ref(without_caller(command)) } else { command.clone() };
+                let command =
+                    if is_for_older { command.slice_ref(for_older_release(command)) } else { command.clone() };
                 match forward_to {
                     Some(to) => out.send(to, PeerMessage::Forward { id: self.pending.wire_id(token), command }),
                     None => self.commands.enqueue(Submitter::Client(token), command),
                 }
             }
-            Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier) => {
+            Some(
+                Operation::Read(_)
+                | Operation::ReadAs(_)
+                | Operation::Trace(_)
+                | Operation::Inspect(_)
+                | Operation::Barrier,
+            ) => {
                 self.reads.add(token);
                 if !is_leader {
                     self.reads.request_index(now, leader, out);
@@ -369,7 +376,13 @@ impl Requests {
         for &token in reads {
             if matches!(
                 self.pending.operation(token),
-                Some(Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier)
+                Some(
+                    Operation::Read(_)
+                        | Operation::ReadAs(_)
+                        | Operation::Trace(_)
+                        | Operation::Inspect(_)
+                        | Operation::Barrier
+                )
             ) {
                 self.pending.answer(token, Answer::Refused(Refusal::Deadline { never_proposed: true }), out);
             }

@@ -56,7 +56,11 @@ impl Request {
     /// Returns whether submitting the request twice is harmless.
     fn is_idempotent(&self) -> bool {
         match &self.operation {
-            Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier => true,
+            Operation::Read(_)
+            | Operation::ReadAs(_)
+            | Operation::Trace(_)
+            | Operation::Inspect(_)
+            | Operation::Barrier => true,
             Operation::Command(command) => is_repeatable(command) || planted!("single-repeated"),
         }
     }

@@ -30,7 +30,7 @@ impl Batch<'_> {
     pub fn set_caller(&mut self, name: &str, role: CallerRole) {
         let is_current = match self.callers.changes.last() {
             None => role == CallerRole::Anonymous,
-            Some((_, current)) => current.role() == role && current.name() == name,
+            Some((_, current)) => current.is(name, role),
         };
         if !is_current {
             self.callers.changes.push((self.work.len(), Caller::new(name, role)));
@@ -40,6 +40,12 @@ impl Batch<'_> {
 }
 
 impl Callers {
+    /// Returns a number that tells the current caller from other visitors, if it is one.
+    pub fn visitor_number(&mut self) -> Option<u32> {
+        self.changes.last().filter(|(_, caller)| caller.role().is_visitor())?;
+        self.digest().as_bytes().first_chunk().copied().map(u32::from_be_bytes)
+    }
+
     fn digest(&mut self) -> Digest {
         let current = self.changes.last().map_or(&Caller::ANONYMOUS, |(_, caller)| caller);
         *self.digest.get_or_insert_with(|| current.digest())

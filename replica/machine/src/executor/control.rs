@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use lockstep_proof::PublicKey;
 use lockstep_types::control::Control;
 use lockstep_types::{Failure, FailureCode};
 
@@ -68,6 +69,7 @@ impl Run<'_> {
                 self.system.assign_sender(*stream, *caller, self.context.log_time);
                 true
             }
+            Control::TrustGateway(key, is_trusted) => self.system.trust_gateway(&PublicKey(*key), *is_trusted),
             Control::CancelBackfill(name) => self.system.end_backfill(name),
         };
         Ok(vec![u8::from(is_done)].into())

@@ -3,8 +3,10 @@
 //! An application's reply may be meant for one caller, so another caller with the same key gets `key_reused`. Separate
 //! keys for each caller would hide the reply too. But a retry would then execute twice if it came through another
 //! gateway or with a renamed certificate, and a refusal is the lesser harm.
+//!
+//! Visitors do not trust each other, and keep their names. Each therefore has keys of its own.
 
-use lockstep_types::{Digest, FailureCode, Outcome};
+use lockstep_types::{Caller, Digest, FailureCode, Outcome};
 
 use super::run::{Run, outcome_bytes};
 use crate::system::{Arrival, Recall};
@@ -19,6 +21,8 @@ impl Run<'_> {
         digest: Digest,
         request: Option<&[u8]>,
     ) -> Outcome {
+        let own_key = self.caller.role().is_visitor().then(|| visitor_key(&self.caller, key));
+        let key = own_key.as_deref().unwrap_or(key);
         // Both forms count, because the code may have changed since the first attempt.
         let owned = if self.runs_code { with_owner(digest, self.caller.digest()) } else { digest };
         let arrival = Arrival::of(key, &self.caller).filter(|_| self.system.runs_applications());
@@ -85,6 +89,11 @@ impl Run<'_> {
             }
         }
     }
+}
+
+/// Returns the name of a visitor's key. It starts with a byte that no client can send.
+fn visitor_key(visitor: &Caller, key: &[u8]) -> Vec<u8> {
+    [&[1][..], Digest::of_parts(&[visitor.digest().as_bytes(), key]).as_bytes()].concat()
 }
 
 /// Binds the digest of a request to its caller. A hash of both would also be the digest of a request that anybody can

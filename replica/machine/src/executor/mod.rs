@@ -37,6 +37,7 @@ use run::{Activation, Instances, Run, Tally, Work};
 pub use tables::Tables;
 
 use crate::machine::{Context, Instance, MachineError, StateMachine, Unavailable, by_name};
+use crate::reads::Changed;
 use crate::sessions::{Position, Sessions, Verdict};
 use crate::snapshot::{Frozen, Head, Origin, RestoreError, Restoring};
 use crate::store::Store;
@@ -485,6 +486,17 @@ impl Executor {
     /// are empty after a restore.
     pub fn writes(&self) -> &[u8] {
         self.store.writes()
+    }
+
+    /// Returns what the last applied block has changed for queries, given the context from before that block.
+    pub fn changed_since(&self, before: &Context) -> Changed {
+        if !self.machine.runs_code() || self.is_byzantine() {
+            Changed::NOTHING
+        } else if before.version != self.system.registers.deployment.version {
+            Changed::Everything
+        } else {
+            Changed::of(&self.store, &self.system.store)
+        }
     }
 
     /// Returns the store.

@@ -14,6 +14,7 @@ use lockstep_types::{Caller, Failure, FailureCode, FeatureLevel, Height, Outcome
 use super::import::import_state;
 use super::run::{Run, outcome_bytes};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, bounded};
+use crate::openings::Kind;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Read<'a> {
@@ -111,11 +112,14 @@ impl Run<'_> {
         let view = self.system.view(import_state(self.system, self.context.sequence));
         match inquiry {
             Inquiry::Inspect(inspection) => view.inspect(inspection, self.transaction.store()),
+            Inquiry::Gateways => Ok(self.system.gateways().flatten().copied().collect()),
+            Inquiry::Sequence => Ok(self.context.sequence.to_be_bytes().to_vec().into()),
             inquiry => view.inquire(inquiry),
         }
     }
 
     fn query(&mut self, request: &[u8], cost: &mut Cost) -> Result<Bytes, Failure> {
+        self.admit(Kind::Query, request)?;
         let instance = self.instances.active.as_deref_mut().ok_or(FailureCode::NoCode)?;
         let steps = instance.steps();
         let result = instance.query(&self.context, request, self.transaction.store());

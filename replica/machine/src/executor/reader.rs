@@ -8,6 +8,8 @@ use lockstep_types::{Caller, Failure, FailureCode, LogTime};
 
 use super::{Executor, bounded};
 use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
+use crate::openings::Kind;
+use crate::reads::{Recorder, Traced};
 use crate::store::Store;
 use crate::system::MachineView;
 
@@ -26,6 +28,7 @@ pub struct QueryState {
 /// An instance of the state machine that answers queries at one height.
 pub struct StateReader {
     instance: Result<Box<dyn Instance>, FailureCode>,
+    caller: Caller,
     context: Context,
     store: Store,
     view: Option<Box<MachineView>>,
@@ -41,7 +44,13 @@ impl QueryState {
             Ok(code) => Ok(self.machine.instantiate(code.as_ref())?),
             Err(reason) => Err(reason),
         };
-        Ok(StateReader { instance, context: self.context, store: self.store, view: self.view })
+        Ok(StateReader {
+            instance,
+            caller: Caller::ANONYMOUS,
+            context: self.context,
+            store: self.store,
+            view: self.view,
+        })
     }
 }
 
@@ -92,6 +101,7 @@ impl StateReader {
         if let Ok(instance) = &mut self.instance {
             instance.set_caller(caller);
         }
+        self.caller = caller.clone();
     }
 
     /// Serves a query.
@@ -100,7 +110,20 @@ impl StateReader {
     /// The query failed, the service has no code, or an import is running.
     pub fn query(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
         let instance = self.instance.as_mut().map_err(|code| *code)?;
+        if self.caller.role().is_visitor() {
+            let openings = self.view.as_ref().map(|view| view.openings()).unwrap_or_default();
+            openings.admit(&self.caller, Kind::Query, request)?;
+        }
         bounded(instance.query(&self.context, request, &self.store))
+    }
+
+    /// Serves a query, and records what the machine [reports](Store::note_key) that it has read.
+    pub fn trace(&mut self, request: &[u8]) -> Traced {
+        let recorder = Recorder::default();
+        self.store.recorder = Some(recorder.clone());
+        let result = self.query(request);
+        self.store.recorder = None;
+        recorder.finish(self.context.height, result)
     }
 
     /// Returns the encoded reply to an admin's inspection.

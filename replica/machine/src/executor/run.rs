@@ -17,6 +17,7 @@ use super::ordered_reads::{Read, Reads};
 use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLOCK, bounded};
 use crate::index::Phase;
 use crate::machine::{Context, Instance, StateMachine};
+use crate::openings::Kind;
 use crate::store::Store;
 use crate::system::{Stamp, Stop, System, message_bytes};
 use crate::transaction::Transaction;
@@ -74,7 +75,9 @@ impl<'a> Work<'a> {
         match self {
             Work::SetQuota(_) | Work::SetCapacity(_) => false,
             Work::Read(read, _) => read.uses_machine(),
-            Work::Control(control) => !matches!(**control, Control::Declare(_) | Control::SetSalt(_)),
+            Work::Control(control) => {
+                !matches!(**control, Control::Declare(_) | Control::SetSalt(_) | Control::TrustGateway(..))
+            }
             _ => true,
         }
     }
@@ -205,7 +208,15 @@ impl Run<'_> {
     }
 
     pub(super) fn request(&mut self, request: &[u8]) -> Result<Bytes, Failure> {
+        self.admit(Kind::Call, request)?;
         self.call(self.state_bytes(), |instance, context, transaction| instance.apply(context, request, transaction))
+    }
+
+    /// Checks that the machine may get a request from the current caller. Below feature level 6, there are no visitors.
+    #[inline]
+    pub(super) fn admit(&self, kind: Kind, request: &[u8]) -> Result<(), Failure> {
+        let is_checked = self.runs_code && self.system.level() >= FeatureLevel::DEADLINES;
+        if is_checked { self.system.openings.admit(&self.caller, kind, request) } else { Ok(()) }
     }
 
     /// Advances the clock and fires the timers that are due. They may use half of the block's budget, so that they

@@ -18,7 +18,7 @@ use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::source::Source;
 use lockstep_types::{
     BlockHeader, CallerRole, Capacity, Command, Configuration, Digest, Failure, FailureCode, FeatureLevel, Height,
-    Outcome, ReplicaId, SessionId, planted,
+    Outcome, ReplicaId, SessionId, caller, planted,
 };
 
 use super::filter::{Batch, MALFORMED};
@@ -96,13 +96,19 @@ impl Executor {
         let (mut recalled_bytes, mut retries) = (0, Vec::new());
         for (frame, freshness) in frames.iter().zip(freshness) {
             let authority = self.authorize(admin, frame);
-            if self.machine.runs_code() {
-                let role = if authority.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
-                batch.set_caller(&frame.signature.signer.to_string(), role);
-            }
+            let signer = self.machine.runs_code().then(|| frame.signature.signer.to_string());
+            let role = if authority.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
+            let may_vouch = signer.is_some()
+                && self.system.level() >= FeatureLevel::DEADLINES
+                && (role == CallerRole::Admin || self.system.is_gateway(&frame.signature.signer));
             for request in &frame.requests {
                 let at = Position { height: header.height, index: batch.first_index + verdicts.len() as u32 };
-                let verdict = match Request::decode(*request) {
+                let mut decoded = Request::decode(*request);
+                let visitor = decoded.as_mut().ok().filter(|_| may_vouch).and_then(take_visitor);
+                if let Some((name, role)) = visitor.or(signer.as_deref().map(|name| (name, role))) {
+                    batch.set_caller(name, role);
+                }
+                let verdict = match decoded {
                     Ok(request) if recalled_bytes > REPEATED_BYTES_MAX && session_of(&request).is_some() => {
                         Verdict::Decided(RETRY)
                     }
@@ -199,8 +205,8 @@ impl Executor {
         let (needs_admin, freshness) = (request.needs_admin(), seen.unwrap_or_default());
         // A session stands in for a connection, such as that of one gateway among several with the same key.
         let connection = session_of(&request).map_or(0, |id| (id.height.get() as u32).rotate_left(16) ^ id.index);
-        batch.callers.source =
-            (self.system.level() >= FeatureLevel::DEADLINES).then_some(Source { client, connection });
+        let source = Source { client: batch.callers.visitor_number().unwrap_or(client), connection };
+        batch.callers.source = (self.system.level() >= FeatureLevel::DEADLINES).then_some(source);
         match request {
             // The nonce records the owner, so that no client can use or guess the session of another.
             Request::Command(Command::OpenSession { mut nonce }) => {
@@ -232,6 +238,18 @@ impl Executor {
             Request::ChangeMembers { .. } => decided(Err(FailureCode::ChangeRefused)),
         }
     }
+}
+
+/// Removes and returns the visitor for whom a request to the machine vouches.
+fn take_visitor<'a>(request: &mut Request<&'a [u8]>) -> Option<(&'a str, CallerRole)> {
+    let (Request::Command(Command::Execute { body, .. }) | Request::Keyed { body, .. } | Request::Query(body)) =
+        request
+    else {
+        return None;
+    };
+    let (name, role);
+    (name, role, *body) = caller::split_vouched(body)?;
+    Some((name, role))
 }
 
 /// Adds a control request or an inquiry to the batch. Its execution checks the signer's role.

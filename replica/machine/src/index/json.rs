@@ -6,7 +6,7 @@
 
 /// A value, as its part of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Json<'a> {
+pub(crate) enum Json<'a> {
     Null,
     Bool(bool),
     /// Any word that starts like a number.
@@ -20,7 +20,7 @@ pub(super) enum Json<'a> {
 
 /// The text is not JSON of the expected kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub(crate) struct Malformed;
 
 impl<'a> Json<'a> {
     /// Reads a whole text, which may start with a byte order mark.

@@ -13,7 +13,7 @@
 
 mod build;
 pub(crate) mod catalog;
-mod json;
+pub(crate) mod json;
 mod order;
 mod search;
 

@@ -65,14 +65,27 @@ impl Store {
         if index.state != State::Ready {
             return Err(still_building(index));
         }
-        Ok(if is_reverse {
+        let (found, next) = if is_reverse {
             self.page(index, tables.range_back(&start, Some(&end)), limit)
         } else {
             self.page(index, tables.range(Bound::Included(&start), Bound::Excluded(&end)), limit)
-        })
+        };
+        // The entry after the page decides whether there is a cursor.
+        match next {
+            Some(next) if is_reverse => self.note_entries(next, &end),
+            Some(next) => self.note_entries(&start, &[next, &[0]].concat()),
+            None => self.note_entries(&start, &end),
+        }
+        Ok(found)
     }
 
-    fn page<'e>(&self, index: &Index, entries: impl Iterator<Item = (&'e [u8], &'e Value)>, limit: usize) -> Found<'_> {
+    /// Returns a page, and the entry after it.
+    fn page<'e>(
+        &self,
+        index: &Index,
+        entries: impl Iterator<Item = (&'e [u8], &'e Value)>,
+        limit: usize,
+    ) -> (Found<'_>, Option<&'e [u8]>) {
         let (mut found, mut bytes, mut last) = (Found::default(), 0, &[][..]);
         let (mut key, prefix_bytes) = (index.definition.prefix.clone().into_bytes(), index.definition.prefix.len());
         for (count, (entry, value)) in entries.enumerate() {
@@ -80,17 +93,18 @@ impl Store {
                 let mut cursor = String::new();
                 last.iter().skip(index.start().len()).for_each(|byte| _ = write!(cursor, "{byte:02x}"));
                 found.cursor = Some(cursor);
-                break;
+                return (found, Some(entry));
             }
             key.truncate(prefix_bytes);
             key.extend(suffix_of(entry, value).unwrap_or_default());
+            self.note_key(&key);
             if let Some(record) = self.get(&key) {
                 found.records.push((record.key(), record));
                 bytes += key.len() + record.len();
             }
             last = entry;
         }
-        found
+        (found, None)
     }
 }
 

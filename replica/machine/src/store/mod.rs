@@ -6,7 +6,7 @@ mod value;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lockstep_types::codec::Reader;
+use lockstep_types::codec::{ByteString, Reader};
 use lockstep_types::kv::KEY_BYTES_MAX;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::quota::ENTRY_OVERHEAD;
@@ -16,6 +16,7 @@ pub use value::Value;
 use value::{append_bytes, append_with};
 
 use crate::index::Indexes;
+use crate::reads::Recorder;
 
 /// A map from byte strings to byte strings, in key order. It also records the writes of the current block, in order.
 ///
@@ -34,6 +35,8 @@ pub struct Store {
     undo: Vec<(usize, Option<Value>)>,
     /// The indexes over the entries. Only the store of a call or a query has them.
     pub(crate) indexes: Option<Box<Indexes>>,
+    /// Only the store of a live query has one.
+    pub(crate) recorder: Option<Recorder>,
 }
 
 /// The entries of a [`Store`] at one moment. A clone takes constant time.
@@ -217,7 +220,7 @@ impl Store {
     /// Returns a store with the same entries and indexes and no write set, in constant time.
     pub fn share(&self) -> Store {
         let indexes = self.indexes.as_ref().map(|indexes| Box::new(indexes.share()));
-        Store { entries: self.entries.clone(), indexes, ..Store::default() }
+        Store { entries: self.entries.clone(), indexes, recorder: self.recorder.clone(), ..Store::default() }
     }
 
     /// Inserts an entry from a snapshot, without recording a write. Its key must be greater than all others.
@@ -236,6 +239,12 @@ impl Store {
     /// Returns the encoded writes since [`Store::begin`].
     pub(crate) fn writes(&self) -> &[u8] {
         &self.writes
+    }
+
+    /// Iterates over the keys of those writes.
+    pub(crate) fn written_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let mut writes = Reader::new(&*self.writes);
+        std::iter::from_fn(move || next_write(&mut writes)).map(|(key, _)| key)
     }
 }
 
@@ -275,7 +284,7 @@ pub fn first_difference(local: &[u8], remote: &[u8]) -> Option<Bytes> {
 }
 
 /// Reads one write: the key, and the new value or `None` for a delete.
-fn next_write(writes: &mut Reader) -> Option<(Bytes, Option<Bytes>)> {
+fn next_write<B: ByteString>(writes: &mut Reader<B>) -> Option<(B, Option<B>)> {
     match writes.u8("write").ok()? {
         PUT => Some((writes.bytes("key").ok()?, Some(writes.bytes("value").ok()?))),
         DELETE => Some((writes.bytes("key").ok()?, None)),

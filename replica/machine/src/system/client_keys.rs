@@ -9,6 +9,7 @@ use super::{System, key, split_number};
 
 pub(super) const KEYS: u8 = b'a';
 pub(super) const COUNTERS: u8 = b'b';
+pub(super) const GATEWAYS: u8 = b'G';
 
 /// The maximum number of authorized client keys.
 pub const CLIENT_KEYS_MAX: usize = 1024;
@@ -38,6 +39,26 @@ impl System {
 
     pub fn revoke_client_key(&mut self, client: &PublicKey) {
         self.store.delete(&key(KEYS, &[&client.0]));
+        self.store.delete(&key(GATEWAYS, &[&client.0]));
+    }
+
+    /// Sets whether a key may vouch for visitors, and returns whether it is authorized.
+    pub fn trust_gateway(&mut self, client: &PublicKey, is_trusted: bool) -> bool {
+        let is_authorized = self.client_key_number(client).is_some();
+        if is_trusted && is_authorized {
+            self.store.put(&key(GATEWAYS, &[&client.0]), &[]);
+        } else {
+            self.store.delete(&key(GATEWAYS, &[&client.0]));
+        }
+        is_authorized
+    }
+
+    pub fn is_gateway(&self, client: &PublicKey) -> bool {
+        self.store.get(&key(GATEWAYS, &[&client.0])).is_some()
+    }
+
+    pub fn gateways(&self) -> impl Iterator<Item = &[u8]> {
+        self.under(&[GATEWAYS]).map(|(client, _)| client)
     }
 
     pub fn admin_sequence(&self) -> u64 {
@@ -68,4 +89,8 @@ pub(super) fn check_key(client: &[u8], number: &[u8]) -> Result<(), &'static str
 
 pub(super) fn check_counters(rest: &[u8], value: &[u8]) -> Result<(), &'static str> {
     if rest.is_empty() && decode_counters(value).is_some() { Ok(()) } else { Err("malformed admin counters") }
+}
+
+pub(super) fn check_gateway(client: &[u8], value: &[u8]) -> Result<(), &'static str> {
+    if client.len() == size_of::<PublicKey>() && value.is_empty() { Ok(()) } else { Err("malformed key of a gateway") }
 }

@@ -13,6 +13,7 @@ use lockstep_types::{
 use super::idempotency::is_result;
 use super::{System, key};
 use crate::machine::Code;
+use crate::openings::Openings;
 use crate::store::{FrozenStore, Value};
 
 pub(super) const CHUNKS: u8 = b'c';
@@ -82,11 +83,25 @@ impl System {
 
     /// Stores what the active code says about itself, so that a replica can serve it without a call.
     pub fn set_description(&mut self, description: Option<Outcome>) {
+        self.open_routes(description.as_ref());
         match description {
             Some(description) => self.store.put_unbounded(&[DESCRIPTION], &description.encode()),
             None if self.store.get(&[DESCRIPTION]).is_some() => _ = self.store.delete(&[DESCRIPTION]),
             None => {}
         }
+    }
+
+    pub(super) fn restore_description(&mut self, value: &Bytes) -> Result<(), &'static str> {
+        let description = Outcome::decode(value.clone()).ok().filter(is_result).ok_or("malformed description")?;
+        self.open_routes(Some(&description));
+        Ok(())
+    }
+
+    fn open_routes(&mut self, description: Option<&Outcome>) {
+        self.openings = match description {
+            Some(Outcome::Replied { reply }) => Openings::parse(reply).into(),
+            _ => Default::default(),
+        };
     }
 
     pub fn record_failed_migration(&mut self, id: CodeId, limits: CodeLimits, Failure { code, detail }: &Failure) {
@@ -115,10 +130,6 @@ pub(super) fn read(store: &FrozenStore, id: CodeId, limits: CodeLimits) -> Code 
 
 pub(super) fn check(key: &[u8]) -> Result<(), &'static str> {
     if key.len() == size_of::<CodeId>() + size_of::<u32>() { Ok(()) } else { Err("malformed chunk of code") }
-}
-
-pub(super) fn check_description(value: &Bytes) -> Result<(), &'static str> {
-    Outcome::decode(value.clone()).ok().filter(is_result).map(drop).ok_or("malformed description")
 }
 
 fn chunks(store: &FrozenStore, id: CodeId) -> impl Iterator<Item = (&[u8], &Value)> {

@@ -10,6 +10,7 @@
 //! | `capacity` | `r`, replica id | The sequence number and content of its last report |
 //! | `client_keys` | `a`, public key | The key's number |
 //! | `client_keys` | `b` | The last admin sequence number, and the last key number |
+//! | `client_keys` | `G`, public key | Empty, if the key may vouch for visitors |
 //! | `code` | `c`, code id, offset | A chunk of packed code |
 //! | `code` | `g` | The outcome of the active code's `describe` |
 //! | `deliveries` | `A`, destination, 0, id | Attempts, deadline and order key of a message |
@@ -84,6 +85,7 @@ pub use timers::{TICK_MAX, TIMERS_MAX};
 use crate::index;
 use crate::index::catalog::Index;
 use crate::machine::Code;
+use crate::openings::Openings;
 use crate::store::{FrozenStore, Store, Value};
 use crate::transaction::{Effects, misuse};
 
@@ -122,6 +124,8 @@ pub(crate) struct System {
     key_holdings: idempotency::Holdings,
     /// A copy of the entry that defines the indexes.
     catalog: Arc<Vec<Index>>,
+    /// What the stored description says about visitors.
+    pub openings: Arc<Openings>,
 }
 
 /// Sums over the tables. A snapshot does not store them.
@@ -154,6 +158,7 @@ impl System {
             senders: OrdMap::new(),
             key_holdings: OrdMap::new(),
             catalog: Arc::default(),
+            openings: Arc::default(),
         }
     }
 
@@ -226,7 +231,10 @@ impl System {
             Some((&timers::BY_DEADLINE, rest)) => timers::check_deadline(rest)?,
             Some((&retries::RETRIES, rest)) if self.backs_off() => retries::check(rest)?,
             _ if !self.runs_applications() => return Err("unknown system table"),
-            Some((&code::DESCRIPTION, [])) => code::check_description(value)?,
+            Some((&code::DESCRIPTION, [])) => self.restore_description(value)?,
+            Some((&client_keys::GATEWAYS, client)) if self.level() >= FeatureLevel::DEADLINES => {
+                client_keys::check_gateway(client, value)?
+            }
             Some((&inbox::RESULTS, rest)) => self.restore_result(rest, value)?,
             Some((&jobs::BACKFILLS, name)) => self.restore_backfill(name, value)?,
             Some((&owners::SOURCES, session)) if self.level() >= FeatureLevel::DEADLINES => {
@@ -267,7 +275,8 @@ impl System {
     pub fn view(&self, import: ImportState) -> MachineView {
         let store = if self.is_importing() { FrozenStore::default() } else { self.store.freeze() };
         let (outbox, senders) = (self.outbox.clone(), self.senders.clone());
-        MachineView { status: self.status(), import, clock: self.registers.clock, store, outbox, senders }
+        let openings = Arc::clone(&self.openings);
+        MachineView { status: self.status(), import, clock: self.registers.clock, store, outbox, senders, openings }
     }
 
     /// Iterates over the entries with a prefix, without the prefix in their keys.
@@ -309,9 +318,15 @@ pub struct MachineView {
     store: FrozenStore,
     outbox: Outbox,
     senders: OrdMap<Stream, u64>,
+    openings: Arc<Openings>,
 }
 
 impl MachineView {
+    /// Returns the routes that visitors can reach.
+    pub fn openings(&self) -> Arc<Openings> {
+        if self.status.feature_level >= FeatureLevel::DEADLINES { Arc::clone(&self.openings) } else { Arc::default() }
+    }
+
     /// Returns the status.
     pub fn status(&self) -> &MachineStatus {
         &self.status

@@ -24,3 +24,4 @@ mod script;
 mod shares;
 mod signed_levels;
 mod timers;
+mod visitors;

@@ -95,12 +95,21 @@ impl Interpreter {
                 "backfill" => transaction.start_backfill(first.into(), second.into())?,
                 "indexes" => transaction.declare_indexes(rest.as_bytes())?,
                 "search" => reply = search(transaction.store(), rest)?.into(),
-                "nothing" | "application" => {}
+                "nothing" | "application" | "open" => {}
                 _ => panic!("unknown operation {operation:?}"),
             }
         }
         Ok(reply.into())
     }
+}
+
+/// The description of code that ends with `;open`.
+const OPENINGS: &str =
+    r#"{"calls":{"u":{"access":"users"},"a":{"access":"anyone"}},"queries":{"u":{"access":"users"}}}"#;
+
+/// Returns the script in a request of the form `{"X":"SCRIPT"}`, or else the request.
+fn unrouted(request: &[u8]) -> &[u8] {
+    if request.starts_with(b"{\"") { &request[6..request.len() - 2] } else { request }
 }
 
 /// Takes `INDEX SEARCH`, and returns the keys of the page and then `|CURSOR`, if there is one.
@@ -113,10 +122,11 @@ fn search(store: &Store, arguments: &str) -> Result<String, Failure> {
 
 impl Instance for Interpreter {
     fn apply(&mut self, context: &Context, request: &[u8], transaction: &mut Transaction) -> Result<Bytes, Failure> {
-        self.run(context, request, transaction)
+        self.run(context, unrouted(request), transaction)
     }
 
     fn query(&mut self, _: &Context, key: &[u8], store: &Store) -> Result<Bytes, Failure> {
+        let key = unrouted(key);
         if key == b"caller" {
             return Ok(self.whoami().into());
         }
@@ -172,7 +182,7 @@ impl Instance for Interpreter {
     }
 
     fn describe(&mut self, _: &Context, _: &Store) -> Result<Bytes, Failure> {
-        Ok(self.code.clone().into())
+        Ok(if self.code.ends_with(b";open") { OPENINGS.into() } else { self.code.clone().into() })
     }
 
     fn steps(&self) -> u64 {

@@ -264,7 +264,11 @@ impl RequestKind {
     pub fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Command(_) => RequestKind::Command,
-            Operation::Read(_) | Operation::ReadAs(_) | Operation::Inspect(_) | Operation::Barrier => RequestKind::Read,
+            Operation::Read(_)
+            | Operation::ReadAs(_)
+            | Operation::Trace(_)
+            | Operation::Inspect(_)
+            | Operation::Barrier => RequestKind::Read,
         }
     }
 }

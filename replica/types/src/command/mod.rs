@@ -270,6 +270,7 @@ pub fn required_level(command: &[u8]) -> FeatureLevel {
         Some(tag) if QUOTA_COMMANDS.contains(tag) => FeatureLevel::QUOTAS,
         Some(&IMPORT) => FeatureLevel::IMPORTS,
         Some(&WITH_SOURCE) => FeatureLevel::DEADLINES,
+        Some(&WITH_CALLER) if crate::caller::split(command).1.is_visitor() => FeatureLevel::DEADLINES,
         Some(&(WITH_CALLER | CONTROL)) => crate::control::required_level(without_caller(command)),
         _ => FeatureLevel::BASE,
     }

@@ -3,6 +3,7 @@
 //! A function that returns a [`Failure`] as its error ends the call with that failure. Arguments stay in the guest's
 //! memory until they have been paid for.
 
+mod callers;
 mod indexes;
 mod text;
 
@@ -102,7 +103,9 @@ impl Host {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        Ok(self.store()?.get(key).map(|value| value.to_vec()))
+        let store = self.store()?;
+        store.note_key(key);
+        Ok(store.get(key).map(|value| value.to_vec()))
     }
 
     /// Sets or deletes a key, and pays for that and for the work of the indexes.
@@ -180,7 +183,9 @@ pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     host.func_wrap("cancel-timer", cancel_timer)?;
     host.func_wrap("log", log)?;
     host.func_wrap("abort", abort)?;
-    host.func_wrap("caller", caller)?;
+    host.func_wrap("caller", callers::caller)?;
+    host.func_wrap("caller-claims", callers::claims)?;
+    host.func_wrap("hmac", callers::hmac)?;
     host.func_wrap("send", send)?;
     host.func_wrap("start-backfill", start_backfill)?;
     host.func_wrap("set-deadline", set_deadline)?;
@@ -220,11 +225,19 @@ fn scan<const IS_BACK: bool>(
     guest.data_mut().charge(CALL_STEPS, start.len() + end.as_ref().map_or(0, List::len))?;
     let (start, end) = (start.as_le_slice(&guest), end.as_ref().map(|end| end.as_le_slice(&guest)));
     let store = guest.data().store()?;
-    let entries = if IS_BACK {
+    let (entries, is_full) = if IS_BACK {
         page(store.range_back(start, end), limit)
     } else {
         page(store.range(Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded)), limit)
     };
+    match entries.last().filter(|_| is_full) {
+        Some((last, _)) if IS_BACK => store.note_range(last, end),
+        Some((last, _)) => {
+            store.note_range(start, Some(last));
+            store.note_key(last);
+        }
+        None => store.note_range(start, end),
+    }
     guest.data_mut().charge_entries(&entries)?;
     Ok((entries,))
 }
@@ -244,13 +257,6 @@ fn set_timer(mut guest: Guest<'_>, (name, delay_ms): (List, u64)) -> Result<()> 
 fn cancel_timer(mut guest: Guest<'_>, (name,): (List,)) -> Result<()> {
     let name = copy(&guest, &name);
     Ok(guest.data_mut().change(name.len())?.cancel_timer(name)?)
-}
-
-fn caller(mut guest: Guest<'_>, (): ()) -> Result<((String, String),)> {
-    let host = guest.data_mut();
-    let caller = if host.has_client { host.caller.clone() } else { Caller::SYSTEM };
-    host.charge(CALL_STEPS, caller.name().len())?;
-    Ok(((caller.name().to_owned(), caller.role().name().to_owned()),))
 }
 
 type Sent = (WasmStr, WasmStr, WasmStr, WasmList<(WasmStr, WasmStr)>, List, List, List);
@@ -306,8 +312,8 @@ fn abort(guest: Guest<'_>, (message,): (List,)) -> Result<()> {
     Err(Failure { code: FailureCode::Trapped, detail }.into())
 }
 
-/// Copies the entries that one scan returns.
-fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a lockstep_machine::Value)>, limit: u32) -> Vec<Entry> {
+/// Copies the entries that one scan returns, and tells whether a limit has ended it.
+fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a lockstep_machine::Value)>, limit: u32) -> (Vec<Entry>, bool) {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     for (key, value) in range.take(limit as usize) {
         entries.push((key.to_vec(), value.to_vec()));
@@ -316,7 +322,8 @@ fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a lockstep_machine::Value)>
             break;
         }
     }
-    entries
+    let is_full = entries.len() == limit as usize || bytes > rules::SCAN_BYTES;
+    (entries, is_full)
 }
 
 /// Copies a string and pays for it. One that is not valid Unicode is a trap.

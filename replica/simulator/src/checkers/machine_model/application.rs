@@ -116,6 +116,7 @@ impl MachineModel {
             }
             Control::CancelBackfill(_) => return reply(self.timers.remove(&Alarm::Backfill).is_some()),
             Control::ForgetSender(_) | Control::AssignSender(..) => unreachable!("the only sender is alive"),
+            Control::TrustGateway(..) => unreachable!("the simulator has no gateway"),
             Control::Repair(..) => unreachable!("the simulated admin repairs nothing"),
         }
         reply(true)

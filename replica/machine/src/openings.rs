@@ -1,0 +1,142 @@
+//! The routes that a machine's description opens to visitors, who are users and guests.
+//!
+//! The executor makes the check, so it holds for exactly the code that runs the request. A front end only repeats it, to
+//! keep hopeless requests out of the log. Every text in a [`Failure`] here is part of the execution digest.
+
+use std::collections::BTreeMap;
+
+use lockstep_types::{Caller, CallerRole, Failure, FailureCode, caller};
+
+use crate::index::json::Json;
+
+/// The most headers that a webhook can declare.
+pub const WEBHOOK_HEADERS_MAX: usize = 32;
+
+/// The two kinds of routes, whose names are independent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A route of `apply`.
+    Call,
+    /// A route of `query`.
+    Query,
+}
+
+/// A route that visitors can reach.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Opening {
+    /// Whether guests can too.
+    pub admits_guests: bool,
+    /// The headers that the machine gets, in lower case, if the route is a webhook.
+    pub webhook: Option<Vec<String>>,
+}
+
+/// The open routes of one code. By default, there are none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Openings([BTreeMap<String, Opening>; 2]);
+
+impl Openings {
+    /// Reads the result of `describe`. Whatever it does not understand stays closed.
+    pub fn parse(description: &[u8]) -> Self {
+        Openings(["calls", "queries"].map(|kind| {
+            let mut open = BTreeMap::new();
+            let visited = member(Json::parse(description).ok(), kind).map(|routes| {
+                routes.members(|name, route| open.extend(Json::String(name).text().ok().zip(Opening::parse(route))))
+            });
+            if visited == Some(Ok(())) { open } else { BTreeMap::new() }
+        }))
+    }
+
+    /// Returns whether visitors can reach nothing.
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(BTreeMap::is_empty)
+    }
+
+    /// Returns a route, if it is open.
+    pub fn get(&self, kind: Kind, name: &str) -> Option<&Opening> {
+        self.0[kind as usize].get(name)
+    }
+
+    /// Returns the route of a request, if it is open. A request with a second name has none, because the SDKs need not
+    /// agree on which name counts.
+    pub fn of_request(&self, kind: Kind, request: &[u8]) -> Option<&Opening> {
+        let (mut last, mut count) = (None, 0);
+        Json::parse(request).and_then(|it| it.members(|name, _| (last, count) = (Some(name), count + 1))).ok()?;
+        self.get(kind, &Json::String(last.filter(|_| count == 1)?).text().ok()?)
+    }
+
+    /// Checks that the machine may get a request from a caller.
+    ///
+    /// # Errors
+    /// The caller is a visitor to whom the route is not open, or vouches for one without being a gateway.
+    #[inline]
+    pub fn admit(&self, caller: &Caller, kind: Kind, request: &[u8]) -> Result<(), Failure> {
+        let problem = match caller.role() {
+            role if role.is_visitor() => match self.of_request(kind, request) {
+                Some(opening) if opening.admits_guests || role == CallerRole::User => return Ok(()),
+                Some(_) => "the route is open only to users",
+                None => "the state machine opens no such route to users or guests",
+            },
+            _ if caller::is_vouched(request) => "the service does not trust this key as a gateway for users",
+            _ => return Ok(()),
+        };
+        Err(Failure { code: FailureCode::PermissionDenied, detail: problem.into() })
+    }
+}
+
+impl Opening {
+    fn parse(route: Json<'_>) -> Option<Opening> {
+        if let Some(webhook @ Json::Object(_)) = member(Some(route), "webhook") {
+            let names = member(Some(webhook), "headers").map_or(Ok(Vec::new()), Json::items).ok()?;
+            let names = names.into_iter().map(|name| name.text().ok().map(|name| name.to_ascii_lowercase()));
+            let names = names.collect::<Option<Vec<_>>>().filter(|names| names.len() <= WEBHOOK_HEADERS_MAX)?;
+            return Some(Opening { admits_guests: true, webhook: Some(names) });
+        }
+        match member(Some(route), "access")? {
+            Json::String(b"users") => Some(Opening { admits_guests: false, webhook: None }),
+            Json::String(b"anyone") => Some(Opening { admits_guests: true, webhook: None }),
+            _ => None,
+        }
+    }
+}
+
+fn member<'a>(object: Option<Json<'a>>, name: &str) -> Option<Json<'a>> {
+    object?.member(name).ok()?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DESCRIPTION: &str = r#"{"calls": {"buy": {"access": "users"}, "reset": {}, "odd": {"access": "admins"},
+        "paid": {"webhook": {"headers": ["X-Signature"]}}}, "queries": {"gr\u00f6\u00dfe": {"access": "anyone"}}}"#;
+
+    #[test]
+    fn visitors_reach_only_their_routes() {
+        let openings = Openings::parse(DESCRIPTION.as_bytes());
+        let callers = [Caller::ANONYMOUS, Caller::user("issuer", "ada", "{}").unwrap(), Caller::GUEST];
+        for (kind, request, expected) in [
+            (Kind::Call, r#"{"buy":{"reset":1}}"#, [true, true, false]),
+            (Kind::Call, r#" {"b\u0075y": 1}"#, [true, true, false]),
+            (Kind::Call, r#"{"paid":{}}"#, [true, true, true]),
+            (Kind::Query, r#"{"größe":{}}"#, [true, true, true]),
+            (Kind::Query, r#"{"buy":{}}"#, [true, false, false]),
+            (Kind::Call, r#"{"reset":{}}"#, [true, false, false]),
+            (Kind::Call, r#"{"odd":{}}"#, [true, false, false]),
+            (Kind::Call, r#"{"buy":{},"reset":{}}"#, [true, false, false]),
+            (Kind::Call, r#"{"reset":{},"buy":{}}"#, [true, false, false]),
+            (Kind::Call, r#"{"buy":{}}{"reset":{}}"#, [true, false, false]),
+            (Kind::Call, "buy", [true, false, false]),
+        ] {
+            let admitted = callers.each_ref().map(|caller| openings.admit(caller, kind, request.as_bytes()).is_ok());
+            assert_eq!(admitted, expected, "{request}");
+        }
+        assert_eq!(openings.get(Kind::Call, "paid").unwrap().webhook, Some(vec!["x-signature".to_owned()]));
+    }
+
+    #[test]
+    fn malformed_description_opens_nothing() {
+        for description in ["", "[]", r#"{"calls":7}"#, r#"{"calls":{"a":{"access":"anyone"},}}"#, &DESCRIPTION[..60]] {
+            assert!(Openings::parse(description.as_bytes()).is_empty(), "{description}");
+        }
+    }
+}

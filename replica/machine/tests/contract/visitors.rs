@@ -1,0 +1,103 @@
+//! Users and guests reach only the routes that the active code opens to them, in both fault models.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lockstep_machine::{Executor, Sandbox};
+use lockstep_proof::{Frame, Request, Signer};
+use lockstep_types::block::decode_body;
+use lockstep_types::caller::for_older_release;
+use lockstep_types::control::{Control, Inquiry};
+use lockstep_types::{Caller, Command, FailureCode, FeatureLevel, Invalid, Outcome};
+
+use crate::format_v4::{ADMIN, genesis, key};
+use crate::outbox::application;
+use crate::replays::block;
+use crate::script::{Scripted, activate, deploy, keyed, plain, replied, upload};
+
+const OPEN: &str = "application;open";
+
+fn user(subject: &str, claims: &str) -> Caller {
+    Caller::user("https://id.example", subject, claims).unwrap()
+}
+
+fn service() -> Sandbox {
+    let mut service = application();
+    service.raise_level(FeatureLevel::DEADLINES);
+    deploy(&mut service, OPEN).unwrap();
+    service
+}
+
+#[test]
+fn routes_are_open_as_the_active_code_says() {
+    let (mut service, ada) = (service(), user("ada", "{}"));
+    for _ in 0..2 {
+        assert_eq!(service.call_as(&ada, r#"{"u":"caller"}"#).unwrap(), "https://id.example#ada user");
+        assert_eq!(service.query_as(&ada, r#"{"u":"caller"}"#).unwrap(), "https://id.example#ada user");
+        assert_eq!(service.call_as(&Caller::GUEST, r#"{"a":"caller"}"#).unwrap(), " guest");
+        for (caller, request) in [(&Caller::GUEST, r#"{"u":"count"}"#), (&ada, r#"{"x":"count"}"#), (&ada, "count")] {
+            assert_eq!(service.call_as(caller, request).unwrap_err().code, FailureCode::PermissionDenied);
+            assert_eq!(service.query_as(caller, request).unwrap_err().code, FailureCode::PermissionDenied);
+        }
+        service.restart().unwrap();
+    }
+    deploy(&mut service, "application").unwrap();
+    assert_eq!(service.call_as(&ada, r#"{"u":"count"}"#).unwrap_err().code, FailureCode::PermissionDenied);
+    assert_eq!(service.call("count").unwrap(), "1");
+}
+
+#[test]
+fn each_user_has_keys_of_its_own_whatever_its_claims() {
+    let (mut service, count) = (service(), keyed("key", r#"{"a":"count"}"#).encode());
+    let callers = [user("ada", "{}"), user("bob", "{}"), Caller::GUEST, Caller::ANONYMOUS, user("ada", r#"{"a":1}"#)];
+    let outcomes = service.encoded_block(&callers.map(|caller| caller.wrap(count.clone()))).outcomes;
+    assert_eq!(outcomes, ["1", "2", "3", "4", "1"].map(replied));
+}
+
+#[test]
+fn visitor_never_becomes_anonymous() {
+    let mut service = application();
+    assert_eq!(service.executor().feature_level(), FeatureLevel::CLOCKS);
+    for visitor in [user("ada", "{}"), Caller::GUEST] {
+        let command = visitor.wrap(plain("count").encode());
+        let outcomes = service.encoded_block(&[command.slice_ref(for_older_release(&command))]).outcomes;
+        assert_eq!(outcomes, [Outcome::Invalid { reason: Invalid::Malformed }]);
+    }
+}
+
+#[test]
+fn only_a_trusted_gateway_vouches_for_visitors() {
+    let machine = Arc::new(Scripted { runs_code: true, ..Scripted::default() });
+    let mut executor = Executor::with_machine(&genesis(), machine);
+    let mut sign = |signer: u8, sequence: u64, requests: &[Bytes]| -> Vec<Result<Bytes, FailureCode>> {
+        let frame = Frame::sign(genesis().service, &key(signer), [0; 16], sequence, requests).unwrap();
+        let block = block(executor.applied().next(), &[frame], Some(1));
+        let mut entries = decode_body(block.body().clone()).unwrap();
+        entries.insert(1, Command::SetFeatureLevel { level: FeatureLevel::DEADLINES }.encode());
+        let outcomes = executor.apply(block.header(), block.hash(), &entries).outcomes.into_iter();
+        outcomes
+            .map(|outcome| match outcome {
+                Outcome::Replied { reply } => Ok(reply),
+                Outcome::Failed { failure } => Err(failure.code),
+                outcome => panic!("{outcome}"),
+            })
+            .collect()
+    };
+    let (gateway, denied) = (key(11).public_key(), Err(FailureCode::PermissionDenied));
+    sign(ADMIN, 1, &upload(OPEN).iter().map(Command::encode).collect::<Vec<_>>());
+    sign(ADMIN, 2, &[activate(OPEN, 0).encode(), Request::AddClientKey(gateway).encode()]);
+
+    let as_ada = |request: &'static str| Request::Query(user("ada", "{}").vouch(request.into())).encode();
+    let queries = [as_ada(r#"{"u":"caller"}"#), Request::Query("caller".into()).encode(), as_ada("caller")];
+    let own = Ok(format!("{gateway} write").into());
+    assert_eq!(sign(11, 0, &queries), [denied.clone(), own.clone(), denied.clone()]);
+    let trust = [Control::TrustGateway(gateway.0, true).encode()];
+    assert_eq!(sign(11, 0, &trust), [Err(FailureCode::NotAuthorized)]);
+    assert_eq!(sign(ADMIN, 3, &trust), [Ok(vec![1].into())]);
+    assert_eq!(sign(11, 0, &queries), [Ok("https://id.example#ada user".into()), own, denied.clone()]);
+    assert_eq!(sign(11, 0, &[Request::Query(Caller::ADMIN.vouch("caller".into())).encode()]), [denied.clone()]);
+    assert_eq!(sign(11, 0, &[Inquiry::Gateways.encode()]), [Ok(gateway.0.to_vec().into())]);
+
+    sign(ADMIN, 4, &[Request::RevokeClientKey(gateway).encode(), Request::AddClientKey(gateway).encode()]);
+    assert_eq!(sign(11, 0, &queries[..1]), [denied]);
+}

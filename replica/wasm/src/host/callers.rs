@@ -1,0 +1,48 @@
+//! The functions with which a guest learns who calls it: from Lockstep, or from the signature of a webhook.
+
+use lockstep_types::{Caller, Failure, FailureCode};
+use ring::hmac;
+use wasmtime::Result;
+use wasmtime::component::WasmStr;
+
+use super::{Guest, Host, List, text};
+use crate::rules::CALL_STEPS;
+
+/// The steps of an HMAC, apart from its input. It hashes at least four blocks.
+const HMAC_STEPS: u64 = 256;
+/// Hashing is slower than copying, so the bytes of an HMAC count this often.
+const HMAC_PASSES: usize = 8;
+
+impl Host {
+    fn read_caller(&self) -> Caller {
+        self.store().iter().for_each(|store| store.note_caller());
+        if self.has_client { self.caller.clone() } else { Caller::SYSTEM }
+    }
+}
+
+pub(super) fn caller(mut guest: Guest<'_>, (): ()) -> Result<((String, String),)> {
+    let caller = guest.data().read_caller();
+    guest.data_mut().charge(CALL_STEPS, caller.name().len())?;
+    Ok(((caller.name().to_owned(), caller.role().name().to_owned()),))
+}
+
+pub(super) fn claims(mut guest: Guest<'_>, (): ()) -> Result<(Vec<u8>,)> {
+    let caller = guest.data().read_caller();
+    guest.data_mut().charge(CALL_STEPS, caller.claims().len())?;
+    Ok((caller.claims().into(),))
+}
+
+pub(super) fn hmac(mut guest: Guest<'_>, (hash, key, data): (WasmStr, List, List)) -> Result<(Vec<u8>,)> {
+    let algorithm = match &*text(&mut guest, &hash)? {
+        "sha1" => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+        "sha256" => hmac::HMAC_SHA256,
+        "sha512" => hmac::HMAC_SHA512,
+        _ => {
+            let detail = "cannot compute the HMAC: its hash must be sha1, sha256 or sha512".into();
+            return Err(Failure { code: FailureCode::Trapped, detail }.into());
+        }
+    };
+    guest.data_mut().charge(HMAC_STEPS, HMAC_PASSES * (key.len() + data.len()))?;
+    let tag = hmac::sign(&hmac::Key::new(algorithm, key.as_le_slice(&guest)), data.as_le_slice(&guest));
+    Ok((tag.as_ref().to_vec(),))
+}
