@@ -81,7 +81,7 @@ func noBackfill(name string) error { return errors.New(`the machine has no backf
 type Caller struct {
 	_ struct{}
 
-	// Name is the common name of the certificate, or the signing key in hexadecimal. It is empty if there is neither.
+	// Name is the common name of the certificate, the signing key in hexadecimal, or the id of a user. It may be empty.
 	Name string
 	Role Role
 }
@@ -96,6 +96,8 @@ const (
 	RoleWrite     Role = "write"
 	RoleAdmin     Role = "admin"
 	RoleSystem    Role = "system" // Lockstep itself, for timers, answers, migrations and backfills.
+	RoleUser      Role = "user"   // A caller with a valid bearer token.
+	RoleGuest     Role = "guest"  // A caller on the web port without a token.
 )
 
 // ApplicationHost is what a [Host] must also implement for the methods of [Context] with these names.

@@ -158,6 +158,15 @@ func milliseconds(delay time.Duration) uint64 {
 // CancelTimer cancels a timer, if it is set.
 func (c *Context) CancelTimer(name string) { c.live().CancelTimer(name) }
 
+// SetSchedule makes Lockstep call [Machine.OnTimer] at each time that matches the five fields of cron in a time zone,
+// such as "UTC". It replaces a schedule of the same name. An equal one stays as it is, so Migrate may set it.
+func (c *Context) SetSchedule(name, cron, zone string) {
+	c.live().(WebHost).SetSchedule(name, cron, zone)
+}
+
+// CancelSchedule cancels a schedule, if it is set.
+func (c *Context) CancelSchedule(name string) { c.live().(WebHost).CancelSchedule(name) }
+
 // Logf writes a line to the replica's log.
 func (c *Context) Logf(format string, args ...any) { c.live().Log(fmt.Sprintf(format, args...)) }
 

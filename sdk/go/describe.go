@@ -17,7 +17,9 @@ type described struct {
 	handler        Handler
 	routes         Routes
 	request, reply reflect.Type
-	text           string
+	text, access   string
+	// headers is nil except in a webhook.
+	headers []string
 	// Only Dispatch sets describe, so that the linker can leave encoding/json out of a program without routes.
 	describe func(*Application) []byte
 }
@@ -49,7 +51,7 @@ func Doc(text string, handler Handler) Handler {
 	return route.handle
 }
 
-// Wrap returns middleware(handler), but keeps the routes and types of the handler in the description.
+// Wrap returns middleware(handler), but keeps the routes, types and access of the handler in the description.
 func Wrap(handler Handler, middleware func(next Handler) Handler) Handler {
 	route := inspect(handler)
 	route.handler = middleware(handler)
@@ -76,6 +78,12 @@ func describe(a *Application) []byte {
 			route, entry := inspect(routes[name]), object{}
 			if route.text != "" {
 				entry["description"] = route.text
+			}
+			if route.access != "" {
+				entry["access"] = route.access
+			}
+			if route.headers != nil {
+				entry["webhook"] = object{"headers": route.headers}
 			}
 			if route.request != nil {
 				entry["reply"] = schemas.of(route.reply)

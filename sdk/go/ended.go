@@ -51,3 +51,7 @@ func (emptyHost) Send(string, Message) uint64          { return 0 }
 func (emptyHost) SetDeadline(uint64, uint64)           {}
 func (emptyHost) CancelMessage(uint64)                 {}
 func (emptyHost) StartBackfill(string, string)         {}
+func (emptyHost) CallerClaims() []byte                 { return []byte("{}") }
+func (emptyHost) HMAC(Hash, []byte, []byte) []byte     { return nil }
+func (emptyHost) SetSchedule(string, string, string)   {}
+func (emptyHost) CancelSchedule(string)                {}

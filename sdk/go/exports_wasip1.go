@@ -116,7 +116,7 @@ func begin(sequence, timeMillis, seed, version uint64, argument list) (*Context,
 func finish(reply []byte, err error) unsafe.Pointer {
 	var tag uint8
 	if err != nil {
-		tag, reply = 1, []byte(err.Error())
+		tag, reply = 1, []byte(Detail(err))
 	}
 	settle(current)
 	resultBytes = reply

@@ -42,6 +42,18 @@ func hostCancelTimer(name string)
 //go:wasmimport lockstep:machine/host@0.3.0 caller
 func hostCaller(result unsafe.Pointer)
 
+//go:wasmimport lockstep:machine/host@0.3.0 caller-claims
+func hostCallerClaims(result unsafe.Pointer)
+
+//go:wasmimport lockstep:machine/host@0.3.0 hmac
+func hostHMAC(hash, key, data string, result unsafe.Pointer)
+
+//go:wasmimport lockstep:machine/host@0.3.0 set-schedule
+func hostSetSchedule(name, cron, zone string)
+
+//go:wasmimport lockstep:machine/host@0.3.0 cancel-schedule
+func hostCancelSchedule(name string)
+
 //go:wasmimport lockstep:machine/host@0.3.0 send
 func hostSend(destination, method, path string, headers unsafe.Pointer, count uint32, body, orderKey, tag string) uint64
 
@@ -82,6 +94,7 @@ func (l list) text() string { return view(elements[byte](l)) }
 var (
 	getResult    variant
 	scanResult   list
+	bytesResult  list
 	searchResult [2]list
 	callerResult [2]list
 	details      struct {
@@ -197,6 +210,22 @@ func (wasmHost) Caller() (caller Caller) {
 	return caller
 }
 
+func (wasmHost) CallerClaims() (claims []byte) {
+	exclusively(func() {
+		hostCallerClaims(unsafe.Pointer(&bytesResult))
+		claims = elements[byte](bytesResult)
+	})
+	return claims
+}
+
+func (wasmHost) HMAC(hash Hash, key, data []byte) (code []byte) {
+	exclusively(func() {
+		hostHMAC(string(hash), view(key), view(data), unsafe.Pointer(&bytesResult))
+		code = elements[byte](bytesResult)
+	})
+	return code
+}
+
 func (wasmHost) Send(destination string, m Message) uint64 {
 	// The strings in a map are never on a stack, so their addresses stay valid while the map is alive.
 	defer runtime.KeepAlive(m.Headers)
@@ -215,6 +244,8 @@ func (wasmHost) Delete(key string)                        { hostDelete(key) }
 func (wasmHost) Emit(topic string, payload []byte)        { hostEmit(topic, view(payload)) }
 func (wasmHost) SetTimer(name string, delayMillis uint64) { hostSetTimer(name, delayMillis) }
 func (wasmHost) CancelTimer(name string)                  { hostCancelTimer(name) }
+func (wasmHost) SetSchedule(name, cron, zone string)      { hostSetSchedule(name, cron, zone) }
+func (wasmHost) CancelSchedule(name string)               { hostCancelSchedule(name) }
 func (wasmHost) SetDeadline(id, delayMillis uint64)       { hostSetDeadline(id, delayMillis) }
 func (wasmHost) CancelMessage(id uint64)                  { hostCancelMessage(id) }
 func (wasmHost) StartBackfill(name, prefix string)        { hostStartBackfill(name, prefix) }

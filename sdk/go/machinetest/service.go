@@ -38,8 +38,11 @@ type Service struct {
 	Events []Event
 	// Logs holds the lines that [lockstep.Context.Logf] wrote.
 	Logs []string
-	// Caller is the sender of the next calls and queries. It is anonymous at first.
+	// Caller is the sender of the next calls and queries. It is anonymous at first. A [User] or a [Guest] reaches
+	// only the routes that are open.
 	Caller lockstep.Caller
+	// Claims holds the claims of the caller's token, if it is a user.
+	Claims map[string]any
 
 	pending
 	machine           lockstep.Application
@@ -71,6 +74,7 @@ func Start(test *testing.T, machine lockstep.Machine) *Service {
 func StartApplication(test *testing.T, application lockstep.Application, destinations ...string) *Service {
 	service := &Service{test: test, Store: map[string]string{}, destinations: destinations}
 	service.tasks, service.Caller.Role = map[taskKey]task{}, lockstep.RoleAnonymous
+	service.schedules = map[string]Schedule{}
 	if err := service.UpgradeApplication(application); err != nil {
 		panic(fmt.Errorf("the migration failed: %w", err))
 	}
@@ -79,12 +83,18 @@ func StartApplication(test *testing.T, application lockstep.Application, destina
 
 // Call executes a request.
 func (s *Service) Call(request string) (string, error) {
+	if err := s.admit("calls", request); err != nil {
+		return "", err
+	}
 	s.sequence++
 	return s.request(s.machine.Apply, "request", request, writeBytesMax)
 }
 
 // Query answers a read-only request.
 func (s *Service) Query(request string) (string, error) {
+	if err := s.admit("queries", request); err != nil {
+		return "", err
+	}
 	return s.request(s.machine.Query, "query", request, 0)
 }
 
@@ -154,7 +164,7 @@ func (s *Service) execute(
 ) (string, error) {
 	t := &transaction{clock: s.clock, store: maps.Clone(s.Store), pending: s.pending.clone(), bytesMax: bytesMax}
 	t.caller, t.destinations, t.failed = caller, s.destinations, make(chan struct{})
-	t.indexes = s.machine.Indexes
+	t.indexes, t.claims = s.machine.Indexes, s.Claims
 	ctx := s.machine.NewContext(t, s.sequence, startMillis+s.clock/1000, s.sequence, version)
 	s.running.Store(t)
 	defer s.running.Store(nil)
@@ -173,7 +183,7 @@ func (s *Service) execute(
 	case t.failure.Load() != nil:
 		return "", t.failure.Load()
 	case err != nil:
-		return "", &Failure{"rejected", err.Error()}
+		return "", &Failure{"rejected", lockstep.Detail(err)}
 	case len(reply) > replyBytesMax:
 		return "", &Failure{Code: "reply_too_large"}
 	case len(t.backfills()) > backfillsMax:

@@ -42,10 +42,11 @@ type pending struct {
 	// deliveries is ordered by id.
 	deliveries []delivery
 	lastID     uint64
+	schedules  map[string]Schedule
 }
 
 func (p pending) clone() pending {
-	return pending{maps.Clone(p.tasks), slices.Clone(p.deliveries), p.lastID}
+	return pending{maps.Clone(p.tasks), slices.Clone(p.deliveries), p.lastID, maps.Clone(p.schedules)}
 }
 
 // delivery returns nil if there is no such message.

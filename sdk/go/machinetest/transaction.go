@@ -42,6 +42,7 @@ type transaction struct {
 
 	pending
 	caller       lockstep.Caller
+	claims       map[string]any
 	destinations []string
 	indexes      map[string]lockstep.Index
 }

@@ -4,11 +4,12 @@
 so all state must be in the store, which `Context` gives access to.
 """
 
+from ._access import WebhookRequest, route, webhook
 from ._context import Context
 from ._encoding import Data, from_json, to_json
 from ._indexes import Index, Page
 from ._machine import AsyncHandler, Backfill, Handler, Machine
-from ._messages import Answer, Caller
+from ._messages import Answer, Caller, User
 from ._rejection import Rejection
 from ._routes import dispatch
 
@@ -24,7 +25,11 @@ __all__ = [
     "Machine",
     "Page",
     "Rejection",
+    "User",
+    "WebhookRequest",
     "dispatch",
     "from_json",
+    "route",
     "to_json",
+    "webhook",
 ]

@@ -10,11 +10,12 @@ from itertools import islice
 from typing import Any, NoReturn, Protocol, TypeVar, overload
 
 from ._convert import to_type
-from ._encoding import Data, encode_flat, from_stored, to_bytes, to_json, to_message
+from ._encoding import Data, encode_flat, from_json, from_stored, to_bytes, to_json, to_message
 from ._indexes import Page
-from ._messages import Caller, Role
+from ._messages import Caller, Role, User
 from ._random import SplitMix
-from ._rejection import printable
+from ._rejection import Rejection, printable
+from ._signatures import Hash, is_signature
 
 T = TypeVar("T")
 
@@ -40,6 +41,10 @@ class Host(Protocol):
     def set_timer(self, name: bytes, delay_ms: int) -> None: ...
     def cancel_timer(self, name: bytes) -> None: ...
     def caller(self) -> tuple[str, Role]: ...
+    def caller_claims(self) -> bytes: ...
+    def hmac(self, hash: str, key: bytes, data: bytes) -> bytes: ...
+    def set_schedule(self, name: bytes, cron: str, zone: str) -> None: ...
+    def cancel_schedule(self, name: bytes) -> None: ...
     def send(
         self,
         destination: str,
@@ -71,6 +76,7 @@ class EndedHost:
 
     get = put = delete = scan = emit = set_timer = cancel_timer = caller = start_backfill = log = _refuse
     send = set_deadline = cancel_message = scan_back = declare_indexes = search = _refuse
+    caller_claims = hmac = set_schedule = cancel_schedule = _refuse
 
 
 class Context:
@@ -109,6 +115,32 @@ class Context:
     def caller(self) -> Caller:
         """Is the verified sender of the request."""
         return Caller(*self._host.caller())
+
+    @cached_property
+    def user(self) -> User:
+        """Is the user who made the request. For any other caller, this raises a rejection with the status 401."""
+        if self.caller.role != "user":
+            raise Rejection({"code": "unauthenticated", "message": "the caller is not a user"}, status=401)
+        issuer, _, subject = self.caller.name.partition("#")
+        return User(self.caller.name, issuer, subject, from_json(self._host.caller_claims()))
+
+    def hmac(self, hash: Hash, key: Data, data: Data) -> bytes:
+        """Returns the HMAC of the data."""
+        return self._host.hmac(_text(hash), to_bytes(key), to_bytes(data))
+
+    def verify_hmac(self, hash: Hash, key: Data | None, data: Data, signature: Data | None) -> bool:
+        """Returns whether a signature is the HMAC of the data, as bytes or in hexadecimal or base64.
+
+        The comparison takes constant time. The result is false if the key is empty, or if anything is missing or
+        malformed.
+        """
+        if not key or not signature:
+            return False
+        try:
+            secret, content, given = to_bytes(key), to_bytes(data), to_bytes(signature)
+        except (TypeError, ValueError):
+            return False
+        return is_signature(self.hmac(hash, secret, content), given)
 
     def get(self, key: Data) -> bytes | None:
         """Returns the value of a key."""
@@ -247,6 +279,17 @@ class Context:
     def cancel_timer(self, name: str) -> None:
         """Cancels a timer, if it is set."""
         self._host.cancel_timer(to_bytes(name))
+
+    def set_schedule(self, name: str, cron: str, zone: str = "UTC") -> None:
+        """Makes Lockstep call `on_timer` at each time that matches the five fields of `cron` in a time zone.
+
+        This replaces a schedule of the same name. An equal one stays as it is, so `migrate` may set it.
+        """
+        self._host.set_schedule(_text(name).encode(), _text(cron), _text(zone))
+
+    def cancel_schedule(self, name: str) -> None:
+        """Cancels a schedule, if it is set."""
+        self._host.cancel_schedule(to_bytes(name))
 
     def send(
         self,

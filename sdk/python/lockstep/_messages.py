@@ -10,7 +10,7 @@ from ._encoding import from_json
 
 T = TypeVar("T")
 
-Role = Literal["anonymous", "read", "write", "admin", "system"]
+Role = Literal["anonymous", "read", "write", "admin", "system", "user", "guest"]
 
 
 @dataclass(frozen=True)
@@ -18,9 +18,21 @@ class Caller:
     """The verified sender of a request."""
 
     name: str = ""
-    """The common name of the certificate, or the signing key in hexadecimal. It is empty if there is neither."""
+    """The common name of the certificate, the signing key in hexadecimal, or the id of a user. It may be empty."""
     role: Role = "anonymous"
-    """`system` is Lockstep itself, in every handler but `apply` and `query`."""
+    """`system` is Lockstep itself, in every handler but `apply` and `query`. A `guest` is on the web port."""
+
+
+@dataclass(frozen=True)
+class User:
+    """A caller with a valid bearer token."""
+
+    id: str
+    """Is `ISSUER#SUBJECT`. Use it in keys, because a subject is unique only within its issuer."""
+    issuer: str
+    subject: str
+    claims: dict[str, Any] = field(hash=False)
+    """The claims of the token that the service's configuration selects."""
 
 
 @dataclass(frozen=True)

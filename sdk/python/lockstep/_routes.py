@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from functools import cached_property
 from typing import Any
 
+from ._access import access_of, receiver
 from ._annotations import Field
 from ._context import Context
 from ._convert import REQUESTS, Convert, Mismatch
@@ -66,8 +67,13 @@ def describe(machine: Machine) -> bytes:
 class _Route:
     def __init__(self, name: str, function: Callable[..., object]) -> None:
         signature = inspect.signature(function, eval_str=True)
-        self._function = function
         self._reply = signature.return_annotation
+        access = access_of(function)
+        self._description = access | documentation(function)
+        if "webhook" in access:
+            function = receiver(function, access["webhook"]["headers"])
+            signature = inspect.signature(function)
+        self._function = function
         self._request: dict[str, Field] = {}
         self._fields: dict[str, tuple[str, _Check | None, Convert | None]] = {}
         for parameter in list(signature.parameters.values())[1:]:
@@ -105,7 +111,7 @@ class _Route:
         # A component describes itself during the build, so no call pays for this.
         _ = self._fit
         content = {"request": schemas.of_fields(self._request), "reply": schemas.of(self._reply)}
-        return documentation(self._function) | content
+        return self._description | content
 
     def call(self, context: Context, name: str, body: object) -> object:
         if not isinstance(body, dict):

@@ -1,5 +1,6 @@
 """The host of one call in `lockstep.testing`."""
 
+import hmac
 import json
 import re
 from collections.abc import Container
@@ -8,6 +9,7 @@ from typing import Any, NamedTuple
 
 from . import _test_indexes
 from ._messages import Caller, Role
+from ._test_callers import claims_of
 from ._test_delivery import Delivery, Message
 from ._test_rules import header_bytes, request_problems
 
@@ -26,6 +28,14 @@ class Event(NamedTuple):
 
     topic: str
     payload: bytes
+
+
+class Schedule(NamedTuple):
+    """The arguments of `Context.set_schedule`."""
+
+    name: str
+    cron: str
+    zone: str
 
 
 Task = tuple[str, Any]
@@ -64,6 +74,7 @@ class Transaction:
     last_id: int
     bytes_max: int
     indexes: dict[str, Any]
+    schedules: dict[bytes, Schedule]
     events: list[Event] = field(default_factory=list)
     backfills: dict[str, Cursor] = field(default_factory=dict)
     exceeded: tuple[str, str] | None = None
@@ -129,6 +140,22 @@ class Transaction:
 
     def caller(self) -> tuple[str, Role]:
         return self.sender.name, self.sender.role
+
+    def caller_claims(self) -> bytes:
+        return claims_of(self.sender)
+
+    def hmac(self, hash: str, key: bytes, data: bytes) -> bytes:
+        self.require(hash in ("sha1", "sha256", "sha512"), "trapped", f'cannot compute the HMAC: unknown hash "{hash}"')
+        return hmac.digest(key, data, hash)
+
+    def set_schedule(self, name: bytes, cron: str, zone: str) -> None:
+        self.cancel_schedule(name)
+        self.schedules[name] = Schedule(name.decode(), cron, zone)
+
+    def cancel_schedule(self, name: bytes) -> None:
+        self._change(len(name))
+        self.require(len(name) <= _TIMER_NAME_BYTES_MAX, "key_too_large")
+        self.schedules.pop(name, None)
 
     def send(
         self,

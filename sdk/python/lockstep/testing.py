@@ -6,6 +6,7 @@ During a call, `time` and `datetime` follow its clock.
 
 import gc
 import math
+import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -15,11 +16,12 @@ from ._encoding import Data, from_json, to_bytes, to_message
 from ._machine import AsyncHandler, Machine, run_backfill, run_migration
 from ._messages import Caller
 from ._rejection import Rejection
+from ._test_callers import GUEST, denial, user
 from ._test_delivery import Delivery, Message, first_in_queue
-from ._test_host import DELAY_MIN_MS, Cursor, Due, Event, Task, Transaction
+from ._test_host import DELAY_MIN_MS, Cursor, Due, Event, Schedule, Task, Transaction
 from ._test_rules import check_response
 
-__all__ = ["Event", "Failure", "Message", "Service"]
+__all__ = ["GUEST", "Event", "Failure", "Message", "Schedule", "Service", "user"]
 
 _START_MS = 1_893_456_000_000  # The start of the year 2030.
 _RETRY_MS = 5_000
@@ -42,6 +44,11 @@ class Failure(Exception):
         """The name that clients see, such as `rejected`, `trapped` or `read_only`."""
         self.detail = detail
         """The machine's rejection or exception."""
+        parts = code == "rejected" and re.fullmatch(r'\{"lockstep\.status":(4\d\d),"body":(.+)\}', detail, re.DOTALL)
+        self.status = int(parts[1]) if parts else None
+        """The status of a rejection that has one."""
+        self.body: Any = from_json(parts[2]) if parts else None
+        """The decoded body of such a rejection."""
 
 
 class Service:
@@ -56,13 +63,14 @@ class Service:
         self.logs: list[str] = []
         """The lines that `Context.log` wrote."""
         self.caller = Caller()
-        """The sender of the following calls and queries."""
+        """The sender of the following calls and queries. `user` and `GUEST` reach only the routes that are open."""
         self.destinations = {destinations} if isinstance(destinations, str) else set(destinations)
         """The names to which the machine may send."""
         self._tasks: dict[Task, Due] = {}
         self._deliveries: dict[int, Delivery] = {}
         self._backfills: dict[str, Cursor] = {}
         self._indexes: dict[str, Any] = {}
+        self._schedules: dict[bytes, Schedule] = {}
         self._sequence = self._clock = self._elapsed_ns = self._version = self._last_id = 0
         self.upgrade(machine)
 
@@ -72,6 +80,7 @@ class Service:
 
     def call_bytes(self, request: Data) -> bytes:
         """Executes a request."""
+        self._admit("calls", request)
         self._sequence += 1
         return self._request(self._machine.apply, request, _WRITE_BYTES_MAX)
 
@@ -81,6 +90,7 @@ class Service:
 
     def query_bytes(self, request: Data) -> bytes:
         """Answers a read-only request."""
+        self._admit("queries", request)
         return self._request(self._machine.query, request, 0)
 
     def upgrade(self, machine: Machine) -> None:
@@ -134,6 +144,16 @@ class Service:
         """Begins an attempt, which runs until another method ends it. A deadline or a cancellation waits for it."""
         self._record(self._begin(id))
 
+    def schedules(self) -> list[Schedule]:
+        """Returns the schedules that are set. `advance` does not fire them."""
+        return sorted(self._schedules.values())
+
+    def fire_schedule(self, name: str) -> None:
+        """Runs `on_timer` for one of `schedules` now."""
+        if to_bytes(name) not in self._schedules:
+            raise ValueError(f"schedule {name} is not set")
+        self._run_task(lambda context: self._machine.on_timer(context, name))
+
     def backfills(self) -> list[str]:
         """Returns the names of the running backfills."""
         return sorted(self._backfills)
@@ -161,6 +181,11 @@ class Service:
         self._clock = end
         if failures:
             raise failures[0]
+
+    def _admit(self, kind: str, request: Data) -> None:
+        is_from_web = self.caller.role in ("user", "guest")
+        if is_from_web and (problem := denial(self.describe(), kind, self.caller, to_bytes(request))):
+            raise Failure("permission_denied", problem)
 
     def _has_turn(self, delivery: Delivery) -> bool:
         return first_in_queue(self._deliveries, delivery.message) is delivery
@@ -239,6 +264,7 @@ class Service:
             last_id=self._last_id,
             bytes_max=bytes_max,
             indexes=self._indexes,
+            schedules=dict(self._schedules),
         )
         context = Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version, code.backfills)
         try:
@@ -262,5 +288,6 @@ class Service:
         self.store, self._tasks, self._last_id = transaction.store, transaction.tasks, transaction.last_id
         self.events += transaction.events
         self._deliveries, self._indexes = transaction.deliveries, transaction.indexes
+        self._schedules = transaction.schedules
         self._backfills |= transaction.backfills
         return reply

@@ -12,7 +12,7 @@ use std::{panic, ptr};
 use serde_json::json;
 
 use crate::context::Entry;
-use crate::{Answer, Caller, Context, Index, Machine, Message, Rejection, Result, Role};
+use crate::{Answer, Caller, Context, Hash, Index, Machine, Message, Rejection, Result, Role};
 
 mod imports {
     #[link(wasm_import_module = "lockstep:machine/host@0.3.0")]
@@ -54,6 +54,28 @@ mod imports {
         #[link_name = "cancel-timer"]
         pub fn cancel_timer(name: *const u8, length: usize);
         pub fn caller(result: *mut [super::List<u8>; 2]);
+        #[link_name = "caller-claims"]
+        pub fn caller_claims(result: *mut super::List<u8>);
+        pub fn hmac(
+            hash: *const u8,
+            hash_length: usize,
+            key: *const u8,
+            key_length: usize,
+            data: *const u8,
+            data_length: usize,
+            result: *mut super::List<u8>,
+        );
+        #[link_name = "set-schedule"]
+        pub fn set_schedule(
+            name: *const u8,
+            name_length: usize,
+            cron: *const u8,
+            cron_length: usize,
+            zone: *const u8,
+            zone_length: usize,
+        );
+        #[link_name = "cancel-schedule"]
+        pub fn cancel_schedule(name: *const u8, length: usize);
         pub fn send(
             destination: *const u8,
             destination_length: usize,
@@ -182,7 +204,38 @@ impl Host {
         let mut result = [const { List(ptr::null_mut(), 0) }; 2];
         unsafe { imports::caller(&mut result) };
         let [name, role] = result.map(|text| unsafe { take_text(text.0, text.1) });
-        Caller { name, role: Role::from_name(&role).expect("the world has no other roles") }
+        Caller::new(name, Role::from_name(&role).expect("the world has no other roles"))
+    }
+
+    pub fn caller_claims(&self) -> Vec<u8> {
+        let mut claims = List(ptr::null_mut(), 0);
+        unsafe {
+            imports::caller_claims(&mut claims);
+            take(claims.0, claims.1)
+        }
+    }
+
+    pub fn hmac(&self, hash: Hash, key: &[u8], data: &[u8]) -> Vec<u8> {
+        let name = match hash {
+            Hash::Sha1 => "sha1",
+            Hash::Sha256 => "sha256",
+            Hash::Sha512 => "sha512",
+        };
+        let mut code = List(ptr::null_mut(), 0);
+        unsafe {
+            imports::hmac(name.as_ptr(), name.len(), key.as_ptr(), key.len(), data.as_ptr(), data.len(), &mut code);
+            take(code.0, code.1)
+        }
+    }
+
+    pub fn set_schedule(&self, name: &str, cron: &str, zone: &str) {
+        unsafe {
+            imports::set_schedule(name.as_ptr(), name.len(), cron.as_ptr(), cron.len(), zone.as_ptr(), zone.len())
+        }
+    }
+
+    pub fn cancel_schedule(&self, name: &str) {
+        unsafe { imports::cancel_schedule(name.as_ptr(), name.len()) }
     }
 
     pub fn send(&self, destination: &str, message: Message) -> u64 {

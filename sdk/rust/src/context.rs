@@ -12,9 +12,10 @@ use serde::de::DeserializeOwned;
 pub(crate) use crate::abi::Host;
 use crate::encoding::{Stored, decode, encode, to_json};
 use crate::entries::{Entries, Shared};
+use crate::signature::is_signature;
 #[cfg(not(target_family = "wasm"))]
 pub(crate) use crate::testing::Host;
-use crate::{Backfill, Caller, Message, Page, Search};
+use crate::{Backfill, Caller, Hash, Message, Page, Rejection, Result, Role, Search, User};
 
 pub(crate) type Entry = (Vec<u8>, Vec<u8>);
 
@@ -66,6 +67,36 @@ impl Context {
     /// Returns the verified sender of the request.
     pub fn caller(&self) -> Caller {
         self.host.caller()
+    }
+
+    /// Returns the user who made the request, or for any other caller a rejection with the status 401.
+    pub fn user(&self) -> Result<User> {
+        let Caller { name: id, role, .. } = self.caller();
+        if role != Role::User {
+            let body = serde_json::json!({ "code": "unauthenticated", "message": "the caller is not a user" });
+            return Err(Rejection::with_status(401, &body));
+        }
+        let (issuer, subject) = id.split_once('#').unwrap_or_default();
+        let claims = serde_json::from_slice(&self.host.caller_claims())?;
+        Ok(User { issuer: issuer.to_owned(), subject: subject.to_owned(), id, claims })
+    }
+
+    /// Returns the HMAC of the data.
+    pub fn hmac(&self, hash: Hash, key: impl AsRef<[u8]>, data: impl AsRef<[u8]>) -> Vec<u8> {
+        self.host.hmac(hash, key.as_ref(), data.as_ref())
+    }
+
+    /// Returns whether a signature is the HMAC of the data, as bytes or in hexadecimal or base64. The comparison takes
+    /// constant time. An empty key or signature never verifies, so `unwrap_or_default` is safe for a missing one.
+    #[must_use]
+    pub fn verify_hmac(
+        &self,
+        hash: Hash,
+        key: impl AsRef<[u8]>,
+        data: impl AsRef<[u8]>,
+        signature: impl AsRef<[u8]>,
+    ) -> bool {
+        !key.as_ref().is_empty() && is_signature(&self.hmac(hash, key, data), signature.as_ref())
     }
 
     /// Returns the next of a series of random numbers that differs for each `sequence`. They are not secret.
@@ -173,6 +204,18 @@ impl Context {
     /// Cancels a timer, if it is set.
     pub fn cancel_timer(&mut self, name: &str) {
         self.host.cancel_timer(name);
+    }
+
+    /// Makes Lockstep call [`Machine::on_timer`](crate::Machine::on_timer) at each time that matches the five fields of
+    /// `cron` in a time zone, such as `UTC`. This replaces a schedule of the same name. An equal one stays as it is, so
+    /// a migration may set it.
+    pub fn set_schedule(&mut self, name: &str, cron: &str, zone: &str) {
+        self.host.set_schedule(name, cron, zone);
+    }
+
+    /// Cancels a schedule, if it is set.
+    pub fn cancel_schedule(&mut self, name: &str) {
+        self.host.cancel_schedule(name);
     }
 
     /// Queues a message to a declared destination, and returns its id. If the call succeeds, a worker delivers the

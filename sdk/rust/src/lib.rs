@@ -37,21 +37,25 @@ mod index;
 mod message;
 #[cfg(feature = "schemars")]
 mod routes;
+mod signature;
 #[cfg(not(target_family = "wasm"))]
 pub mod testing;
+mod webhook;
 
 use std::any::Any;
 use std::fmt::Display;
 
 pub use backfill::Backfill;
-pub use caller::{Caller, Role};
+pub use caller::{Caller, Role, User};
 pub use context::Context;
 pub use encoding::{Stored, from_json, to_json};
 pub use entries::Entries;
 pub use index::{Index, Page, Search};
 pub use message::{Answer, Message};
 #[cfg(feature = "schemars")]
-pub use routes::Routes;
+pub use routes::{Access, Routes};
+pub use signature::Hash;
+pub use webhook::WebhookRequest;
 
 /// The handlers of a state machine. An error or a panic discards all effects of the call.
 pub trait Machine {
@@ -97,6 +101,18 @@ pub type Result<T> = std::result::Result<T, Rejection>;
 /// An error whose bytes reach the client. The `?` operator converts every error and string to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection(pub Vec<u8>);
+
+impl Rejection {
+    /// Returns a rejection that gives an HTTP client this status, and the JSON form of the body.
+    ///
+    /// # Panics
+    /// Unless the status is from 400 to 499.
+    #[track_caller]
+    pub fn with_status(status: u16, body: &(impl serde::Serialize + ?Sized)) -> Self {
+        assert!((400..500).contains(&status), "the status of a rejection must be from 400 to 499, but is {status}");
+        Rejection([format!(r#"{{"lockstep.status":{status},"body":"#).as_bytes(), &to_json(body), b"}"].concat())
+    }
+}
 
 impl<E: Display> From<E> for Rejection {
     fn from(error: E) -> Self {

@@ -13,7 +13,7 @@ export type TestCaller = Caller & { readonly claims?: Record<string, unknown> };
 export const GUEST: TestCaller = { name: "", role: "guest" };
 
 /** Returns a caller from the web with a valid token. */
-export function user(subject: string, claims: Record<string, unknown> = {}, issuer = "https://id.example"): TestCaller {
+export function user(subject: string, claims: Record<string, unknown> = {}, issuer = "urn:lockstep:test"): TestCaller {
   return { name: `${issuer}#${subject}`, role: "user", claims };
 }
 
@@ -23,7 +23,7 @@ export function denial(machine: Machine, kind: "apply" | "query", { role }: Call
   const routes = JSON.parse(describeRoutes(machine))[kind === "apply" ? "calls" : "queries"];
   const route: { access?: Access; webhook?: object } | undefined = routes?.[routeOf(request) ?? ""];
   if (route?.access === "anyone" || (route?.webhook && kind === "apply")) return undefined;
-  if (route?.access !== "users") return "the route is not open to users or guests";
+  if (route?.access !== "users") return "the state machine opens no such route to users or guests";
   return role === "guest" ? "the route is open only to users" : undefined;
 }
 

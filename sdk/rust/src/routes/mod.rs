@@ -17,6 +17,18 @@ pub(crate) use self::contract::schemas;
 
 const CHECKABLE: RecursiveTransform<fn(&mut Schema)> = RecursiveTransform(scalars::remove_unsupported_pattern);
 
+const WEBHOOK_HEADERS_MAX: usize = 32;
+
+/// Who may call a route from the web. Other callers reach every route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Access {
+    /// Callers with a valid token.
+    Users,
+    /// Users and guests.
+    Anyone,
+}
+
 /// Builds the result of [`Machine::describe`](crate::Machine::describe).
 ///
 /// Each variant of an enum is a route, and its doc comment describes the route. The SDK rejects a request that
@@ -58,10 +70,40 @@ impl Routes {
     /// If that enum has no such route.
     #[track_caller]
     pub fn reply<T: JsonSchema>(mut self, name: &str) -> Self {
+        self.route(name)["reply"] = checkable(self.replies.subschema_for::<T>());
+        self
+    }
+
+    /// Opens a route of the last enum, which is otherwise closed to users and guests.
+    ///
+    /// # Panics
+    /// If that enum has no such route.
+    #[track_caller]
+    pub fn access(mut self, name: &str, access: Access) -> Self {
+        self.route(name)["access"] = match access {
+            Access::Users => json!("users"),
+            Access::Anyone => json!("anyone"),
+        };
+        self
+    }
+
+    /// Opens a call to anyone, and makes it get these headers in a [`WebhookRequest`](crate::WebhookRequest).
+    ///
+    /// # Panics
+    /// If the last enum is not that of the calls or has no such route, or if there are more than 32 headers.
+    #[track_caller]
+    pub fn webhook(mut self, name: &str, headers: &[&str]) -> Self {
+        assert!(self.kind == "calls", "the webhook {name:?} must be a call");
+        assert!(headers.len() <= WEBHOOK_HEADERS_MAX, "a webhook has at most {WEBHOOK_HEADERS_MAX} headers");
+        self.route(name)["webhook"]["headers"] = headers.iter().map(|name| name.to_ascii_lowercase()).collect();
+        self
+    }
+
+    #[track_caller]
+    fn route(&mut self, name: &str) -> &mut Value {
         let route = &mut self.description[self.kind][name];
         assert!(route.is_object(), "the {} have no route {name:?}", self.kind);
-        route["reply"] = checkable(self.replies.subschema_for::<T>());
-        self
+        route
     }
 
     /// Returns the description as JSON.

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::delivery::Delivery;
 use super::tasks::{Cursor, Pending, SOON, Task};
-use super::{Event, Sent, Service, indexes, require, rules, trap};
+use super::{Event, Schedule, Sent, Service, indexes, require, rules, trap};
 use crate::context::Entry;
-use crate::{Caller, Index, Message};
+use crate::{Caller, Hash, Index, Message};
 
 const KEY_BYTES_MAX: usize = 4 << 10;
 const VALUE_BYTES_MAX: usize = 1028 << 10;
@@ -119,7 +119,30 @@ impl Host {
     }
 
     pub fn caller(&self) -> Caller {
-        self.0.borrow().caller.clone()
+        Caller { claims: None, ..self.0.borrow().caller.clone() }
+    }
+
+    pub fn caller_claims(&self) -> Vec<u8> {
+        self.0.borrow().caller.claims.as_deref().unwrap_or("{}").into()
+    }
+
+    pub fn hmac(&self, hash: Hash, key: &[u8], data: &[u8]) -> Vec<u8> {
+        match hash {
+            Hash::Sha1 => hmac_sha1_compact::HMAC::mac(data, key).into(),
+            Hash::Sha256 => hmac_sha256::HMAC::mac(data, key).into(),
+            Hash::Sha512 => hmac_sha512::HMAC::mac(data, key).into(),
+        }
+    }
+
+    pub fn set_schedule(&self, name: &str, cron: &str, zone: &str) {
+        self.cancel_schedule(name);
+        let schedule = Schedule { name: name.into(), cron: cron.into(), zone: zone.into() };
+        self.0.borrow_mut().pending.schedules.insert(name.into(), schedule);
+    }
+
+    pub fn cancel_schedule(&self, name: &str) {
+        require(name.len() <= TIMER_NAME_BYTES_MAX, "key_too_large");
+        self.change(name.len()).pending.schedules.remove(name);
     }
 
     pub fn send(&self, destination: &str, message: Message) -> u64 {

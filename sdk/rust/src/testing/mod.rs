@@ -3,6 +3,7 @@
 //! A [`Service`] rolls back failed calls and enforces the same size limits as Lockstep. It does not limit steps or
 //! memory.
 
+mod callers;
 mod delivery;
 mod host;
 mod indexes;
@@ -14,15 +15,17 @@ use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 
+pub use callers::{GUEST, user};
 pub(crate) use host::Host;
 pub use outbox::Sent;
+pub use tasks::Schedule;
 use tasks::{Pending, SOON};
 
 use crate::{Answer, Backfill, Caller, Context, Index, Machine, Rejection, Role};
 
 /// The start of the year 2030.
 const START_MS: u64 = 1_893_456_000_000;
-const SYSTEM: Caller = Caller { name: String::new(), role: Role::System };
+const SYSTEM: Caller = Caller { name: String::new(), role: Role::System, claims: None };
 const BACKFILLS_MAX: usize = 16;
 const REPLY_BYTES_MAX: usize = 1056 << 10;
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -35,6 +38,15 @@ pub struct Failure {
     pub code: &'static str,
     /// The machine's error or panic message.
     pub detail: String,
+}
+
+impl Failure {
+    /// Returns the status and the JSON body of a rejection from [`Rejection::with_status`].
+    pub fn status(&self) -> Option<(u16, &str)> {
+        let rest = self.detail.strip_prefix(r#"{"lockstep.status":"#).filter(|_| self.code == "rejected")?;
+        let (status, body) = rest.strip_suffix('}')?.split_once(r#","body":"#)?;
+        Some((status.parse().ok()?, body))
+    }
 }
 
 /// Something that a machine emitted.
@@ -54,7 +66,8 @@ pub struct Service {
     pub events: Vec<Event>,
     /// The lines that [`Context::log`] wrote.
     pub logs: Vec<String>,
-    /// The sender of the next calls and queries. It is anonymous at first.
+    /// The sender of the next calls and queries. It is anonymous at first. A [`user`] or a [`GUEST`] reaches only the
+    /// routes that are open.
     pub caller: Caller,
     destinations: Vec<String>,
     handlers: Handlers,
@@ -72,6 +85,7 @@ struct Handlers {
     query: fn(&Context, &[u8]) -> crate::Result<Vec<u8>>,
     on_timer: fn(&mut Context, &str) -> crate::Result<()>,
     on_answer: fn(&mut Context, &Answer) -> crate::Result<()>,
+    describe: fn() -> String,
     backfills: &'static [Backfill],
     indexes: &'static [Index],
 }
@@ -83,6 +97,7 @@ impl Handlers {
             query: crate::query::<M>,
             on_timer: M::on_timer,
             on_answer: M::on_answer,
+            describe: M::describe,
             backfills: M::BACKFILLS,
             indexes: M::INDEXES,
         }
@@ -124,6 +139,7 @@ impl Service {
 
     /// Executes a request.
     pub fn call_bytes(&mut self, request: impl AsRef<[u8]>) -> Result<Vec<u8>, Failure> {
+        self.admit("calls", request.as_ref())?;
         self.sequence += 1;
         let apply = self.handlers.apply;
         self.run(self.caller.clone(), WRITE_BYTES_MAX, self.version, |context| {
@@ -138,6 +154,7 @@ impl Service {
 
     /// Answers a read-only request.
     pub fn query_bytes(&mut self, request: impl AsRef<[u8]>) -> Result<Vec<u8>, Failure> {
+        self.admit("queries", request.as_ref())?;
         let query = self.handlers.query;
         self.run(self.caller.clone(), 0, self.version, |context| {
             query(context, request.as_ref()).inspect(|reply| check_reply(reply))

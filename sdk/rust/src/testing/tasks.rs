@@ -32,6 +32,18 @@ pub struct Cursor {
     pub next: Vec<u8>,
 }
 
+/// The arguments of [`Context::set_schedule`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Schedule {
+    /// The name that the handler gets.
+    pub name: String,
+    /// The five fields.
+    pub cron: String,
+    /// The time zone.
+    pub zone: String,
+}
+
 /// What calls have left for later.
 #[derive(Clone, Default)]
 pub struct Pending {
@@ -39,6 +51,7 @@ pub struct Pending {
     pub deliveries: BTreeMap<u64, Delivery>,
     pub last_id: u64,
     pub backfills: BTreeMap<String, Cursor>,
+    pub schedules: BTreeMap<String, Schedule>,
 }
 
 impl Pending {
@@ -56,6 +69,22 @@ impl Pending {
 }
 
 impl Service {
+    /// Returns the schedules that are set. [`advance`](Self::advance) does not fire them.
+    pub fn schedules(&self) -> Vec<Schedule> {
+        self.pending.schedules.values().cloned().collect()
+    }
+
+    /// Runs the timer handler for a schedule now.
+    ///
+    /// # Panics
+    /// If the schedule is not set.
+    #[track_caller]
+    pub fn fire_schedule(&mut self, name: &str) -> Result<(), Failure> {
+        assert!(self.pending.schedules.contains_key(name), "the schedule {name:?} is not set");
+        let on_timer = self.handlers.on_timer;
+        self.run_task(|context| on_timer(context, name))
+    }
+
     /// Returns the names of the backfills that have not ended.
     pub fn backfills(&self) -> Vec<String> {
         self.pending.backfills.keys().cloned().collect()
