@@ -60,7 +60,7 @@ podSecurityContext: {}
 # Leaves the replicas' user and group ids to the platform, unless a service sets spec.pod.securityContext. OpenShift
 # needs this. Changing it rolls the existing services to other ids.
 assignedIds: false
-# Grants the verb delete on Services, ServiceAccounts, disruption budgets and Secrets. Adopting them needs it if the
+# Grants the verb delete on ServiceAccounts, disruption budgets and Secrets. Adopting them needs it if the
 # cluster runs the admission plugin OwnerReferencesPermissionEnforcement. This is always on for OpenShift.
 ownerPermissionsEnforced: false
 

@@ -10,7 +10,7 @@
 //! | [`runtime`] | watches the cluster and runs the reconciles |
 //! | [`observe`], [`apply`] | read the state of a service; carry out an action |
 //! | [`state`] | what the process remembers about a service |
-//! | [`features`] | TLS, the NetworkPolicy, trials, the quota, code, delivery, backups, restores and zones |
+//! | [`features`] | TLS, the NetworkPolicy, the web port, trials, the quota, code, delivery, backups, restores and zones |
 //! | [`cluster`] | calls to the API server and to replicas |
 //! | [`conditions`] | computes the status |
 //! | [`decide`] | chooses the next action |

@@ -932,6 +932,131 @@ spec:
                       type: object
                     maxItems: 64
                     type: array
+                  web:
+                    description: >-
+                      The sources that may reach the port of spec.web, such as an ingress controller.
+                      If there are none, anyone may.
+                    items:
+                      description: >-
+                        NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
+                        combinations of fields are allowed
+                      properties:
+                        ipBlock:
+                          description: >-
+                            ipBlock defines policy on a particular IPBlock. If this field is set then
+                            neither of the other fields can be.
+                          properties:
+                            cidr:
+                              description: >-
+                                cidr is a string representing the IPBlock Valid examples are "192.168.1.0/24"
+                                or "2001:db8::/64"
+                              type: string
+                            except:
+                              description: >-
+                                except is a slice of CIDRs that should not be included within an IPBlock Valid
+                                examples are "192.168.1.0/24" or "2001:db8::/64" Except values will be rejected
+                                if they are outside the cidr range
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: |-
+                            namespaceSelector selects namespaces using cluster-scoped labels. This field follows standard label selector semantics; if present but empty, it selects all namespaces.
+
+                            If podSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the namespaces selected by namespaceSelector. Otherwise it selects all pods in the namespaces selected by namespaceSelector.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: |-
+                            podSelector is a label selector which selects pods. This field follows standard label selector semantics; if present but empty, it selects all pods.
+
+                            If namespaceSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the Namespaces selected by NamespaceSelector. Otherwise it selects the pods matching podSelector in the policy's own namespace.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                      type: object
+                    maxItems: 64
+                    type: array
                 type: object
               pod:
                 description: Settings for the replicas' pods. The operator manages all other pod fields.
@@ -3171,6 +3296,129 @@ spec:
                   rule: "!has(self.secrets) || ((!has(self.clientCertificates) || self.clientCertificates.size() == 0) && (!has(self.extraHosts) || self.extraHosts.size() == 0))"
                 - message: "trustBundle applies only to your own certificates: set secrets too, or remove it"
                   rule: "!has(self.trustBundle) || has(self.secrets)"
+              web:
+                description: |-
+                  If set, even to {}, the replicas serve users and guests on port 7403, behind the Service NAME-web. In the
+                  Byzantine model, the operator only writes the ConfigMap NAME-web, for your gateway. It needs a WebAssembly
+                  machine and an image of release 0.1.3 or newer. Adding or removing the field restarts the replicas one at a time
+                  in the crash model. A change within it restarts none.
+                nullable: true
+                properties:
+                  issuers:
+                    description: >-
+                      The issuers whose bearer tokens identify users. Without any, the port serves
+                      only guests.
+                    items:
+                      description: An OpenID Connect provider, or the cluster itself.
+                      properties:
+                        audiences:
+                          description: >-
+                            A token's claim aud must contain one of these. Use values that no other
+                            application accepts.
+                          items:
+                            maxLength: 256
+                            type: string
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-validations:
+                          - message: >-
+                              audiences must have 1 to 16 entries that are not empty, such as the
+                              application's client id
+                            rule: self.size() >= 1 && self.size() <= 16 && self.all(name, name != '')
+                        caConfigMap:
+                          description: |-
+                            A ConfigMap in this namespace with the PEM certificates of a private certificate authority. The operator trusts
+                            them for this provider, in addition to the public authorities.
+                          nullable: true
+                          properties:
+                            key:
+                              description: The key in the ConfigMap's binaryData or data.
+                              maxLength: 253
+                              type: string
+                              x-kubernetes-validations:
+                              - message: "key must be a key of the ConfigMap, such as bank.wasm: use letters, digits, '-', '_' and '.'"
+                                rule: self.matches('^[-._a-zA-Z0-9]+$')
+                            name:
+                              description: The name of the ConfigMap.
+                              maxLength: 253
+                              type: string
+                              x-kubernetes-validations:
+                              - message: "the name must be that of an object in this namespace: use lower-case letters, digits, '-' and '.'"
+                                rule: self.matches('^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$')
+                          required:
+                          - key
+                          - name
+                          type: object
+                        claims:
+                          description: |-
+                            The top-level claims that the machine sees besides the issuer and the subject, such as email. They are stored in
+                            the log with each call.
+                          items:
+                            maxLength: 128
+                            type: string
+                          maxItems: 32
+                          type: array
+                          x-kubernetes-validations:
+                          - message: claims must have at most 32 names that are not empty
+                            rule: self.size() <= 32 && self.all(name, name != '')
+                        kubernetes:
+                          description: >-
+                            Accept the tokens of this cluster's service accounts, from all namespaces. Set
+                            it in place of url.
+                          type: boolean
+                        url:
+                          description: |-
+                            The provider's URL, exactly as in the claim iss of its tokens. The operator fetches its keys every minute, by
+                            OpenID Connect discovery.
+                          maxLength: 256
+                          nullable: true
+                          type: string
+                          x-kubernetes-validations:
+                          - message: "url must be the claim iss of the provider's tokens: https:// with a host and optionally a port and a path, without a query or /.well-known/openid-configuration"
+                            rule: >-
+                              self.matches('^https://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:.]+\\])(:[1-9][0-9]{0,4})?(/[-._~%!$&()*+,;=:@/a-zA-Z0-9]*)?$') && !self.endsWith('/openid-configuration')
+                      required:
+                      - audiences
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "an issuer needs either url or kubernetes: true"
+                        rule: has(self.url) != (has(self.kubernetes) && self.kubernetes)
+                      - message: "caConfigMap applies only to an issuer with a url: remove it"
+                        rule: "!has(self.caConfigMap) || has(self.url)"
+                    maxItems: 8
+                    type: array
+                    x-kubernetes-validations:
+                    - message: a service can have at most 8 issuers
+                      rule: self.size() <= 8
+                    - message: "an issuer is listed twice: give one entry all its audiences"
+                      rule: "self.size() > 8 || self.all(a, self.exists_one(b, has(a.url) ? has(b.url) && a.url == b.url : !has(b.url)))"
+                  origins:
+                    description: |-
+                      The origins whose pages may call the service, such as `https://app.example`. `*` allows all, and the port `*`
+                      every port of a host. A page on the service's own origin needs no entry.
+                    items:
+                      maxLength: 256
+                      type: string
+                    maxItems: 64
+                    type: array
+                    x-kubernetes-validations:
+                    - message: >-
+                        origins must be at most 64 entries such as https://app.example or
+                        http://localhost:5173, or *; an origin has no path, and its host no wildcard
+                      rule: >-
+                        self.size() <= 64 && self.all(origin,
+                        origin.matches('^([*]|[a-zA-Z][-+.a-zA-Z0-9]*://([-._a-zA-Z0-9]+|\\[[0-9a-fA-F:.]+\\])(:([*]|[1-9][0-9]{0,4}))?/?)$'))
+                  requestsPerSecond:
+                    description: |-
+                      The rate of each user, and of each guest's address, at each replica. A burst may use five seconds' worth.
+                      Defaults to 50.
+                    format: int32
+                    nullable: true
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: requestsPerSecond must be from 1 to 1000000; the default is 50
+                      rule: self >= 1 && self <= 1000000
+                type: object
             required:
             - replicas
             - stateMachine
@@ -3491,7 +3739,8 @@ spec:
                   for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
                   backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
                   LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
-                  only with destinations: the worker runs and has what it needs for each of them. Three more are present only
+                  only with destinations: the worker runs and has what it needs for each of them. WebConfigured, only with
+                  spec.web: the web port has its settings, and the current keys of every issuer. Three more are present only
                   while they are true. Reconciling: a part of the spec is not in force yet. Stalled: that needs an administrator.
                   SecurityWarning: the service is exposed without authentication, or uses an object without its consent.
                 items:
@@ -3845,6 +4094,36 @@ spec:
                 description: The number of voters. It differs from spec.replicas during scaling.
                 format: int32
                 type: integer
+              web:
+                description: The issuers of users' tokens. Absent without spec.web.
+                nullable: true
+                properties:
+                  issuers:
+                    description: The issuers, in the order of the spec.
+                    items:
+                      description: What the operator has of one issuer.
+                      properties:
+                        keys:
+                          default: 0
+                          description: The number of its keys in the ConfigMap. With 0, all its tokens are refused.
+                          format: int32
+                          type: integer
+                        kubernetes:
+                          description: True for the issuer of the cluster's service accounts.
+                          type: boolean
+                        problem:
+                          description: Why the operator has no current keys. Those that it fetched earlier stay in use.
+                          nullable: true
+                          type: string
+                        url:
+                          description: >-
+                            The claim iss of its tokens. For the cluster, it is absent until the API server
+                            has named it.
+                          nullable: true
+                          type: string
+                      type: object
+                    type: array
+                type: object
             type: object
         required:
         - spec
@@ -3891,6 +4170,9 @@ spec:
           rule: >-
             self.spec.faultModel != 'Byzantine' || !has(self.spec.consensus) ||
             !has(self.spec.consensus.preferredLeaderZone)
+        - fieldPath: .spec.web
+          message: "spec.web needs a WebAssembly machine, because a built-in one opens no route to users: remove it"
+          rule: "!has(self.spec.web) || has(self.spec.stateMachine.wasm)"
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
           rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
         - fieldPath: .spec.storage

@@ -66,12 +66,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   resources: [deployments]
   verbs: [get, create, patch, delete]
 # Adopting an object changes its owner. Some clusters, such as OpenShift, allow that only with the verb delete. The
-# operator itself deletes only a StatefulSet that never had a volume.
+# operator itself deletes only a StatefulSet that never had a volume, and the Service of a removed web port.
 - apiGroups: [apps]
   resources: [statefulsets]
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
-  resources: [services, serviceaccounts]
+  resources: [services]
+  verbs: [get, list, watch, create, patch, delete]
+- apiGroups: [""]
+  resources: [serviceaccounts]
   verbs: [get, list, watch, create, patch{{ if $enforced }}, delete{{ end }}]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
@@ -79,19 +82,21 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, create, patch, delete]
-# ConfigMaps that hold code or certificate authorities are read by name, and never listed or watched.
+# ConfigMaps that hold code or certificate authorities are read by name, and never listed or watched. The operator
+# writes only the one with the settings of a web port.
 - apiGroups: [""]
   resources: [configmaps]
-  verbs: [get]
+  verbs: [get, create, patch, delete]
 # Each service's credentials and the Secrets that its resource names are read by name, and never listed or watched.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, patch{{ if $enforced }}, delete{{ end }}]
 # Unhealthy pods are deleted. Healthy pods are evicted, which respects disruption budgets. Dry runs of pods and
-# claims show whether admission would reject them, and a trial pod shows whether a new image starts.
+# claims show whether admission would reject them, and a trial pod shows whether a new image starts. An annotation
+# makes the kubelet refresh the settings of the web port.
 - apiGroups: [""]
   resources: [pods]
-  verbs: [list, watch, create, delete]
+  verbs: [list, watch, create, patch, delete]
 {{- if not .Values.watchNamespace }}
 # Used to determine whether a silent pod's volume is tied to an unreachable node. Both kinds are cluster-scoped, so
 # spec.storage.replaceAfter has no effect if the operator watches a single namespace.

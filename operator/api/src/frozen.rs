@@ -86,6 +86,7 @@ use crate::{resource, rules, schema};
     validation = rules::on_field(rules::ETCD_SETTINGS, ".spec.etcd"),
     validation = rules::on_field(rules::ETCD_CERTIFICATES, ".spec.etcd"),
     validation = rules::on_field(rules::LEADER_ZONE_CRASH_ONLY, ".spec.consensus.preferredLeaderZone"),
+    validation = rules::on_field(rules::web::WASM_ONLY, ".spec.web"),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]

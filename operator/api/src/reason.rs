@@ -274,8 +274,14 @@ reasons! {
         WorkerDown: "The delivery worker's pod does not start, keeps exiting, or cannot reach the replicas."
             => "Fix the error in the message or in the pod's log. Kubernetes restarts the pod.",
     }
+    "The web port" {
+        IssuerUnavailable = 162: "The operator has no keys of an issuer, so its tokens are refused."
+            => "Check the issuer's `url` and `caConfigMap`, and the network from the operator's pod.",
+        IssuerKeysStale: "The operator cannot fetch an issuer's keys. The last ones stay in use."
+            => "Fix the cause in the message before the provider [changes its key](../operations/web.md#rotate-keys).",
+    }
     "Normal states" {
-        AllReplicasReady: "All voters are ready and their pods are up to date.",
+        AllReplicasReady = 90: "All voters are ready and their pods are up to date.",
         QuorumReady: "Enough voters are ready for requests to commit.",
         NoGenesis: "The service is not bootstrapped yet.",
         SingleReplica: "The service has one replica and tolerates no failure.",
@@ -315,9 +321,11 @@ reasons! {
         WaitingToDeliver: "The delivery worker is starting, a change waits for new code, or the service is not \
                 available.",
         WorkerRunning: "The delivery worker runs. Whether the destinations answer shows in the backlog.",
+        FetchingKeys = 164: "The operator is fetching an issuer's keys for the first time.",
+        KeysCurrent: "The web port's ConfigMap has the settings of the spec and the current keys of every issuer.",
     }
     "Events" {
-        Unavailable: "Requests stopped committing.",
+        Unavailable = 125: "Requests stopped committing.",
         Available: "Requests commit again.",
         Ready: "Every replica is ready.",
         TokenCreated: "The admin token Secret was created.",

@@ -15,7 +15,7 @@ pub const FILE: &str = "docs/reference/resource.md";
 pub const TROUBLESHOOTING_FILE: &str = "docs/reference/troubleshooting.md";
 
 /// The condition types, and when each is true.
-const CONDITIONS: [(&str, &str); 14] = [
+const CONDITIONS: [(&str, &str); 15] = [
     (
         "Ready",
         "requests commit, every replica is up to date and ready, and the code and objects of the spec are in force",
@@ -26,6 +26,7 @@ const CONDITIONS: [(&str, &str); 14] = [
     ("Degraded", "something is wrong; the message gives the cause and the options"),
     ("CodeActive", "the code and the limits in `spec.stateMachine.wasm` are active; absent for a built-in machine"),
     ("Delivering", "the delivery worker runs and has what it needs; present only with destinations"),
+    ("WebConfigured", "the web port has its settings, and the current keys of every issuer; needs `spec.web`"),
     ("ReplicaFaulty", "a member is proven to have signed conflicting votes; present only for a Byzantine service"),
     ("BackedUp", "the present store has a recent, verified backup, and a current archive; needs `spec.backup`"),
     ("Spread", "no node or zone holds more voters than the service can lose; absent if it tolerates no failure"),
@@ -39,6 +40,7 @@ const CONDITIONS: [(&str, &str); 14] = [
 const KUBERNETES_TYPES: &[&str] = &[
     "spec.networkPolicy.clients[]",
     "spec.networkPolicy.metrics[]",
+    "spec.networkPolicy.web[]",
     "spec.pod.affinity",
     "spec.pod.imagePullSecrets[]",
     "spec.pod.tolerations[]",
@@ -87,9 +89,9 @@ explains. For an alert or an error message, see the [runbooks](runbooks.md).
 
 A condition's message names the objects involved. With several problems, `Degraded` lists them all and has the reason of
 the first. `Ready` and `Progressing` take their reason from the operator's current action or wait. Problems of backups
-appear in `BackedUp`, those of the delivery worker in `Delivering`, and those of nodes and zones in `Spread` and
-`LeaderInPreferredZone`. `Stalled` and `Reconciling` repeat the reason of another condition for
-[deployment tools](../operations/gitops.md#check-the-health).
+appear in `BackedUp`, those of the delivery worker in `Delivering`, those of issuers in `WebConfigured`, and those of
+nodes and zones in `Spread` and `LeaderInPreferredZone`. `Stalled` and `Reconciling` repeat the reason of another
+condition for [deployment tools](../operations/gitops.md#check-the-health).
 "
     );
     for (topic, reasons) in Reason::TOPICS {

@@ -2,9 +2,8 @@
 //!
 //! A service has a ServiceAccount, two Services, a PodDisruptionBudget and a StatefulSet, plus a Secret that is
 //! created once. All are named after the resource and owned by it. The StatefulSet creates the pods and volume claims.
-//! A Byzantine service also has a Secret for its admin key, which no pod mounts. The Secrets with certificates and
-//! the NetworkPolicy are written by [`tls`](crate::features::tls) and
-//! [`network_policy`](mod@crate::features::network_policy).
+//! A Byzantine service also has a Secret for its admin key, which no pod mounts. The Secrets with certificates, the
+//! NetworkPolicy and the objects of the [`web`] port are written by [features](crate::features).
 //!
 //! Changing the pod template restarts the replicas of every service when the operator is upgraded. A test pins the
 //! hashes of the objects, so that this cannot happen by accident.
@@ -18,6 +17,7 @@ pub mod restore;
 mod set;
 mod tls;
 pub mod trial;
+pub mod web;
 mod zones;
 
 use std::collections::BTreeMap;

@@ -74,7 +74,7 @@ pub fn clients(service: &Service) -> KubernetesService {
     }
 }
 
-fn port(name: &str, number: i32, protocol: &str) -> ServicePort {
+pub(super) fn port(name: &str, number: i32, protocol: &str) -> ServicePort {
     ServicePort {
         name: Some(name.to_owned()),
         port: number,

@@ -16,6 +16,7 @@ use lockstep_api::spec::PodOptions;
 use lockstep_types::FaultModel;
 
 use super::metadata::label_selector;
+use super::web;
 use crate::model::object::{REPLICA_CONTAINER, labels, with_user_labels};
 use crate::model::validate::{CLAIM, Service};
 
@@ -57,7 +58,7 @@ pub fn template(service: &Service) -> PodTemplateSpec {
     let resources = resources.map_or_else(|| default_resources(service), Into::into);
     // The token's file belongs to root and to fsGroup. Without that group, the replica counts as "others".
     let has_group = service.security.as_ref().is_none_or(|security| security.fs_group.is_some());
-    PodTemplateSpec {
+    let mut template = PodTemplateSpec {
         metadata: Some(ObjectMeta { labels: Some(all_labels), annotations, ..Default::default() }),
         spec: Some(PodSpec {
             service_account_name: Some(service.name.clone()),
@@ -83,7 +84,11 @@ pub fn template(service: &Service) -> PodTemplateSpec {
             image_pull_secrets,
             ..Default::default()
         }),
+    };
+    if let Some(pod) = template.spec.as_mut().filter(|_| service.has_web_port()) {
+        web::add_to(pod, service);
     }
+    template
 }
 
 fn security_context(service: &Service) -> PodSecurityContext {
@@ -245,7 +250,7 @@ fn seccomp() -> SeccompProfile {
     SeccompProfile { type_: "RuntimeDefault".to_owned(), localhost_profile: None }
 }
 
-fn port(name: &str, number: i32) -> ContainerPort {
+pub(super) fn port(name: &str, number: i32) -> ContainerPort {
     ContainerPort {
         name: Some(name.to_owned()),
         container_port: number,

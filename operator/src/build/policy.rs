@@ -11,7 +11,7 @@ use lockstep_api::resource::DELIVERY_OF_LABEL;
 
 use super::metadata::{label_selector, meta};
 use super::pod::{CLIENT_PORT, METRICS_PORT, PEER_PORT};
-use super::with_hash;
+use super::{web, with_hash};
 use crate::model::object::MANAGER;
 use crate::model::validate::Service;
 
@@ -33,6 +33,8 @@ pub fn network_policy(service: &Service, operator: &str) -> Option<NetworkPolicy
     ];
     // A rule without sources would admit everybody.
     let ingress = sources.into_iter().filter(|(_, from)| !from.is_empty()).map(|(port, from)| rule(port, from));
+    // The web port trusts nobody, so that is its default.
+    let ingress = ingress.chain(service.has_web_port().then(|| rule(web::PORT, settings.web)));
     let spec = NetworkPolicySpec {
         pod_selector: Some(label_selector(service)),
         policy_types: Some(vec!["Ingress".to_owned()]),
@@ -48,5 +50,5 @@ fn label(key: &str, value: &str) -> LabelSelector {
 
 fn rule(port: i32, from: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
     let port = NetworkPolicyPort { port: Some(IntOrString::Int(port)), protocol: Some("TCP".into()), end_port: None };
-    NetworkPolicyIngressRule { from: Some(from), ports: Some(vec![port]) }
+    NetworkPolicyIngressRule { from: Some(from).filter(|from| !from.is_empty()), ports: Some(vec![port]) }
 }

@@ -30,7 +30,7 @@ pub struct Context {
     pub metrics: Metrics,
     /// The limit on concurrent rollouts, which spans all services.
     pub rollouts: Mutex<RolloutLimiter>,
-    /// The limit on concurrent fetches of code, which spans all services.
+    /// The limit on concurrent fetches of code and keys, which spans all services.
     pub fetch_slots: FetchSlots,
     /// The budget for lists of events, which spans all services.
     pub event_lists: EventLists,

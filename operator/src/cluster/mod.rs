@@ -1,5 +1,6 @@
 //! The calls to the API server and to replicas, and the limits, caches and metrics that all reconciles share.
 
+pub mod addresses;
 pub mod admin;
 pub mod admission;
 pub mod backups;
@@ -12,6 +13,8 @@ pub mod error;
 pub mod events;
 #[cfg(test)]
 pub mod fake_api;
+#[cfg(test)]
+pub mod fake_server;
 pub mod fetch_slots;
 pub mod introductions;
 pub mod link;

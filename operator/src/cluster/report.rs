@@ -15,7 +15,7 @@ use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::conditions::{
     AVAILABLE, BACKED_UP, CODE_ACTIVE, DEGRADED, DELIVERING, LEADER_IN_PREFERRED_ZONE, OBSERVED, PROGRESSING, READY,
-    RECONCILING, REPLICA_FAULTY, SECURITY_WARNING, SPREAD, STALLED,
+    RECONCILING, REPLICA_FAULTY, SECURITY_WARNING, SPREAD, STALLED, WEB_CONFIGURED,
 };
 use crate::decide::Action;
 use crate::model::drift;
@@ -176,8 +176,8 @@ fn changes(before: &Status, after: &Status) -> Vec<(EventType, String, String)> 
     {
         changes.push((EventType::Warning, warning.reason.clone(), warning.message.clone()));
     }
-    let problems =
-        [BACKED_UP, DELIVERING, SPREAD, LEADER_IN_PREFERRED_ZONE].map(|type_| new_problem(type_, before, after));
+    let problems = [BACKED_UP, DELIVERING, WEB_CONFIGURED, SPREAD, LEADER_IN_PREFERRED_ZONE]
+        .map(|type_| new_problem(type_, before, after));
     changes.extend(problems.into_iter().flatten().map(|(reason, message)| (EventType::Warning, reason, message)));
     for repair in [Reason::StateRebuilt, Reason::CorruptionRepaired] {
         let message = |status: &Status| {

@@ -1,10 +1,10 @@
 //! The conditions Stalled and Reconciling, from which kstatus and so Flux derive the health of a resource.
 //!
-//! Apart from these, kstatus reads only Ready, which says nothing about the worker and the backups.
+//! Apart from these, kstatus reads only Ready, which says nothing about the worker, the issuers and the backups.
 
 use lockstep_api::reason::Reason;
 
-use super::{BACKED_UP, DEGRADED, DELIVERING, Draft, PROGRESSING, READY, RECONCILING, STALLED};
+use super::{BACKED_UP, DEGRADED, DELIVERING, Draft, PROGRESSING, READY, RECONCILING, STALLED, WEB_CONFIGURED};
 use crate::model::problem::Problem;
 
 /// Adds at most one of the two conditions. Degraded must not have the warnings of running replicas yet.
@@ -26,12 +26,13 @@ fn stalled(Draft { observed, list, .. }: &Draft<'_>) -> Option<Problem> {
         Reason::CertificateExpiring
         | Reason::ConflictingVotes
         | Reason::DeliveryPaused
+        | Reason::IssuerKeysStale
         | Reason::PruneFailed
         | Reason::StoreNearlyFull => false,
         reason => reason.remedy().is_some(),
     };
     let degraded = list.cause(DEGRADED, true).filter(|_| !list.holds(READY));
-    [degraded, list.cause(DELIVERING, false), list.cause(BACKED_UP, false)]
+    [degraded, list.cause(DELIVERING, false), list.cause(WEB_CONFIGURED, false), list.cause(BACKED_UP, false)]
         .into_iter()
         .flatten()
         .find(needs_administrator)
@@ -40,10 +41,12 @@ fn stalled(Draft { observed, list, .. }: &Draft<'_>) -> Option<Problem> {
 fn reconciling(Draft { service, list, .. }: &Draft<'_>) -> Option<Problem> {
     let is_scheduled = service.backup.as_ref().is_some_and(|settings| settings.schedule.is_some());
     let is_pending = |cause: &Problem| match cause.reason {
-        Reason::WaitingToDeliver | Reason::WaitingForArchive | Reason::BackupStuck => true,
+        Reason::WaitingToDeliver | Reason::FetchingKeys | Reason::WaitingForArchive | Reason::BackupStuck => true,
         Reason::NoBackup => is_scheduled,
         _ => false,
     };
-    let companions = [list.cause(DELIVERING, false), list.cause(BACKED_UP, false)].into_iter().flatten();
+    let companions = [list.cause(DELIVERING, false), list.cause(WEB_CONFIGURED, false), list.cause(BACKED_UP, false)]
+        .into_iter()
+        .flatten();
     list.cause(PROGRESSING, true).or_else(|| companions.filter(|_| !service.is_stopped()).find(is_pending))
 }

@@ -48,6 +48,8 @@ pub const REPLICA_FAULTY: &str = "ReplicaFaulty";
 pub const CODE_ACTIVE: &str = "CodeActive";
 /// The condition that a worker can deliver to every destination. Only services with destinations have it.
 pub const DELIVERING: &str = "Delivering";
+/// The condition that the web port has its settings and current keys. Only services with that port have it.
+pub const WEB_CONFIGURED: &str = "WebConfigured";
 /// The condition that no node or zone holds more voters than the service can lose.
 pub const SPREAD: &str = "Spread";
 /// The condition that the leader runs in the preferred zone. Only services that prefer one have it.
@@ -59,8 +61,8 @@ pub const STALLED: &str = "Stalled";
 /// The condition that the service is open to others, or uses their objects. It is absent unless it holds.
 pub const SECURITY_WARNING: &str = "SecurityWarning";
 /// The conditions that vouch for something that the operator must observe.
-pub const OBSERVED: [&str; 7] =
-    [AVAILABLE, FAULT_TOLERANT, CODE_ACTIVE, DELIVERING, BACKED_UP, SPREAD, LEADER_IN_PREFERRED_ZONE];
+pub const OBSERVED: [&str; 8] =
+    [AVAILABLE, FAULT_TOLERANT, CODE_ACTIVE, DELIVERING, WEB_CONFIGURED, BACKED_UP, SPREAD, LEADER_IN_PREFERRED_ZONE];
 
 /// The seconds that a bootstrapping service may take to become ready before it counts as degraded.
 const BOOTSTRAP_SECONDS: i64 = 60;

@@ -6,7 +6,7 @@
 //! of that report. Only [`tls`] can end the reconcile, after a failed read or a conflict.
 //!
 //! No feature changes a replica's pod, a claim or a member. One that must hold such a change back gives the decision an
-//! input, as [`tls`] and [`trial`] do. The exception is [`labels`], which touches no data.
+//! input, as [`tls`] and [`trial`] do. The exceptions are [`labels`] and [`web`], which touch only metadata.
 
 pub mod backup;
 pub mod code;
@@ -17,8 +17,10 @@ mod quota;
 mod security;
 pub mod tls;
 mod trial;
+mod web;
 mod zones;
 
+use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 use lockstep_api::resource::ReplicatedService;
@@ -39,6 +41,7 @@ pub struct Features {
     /// The Secrets that hold certificates. The observation needs them to call the replicas.
     pub tls: tls::Store,
     policy: network_policy::Policy,
+    web: web::Web,
     trial: trial::Trial,
     code: code::Driver,
     delivery: delivery::Delivery,
@@ -54,7 +57,19 @@ pub struct Prepared {
     /// What keeps the pods from getting the template of the spec.
     pub hold: Option<Hold>,
     pub policy: Option<Problem>,
+    pub web: Option<web::Progress>,
     pub labels: Option<Problem>,
+}
+
+impl Prepared {
+    /// Returns the service as far as its pods can have it now.
+    pub fn for_pods<'a>(&self, service: &'a Service) -> Cow<'a, Service> {
+        if self.web.as_ref().is_some_and(web::Progress::withholds_port) {
+            Cow::Owned(Service { web: None, ..service.clone() })
+        } else {
+            Cow::Borrowed(service)
+        }
+    }
 }
 
 /// The reports of [`Features::advance`].
@@ -80,15 +95,17 @@ impl Features {
     ) -> Result<Prepared, Error> {
         let tls = tls::step(context, resource, service, observed, &mut self.tls).await?;
         if !decide::owns_objects(service, observed) {
-            return Ok(Prepared { hold: tls.hold.clone(), tls, policy: None, labels: None });
+            let web = Some(web::Progress::Unchecked);
+            return Ok(Prepared { hold: tls.hold.clone(), tls, policy: None, web, labels: None });
         }
         let policy = self.policy.step(context, service).await;
         let cluster = Cluster { context, service };
+        let web = self.web.step(&cluster, observed).await;
         let hold = match &tls.hold {
             Some(hold) if hold.prevents_restarts => Some(hold.clone()),
             other => self.trial.step(&cluster, observed, now).await.or(other.clone()),
         };
-        Ok(Prepared { tls, hold, policy, labels: labels::step(&cluster, observed).await })
+        Ok(Prepared { tls, hold, policy, web, labels: labels::step(&cluster, observed).await })
     }
 
     /// Steps the features that work on a running service.
@@ -126,10 +143,17 @@ impl Features {
     /// Returns the delay after which a feature needs its next step, if no watch event marks its progress.
     pub fn recheck(&self) -> Option<Duration> {
         let destinations = self.has_activated.then_some(Duration::ZERO);
-        [self.code.recheck(), destinations, self.delivery.recheck(), self.backup.recheck, self.zones.recheck()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.code.recheck(),
+            destinations,
+            self.delivery.recheck(),
+            self.backup.recheck,
+            self.zones.recheck(),
+            self.web.recheck(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }
 

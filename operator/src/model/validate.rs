@@ -15,7 +15,7 @@ use lockstep_api::quantity::Amount;
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::{
     ClientLimits, ConsensusSettings, EtcdSettings, NetworkPolicySettings, ReplicatedService, SecurityContext,
-    ServiceSettings, Spec, Status,
+    ServiceSettings, Spec, Status, WebSettings,
 };
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
@@ -109,6 +109,8 @@ pub struct Service {
     pub tls: tls_settings::Settings,
     /// The sources that the NetworkPolicy admits. `None` if the service has no policy.
     pub network_policy: Option<NetworkPolicySettings>,
+    /// The settings of the web port. `None` if the service has none.
+    pub web: Option<WebSettings>,
     /// The genesis recorded in the status. `None` before bootstrap.
     pub recorded: Option<Genesis>,
     /// The status as last written.
@@ -169,6 +171,16 @@ impl Service {
     /// Returns the name of the headless Service of the replicas.
     pub fn peers_name(&self) -> String {
         format!("{}-peers", self.name)
+    }
+
+    /// Returns true if the replicas serve the web port. In the Byzantine model, only a gateway does.
+    pub fn has_web_port(&self) -> bool {
+        self.web.is_some() && self.fault_model == FaultModel::Crash
+    }
+
+    /// Returns the name of the web port's ConfigMap and Service.
+    pub fn web_name(&self) -> String {
+        format!("{}-web", self.name)
     }
 }
 
@@ -264,6 +276,7 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         tls: tls_settings::Settings::read(&namespace, &name, spec.tls.as_ref(), !destinations.is_empty())
             .map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         network_policy: spec.network_policy.clone(),
+        web: spec.web.clone(),
         name,
         namespace,
         owner: resource.controller_owner_ref(&()).ok_or_else(|| missing("uid"))?,

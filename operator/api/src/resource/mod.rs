@@ -18,6 +18,7 @@ mod status;
 mod store;
 mod tls;
 mod wasm;
+mod web;
 
 pub use crate::parse::{Parsed, parse_destinations, parse_file, parse_resource as parse};
 pub use crate::validate::{validate_resource as validate, validate_resource_update as validate_update};
@@ -41,6 +42,7 @@ pub use tls::{
     TrustBundle, admin_tls_secret, ca_secret, replica_tls_secret,
 };
 pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
+pub use web::{IssuerStatus, WebIssuer, WebSettings, WebStatus};
 
 /// The value of `spec.stateMachine.builtin` in a service that runs WebAssembly code.
 pub const WASM: &str = "Wasm";

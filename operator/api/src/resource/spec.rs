@@ -84,6 +84,7 @@ use crate::{rules, schema};
     validation = rules::on_field(rules::ETCD_SETTINGS, ".spec.etcd"),
     validation = rules::on_field(rules::ETCD_CERTIFICATES, ".spec.etcd"),
     validation = rules::on_field(rules::LEADER_ZONE_CRASH_ONLY, ".spec.consensus.preferredLeaderZone"),
+    validation = rules::on_field(rules::web::WASM_ONLY, ".spec.web"),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]
@@ -203,6 +204,13 @@ pub struct Spec {
     /// Settings for the Service that clients connect to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceSettings>,
+
+    /// If set, even to {}, the replicas serve users and guests on port 7403, behind the Service NAME-web. In the
+    /// Byzantine model, the operator only writes the ConfigMap NAME-web, for your gateway. It needs a WebAssembly
+    /// machine and an image of release 0.1.3 or newer. Adding or removing the field restarts the replicas one at a time
+    /// in the crash model. A change within it restarts none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub web: Option<super::WebSettings>,
 }
 
 impl Spec {

@@ -92,6 +92,10 @@ pub struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<CodeStatus>,
 
+    /// The issuers of users' tokens. Absent without spec.web.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub web: Option<super::WebStatus>,
+
     /// The parts of the spec that are known to work. The operator keeps using them while a change has not taken effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proven: Option<ProvenStatus>,
@@ -106,7 +110,8 @@ pub struct Status {
     /// for a Byzantine service: a member has signed conflicting votes. BackedUp, only with spec.backup: the newest
     /// backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
     /// LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
-    /// only with destinations: the worker runs and has what it needs for each of them. Three more are present only
+    /// only with destinations: the worker runs and has what it needs for each of them. WebConfigured, only with
+    /// spec.web: the web port has its settings, and the current keys of every issuer. Three more are present only
     /// while they are true. Reconciling: a part of the spec is not in force yet. Stalled: that needs an administrator.
     /// SecurityWarning: the service is exposed without authentication, or uses an object without its consent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -8,6 +8,7 @@
 
 pub mod backup;
 pub mod destination;
+pub mod web;
 
 /// A CEL expression that must hold, and the message shown when it does not.
 pub type Rule = (&'static str, &'static str);

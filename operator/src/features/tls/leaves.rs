@@ -56,7 +56,8 @@ fn hosts(service: &Service) -> Vec<String> {
     let suffixes = ["".to_owned(), format!(".{namespace}"), format!(".{namespace}.svc")];
     let suffixes = [&suffixes[..], &[format!(".{namespace}.svc.cluster.local")]].concat();
     let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-    for name in [service.name.clone(), format!("*.{peers}"), peers] {
+    let web = service.has_web_port().then(|| service.web_name());
+    for name in [service.name.clone(), format!("*.{peers}"), peers].into_iter().chain(web) {
         hosts.extend(suffixes.iter().map(|suffix| format!("{name}{suffix}")));
     }
     // A certificate stores an address as bytes, so only the canonical text compares as equal later.

@@ -109,10 +109,11 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
 
     // 5. Build.
     let prepared = state.features.prepare(context, &resource, &service, &observed, now).await;
-    let Prepared { tls, hold, policy, labels } =
-        report_unobserved(context, target, &resource, state.failures(), prepared).await?;
+    let prepared = report_unobserved(context, target, &resource, state.failures(), prepared).await?;
+    let for_pods = prepared.for_pods(&service);
+    let Prepared { tls, hold, policy, web, labels } = prepared;
     let sizing = decide::sizing(&service, &observed);
-    let desired = build::build(&service, sizing, observed.stateful_set(), tls.mode.as_ref());
+    let desired = build::build(&for_pods, sizing, observed.stateful_set(), tls.mode.as_ref());
 
     // 6. Decide.
     let fresh = ServiceId::from_bytes(rand::random());
@@ -134,7 +135,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let status = {
         let proven = proven::record(&service, decide::has_run(&service, &desired, &observed));
         let serving: [&dyn Report; 7] = [&code, &restore, &delivery, &backups, &obstacles, &observed.byzantine, &quota];
-        let objects: [&dyn Report; 6] = [&tls, &policy, &labels, &zones, &security, &proven];
+        let objects: [&dyn Report; 7] = [&tls, &policy, &web, &labels, &zones, &security, &proven];
         let reports = [&serving[..], &objects].concat();
         conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &reports, &report::now())
     };

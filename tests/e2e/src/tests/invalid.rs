@@ -1,6 +1,6 @@
 //! The API server rejects invalid resources with a message that says how to fix them.
 
-use lockstep_api::rules::{self, destination};
+use lockstep_api::rules::{self, destination, web};
 
 use crate::scope::Scope;
 use crate::service::{Service, manifest};
@@ -16,6 +16,8 @@ pub async fn run(scope: &Scope) -> Result {
     let wasm = |more: &str| with("builtin: KeyValue", &format!("wasm: {{sha256: {}, {more}}}", "a".repeat(64)));
     let sending = |more: &str| wasm(&format!("destinations: [{{name: a, url: 'http://a', {more}}}]"));
     let etcd = |settings: &str| manifest("kv", 3, &format!("  etcd: {{{settings}}}")).replace("KeyValue", "Etcd");
+    let serving = |settings: &str| format!("{}  web: {{{settings}}}", wasm(""));
+    let issuers = |entry: &str, count: usize| serving(&format!("issuers: [{}]", vec![entry; count].join(", ")));
     let long = "n".repeat(rules::NAME_MAX + 1);
     for (what, manifest, rule) in [
         ("an even number of replicas", with("replicas: 3", "replicas: 4"), rules::REPLICAS_ODD.1),
@@ -57,6 +59,10 @@ pub async fn run(scope: &Scope) -> Result {
         ("a certificate without TLS", sending("tlsSecret: a"), destination::TLS.1),
         ("a timeout that is too long", sending("timeout: 2h"), destination::TIMEOUT.1),
         ("a first delay above the longest", sending("retry: {initialDelay: 6m}"), destination::DELAYS_ORDERED.1),
+        ("a web port for a built-in machine", manifest("kv", 3, "  web: {}"), web::WASM_ONLY.1),
+        ("an origin with a path", serving("origins: ['https://a/b']"), web::ORIGINS.1),
+        ("an issuer without TLS", issuers("{url: 'http://a', audiences: [a]}", 1), web::ISSUER_URL.1),
+        ("an issuer twice", issuers("{kubernetes: true, audiences: [a]}", 2), web::ISSUERS_UNIQUE.1),
         ("a bundle alone", manifest("kv", 3, "  tls: {trustBundle: {name: a, key: b}}"), rules::TRUST_BUNDLE.1),
         (
             "a bucket without credentials",

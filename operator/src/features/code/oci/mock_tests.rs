@@ -1,36 +1,15 @@
 //! Tests of pulls from a scripted server on loopback, for behaviour that a real registry does not show on demand.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
-use std::sync::Arc;
-
-use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 
 use super::*;
+use crate::cluster::fake_server::{Reply, Request, body, self_signed, serve_with, status};
 use crate::features::code::pack::tests::{FILE, gunzip, gzip, id};
 
 /// The user `ann` with the password `secret`.
 const BASIC: &str = "Basic YW5uOnNlY3JldA==";
 /// Nothing listens on this privileged port.
 const DOWN: &str = "127.0.0.1:1";
-
-struct Request {
-    path: String,
-    authorization: Option<String>,
-}
-
-/// A status, additional header lines and a body.
-type Reply = (u16, String, Vec<u8>);
-
-fn status(code: u16) -> Reply {
-    (code, String::new(), b"private page".to_vec())
-}
-
-fn body(bytes: impl Into<Vec<u8>>) -> Reply {
-    (200, String::new(), bytes.into())
-}
 
 fn challenge(value: &str) -> Reply {
     (401, format!("www-authenticate: {value}\r\n"), Vec::new())
@@ -51,33 +30,8 @@ fn artifact(request: &Request, layer: &[u8]) -> Reply {
     if request.path.contains("/blobs/") { body(layer) } else { body(manifest(layer)) }
 }
 
-/// Starts a server that runs until the test process exits, and returns its address.
-fn serve_with(tls: Option<Arc<ServerConfig>>, answer: impl Fn(&Request) -> Reply + Send + 'static) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        for socket in listener.incoming().flatten() {
-            match tls.clone() {
-                Some(tls) => exchange(StreamOwned::new(ServerConnection::new(tls).unwrap(), socket), &answer),
-                None => exchange(socket, &answer),
-            }
-        }
-    });
-    address
-}
-
 fn serve(answer: impl Fn(&Request) -> Reply + Send + 'static) -> String {
     serve_with(None, answer)
-}
-
-fn exchange(mut stream: impl Read + Write, answer: &impl Fn(&Request) -> Reply) {
-    let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
-    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-    let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { return };
-    let authorization = head.iter().find_map(|line| line.strip_prefix("authorization: ")).map(str::to_owned);
-    let (code, headers, body) = answer(&Request { path: path.to_owned(), authorization });
-    let head = format!("HTTP/1.1 {code} -\r\n{headers}connection: close\r\ncontent-length: {}\r\n\r\n", body.len());
-    let _ = stream.write_all(&[head.as_bytes(), &body].concat()).and_then(|()| stream.flush());
 }
 
 fn pull(address: &str) -> Pull {
@@ -195,23 +149,16 @@ async fn layer_of_a_container_image_is_explained() {
 
 #[tokio::test]
 async fn self_signed_registry_works_once_its_certificate_is_trusted() {
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(["127.0.0.1".to_owned()]).unwrap());
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let certificate = params.self_signed(&key).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![certificate.der().clone()], key.serialize_der().try_into().unwrap());
-    let config = Some(Arc::new(config.unwrap()));
+    let (config, certificate) = self_signed();
+    let config = Some(config);
     let registry = serve_with(config.clone(), |request| artifact(request, FILE));
     let trusting =
         |pem: Option<String>| Pull { plain_http: false, authorities: pem.map(Into::into), ..pull(&registry) };
-    assert_eq!(gunzip(&trusting(Some(certificate.pem())).run().await.unwrap()), FILE);
+    assert_eq!(gunzip(&trusting(Some(certificate.clone())).run().await.unwrap()), FILE);
     assert_fails(trusting(None), Cause::RegistryUnreachable, "oci.caConfigMap").await;
     assert_fails(trusting(Some("text".into())), Cause::SourceUnreadable, "no PEM certificate").await;
 
     let reference = pull(&serve_with(config, |_| bearer(DOWN))).reference;
-    let downgraded = Pull { reference, ..trusting(Some(certificate.pem())) };
+    let downgraded = Pull { reference, ..trusting(Some(certificate)) };
     assert_fails(downgraded, Cause::RegistryUnreachable, "does not use TLS, although").await;
 }

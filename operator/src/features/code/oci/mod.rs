@@ -1,6 +1,5 @@
 //! Pulls a code file from an OCI registry. The operator runs this in a child process ([`puller`](super::puller)).
 
-mod addresses;
 mod repository;
 
 use lockstep_types::CodeId;

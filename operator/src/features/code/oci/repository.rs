@@ -6,7 +6,6 @@
 //! Response bodies are never quoted, because the resource's author chooses the server, and could otherwise read pages
 //! that only the operator can reach.
 
-use std::error::Error;
 use std::time::Duration;
 
 use lockstep_tls::ServerTrust;
@@ -15,7 +14,8 @@ use reqwest::header::{ACCEPT, LOCATION, WWW_AUTHENTICATE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url, redirect};
 use serde::Deserialize;
 
-use super::{Pull, addresses};
+use super::Pull;
+use crate::cluster::addresses::{self, root_cause};
 use crate::features::code::problem::{Cause, Problem, quote};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -244,7 +244,7 @@ impl<'a> Repository<'a> {
 
     /// Explains a request that got no complete response.
     fn failed(&self, server: &str, error: &reqwest::Error) -> Problem {
-        let cause = root_cause(error);
+        let cause = quote(root_cause(error));
         self.pull.unreachable(if error.is_timeout() {
             format!("{server} did not respond in time")
         } else if server == REGISTRY && cause.contains("InvalidContentType") {
@@ -269,19 +269,11 @@ fn client(pull: &Pull) -> Result<Client, Problem> {
         .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("lockstep-operator/", env!("CARGO_PKG_VERSION")))
         .build()
-        .map_err(|error| unusable(root_cause(&error)))
+        .map_err(|error| unusable(quote(root_cause(&error))))
 }
 
 /// Returns the host and the port. The rest of a URL may contain a secret.
 fn address(url: &Url) -> String {
     let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
     quote(format!("{}{port}", url.host_str().unwrap_or_default()))
-}
-
-/// Returns the innermost cause. The outer errors add only URLs, which may contain tokens that change with each attempt.
-fn root_cause(mut error: &dyn Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    quote(error)
 }

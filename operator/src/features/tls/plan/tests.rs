@@ -121,6 +121,12 @@ fn new_service_gets_its_identities_and_hosts_once() {
     for host in ["kv", "kv.apps.svc", "*.kv-peers.apps.svc.cluster.local", "127.0.0.1", "kv.example.com", "::1"] {
         assert!(hosts.contains(&host.to_owned()), "{hosts:?} lacks {host}");
     }
+
+    assert!(!hosts.contains(&"kv-web.apps.svc".to_owned()));
+    world.service.web = Some(Default::default());
+    assert_eq!(world.settle(), ["kv.lockstep-replica"]);
+    let hosts = holder(&world.secrets["kv.lockstep-replica"]).material.certificate().hosts.clone();
+    assert!(hosts.contains(&"kv-web.apps.svc".to_owned()), "{hosts:?}");
 }
 
 #[test]

@@ -1,8 +1,9 @@
-//! Keeps a pull away from the instance metadata services of cloud providers.
+//! Keeps the requests to servers that a resource names away from the instance metadata services of cloud providers.
 //!
-//! A registry chooses its token server and its redirects, and receives the token that the former returns. It could
-//! otherwise obtain the credentials of the operator's node.
+//! A registry or an issuer chooses its redirects. A registry also chooses its token server, and receives the token that
+//! this returns. It could otherwise obtain the credentials of the operator's node.
 
+use std::error::Error;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use reqwest::Url;
@@ -43,6 +44,14 @@ impl Resolve for Resolver {
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })
     }
+}
+
+/// Returns the innermost cause. The outer errors add only URLs, which may contain tokens that change with each attempt.
+pub fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a dyn Error {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error
 }
 
 #[cfg(test)]

@@ -1,0 +1,89 @@
+//! A background task that keeps fetching the keys of one issuer, so that no reconcile waits for a provider.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::provider::{Keys, Source, TIMEOUT};
+use crate::cluster::namespace::Cluster;
+
+/// The time between two fetches.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The delay after a first failure. It doubles up to the interval.
+const FIRST_RETRY: Duration = Duration::from_secs(2);
+
+/// How often and how long a follower fetches.
+#[derive(Clone, Copy, Debug)]
+pub struct Pace {
+    pub interval: Duration,
+    pub timeout: Duration,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Pace { interval: INTERVAL, timeout: TIMEOUT }
+    }
+}
+
+/// What a follower has found. It is empty until the first fetch has ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Latest {
+    /// The result of the last fetch that succeeded.
+    pub keys: Option<Keys>,
+    /// Why the last fetch failed.
+    pub problem: Option<String>,
+}
+
+/// The task, which ends when this value is dropped.
+#[derive(Debug)]
+pub struct Follower {
+    pub source: Source,
+    latest: watch::Receiver<Latest>,
+    task: JoinHandle<()>,
+}
+
+impl Follower {
+    pub fn start(Cluster { context, service }: &Cluster<'_>, source: Source, pace: Pace) -> Self {
+        let (api, slots, namespace) = (context.client.clone(), context.fetch_slots.clone(), service.namespace.clone());
+        let ((sender, latest), followed) = (watch::channel(Latest::default()), source.clone());
+        let task = tokio::spawn(async move {
+            let mut retry = FIRST_RETRY;
+            loop {
+                let slot = slots.acquire_for_keys(followed == Source::Cluster).await;
+                let result = tokio::time::timeout(pace.timeout, followed.fetch(&api, &namespace)).await;
+                drop(slot);
+                let delay = match result.unwrap_or_else(|_| Err("the provider did not respond in time".to_owned())) {
+                    Ok(keys) => {
+                        sender.send_replace(Latest { keys: Some(keys), problem: None });
+                        retry = FIRST_RETRY;
+                        pace.interval
+                    }
+                    Err(problem) => {
+                        sender.send_modify(|latest| latest.problem = Some(problem));
+                        let delay = retry.min(pace.interval);
+                        retry = delay * 2;
+                        delay
+                    }
+                };
+                tokio::time::sleep(delay).await;
+            }
+        });
+        Follower { source, latest, task }
+    }
+
+    pub fn latest(&self) -> Latest {
+        self.latest.borrow().clone()
+    }
+
+    /// Returns true until the first fetch has ended.
+    pub fn is_pending(&self) -> bool {
+        *self.latest.borrow() == Latest::default()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

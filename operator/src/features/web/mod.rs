@@ -1,0 +1,265 @@
+//! Gives the web port its settings, and the keys of the issuers in `spec.web`.
+//!
+//! Replicas fetch nothing. A [`follower`] for each issuer gets its keys from the [`provider`] in the background, and
+//! each step writes the latest ones into a ConfigMap ([`plan`]). In the crash model, the replicas mount that ConfigMap
+//! and get a Service for the port. In the Byzantine model, the user's gateway mounts it.
+//!
+//! A service without the field causes no request. `status.web` outlives the field until the objects are gone, so that
+//! an operator that restarts in between still removes them.
+
+mod follower;
+mod plan;
+mod provider;
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service as KubernetesService};
+use kube::ResourceExt;
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::{IssuerStatus, WebSettings, WebStatus};
+use serde_json::json;
+
+use crate::build;
+use crate::cluster::namespace::{Cluster, Namespaced};
+use crate::conditions::{Draft, Report, WEB_CONFIGURED};
+use crate::model::drift;
+use crate::model::object::{Object, Ownership, annotation};
+use crate::model::observed::Observed;
+use crate::model::problem::Problem;
+use follower::{Follower, Pace};
+use provider::Source;
+
+/// The longest time for which fetched keys wait for a reconcile.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
+/// The same during an issuer's first fetch, and the wait after a write.
+const SOON: Duration = Duration::from_secs(1);
+
+/// The pod annotation with the hash of the file. The kubelet refreshes a pod's volumes when its annotations change, and
+/// otherwise only every 60 to 90 seconds.
+const FILE_HASH: &str = "lockstep.dev/web-hash";
+
+/// What the operator remembers about the web port of one service.
+#[derive(Debug, Default)]
+pub struct Web {
+    /// One for each issuer of the spec, in its order.
+    followers: Vec<Follower>,
+    pace: Pace,
+    /// True if the last step wrote the ConfigMap.
+    has_written: bool,
+}
+
+/// The result of a step.
+#[derive(Debug)]
+pub enum Progress {
+    /// The step did not run.
+    Unchecked,
+    /// The spec has the field.
+    Wanted {
+        issuers: Vec<IssuerStatus>,
+        /// What the file lacks.
+        gaps: Vec<Problem>,
+        /// Why an object is not in place.
+        failure: Option<Problem>,
+        /// True if the pod template must not get the port yet, because a pod could not start without its ConfigMap.
+        is_withheld: bool,
+    },
+    /// The field is gone, but an object is not.
+    Removing(Option<Problem>),
+}
+
+impl Progress {
+    pub fn withholds_port(&self) -> bool {
+        matches!(self, Progress::Wanted { is_withheld: true, .. })
+    }
+}
+
+impl Report for Progress {
+    fn write(&self, Draft { service, status, list, problems, .. }: &mut Draft<'_>) {
+        match self {
+            Progress::Unchecked => {
+                status.web.clone_from(&service.status.web);
+                list.doubt(WEB_CONFIGURED, Reason::Building, "the resource does not own its objects yet");
+            }
+            Progress::Removing(failure) => {
+                status.web = Some(WebStatus::default());
+                problems.extend(failure.clone());
+            }
+            Progress::Wanted { issuers, gaps, failure, .. } => {
+                status.web.get_or_insert_default().issuers.clone_from(issuers);
+                // An issuer's outage is not one of the service, so only the objects count for Ready.
+                problems.extend(failure.clone());
+                let mut all: Vec<&Problem> = failure.iter().chain(gaps).collect();
+                all.sort_by_key(|it| (it.reason == Reason::IssuerKeysStale, it.reason == Reason::FetchingKeys));
+                let Some((first, others)) = all.split_first() else {
+                    let message = format!("ConfigMap {} has the current settings and keys", service.web_name());
+                    return list.push(WEB_CONFIGURED, true, Reason::KeysCurrent, &message);
+                };
+                list.push(WEB_CONFIGURED, false, first.reason, &first.message);
+                others.iter().for_each(|other| list.amend(WEB_CONFIGURED, None, &other.message));
+            }
+        }
+    }
+}
+
+impl Web {
+    /// Returns the delay after which the service should be reconciled again.
+    pub fn recheck(&self) -> Option<Duration> {
+        let is_busy = self.has_written || self.followers.iter().any(Follower::is_pending);
+        is_busy.then_some(SOON).or((!self.followers.is_empty()).then_some(COLLECT_INTERVAL))
+    }
+
+    /// Creates, updates or deletes the objects. Returns `None` if the spec has no web port and nothing is left of one.
+    pub async fn step(&mut self, cluster: &Cluster<'_>, observed: &Observed) -> Option<Progress> {
+        let service = cluster.service;
+        self.has_written = false;
+        let Some(spec) = &service.web else {
+            self.followers.clear();
+            if service.status.web.is_none() && !is_mounted(observed) {
+                return None;
+            }
+            let result = self.remove(cluster, observed).await;
+            return (result != Ok(true)).then(|| Progress::Removing(result.err()));
+        };
+        self.follow(cluster, spec);
+        Some(match self.write_file(cluster, observed, spec).await {
+            Ok(plan::Plan { issuers, problems, .. }) => {
+                let failure = if service.has_web_port() { write_service(cluster).await.err() } else { None };
+                Progress::Wanted { issuers, gaps: problems, failure, is_withheld: false }
+            }
+            Err(failure) => Progress::Wanted {
+                issuers: service.status.web.clone().unwrap_or_default().issuers,
+                gaps: vec![],
+                failure: Some(failure),
+                is_withheld: !is_in_template(observed),
+            },
+        })
+    }
+
+    /// Starts and stops followers to match the spec.
+    fn follow(&mut self, cluster: &Cluster<'_>, spec: &WebSettings) {
+        let mut earlier = std::mem::take(&mut self.followers);
+        for source in spec.issuers.iter().map(Source::of) {
+            let running = earlier.iter().position(|it| it.source == source).map(|index| earlier.swap_remove(index));
+            self.followers.push(running.unwrap_or_else(|| Follower::start(cluster, source, self.pace)));
+        }
+    }
+
+    async fn write_file(
+        &mut self,
+        cluster: &Cluster<'_>,
+        observed: &Observed,
+        spec: &WebSettings,
+    ) -> Result<plan::Plan, Problem> {
+        let found = claim::<ConfigMap>(cluster).await?;
+        let latest: Vec<_> = self.followers.iter().map(Follower::latest).collect();
+        let plan = plan::plan(cluster.service, spec, &latest, found.as_ref());
+        self.store(cluster, observed, &plan.config_map, found.as_ref()).await?;
+        Ok(plan)
+    }
+
+    /// Writes the ConfigMap if it differs. A later step prompts the kubelets, which have seen the write by then.
+    async fn store(
+        &mut self,
+        cluster: &Cluster<'_>,
+        observed: &Observed,
+        wanted: &ConfigMap,
+        found: Option<&ConfigMap>,
+    ) -> Result<(), Problem> {
+        if found.is_some_and(|found| is_ours(cluster, found) && plan::is_current(wanted, found)) {
+            refresh_volumes(cluster, observed, &drift::hash(&json!(plan::file(wanted)))).await;
+        } else {
+            cluster.apply(wanted).await?;
+            self.has_written = true;
+        }
+        Ok(())
+    }
+
+    /// Deletes the objects, and returns true once both are gone. Pods that still mount the ConfigMap get a file without
+    /// issuers, because their rollout may take long.
+    async fn remove(&mut self, cluster: &Cluster<'_>, observed: &Observed) -> Result<bool, Problem> {
+        let (service, name) = (cluster.service, cluster.service.web_name());
+        let (found, is_mounted) = (own::<ConfigMap>(cluster).await?, is_mounted(observed));
+        match &found {
+            Some(found) if is_mounted => {
+                let empty = plan::plan(service, &WebSettings::default(), &[], None).config_map;
+                self.store(cluster, observed, &empty, Some(found)).await?;
+            }
+            Some(_) => cluster.delete::<ConfigMap>(&name).await?,
+            None => {}
+        }
+        if own::<KubernetesService>(cluster).await?.is_some() {
+            cluster.delete::<KubernetesService>(&name).await?;
+        }
+        Ok(found.is_none() || !is_mounted)
+    }
+}
+
+fn is_in_template(observed: &Observed) -> bool {
+    observed
+        .stateful_set()
+        .and_then(|set| set.spec.as_ref()?.template.spec.as_ref())
+        .is_some_and(build::web::is_mounted)
+}
+
+fn mounting_pods(observed: &Observed) -> impl Iterator<Item = &Pod> {
+    observed.details.pods.values().filter(|pod| pod.spec.as_ref().is_some_and(build::web::is_mounted))
+}
+
+fn is_mounted(observed: &Observed) -> bool {
+    is_in_template(observed) || mounting_pods(observed).next().is_some()
+}
+
+/// Prompts the kubelets to refresh the file. A failure only delays that.
+async fn refresh_volumes(cluster: &Cluster<'_>, observed: &Observed, hash: &str) {
+    let is_due =
+        |pod: &&Pod| pod.metadata.deletion_timestamp.is_none() && annotation(&pod.metadata, FILE_HASH) != Some(hash);
+    for pod in mounting_pods(observed).filter(is_due) {
+        if let Err(error) =
+            cluster.patch_metadata::<Pod>(&pod.name_any(), json!({"annotations": {FILE_HASH: hash}})).await
+        {
+            tracing::debug!(service = %cluster.service.name, %error, "failed to prompt the kubelet");
+        }
+    }
+}
+
+async fn write_service(cluster: &Cluster<'_>) -> Result<(), Problem> {
+    let wanted = build::web::service(cluster.service);
+    let is_current = |found: KubernetesService| {
+        is_ours(cluster, &found)
+            && drift::difference(&Object::Service(wanted.clone()), &Object::Service(found.into()), false).is_none()
+    };
+    if !claim::<KubernetesService>(cluster).await?.is_some_and(is_current) {
+        cluster.apply(&*wanted).await?;
+    }
+    Ok(())
+}
+
+fn is_ours(cluster: &Cluster<'_>, object: &impl Namespaced) -> bool {
+    Ownership::of(cluster.service, object.meta()) == Ownership::Ours
+}
+
+/// Reads the object of this kind if the resource owns it or may adopt it.
+async fn own<K: Namespaced>(cluster: &Cluster<'_>) -> Result<Option<K>, Problem> {
+    let found = cluster.get::<K>(&cluster.service.web_name()).await?;
+    Ok(found.filter(|it| matches!(Ownership::of(cluster.service, it.meta()), Ownership::Ours | Ownership::Orphan)))
+}
+
+/// Reads the object of this kind. Fails if the operator must not write it.
+async fn claim<K: Namespaced>(cluster: &Cluster<'_>) -> Result<Option<K>, Problem> {
+    let (kind, name) = (K::kind(&()), cluster.service.web_name());
+    let found = cluster.get::<K>(&name).await?;
+    let (reason, message) = match found.as_ref().map(|found| Ownership::of(cluster.service, found.meta())) {
+        None | Some(Ownership::Ours | Ownership::Orphan) => return Ok(found),
+        Some(Ownership::Former) => {
+            (Reason::WaitingForDeletion, format!("waiting until the former {kind} {name} is gone"))
+        }
+        Some(Ownership::Foreign) => (
+            Reason::NameTaken,
+            format!("{kind} {name} exists and does not belong to this resource; rename it, or remove spec.web"),
+        ),
+    };
+    Err(Problem { reason, message })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,122 @@
+//! Composes the ConfigMap from the spec, the fetched keys and the ConfigMap's previous version. It does no I/O.
+//!
+//! The ConfigMap is the only durable copy of the keys. An issuer keeps those that it has there until a fetch succeeds,
+//! so they outlast an outage of the provider and a restart of the operator.
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::{IssuerStatus, WebIssuer, WebSettings};
+use lockstep_users::{Issuer, Settings, normalize_origin};
+use serde_json::json;
+
+use super::follower::Latest;
+use crate::build;
+use crate::model::object::{HASH, annotation};
+use crate::model::problem::Problem;
+use crate::model::validate::Service;
+
+/// The ConfigMap's annotation that says which of its issuers is the cluster.
+const CLUSTER_ISSUER: &str = "lockstep.dev/cluster-issuer";
+
+/// The desired ConfigMap, and what it lacks.
+pub struct Plan {
+    pub config_map: ConfigMap,
+    pub issuers: Vec<IssuerStatus>,
+    pub problems: Vec<Problem>,
+}
+
+/// Returns the file in a ConfigMap.
+pub fn file(config_map: &ConfigMap) -> Option<&str> {
+    config_map.data.as_ref()?.get(build::web::FILE).map(String::as_str)
+}
+
+/// `latest` has an entry for each issuer of `spec`.
+///
+/// A replica ignores a file with any invalid part, and would go on trusting a removed issuer. Such a part is therefore
+/// left out and reported.
+pub fn plan(service: &Service, spec: &WebSettings, latest: &[Latest], found: Option<&ConfigMap>) -> Plan {
+    let stored = found.and_then(file).and_then(|file| Settings::parse(file.as_bytes()).ok()).unwrap_or_default();
+    let stored_cluster = found.and_then(|found| annotation(&found.metadata, CLUSTER_ISSUER));
+    let (mut settings, mut issuers, mut problems, mut cluster) = (Settings::default(), vec![], vec![], None);
+
+    if let Some(rate) = spec.requests_per_second {
+        settings.requests_per_second = rate.unsigned_abs();
+    }
+    for origin in &spec.origins {
+        match normalize_origin(origin) {
+            Ok(origin) => settings.origins.push(origin),
+            Err(why) => problems.push(Problem { reason: Reason::InvalidSpec, message: format!("spec.web: {why}") }),
+        }
+    }
+    for (wanted, latest) in spec.issuers.iter().zip(latest) {
+        let fetched = latest.keys.as_ref();
+        let url = wanted.url.as_deref().or(fetched.map(|keys| keys.url.as_str())).or(stored_cluster);
+        let mut status = IssuerStatus::default();
+        (status.url, status.kubernetes) = (url.map(str::to_owned), wanted.kubernetes);
+        status.problem = if fetched.is_some() || latest.problem.is_some() {
+            latest.problem.clone()
+        } else {
+            earlier_problem(service, wanted)
+        };
+        if let Some(url) = url {
+            let kept = || stored.issuers.iter().find(|issuer| issuer.url == url).map(|issuer| issuer.keys.clone());
+            let keys = fetched.map(|keys| keys.set.clone()).or_else(kept).unwrap_or_default();
+            let issuer = Issuer {
+                url: url.to_owned(),
+                audiences: wanted.audiences.clone(),
+                claims: wanted.claims.clone(),
+                keys,
+            };
+            match check(&issuer, &settings) {
+                Ok(()) => {
+                    status.keys = issuer.keys["keys"].as_array().map_or(0, Vec::len).try_into().unwrap_or(i32::MAX);
+                    cluster = cluster.or(wanted.kubernetes.then(|| url.to_owned()));
+                    settings.issuers.push(issuer);
+                }
+                Err(why) => status.problem = Some(why),
+            }
+        }
+        problems.extend(problem(&status));
+        issuers.push(status);
+    }
+
+    let mut config_map = build::web::config_map(service, json!(settings).to_string());
+    if let Some(url) = cluster {
+        config_map.annotations_mut().insert(CLUSTER_ISSUER.to_owned(), url);
+    }
+    Plan { config_map, issuers, problems }
+}
+
+fn check(issuer: &Issuer, earlier: &Settings) -> Result<(), String> {
+    if earlier.issuers.iter().any(|other| other.url == issuer.url) {
+        return Err("another entry is the cluster's issuer too; remove the one with the url".to_owned());
+    }
+    issuer.check()
+}
+
+/// Returns the problem in the last status. It stands after a restart, until the first fetch has ended.
+fn earlier_problem(service: &Service, issuer: &WebIssuer) -> Option<String> {
+    let is_same = |it: &&IssuerStatus| it.kubernetes == issuer.kubernetes && (it.kubernetes || it.url == issuer.url);
+    service.status.web.as_ref()?.issuers.iter().find(is_same)?.problem.clone()
+}
+
+fn problem(issuer: &IssuerStatus) -> Option<Problem> {
+    let name = issuer.url.as_deref().filter(|_| !issuer.kubernetes).unwrap_or("the cluster's service accounts");
+    let (reason, message) = match (&issuer.problem, issuer.keys) {
+        (None, 0) => (Reason::FetchingKeys, format!("fetching the keys of {name}")),
+        (None, _) => return None,
+        (Some(why), 0) => (Reason::IssuerUnavailable, format!("the tokens of {name} are refused: {why}")),
+        (Some(why), _) => (Reason::IssuerKeysStale, format!("the last known keys of {name} stay in use: {why}")),
+    };
+    Some(Problem { reason, message })
+}
+
+/// Returns true if `found` has all that the operator sets in `wanted`.
+pub fn is_current(wanted: &ConfigMap, found: &ConfigMap) -> bool {
+    let cluster = |map: &ConfigMap| annotation(&map.metadata, CLUSTER_ISSUER).map(str::to_owned);
+    file(wanted) == file(found)
+        && cluster(wanted) == cluster(found)
+        && wanted.labels().iter().all(|(key, value)| found.labels().get(key) == Some(value))
+        && annotation(&wanted.metadata, HASH) == annotation(&found.metadata, HASH)
+}

@@ -1,0 +1,172 @@
+//! Fetches an issuer's keys, by OpenID Connect discovery.
+//!
+//! The resource's author chooses the server. Requests therefore carry no credentials, are bounded in size and time, and
+//! avoid the [`addresses`] of metadata services. Messages quote no response, except for the two URLs in a discovery
+//! document, because the author could otherwise read pages that only the operator can reach.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use lockstep_api::resource::{ConfigMapKey, WebIssuer};
+use lockstep_tls::ServerTrust;
+use lockstep_users::discovery;
+use reqwest::header::{ACCEPT, LOCATION};
+use reqwest::{Client, Response, Url, redirect};
+use serde_json::Value;
+
+use crate::cluster::addresses;
+use crate::cluster::error::Error;
+use crate::model::problem::quoted;
+
+/// The size of a discovery document or a key set. The operator parses it on its only thread.
+const DOCUMENT_BYTES_MAX: usize = 256 << 10;
+/// The size of an issuer's usable keys. Those of all issuers must fit into a ConfigMap.
+const KEYS_BYTES_MAX: usize = 64 << 10;
+const REDIRECTS_MAX: usize = 5;
+/// The time for both documents together.
+pub const TIMEOUT: Duration = Duration::from_secs(10);
+
+const CA_FIELD: &str = "the issuer's caConfigMap";
+
+/// Where an issuer's keys come from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    Provider {
+        url: String,
+        authorities: Option<ConfigMapKey>,
+    },
+    /// The API server, for the tokens of service accounts.
+    Cluster,
+}
+
+/// An issuer's URL and its key set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keys {
+    pub url: String,
+    pub set: Value,
+}
+
+impl Source {
+    pub fn of(issuer: &WebIssuer) -> Self {
+        let provider = |url| Source::Provider { url, authorities: issuer.ca_config_map.clone() };
+        issuer.url.clone().map_or(Source::Cluster, provider)
+    }
+
+    /// Returns the current keys, or why there are none. `namespace` is that of the resource.
+    pub async fn fetch(&self, api: &kube::Client, namespace: &str) -> Result<Keys, String> {
+        let (url, set) = match self {
+            Source::Provider { url, authorities } => {
+                let client = match authorities {
+                    Some(key) => client(trust(api, namespace, key).await?)?,
+                    None => PUBLIC.clone()?,
+                };
+                let document = get(&client, &discovery::url(url)?, "discovery document").await?;
+                (url.clone(), get(&client, &discovery::keys_url(url, &document)?, "key set").await?)
+            }
+            // The document's jwks_uri is for outsiders, and may be unreachable from here.
+            Source::Cluster => {
+                let document = from_cluster(api, "/.well-known/openid-configuration").await?;
+                (discovery::issuer(&document)?, from_cluster(api, "/openid/v1/jwks").await?)
+            }
+        };
+        let set = discovery::keys(&set)?;
+        if set.to_string().len() > KEYS_BYTES_MAX {
+            return Err(format!("its keys take more than {} KiB", KEYS_BYTES_MAX >> 10));
+        }
+        Ok(Keys { url, set })
+    }
+}
+
+async fn from_cluster(api: &kube::Client, path: &'static str) -> Result<Vec<u8>, String> {
+    let request = http::Request::get(path).body(vec![]).expect("a valid path");
+    api.request_text(request).await.map(String::into_bytes).map_err(|error| {
+        let remedy = match &error {
+            kube::Error::Api(status) if status.code == 403 => {
+                "; bind the operator's account to the ClusterRole system:service-account-issuer-discovery"
+            }
+            kube::Error::Api(status) if status.code == 404 => "; its --service-account-issuer must be an https URL",
+            _ => "",
+        };
+        let error = Error::kube(&format!("failed to get {path} from the API server"))(error);
+        format!("{}{remedy}", quoted(&error.to_string()))
+    })
+}
+
+async fn trust(
+    api: &kube::Client,
+    namespace: &str,
+    ConfigMapKey { name, key, .. }: &ConfigMapKey,
+) -> Result<ServerTrust, String> {
+    let found = Api::<ConfigMap>::namespaced(api.clone(), namespace).get_opt(name).await;
+    let found = found.map_err(Error::kube(&format!("failed to read ConfigMap {name}")));
+    let map = found.map_err(|error| quoted(&error.to_string()))?;
+    let map = map.ok_or_else(|| format!("ConfigMap {name} does not exist"))?;
+    let binary = map.binary_data.and_then(|mut data| data.remove(key)).map(|bytes| bytes.0);
+    let pem = binary.or_else(|| map.data?.remove(key).map(String::into_bytes));
+    let pem = pem.ok_or_else(|| format!("ConfigMap {name} has no key {key}"))?;
+    ServerTrust::from_pem(CA_FIELD, &pem).map(ServerTrust::and_system).map_err(|error| quoted(&error.to_string()))
+}
+
+/// The client for all providers without a CA of their own, so that the system's CAs are loaded once.
+static PUBLIC: LazyLock<Result<Client, String>> = LazyLock::new(|| client(ServerTrust::system()));
+
+fn client(trust: ServerTrust) -> Result<Client, String> {
+    Client::builder()
+        .tls_backend_preconfigured(trust.into_builder().with_no_client_auth())
+        .redirect(redirect::Policy::none())
+        .dns_resolver(addresses::Resolver)
+        .pool_max_idle_per_host(0)
+        .user_agent(concat!("lockstep-operator/", env!("CARGO_PKG_VERSION")))
+        .build()
+        .map_err(|error| explain(&error))
+}
+
+/// Returns the body of a successful response. `what` names the document in messages.
+async fn get(client: &Client, url: &str, what: &str) -> Result<Vec<u8>, String> {
+    let result = async {
+        let mut response = follow(client, url.parse().map_err(|error| format!("invalid URL: {error}"))?).await?;
+        if !response.status().is_success() {
+            return Err(format!("the provider responded with HTTP status {}", response.status().as_u16()));
+        }
+        let mut document = Vec::new();
+        while let Some(part) = response.chunk().await.map_err(|error| explain(&error))? {
+            document.extend_from_slice(&part);
+            if document.len() > DOCUMENT_BYTES_MAX {
+                return Err(format!("it is larger than {} KiB", DOCUMENT_BYTES_MAX >> 10));
+            }
+        }
+        Ok(document)
+    };
+    result.await.map_err(|why: String| format!("cannot get the {what}: {why}"))
+}
+
+async fn follow(client: &Client, mut url: Url) -> Result<Response, String> {
+    for _ in 0..=REDIRECTS_MAX {
+        check(&url)?;
+        let request = client.get(url.clone()).header(ACCEPT, "application/json, application/jwk-set+json");
+        let response = request.send().await.map_err(|error| explain(&error))?;
+        let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
+        match location.and_then(|location| url.join(location.to_str().ok()?).ok()) {
+            Some(next) => url = next,
+            None => return Ok(response),
+        }
+    }
+    Err(format!("the provider redirects more than {REDIRECTS_MAX} times"))
+}
+
+/// Fails for a URL that the operator must not request.
+pub(super) fn check(url: &Url) -> Result<(), String> {
+    if url.scheme() != "https" {
+        return Err("the provider redirects to a URL without TLS".to_owned());
+    }
+    if addresses::names_forbidden(url) {
+        return Err(format!("its host is refused: {}", addresses::REFUSAL));
+    }
+    Ok(())
+}
+
+fn explain(error: &reqwest::Error) -> String {
+    quoted(&ServerTrust::explain(error, CA_FIELD).unwrap_or_else(|| addresses::root_cause(error).to_string()))
+}
