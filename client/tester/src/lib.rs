@@ -60,7 +60,7 @@ use crate::reference::Reference;
 pub use crate::report::{
     CallKind, Cause, Change, Difference, Mismatch, Origin, Peak, Problem, Report, Sent, Subject, Totals, Upgrade, Value,
 };
-pub use crate::requests::{Action, Answer, AnswerKind, Line, ParseError, Requests};
+pub use crate::requests::{Action, Answer, AnswerKind, Line, ParseError, Requests, TEST_ISSUER};
 
 /// The number of reference calls after which [`Seeds::Auto`] starts no further seed. The slowest language needs 1.5 ms
 /// for each of them.

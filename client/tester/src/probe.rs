@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use lockstep_machine::machine::Entry;
+use lockstep_machine::openings::Kind;
 use lockstep_machine::{
     Code, Context, Instance, Outgoing, Retention, Sandbox, StateMachine, Store, Transaction, Unavailable,
 };
@@ -25,6 +26,12 @@ const OWN_SEQUENCE: u64 = 1 << 48;
 pub(crate) struct Request {
     pub caller: Caller,
     pub body: Bytes,
+}
+
+/// Returns the failure of a visitor's request to a closed route. The executor does not pass such a request on, so the
+/// probe cannot record it.
+pub(crate) fn refusal(sandbox: &Sandbox, caller: &Caller, kind: Kind, body: &[u8]) -> Option<Failure> {
+    caller.role().is_visitor().then(|| sandbox.executor().view().openings().admit(caller, kind, body).err())?
 }
 
 /// One execution of a call.
@@ -48,6 +55,18 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Returns this call as it would be if the executor had refused it.
+    pub fn refused(&self, failure: Failure) -> Call {
+        Call {
+            logged: Logged::default(),
+            result: Err(failure),
+            effects: Effects::default(),
+            steps: 0,
+            bytes: 0,
+            ..self.clone()
+        }
+    }
+
     /// Applies the executor's verdict. It can still fail a call that the machine completed, as for an oversized reply.
     fn settle(&mut self, result: Result<Bytes, Failure>) {
         if result.is_err() {

@@ -1,13 +1,14 @@
 //! The reference run, in which each call has a new instance. It also turns each wait into the ticks that fire timers.
 
 use bytes::Bytes;
+use lockstep_machine::openings::Kind;
 use lockstep_machine::{Code, Sandbox};
 use lockstep_types::control::Control;
 use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
 use lockstep_types::outbox::{Declaration, Message};
 use lockstep_types::{Caller, Command, Failure, FeatureLevel};
 
-use crate::probe::{Call, Mode, Probe, Request};
+use crate::probe::{Call, Mode, Probe, Request, refusal};
 use crate::report::Origin;
 use crate::requests::{Action, Answer, Line};
 use crate::{Error, worker};
@@ -122,8 +123,8 @@ impl<'a> Reference<'a> {
             return Ok(());
         }
         lines.iter().try_for_each(|line| match &line.action {
-            Action::Call(request) => self.execute(probe, Some(line), Input::Request(self.request(line, request))),
-            Action::Query(query) => self.execute(probe, Some(line), Input::Query(self.request(line, query))),
+            Action::Call(request) => self.send(probe, line, Kind::Call, request),
+            Action::Query(query) => self.send(probe, line, Kind::Query, query),
             Action::Wait(milliseconds) => self.wait(probe, line, *milliseconds),
             Action::Answer(answer) => self.answer(probe, line, answer),
             Action::Upgrade | Action::Caller(_) => Ok(()),
@@ -132,10 +133,21 @@ impl<'a> Reference<'a> {
         Ok(())
     }
 
-    fn request(&self, line: &Line, body: &Bytes) -> Request {
+    /// Sends a request or a query. A closed route is no error, because the other version may open it.
+    fn send(&mut self, probe: &Probe, line: &'a Line, kind: Kind, body: &Bytes) -> Result<(), Error> {
+        if let Some(Failure { detail, .. }) = refusal(&self.end, &line.caller, kind, body) {
+            self.warnings.push(format!("line {} is refused: {}", line.number, String::from_utf8_lossy(&detail)));
+            return Ok(());
+        }
         // Below that level, a leader leaves the caller out too.
         let has_callers = self.end.executor().feature_level() >= FeatureLevel::CLOCKS;
-        Request { caller: if has_callers { line.caller.clone() } else { Caller::ANONYMOUS }, body: body.clone() }
+        let request =
+            Request { caller: if has_callers { line.caller.clone() } else { Caller::ANONYMOUS }, body: body.clone() };
+        self.execute(
+            probe,
+            Some(line),
+            if kind == Kind::Call { Input::Request(request) } else { Input::Query(request) },
+        )
     }
 
     /// Answers a message. Finding none is no error, because another seed or the other version may send it.

@@ -8,9 +8,13 @@ use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::outbox::{HttpResponse, REASON_BYTES_MAX, is_name};
 use lockstep_types::{Caller, CallerRole};
 use serde::de::IgnoredAny;
+use serde_json::{Map, Value};
 use thiserror::Error;
 
 use crate::text::Shown;
+
+/// The issuer of a user whose `@caller` names none. `lockstep token` has the same one.
+pub const TEST_ISSUER: &str = "urn:lockstep:test";
 
 /// The longest wait: ten years.
 const WAIT_MS_MAX: u64 = 3650 * DAY_MS;
@@ -212,12 +216,34 @@ fn first_word(text: &str) -> (&str, &str) {
 fn parse_caller(text: &str) -> Result<Caller, String> {
     let (role, name) = first_word(text);
     match CallerRole::OF_CLIENTS.into_iter().find(|known| known.name() == role) {
+        _ if role == "user" => parse_user(name),
+        _ if text == "guest" => Ok(Caller::GUEST),
         _ if name.len() > Caller::NAME_BYTES_MAX => Err(format!("a name has at most {} bytes", Caller::NAME_BYTES_MAX)),
         Some(role) if name.is_empty() == (role == CallerRole::Anonymous) => Ok(Caller::new(name, role)),
-        _ => {
-            Err("@caller needs anonymous, or the role read, write or admin and a name, as in @caller write ada".into())
-        }
+        _ => Err(
+            "@caller needs anonymous, guest, user and a subject, or the role read, write or admin and a name, as in \
+                  @caller user ada"
+                .into(),
+        ),
     }
+}
+
+/// Parses `SUBJECT` or `ISSUER#SUBJECT`, and then the claims, if there are any.
+fn parse_user(text: &str) -> Result<Caller, String> {
+    const USAGE: &str = r#"@caller user needs a subject, and may have claims, as in @caller user ada {"name":"Ada"}"#;
+    let (name, claims) = first_word(text);
+    let (issuer, subject) = name.split_once('#').unwrap_or((TEST_ISSUER, name));
+    if issuer.is_empty() || subject.is_empty() || name.starts_with('{') {
+        return Err(USAGE.into());
+    }
+    // A replica passes the claims on in this compact form too.
+    let claims = match claims {
+        "" => Map::new(),
+        claims => serde_json::from_str(claims).map_err(|_| format!("the claims are not a JSON object; {USAGE}"))?,
+    };
+    Caller::user(issuer, subject, &Value::Object(claims).to_string()).ok_or_else(|| {
+        format!("a user's name and claims must have less than {} bytes together", Caller::USER_BYTES_MAX)
+    })
 }
 
 /// Parses `DESTINATION` or `DESTINATION/ID`, and leaves the rest of the text to `result`.

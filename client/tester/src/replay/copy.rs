@@ -10,6 +10,7 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use lockstep_machine::openings::Kind;
 use lockstep_machine::{Context, Executor, Sandbox, Unavailable};
 use lockstep_types::control::Control;
 use lockstep_types::inspect::{Repair, Selection};
@@ -18,7 +19,7 @@ use lockstep_types::{Caller, Command, FailureCode, FeatureLevel, LogTime, Outcom
 
 use super::pending::timers;
 use crate::CallKind;
-use crate::probe::{Call, Probe};
+use crate::probe::{Call, Probe, refusal};
 use crate::worker::Staller;
 
 /// A recorded call and the copy's. A timer or an answer may run in only one of the two services.
@@ -69,7 +70,12 @@ impl Copy {
         self.staller.stall(&mut self.sandbox);
         let mut commands = Vec::from_iter(self.tick(&recorded, state, time));
         let mut contexts: Vec<(CallKind, Context)> = Vec::new();
+        let mut refused = Vec::new();
         for call in &recorded {
+            if let Some(failure) = refusal(&self.sandbox, &call.caller, Kind::Call, &call.input) {
+                refused.push(call.refused(failure));
+                continue;
+            }
             let Some(kind) = self.own_kind(&call.kind) else { continue };
             commands.extend(self.command(&kind, call));
             self.failing.extend(retried_as(&kind).filter(|_| call.result.is_err()));
@@ -77,7 +83,7 @@ impl Copy {
         }
         probe.expect(contexts);
         probe.replace_answers(self.answers.clone());
-        let mut rehearsed = Vec::new();
+        let mut rehearsed = refused;
         // Slower code can fill a block. Clients and workers would send the rest again.
         while !commands.is_empty() {
             let ((calls, outcomes), before) = (probe.block(&mut self.sandbox, &commands)?, commands.len());

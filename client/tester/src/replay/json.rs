@@ -1,5 +1,6 @@
 //! Renders the findings of a replay as JSON (`docs/reference/replay.md#json`). Nothing is shortened.
 
+use lockstep_types::{Caller, CallerRole};
 use serde_json::{Value as Json, json};
 
 use super::differences::Changed;
@@ -45,7 +46,7 @@ fn call(call: &Call) -> Json {
         "time": time(context.log_time),
         "height": context.height.get(),
         "version": context.version,
-        "caller": { "name": call.caller.name(), "role": call.caller.role().name() },
+        "caller": caller(&call.caller),
         "kind": call.kind.name(),
         "input": optional(&input(call)),
         "reply": call.result.as_deref().ok().map(bytes),
@@ -115,4 +116,12 @@ fn rehearsal(rehearsed: &Rehearsed) -> Json {
             "changes": Json::from_iter(pending.differences.changes.iter().map(change)),
         },
     })
+}
+
+fn caller(caller: &Caller) -> Json {
+    let mut object = json!({ "name": caller.name(), "role": caller.role().name() });
+    if caller.role() == CallerRole::User {
+        object["claims"] = serde_json::from_str(caller.claims()).unwrap_or_default();
+    }
+    object
 }

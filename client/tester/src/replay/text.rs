@@ -141,6 +141,9 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
     writeln!(f, "Call {}: {}", context.sequence, handler(call))?;
     writeln!(f, "Time:     {}, in block {}", time(context.log_time), context.height)?;
     writeln!(f, "Caller:   {}", caller(call))?;
+    if call.caller.role() == CallerRole::User {
+        writeln!(f, "Claims:   {}", whole(call.caller.claims().as_bytes()))?;
+    }
     match &call.result {
         _ if matches!(call.kind, CallKind::Repair(_)) => {}
         // A call that was aborted is charged its whole limit, however early that happened.

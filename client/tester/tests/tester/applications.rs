@@ -1,6 +1,6 @@
 //! Callers, messages and backfills.
 
-use lockstep_guests::{application, probe};
+use lockstep_guests::{application, probe, web};
 use lockstep_tester::{CallKind, Error, Report, Seeds, Subject};
 use serde_json::json;
 
@@ -28,6 +28,22 @@ fn callers_reach_requests_and_queries_also_after_an_upgrade() {
     let changes = report.upgrade.expect("a comparison").changes;
     let replies: Vec<_> = changes.iter().map(|change| change.mismatches[0].actual.clone()).collect();
     assert_eq!(replies, ["Ada L admin", "Ada L admin", "bob write", "eve read", " anonymous"].map(text));
+}
+
+#[test]
+fn users_and_guests_reach_only_open_routes() {
+    let script = r#"@caller user ada { "b": 1 }; {"me":0}; {"no":"increment"}; @query {"no":"count"}; @query {"me":0};
+                    @caller user https://id.example#a#b; {"me":0}; @caller guest; {"me":0}; {"go":"caller"}"#;
+    let report = components::run(&web(), Some(&application()), script);
+    assert!(report.passed(), "{report}");
+    let closed = "is refused: the state machine opens no such route to users or guests";
+    let for_users = "line 9 is refused: the route is open only to users".to_owned();
+    assert_eq!(report.warnings, [format!("line 3 {closed}"), format!("line 4 {closed}"), for_users]);
+    let changes = report.upgrade.expect("a comparison").changes;
+    let replies: Vec<_> = changes.iter().map(|change| change.mismatches[0].actual.clone()).collect();
+    let ada = r#"urn:lockstep:test#ada user {"b":1}"#;
+    assert_eq!(replies, [ada, ada, "https://id.example#a#b user {}", " guest"].map(text));
+    assert_eq!(run("@caller guest; increment").warnings[0], format!("line 2 {closed}"), "code for an older interface");
 }
 
 #[test]

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use lockstep_guests::{application, component, failing_migration, migrating_probe, probe};
+use lockstep_guests::{application, component, failing_migration, migrating_probe, probe, web};
 use lockstep_machine::{Code, Sandbox};
 use lockstep_tester::Log;
 use lockstep_tester::replay::{Candidate, Filter, Replay};
 use lockstep_types::control::Control;
 use lockstep_types::outbox::{Declaration, Destination, HttpResponse};
-use lockstep_types::{CodeLimits, Command, LogTime};
+use lockstep_types::{Caller, CodeLimits, Command, FeatureLevel, LogTime};
 use lockstep_wasm::{Module, WasmMachine};
 use serde_json::{Value, json};
 
@@ -351,4 +351,42 @@ fn code_that_fails_only_on_a_certain_failure_fails_the_rehearsal() {
     watched.calls(&["send pay - - a"]);
     let (found, text) = watched.finish();
     assert_eq!(found["rehearsal"]["pending"]["newFailures"], 1, "{text}");
+}
+
+/// Replays a block with calls of a user, a guest and an anonymous client.
+fn with_visitors(candidate: Option<&[u8]>, filter: Filter) -> (Value, String) {
+    let mut watched = Watched::with_filter(candidate, filter);
+    watched.block(|service| service.raise_level(FeatureLevel::DEADLINES));
+    watched.deploy(&web());
+    let ada = Caller::user("issuer", "ada", r#"{"name":"Ada"}"#).unwrap();
+    let calls = [(ada, r#"{"me":0}"#), (Caller::GUEST, r#"{"go":"caller"}"#), (Caller::ANONYMOUS, "sequence")];
+    let commands = calls.map(|(caller, body)| caller.wrap(Command::Plain { body: body.into() }.encode()));
+    watched.service.encoded_block(&commands);
+    // The replay asks to stop here if it has found the one call that the filter names.
+    let _ = watched.replay.observe(watched.service.executor(), LogTime::from_millis(Sandbox::START_MS));
+    watched.finish()
+}
+
+#[test]
+fn replay_shows_users_and_guests() {
+    let (found, text) = with_visitors(None, Filter::default());
+    assert_eq!(found["calls"][1]["caller"], json!({"name": "issuer#ada", "role": "user", "claims": {"name": "Ada"}}));
+    assert_eq!(found["calls"][2]["caller"], json!({"name": "", "role": "guest"}));
+    assert!(text.contains("issuer#ada (user)") && text.contains(" guest "), "{text}");
+    let mut filter = Filter::default();
+    filter.call = Some(2);
+    let (_, text) = with_visitors(None, filter);
+    assert!(text.contains(r#"Claims:   {"name":"Ada"}"#), "{text}");
+}
+
+#[test]
+fn rehearsal_keeps_the_users_and_fails_if_their_routes_close() {
+    // An empty custom section gives the same code another hash.
+    let (found, text) = with_visitors(Some(&[web(), vec![0, 2, 1, b'x']].concat()), Filter::default());
+    let rehearsal = &found["rehearsal"];
+    assert_eq!((&rehearsal["passed"], &rehearsal["differingCalls"]), (&json!(true), &json!(0)), "{text}");
+    let (found, text) = with_visitors(Some(&application()), Filter::default());
+    let rehearsal = &found["rehearsal"];
+    assert_eq!((&rehearsal["passed"], &rehearsal["differingCalls"]), (&json!(false), &json!(2)), "{text}");
+    assert!(text.contains("opens no such route"), "{text}");
 }
