@@ -30,6 +30,7 @@
 //! | [`faults`] | [`KeyValueWithFaults`], which diverges on request for drills and tests |
 //! | [`store`] | [`Store`], the ordered map that holds a machine's state |
 //! | `index` | Indexes over the fields of JSON records, and [`Store::search`] |
+//! | `schedule` | [`Timetable`], a cron expression in a time zone |
 //! | `entries` | The data structures behind the store |
 //! | [`snapshot`] | The conversion of the state to chunks of bytes and back |
 //! | `export` | [`Export`], which turns a state into the commands that import it into a new service |
@@ -61,6 +62,7 @@ pub mod openings;
 pub mod operation;
 pub mod reads;
 pub mod sandbox;
+mod schedule;
 mod sessions;
 pub mod snapshot;
 pub mod store;
@@ -80,10 +82,11 @@ pub use key_value::KeyValue;
 pub use kind::MachineKind;
 pub use machine::{Code, Context, Inputs, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
 pub use sandbox::Sandbox;
+pub use schedule::{SCHEDULE_STEPS, Timetable};
 pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
 pub use store::{FrozenStore, Store, Value, first_difference};
 pub use system::{
     BACKFILLS_MAX, CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Retention,
     TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX,
 };
-pub use transaction::{Outgoing, Transaction};
+pub use transaction::{Outgoing, ScheduleChange, Transaction};

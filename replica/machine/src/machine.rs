@@ -142,7 +142,7 @@ pub trait Instance {
     /// The query failed.
     fn query(&mut self, context: &Context, request: &[u8], store: &Store) -> Result<Bytes, Failure>;
 
-    /// Handles a timer that is due. The timer is no longer set.
+    /// Handles a timer or a schedule that is due. A timer is no longer set.
     ///
     /// # Errors
     /// The handler failed. The timer fires again after [`TIMER_RETRY_MS`](crate::TIMER_RETRY_MS) or later.

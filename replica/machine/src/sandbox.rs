@@ -239,12 +239,15 @@ impl Sandbox {
         self.command(Command::ActivateCode { id, limits, expected_version }).map(drop)
     }
 
-    /// Lets time pass, and returns the blocks that a leader would have proposed on an idle service. Timers fire at
-    /// their deadlines.
+    /// Lets time pass, and returns the blocks that a leader would have proposed on an idle service. Timers and
+    /// schedules fire at their times.
     pub fn advance(&mut self, mut milliseconds: u64) -> Vec<Applied> {
         let mut blocks = Vec::new();
-        while milliseconds > 0 || self.executor.next_timer() == Some(0) {
-            let until_timer = self.executor.next_timer().map(|micros| micros.min(TICK_MAX).div_ceil(1000));
+        let next_timer = |this: &Self| this.executor.next_timer_at(LogTime::from_millis(this.time_ms));
+        while milliseconds > 0 || next_timer(self) == Some(0) {
+            // Only timers limit the length of a tick.
+            let tick_max = if self.executor.machine_status().timers > 0 { TICK_MAX } else { u64::MAX };
+            let until_timer = next_timer(self).map(|micros| micros.min(tick_max).div_ceil(1000));
             let step = until_timer.map_or(milliseconds, |until_timer| until_timer.min(milliseconds));
             milliseconds -= step;
             self.time_ms = self.time_ms.saturating_add(step);

@@ -6,6 +6,7 @@ use lockstep_types::outbox::{Declaration, HttpRequest, NAME_BYTES_MAX, TAG_BYTES
 use lockstep_types::{Failure, FailureCode};
 
 use crate::index::{CANNOT_DECLARE, Indexes};
+use crate::schedule::Timetable;
 use crate::store::{Store, Value};
 
 /// The access that a call has to the replicated state. Reads see the call's own writes.
@@ -40,6 +41,9 @@ pub struct Outgoing {
     pub tag: Vec<u8>,
 }
 
+/// The name of a schedule, and its new times or `None` to cancel it.
+pub type ScheduleChange = (Vec<u8>, Option<Timetable>);
+
 /// What a call changes outside the store, in order. It takes effect only if the call succeeds.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
@@ -47,6 +51,7 @@ pub(crate) struct Effects {
     pub events: Vec<(String, Vec<u8>)>,
     /// Timer names, each with a delay in milliseconds, or `None` to cancel it.
     pub timers: Vec<(Vec<u8>, Option<u64>)>,
+    pub schedules: Vec<ScheduleChange>,
     pub messages: Vec<Outgoing>,
     /// The ids of messages, each with the milliseconds until its deadline, or `None` to cancel it.
     pub deadlines: Vec<(u64, Option<u64>)>,
@@ -58,6 +63,7 @@ impl Effects {
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
             && self.timers.is_empty()
+            && self.schedules.is_empty()
             && self.messages.is_empty()
             && self.deadlines.is_empty()
             && self.backfills.is_empty()
@@ -76,7 +82,7 @@ impl Transaction {
     pub const TOPIC_BYTES_MAX: usize = 128;
     /// The maximum size of an event's payload.
     pub const PAYLOAD_BYTES_MAX: usize = 256 << 10;
-    /// The maximum size of a timer's name.
+    /// The maximum size of the name of a timer or a schedule.
     pub const TIMER_NAME_BYTES_MAX: usize = 1024;
 
     /// Returns the store, for reading.
@@ -176,6 +182,24 @@ impl Transaction {
         self.change_timer(name, None)
     }
 
+    /// Sets the named schedule, which calls [`Instance::on_timer`](crate::Instance::on_timer) with its name at each time
+    /// that the cron expression matches in the zone. It replaces an earlier one of that name, unless that is equal.
+    ///
+    /// # Errors
+    /// The expression or the zone is invalid, or a limit is exceeded.
+    pub fn set_schedule(&mut self, name: Vec<u8>, cron: &str, zone: &str) -> Result<(), Failure> {
+        let timetable = Timetable::parse(cron, zone).map_err(|problem| misuse(CANNOT_SCHEDULE, &problem))?;
+        self.change_schedule(name, Some(timetable))
+    }
+
+    /// Cancels the named schedule if it is set, and the retry of its last run.
+    ///
+    /// # Errors
+    /// The name or the total size of the call's writes exceeds its limit.
+    pub fn cancel_schedule(&mut self, name: Vec<u8>) -> Result<(), Failure> {
+        self.change_schedule(name, None)
+    }
+
     /// Queues a message, and returns its id.
     ///
     /// # Errors
@@ -257,6 +281,11 @@ impl Transaction {
         &self.effects.timers
     }
 
+    /// Returns the call's changes of schedules so far, in order.
+    pub fn schedules(&self) -> &[ScheduleChange] {
+        &self.effects.schedules
+    }
+
     /// Returns the call's messages so far, in order.
     pub fn messages(&self) -> &[Outgoing] {
         &self.effects.messages
@@ -281,6 +310,13 @@ impl Transaction {
         require(name.len() <= Self::TIMER_NAME_BYTES_MAX, FailureCode::KeyTooLarge)?;
         self.charge(name.len())?;
         self.effects.timers.push((name, delay_ms));
+        Ok(())
+    }
+
+    fn change_schedule(&mut self, name: Vec<u8>, timetable: Option<Timetable>) -> Result<(), Failure> {
+        require(name.len() <= Self::TIMER_NAME_BYTES_MAX, FailureCode::KeyTooLarge)?;
+        self.charge(name.len() + timetable.iter().flat_map(Timetable::texts).map(str::len).sum::<usize>())?;
+        self.effects.schedules.push((name, timetable));
         Ok(())
     }
 
@@ -340,6 +376,7 @@ impl Transaction {
             self.last_message += self.effects.messages.len() as u64;
             self.effects.events.clear();
             self.effects.timers.clear();
+            self.effects.schedules.clear();
             self.effects.messages.clear();
             self.effects.deadlines.clear();
             self.effects.backfills.clear();
@@ -358,6 +395,7 @@ pub(crate) fn is_topic(topic: &[u8]) -> bool {
     (1..=Transaction::TOPIC_BYTES_MAX).contains(&topic.len()) && topic.iter().all(u8::is_ascii_graphic)
 }
 
+pub(crate) const CANNOT_SCHEDULE: &str = "cannot set the schedule";
 pub(crate) const CANNOT_BACKFILL: &str = "cannot start the backfill";
 
 /// Returns the failure for a wrong use of the host. The text is part of the execution digest, so it must never change.

@@ -13,7 +13,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CONTROL, INQUIRY};
 use crate::feature::FeatureLevel;
 use crate::ids::Digest;
-use crate::inspect::{Inspection, Repair};
+use crate::inspect::{CANCEL_SCHEDULES, INDEXES, Inspection, Repair, SCHEDULES, SEARCH};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState, Salt, Stream, read_name};
 
@@ -21,8 +21,10 @@ use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState
 pub const BATCH_MAX: usize = 1024;
 
 const DECLARE: u8 = 2;
+const REPAIR: u8 = 10;
 const REPORT: u8 = 11;
 const TRUST_GATEWAY: u8 = 12;
+const INSPECT: u8 = 5;
 const HISTORY: u8 = 6;
 const GATEWAYS: u8 = 7;
 const SEQUENCE: u8 = 8;
@@ -31,6 +33,9 @@ const SEQUENCE: u8 = 8;
 pub fn required_level(request: &[u8]) -> FeatureLevel {
     match request {
         [CONTROL, REPORT | TRUST_GATEWAY, ..] | [INQUIRY, HISTORY | GATEWAYS | SEQUENCE, ..] => FeatureLevel::DEADLINES,
+        [INQUIRY, INSPECT, INDEXES | SEARCH | SCHEDULES, ..] => FeatureLevel::DEADLINES,
+        // The kind of a repair follows its nonce.
+        [CONTROL, REPAIR, rest @ ..] if rest.get(16) == Some(&CANCEL_SCHEDULES) => FeatureLevel::DEADLINES,
         _ => FeatureLevel::CLOCKS,
     }
 }
@@ -102,7 +107,7 @@ impl Control {
             (out, Control::CancelBackfill(name)) => out.u8(7).bytes(name.as_bytes()),
             (out, Control::AssignSender(stream, caller)) => out.u8(8).raw(stream.as_bytes()).raw(caller.as_bytes()),
             (out, Control::SetSalt(salt)) => out.u8(9).raw(salt),
-            (out, Control::Repair(nonce, repair)) => repair.write(out.u8(10).raw(nonce)),
+            (out, Control::Repair(nonce, repair)) => repair.write(out.u8(REPAIR).raw(nonce)),
             (out, Control::Report(reports)) => out.u8(REPORT).list(reports, Report::write),
             (out, Control::TrustGateway(key, is_trusted)) => out.u8(TRUST_GATEWAY).raw(key).u8((*is_trusted).into()),
         })
@@ -120,7 +125,7 @@ impl Control {
             7 => read_name(reader).map(Control::CancelBackfill),
             8 => Ok(Control::AssignSender(Stream::from_bytes(reader.array("stream")?), reader.digest("caller")?)),
             9 => reader.array("salt").map(Control::SetSalt),
-            10 => Ok(Control::Repair(reader.array("nonce")?, Repair::read(reader)?)),
+            REPAIR => Ok(Control::Repair(reader.array("nonce")?, Repair::read(reader)?)),
             REPORT => reader.list(BATCH_MAX, "the number of reports", Report::read).map(Control::Report),
             TRUST_GATEWAY => Ok(Control::TrustGateway(reader.array("client key")?, reader.flag("trust")?)),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
@@ -140,7 +145,7 @@ pub enum Inquiry {
     Fetch(Vec<Cursor>),
     /// The reply is a [`Page`] of all messages to a destination, by id.
     List(Cursor),
-    /// Reads the machine's keys or timers.
+    /// Reads the machine's keys, indexes, timers or schedules.
     Inspect(Inspection),
     /// The reply is a list with the [`History`](crate::attempt::History) of each of these messages to a destination.
     History(String, Vec<u64>),
@@ -175,7 +180,7 @@ impl Inquiry {
             (out, Inquiry::Sequence) => out.u8(SEQUENCE),
             (out, Inquiry::Fetch(cursors)) => out.u8(3).list(cursors, Cursor::write),
             (out, Inquiry::List(cursor)) => cursor.write(out.u8(4)),
-            (out, Inquiry::Inspect(inspection)) => inspection.write(out.u8(5)),
+            (out, Inquiry::Inspect(inspection)) => inspection.write(out.u8(INSPECT)),
             (out, Inquiry::History(destination, ids)) => {
                 out.u8(HISTORY).bytes(destination.as_bytes()).list(ids, |id, out| out.u64(*id))
             }
@@ -191,7 +196,7 @@ impl Inquiry {
             SEQUENCE => Ok(Inquiry::Sequence),
             3 => reader.list(DESTINATIONS_MAX, "the number of cursors", Cursor::read).map(Inquiry::Fetch),
             4 => Cursor::read(reader).map(Inquiry::List),
-            5 => Inspection::read(reader).map(Inquiry::Inspect),
+            INSPECT => Inspection::read(reader).map(Inquiry::Inspect),
             HISTORY => Ok(Inquiry::History(
                 read_name(reader)?,
                 reader.list(BATCH_MAX, "the number of messages", |it| it.u64("message id"))?,

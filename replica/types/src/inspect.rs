@@ -9,14 +9,20 @@ use bytes::Bytes;
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::control::BATCH_MAX;
-use crate::ids::Digest;
+use crate::ids::{Digest, LogTime};
 use crate::outbox::read_name;
 
 /// The start of the name of a timer that Lockstep sets for a backfill or an unhandled answer. The SDKs name timers with
 /// text, which never has this first byte.
 pub const JOB_TIMER_PREFIX: &[u8] = b"\xfflockstep ";
 
-/// A range of keys or of timer names, and how many of them to return.
+/// The tags of the inspections and of the repairs that need feature level 6.
+pub(crate) const INDEXES: u8 = 3;
+pub(crate) const SEARCH: u8 = 4;
+pub(crate) const SCHEDULES: u8 = 5;
+pub(crate) const CANCEL_SCHEDULES: u8 = 5;
+
+/// A range of keys or of the names of timers or schedules, and how many of them to return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Range {
@@ -49,7 +55,7 @@ impl Range {
     }
 }
 
-/// A read of what the machine has stored. The reply is a [`Listing`].
+/// A read of what the machine has stored. The reply is a [`Listing`], except for a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Inspection {
@@ -57,6 +63,19 @@ pub enum Inspection {
     Entries(Range, u32),
     /// Lists each [`Timer`] in the order of the names.
     Timers(Range, Selection),
+    /// Lists each [`Index`] in the order of the names.
+    Indexes,
+    /// Searches an index. The reply is a [`SearchPage`]. Any mistake, and an index that is not ready, is a rejection.
+    Search {
+        /// The name of the index.
+        index: String,
+        /// The JSON object that a machine would pass.
+        search: Bytes,
+        /// The most bytes to return of each value.
+        value_bytes: u32,
+    },
+    /// Lists each [`Schedule`] in the order of the names.
+    Schedules(Range),
 }
 
 impl Inspection {
@@ -64,6 +83,11 @@ impl Inspection {
         match self {
             Inspection::Entries(range, value_bytes) => range.write(out.u8(1)).u32(*value_bytes),
             Inspection::Timers(range, selection) => range.write(out.u8(2)).u8(*selection as u8),
+            Inspection::Indexes => out.u8(INDEXES),
+            Inspection::Search { index, search, value_bytes } => {
+                out.u8(SEARCH).bytes(index.as_bytes()).bytes(search).u32(*value_bytes)
+            }
+            Inspection::Schedules(range) => range.write(out.u8(SCHEDULES)),
         }
     }
 
@@ -71,6 +95,13 @@ impl Inspection {
         match reader.u8("inspection")? {
             1 => Ok(Inspection::Entries(Range::read(reader)?, reader.u32("size of a value")?)),
             2 => Ok(Inspection::Timers(Range::read(reader)?, Selection::read(reader)?)),
+            INDEXES => Ok(Inspection::Indexes),
+            SEARCH => Ok(Inspection::Search {
+                index: read_name(reader)?,
+                search: reader.bytes("search")?,
+                value_bytes: reader.u32("size of a value")?,
+            }),
+            SCHEDULES => Range::read(reader).map(Inspection::Schedules),
             tag => Err(DecodeError::UnknownTag { what: "inspection", tag }),
         }
     }
@@ -139,7 +170,7 @@ impl Timer {
         Timer { name, due_in_ms, failures }
     }
 
-    /// Returns `backfill NAME` or `answer DESTINATION/ID` for a timer that Lockstep has set.
+    /// Returns `backfill NAME`, `index NAME/NUMBER` or `answer DESTINATION/ID` for a timer that Lockstep has set.
     pub fn job(&self) -> Option<&str> {
         str::from_utf8(self.name.strip_prefix(JOB_TIMER_PREFIX)?).ok()
     }
@@ -152,6 +183,140 @@ impl Timer {
     /// Reads the canonical encoding.
     pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(Timer { name: reader.bytes("name")?, due_in_ms: reader.u64("delay")?, failures: reader.u8("failures")? })
+    }
+}
+
+/// A schedule that is set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Schedule {
+    /// The name.
+    pub name: Bytes,
+    /// The cron expression.
+    pub cron: String,
+    /// The time zone.
+    pub zone: String,
+    /// The time of the next run, if there is any. It is in the past while a run is overdue.
+    pub next: Option<LogTime>,
+}
+
+impl Schedule {
+    /// Returns a schedule.
+    pub fn new(name: Bytes, cron: String, zone: String, next: Option<LogTime>) -> Self {
+        Schedule { name, cron, zone, next }
+    }
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.bytes(&self.name).bytes(self.cron.as_bytes()).bytes(self.zone.as_bytes());
+        out.option(self.next, |next, out| out.u64(next.as_millis()))
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Schedule {
+            name: reader.bytes("name")?,
+            cron: reader.text(usize::MAX, "cron expression")?,
+            zone: reader.text(usize::MAX, "zone")?,
+            next: reader.option(|reader| reader.u64("next run"))?.map(LogTime::from_millis),
+        })
+    }
+}
+
+/// An index over the records under a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Index {
+    /// The name. An index that is being removed may share it with others.
+    pub name: String,
+    /// The prefix of the records' keys.
+    pub prefix: String,
+    /// The path of each field.
+    pub fields: Vec<String>,
+    /// Whether it refuses duplicates.
+    pub is_unique: bool,
+    /// Whether it can be searched, and why not.
+    pub state: IndexState,
+}
+
+/// The state of an [`Index`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IndexState {
+    /// Older records are being added.
+    Building = 0,
+    /// One of those cannot be added. The build continues once it is repaired.
+    Blocked = 1,
+    /// The index can be searched.
+    Ready = 2,
+    /// The active code does not declare it, and its entries are being removed.
+    Removing = 3,
+}
+
+impl IndexState {
+    /// Returns the name in lower case.
+    pub fn name(self) -> &'static str {
+        ["building", "blocked", "ready", "removing"][self as usize]
+    }
+}
+
+impl Index {
+    /// Returns an index.
+    pub fn new(name: String, prefix: String, fields: Vec<String>, is_unique: bool, state: IndexState) -> Self {
+        Index { name, prefix, fields, is_unique, state }
+    }
+
+    /// Appends the canonical encoding.
+    pub fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.bytes(self.name.as_bytes()).bytes(self.prefix.as_bytes());
+        out.list(&self.fields, |field, out| out.bytes(field.as_bytes())).u8(self.is_unique.into()).u8(self.state as u8)
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Index {
+            name: read_name(reader)?,
+            prefix: reader.text(usize::MAX, "prefix")?,
+            fields: reader.list(BATCH_MAX, "fields", |reader| reader.text(usize::MAX, "field"))?,
+            is_unique: reader.flag("unique")?,
+            state: match reader.u8("state of an index")? {
+                0 => IndexState::Building,
+                1 => IndexState::Blocked,
+                2 => IndexState::Ready,
+                3 => IndexState::Removing,
+                tag => return Err(DecodeError::UnknownTag { what: "state of an index", tag }),
+            },
+        })
+    }
+}
+
+/// One page of the records that a search has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SearchPage {
+    /// The records, in the order of the search.
+    pub entries: Vec<Entry>,
+    /// The member `cursor` of the search for the next page, unless this one is the last.
+    pub cursor: Option<String>,
+}
+
+impl SearchPage {
+    /// Returns a page.
+    pub fn new(entries: Vec<Entry>, cursor: Option<String>) -> Self {
+        SearchPage { entries, cursor }
+    }
+
+    /// Returns the canonical encoding.
+    pub fn encode(&self) -> Bytes {
+        Writer::encode(|out| {
+            out.list(&self.entries, Entry::write).option(self.cursor.as_ref(), |it, out| out.bytes(it.as_bytes()))
+        })
+    }
+
+    /// Reads the canonical encoding.
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let entries = reader.list(BATCH_MAX, "entries", Entry::read)?;
+        Ok(SearchPage { entries, cursor: reader.option(|reader| reader.text(usize::MAX, "cursor"))? })
     }
 }
 
@@ -202,7 +367,7 @@ impl Guard {
 }
 
 /// A change that an admin makes in place of the machine. It is numbered like a call, and its reply is the number of
-/// keys, timers or messages that it has applied to, in decimal digits.
+/// keys, timers, schedules or messages that it has applied to, in decimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Repair {
@@ -214,6 +379,8 @@ pub enum Repair {
     RetryTimers(Vec<Bytes>),
     /// Ends the wait of these messages to a destination, for their next delivery or for their handler.
     RetryMessages(String, Vec<u64>),
+    /// Cancels the schedules with these names.
+    CancelSchedules(Vec<Bytes>),
 }
 
 impl Repair {
@@ -229,6 +396,7 @@ impl Repair {
                 out.u8(2).list(names, |it, out| out.bytes(it)).u8(*selection as u8)
             }
             Repair::RetryTimers(names) => out.u8(3).list(names, |it, out| out.bytes(it)),
+            Repair::CancelSchedules(names) => out.u8(CANCEL_SCHEDULES).list(names, |it, out| out.bytes(it)),
             Repair::RetryMessages(destination, ids) => {
                 out.u8(4).bytes(destination.as_bytes()).list(ids, |id, out| out.u64(*id))
             }
@@ -255,6 +423,7 @@ impl Repair {
                 let ids = reader.list(BATCH_MAX, "the number of messages", |it| it.u64("message id"))?;
                 Ok(Repair::RetryMessages(destination, ids))
             }
+            CANCEL_SCHEDULES => names(reader).map(Repair::CancelSchedules),
             tag => Err(DecodeError::UnknownTag { what: "repair", tag }),
         }
     }

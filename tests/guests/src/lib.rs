@@ -146,6 +146,23 @@ pub fn web() -> Vec<u8> {
     component_of_world(DEADLINES_WIT, &text.replace("@0.2.0", "@0.3.0"))
 }
 
+/// Returns an [`application`] for version 0.3.0 of the world. It declares the index `price` over that field of the
+/// records under `s/`, and has these further requests:
+///
+/// | Request | Function | Reply |
+/// |---|---|---|
+/// | `back START LIMIT [END]` | `scan-back` | `KEY;` for each entry |
+/// | `search INDEX JSON` | `search` | The same |
+/// | `declare JSON` | `declare-indexes` | `ok` |
+/// | `schedule NAME ZONE CRON` | `set-schedule` | `ok` |
+/// | `unschedule NAME` | `cancel-schedule` | `ok` |
+pub fn application_with_indexes() -> Vec<u8> {
+    let items = include_str!("indexes.wat").replace("{application}", APPLICATION);
+    let migrate = r#"(export "migrate") (param i64 i64 i64 i64) (result i32)"#;
+    let text = extended_text(&items, &["application", "indexes"]).replace("@0.2.0", "@0.3.0");
+    component_of_world(DEADLINES_WIT, &text.replace(migrate, &format!("{migrate} (call $declare)")))
+}
+
 fn with_deadlines(amend: &str) -> Vec<u8> {
     latest_application(&include_str!("deadlines.wat").replace("{application}", &showing_responses(amend)), "deadlines")
 }

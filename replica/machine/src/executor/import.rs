@@ -183,7 +183,7 @@ impl Run<'_> {
         let own_clock = std::mem::replace(&mut self.system.registers.clock, clock);
         self.transaction.begin(Transaction::WRITE_BYTES_MAX);
         let skipped = self.machine.skip_numbers(&skip, &mut self.transaction);
-        if skipped.and_then(|()| self.system.commit(self.transaction.effects())).is_err() {
+        if skipped.and_then(|()| self.system.commit(self.transaction.effects(), time)).is_err() {
             self.transaction.roll_back();
             self.system.registers.clock = own_clock;
             return Err(ImportRefusal::Malformed);

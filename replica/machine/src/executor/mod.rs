@@ -26,7 +26,7 @@ use lockstep_types::command::changes_execution;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::outbox::{Message, MessageState};
 use lockstep_types::{
-    BlockHeader, Caller, Command, Digest, Failure, FailureCode, FaultModel, FeatureLevel, Genesis, Height,
+    BlockHeader, Caller, Command, Digest, Failure, FailureCode, FaultModel, FeatureLevel, Genesis, Height, LogTime,
     MachineStatus, Outcome, Quota, SessionId, planted,
 };
 
@@ -441,9 +441,14 @@ impl Executor {
         Executor { machine, origin: Origin { byzantine: None, ..self.origin.clone() }, ..self.clone() }
     }
 
-    /// Returns the microseconds of the service clock until the next timer is due, if any is set.
+    /// Returns the microseconds from the last block until the next timer or schedule is due, if any is set.
     pub fn next_timer(&self) -> Option<u64> {
-        self.system.next_timer()
+        self.next_timer_at(self.system.registers.log_time)
+    }
+
+    /// Is [`Executor::next_timer`] for a later time of day.
+    pub(crate) fn next_timer_at(&self, now: LogTime) -> Option<u64> {
+        self.system.next_timer(now)
     }
 
     /// Returns the state of the machine's code, events, timers and idempotency keys.

@@ -93,6 +93,7 @@ impl Run<'_> {
     }
 
     fn serve(&mut self, read: Read<'_>, cost: &mut Cost) -> Outcome {
+        self.transaction.store_mut().indexes = self.system.share_indexes();
         let result = match read {
             Read::Query(request) => self.query(request, cost),
             Read::Events(after) => Ok(self.system.event_page(after).encode()),
@@ -100,6 +101,7 @@ impl Run<'_> {
             Read::MachineStatus => Ok(encode_machine_status(&self.system.status())),
             Read::ClientKeys => Ok(self.system.client_keys().flat_map(|key| key.0).collect()),
         };
+        self.transaction.store_mut().indexes = None;
         let outcome = bounded(result).into();
         cost.bytes += outcome_bytes(&outcome);
         outcome

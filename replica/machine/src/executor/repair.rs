@@ -46,7 +46,7 @@ impl Run<'_> {
         result
     }
 
-    /// Leaves out the timers and messages to which a repair does not apply.
+    /// Leaves out the timers, schedules and messages to which a repair does not apply.
     fn narrow(&self, repair: &Repair) -> Repair {
         let timers = |names: &[Bytes], is_kept: &dyn Fn(&Bytes, u8) -> bool| {
             let names = BTreeSet::from_iter(names).into_iter();
@@ -69,6 +69,11 @@ impl Run<'_> {
                 };
                 let ids: BTreeSet<u64> = ids.iter().copied().filter(may_go).collect();
                 Repair::RetryMessages(destination.clone(), ids.into_iter().collect())
+            }
+            Repair::CancelSchedules(names) => {
+                let set =
+                    BTreeSet::from_iter(names).into_iter().filter(|name| self.system.find_schedule(name).is_some());
+                Repair::CancelSchedules(set.cloned().collect())
             }
             repair => repair.clone(),
         }
@@ -93,6 +98,9 @@ pub(crate) fn apply(repair: &Repair, transaction: &mut Transaction) -> Result<By
         }
         Repair::RetryTimers(names) => {
             names.iter().try_for_each(|name| transaction.set_timer(name.to_vec(), 0)).map(|()| names.len())?
+        }
+        Repair::CancelSchedules(names) => {
+            names.iter().try_for_each(|name| transaction.cancel_schedule(name.to_vec())).map(|()| names.len())?
         }
         Repair::RetryMessages(_, ids) => ids.len(),
         _ => return Err(FailureCode::Unsupported.into()),

@@ -18,6 +18,7 @@ use super::{BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, FailedTimer, TIMERS_PER_BLO
 use crate::index::Phase;
 use crate::machine::{Context, Instance, StateMachine};
 use crate::openings::Kind;
+use crate::schedule::SCHEDULE_STEPS;
 use crate::store::Store;
 use crate::system::{Stamp, Stop, System, message_bytes};
 use crate::transaction::Transaction;
@@ -219,8 +220,8 @@ impl Run<'_> {
         if is_checked { self.system.openings.admit(&self.caller, kind, request) } else { Ok(()) }
     }
 
-    /// Advances the clock and fires the timers that are due. They may use half of the block's budget, so that they
-    /// cannot starve its requests. The remaining ones fire in the next blocks.
+    /// Advances the clock and fires the schedules and timers that are due. They may use half of the block's budget, so
+    /// that they cannot starve its requests. The remaining ones fire in the next blocks.
     ///
     /// Retries follow the other timers, and end at the first one that fails again.
     fn tick(&mut self, elapsed: u64) -> Outcome {
@@ -235,7 +236,9 @@ impl Run<'_> {
             }
             // The size includes the timer, so that a handler on a full service can set it again.
             let size = self.state_bytes();
-            let due = self.system.take_due_timer().map(|name| (name, 0));
+            let scheduled = self.system.take_due_schedule(self.context.log_time);
+            self.tally.steps = self.tally.steps.saturating_add(if scheduled.is_some() { SCHEDULE_STEPS } else { 0 });
+            let due = scheduled.or_else(|| self.system.take_due_timer()).map(|name| (name, 0));
             let Some((name, failures)) = due.or_else(|| self.system.take_due_retry(before)) else { break };
             let (steps, job) = (self.tally.steps, self.system.job(&name));
             let fired = match job {
@@ -396,7 +399,7 @@ impl Run<'_> {
     }
 
     fn commit_effects(&mut self) -> Result<(), Failure> {
-        self.system.commit(self.transaction.effects())?;
+        self.system.commit(self.transaction.effects(), self.context.log_time)?;
         for message in self.transaction.messages() {
             self.system.enqueue(self.service, self.context.log_time, message);
         }
@@ -425,7 +428,9 @@ impl Run<'_> {
         let quota = &self.system.registers.quota;
         let Some(quota_bytes) = quota.bytes() else { return Ok(()) };
         let size = match self.transaction.effects() {
-            effects if effects.timers.is_empty() && effects.messages.is_empty() => self.state_bytes(),
+            effects if effects.timers.is_empty() && effects.schedules.is_empty() && effects.messages.is_empty() => {
+                self.state_bytes()
+            }
             effects => self.transaction.store().bytes() + self.system.counted_bytes_after(effects),
         };
         if (size <= allowed_size || self.transaction.is_exempt_from_quota()) && !planted!("shrinking-refused") {

@@ -55,6 +55,11 @@ impl Store {
     /// # Errors
     /// The index is unknown or still building, or the search or its cursor is malformed.
     pub fn search(&self, name: &str, search: &[u8]) -> Result<Found<'_>, Failure> {
+        self.search_up_to(name, search, LIMIT_MAX)
+    }
+
+    /// Is [`Store::search`] with a further limit on the number of records.
+    pub(crate) fn search_up_to(&self, name: &str, search: &[u8], most: usize) -> Result<Found<'_>, Failure> {
         let is_it = |index: &&Index| index.definition.name == name && index.state != State::Dropped;
         let found = self.indexes.as_deref().and_then(|all| Some((&all.tables, all.catalog.iter().find(is_it)?)));
         let (tables, index) = found.ok_or_else(|| {
@@ -62,6 +67,7 @@ impl Store {
             misuse(CANNOT_SEARCH, &format!("the machine declares no index \"{name}\""))
         })?;
         let Search { start, end, is_reverse, limit } = Search::parse(index, search)?;
+        let limit = limit.min(most);
         if index.state != State::Ready {
             return Err(still_building(index));
         }

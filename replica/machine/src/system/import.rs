@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, Deployment, Digest, FeatureLevel, ImportProgress};
 
-use super::{System, code, deliveries, events, idempotency, inbox, jobs, outbox, retries, timers};
+use super::{System, code, deliveries, events, idempotency, inbox, jobs, outbox, retries, schedules, timers};
 use crate::export::RECORD_BYTES_MAX;
 use crate::index;
 use crate::snapshot::CHUNK_BYTES_MAX;
@@ -45,6 +45,8 @@ pub(crate) fn is_exported(key: &[u8]) -> bool {
         deliveries::TURNS,
         index::CATALOG,
         index::ENTRIES,
+        schedules::BY_NAME,
+        schedules::BY_TIME,
     ];
     key.first()
         .is_some_and(|table| [&tables[..], &of_applications, &outbox::EXPORTED].iter().any(|it| it.contains(table)))

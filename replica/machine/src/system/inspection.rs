@@ -4,19 +4,22 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use lockstep_types::control::BATCH_MAX;
-use lockstep_types::inspect::{Entry, Inspection, Listing, Range, Selection, Timer};
+use lockstep_types::inspect::{
+    Entry, Index, IndexState, Inspection, Listing, Range, Schedule, SearchPage, Selection, Timer,
+};
 use lockstep_types::{Failure, FailureCode};
 
 use super::inquiries::PAGE_BYTES;
-use super::{MachineView, key, timers};
-use crate::store::Store;
+use super::{Job, MachineView, key, schedules, timers};
+use crate::index::catalog::{self, State};
+use crate::store::{Store, Value};
 
 impl MachineView {
     /// Returns the encoded reply to an inspection, without checking the caller's role. `store` is the machine's store
-    /// at the view's height.
+    /// at the view's height, with its indexes.
     ///
     /// # Errors
-    /// An import is running.
+    /// An import is running, or a search is rejected.
     pub fn inspect(&self, inspection: &Inspection, store: &Store) -> Result<Bytes, Failure> {
         match inspection {
             _ if self.import.is_running() => Err(FailureCode::Busy.into()),
@@ -24,30 +27,81 @@ impl MachineView {
                 Ok(entries(store, range, *value_bytes as usize).encode(Entry::write))
             }
             Inspection::Timers(range, selection) => Ok(self.timers(range, *selection).encode(Timer::write)),
+            Inspection::Indexes => Ok(self.indexes(store).encode(Index::write)),
+            Inspection::Search { index, search: text, value_bytes } => {
+                // No machine has trapped, and a client would retry `busy`.
+                let page = search(store, index, text, *value_bytes as usize);
+                page.map(|page| page.encode()).map_err(|failure| Failure::rejected(failure.detail))
+            }
+            Inspection::Schedules(range) => Ok(self.schedules(range).encode(Schedule::write)),
             _ => Err(FailureCode::Unsupported.into()),
         }
     }
 
-    fn timers(&self, Range { prefix, start, limit, .. }: &Range, selection: Selection) -> Listing<Timer> {
-        let [prefix, start] = [prefix, start.max(prefix)].map(|name| key(timers::BY_NAME, &[name]));
-        let found = self.store.range(Bound::Included(&start), Bound::Unbounded);
-        let found = found.take_while(|(key, _)| key.starts_with(&prefix)).filter_map(|(key, position)| {
+    fn timers(&self, range: &Range, selection: Selection) -> Listing<Timer> {
+        let found = self.named(timers::BY_NAME, range).filter_map(|(name, position)| {
             let (deadline, failures) = timers::read_position(position, self.status.deployment.version)?;
             let due_in_ms = deadline.saturating_sub(self.clock).div_ceil(1000);
             let is_selected = selection == Selection::All || failures > 0;
-            is_selected.then(|| Timer::new(Bytes::copy_from_slice(&key[1..]), due_in_ms, failures))
+            is_selected.then(|| Timer::new(Bytes::copy_from_slice(name), due_in_ms, failures))
         });
-        page(found, *limit, |timer| timer.name.len())
+        page(found, range.limit, |timer| timer.name.len())
+    }
+
+    fn schedules(&self, range: &Range) -> Listing<Schedule> {
+        let found = self.named(schedules::BY_NAME, range).filter_map(|(name, it)| schedules::decode(name, it).ok());
+        page(found, range.limit, |it| it.name.len() + it.cron.len() + it.zone.len())
+    }
+
+    /// Iterates over the entries of a table whose names are in a range.
+    fn named(&self, table: u8, Range { prefix, start, .. }: &Range) -> impl Iterator<Item = (&[u8], &Value)> {
+        let [prefix, start] = [prefix, start.max(prefix)].map(|name| key(table, &[name]));
+        let found = self.store.range(Bound::Included(&start), Bound::Unbounded);
+        found.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(key, value)| (&key[1..], value))
+    }
+
+    fn indexes(&self, store: &Store) -> Listing<Index> {
+        let describe = |index: &catalog::Index| {
+            let catalog::Definition { name, prefix, fields, is_unique } = index.definition.clone();
+            let timer = self.store.get(&key(timers::BY_NAME, &[&Job::Index(&name, index.id).timer()]));
+            let position = timer.and_then(|position| timers::read_position(position, self.status.deployment.version));
+            let state = match index.state {
+                State::Building(_) if position.is_some_and(|(_, failures)| failures > 0) => IndexState::Blocked,
+                State::Building(_) => IndexState::Building,
+                State::Ready => IndexState::Ready,
+                State::Dropped => IndexState::Removing,
+            };
+            Index::new(name, prefix, fields, is_unique, state)
+        };
+        let mut all = Vec::from_iter(store.indexes.iter().flat_map(|it| it.catalog.iter()).map(describe));
+        all.sort_by(|left, right| left.name.cmp(&right.name));
+        Listing::new(all, false)
     }
 }
 
 fn entries(store: &Store, Range { prefix, start, limit, .. }: &Range, value_bytes: usize) -> Listing<Entry> {
     let found = store.range(Bound::Included(start.max(prefix)), Bound::Unbounded);
-    let found = found.take_while(|(key, _)| key.starts_with(prefix)).map(|(key, value)| {
+    page_of_entries(found.take_while(|(key, _)| key.starts_with(prefix)), *limit, value_bytes)
+}
+
+fn search(store: &Store, index: &str, search: &[u8], value_bytes: usize) -> Result<SearchPage, Failure> {
+    let found = store.search(index, search)?;
+    let Listing { items, has_more, .. } = page_of_entries(found.records.into_iter(), u32::MAX, value_bytes);
+    // The page of a machine can be larger than a reply.
+    let cursor = if has_more { store.search_up_to(index, search, items.len())?.cursor } else { found.cursor };
+    Ok(SearchPage::new(items, cursor))
+}
+
+fn page_of_entries<'a>(
+    found: impl Iterator<Item = (&'a [u8], &'a Value)>,
+    limit: u32,
+    value_bytes: usize,
+) -> Listing<Entry> {
+    let found = found.map(|(key, value)| {
         let shown = value.to_bytes().slice(..value.len().min(value_bytes));
         Entry::new(Bytes::copy_from_slice(key), shown, value.len() as u32)
     });
-    page(found, *limit, |entry| entry.key.len() + entry.value.len())
+    page(found, limit, |entry| entry.key.len() + entry.value.len())
 }
 
 /// Takes the items that fit into a page. The first one always does.

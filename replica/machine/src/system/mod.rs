@@ -35,6 +35,8 @@
 //! | `owners` | `w`, session | Digest of the caller |
 //! | `owners` | `S`, session | Its source |
 //! | `retries` | `v`, code version, doublings, deadline, name | Empty |
+//! | `schedules` | `N`, name | Time of the next run, cron expression and zone |
+//! | `schedules` | `W`, time, name | Empty |
 //! | `timers` | `t`, name | What precedes the name in `u` or `v` |
 //! | `timers` | `u`, deadline, name | Empty |
 //!
@@ -57,6 +59,7 @@ mod outbox;
 mod owners;
 mod registers;
 mod retries;
+mod schedules;
 mod timers;
 
 use std::ops::Bound;
@@ -66,7 +69,9 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use lockstep_types::codec::Reader;
 use lockstep_types::outbox::Stream;
-use lockstep_types::{DecodeError, Failure, FeatureLevel, ImportProgress, ImportState, MachineEvent, MachineStatus};
+use lockstep_types::{
+    DecodeError, Failure, FeatureLevel, ImportProgress, ImportState, LogTime, MachineEvent, MachineStatus,
+};
 
 pub use client_keys::CLIENT_KEYS_MAX;
 pub(crate) use deliveries::{Ended, Progressed, Stamp, Stop};
@@ -87,7 +92,7 @@ use crate::index::catalog::Index;
 use crate::machine::Code;
 use crate::openings::Openings;
 use crate::store::{FrozenStore, Store, Value};
-use crate::transaction::{Effects, misuse};
+use crate::transaction::{CANNOT_SCHEDULE, Effects, misuse};
 
 /// How long events and idempotency keys are kept. All replicas must use the same values, in every release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +144,7 @@ struct Totals {
     key_bytes: u64,
     timers: u64,
     timer_bytes: u64,
+    schedule_bytes: u64,
     /// The size of the outbox and the inbox.
     message_bytes: u64,
     backfills: u64,
@@ -176,29 +182,37 @@ impl System {
         self.level() >= FeatureLevel::CLOCKS
     }
 
-    /// Returns the size of the timers, the outbox, the inbox and the indexes, which count against the quota.
+    /// Returns the size of the timers, the schedules, the outbox, the inbox and the indexes, which count against the quota.
     #[inline]
     pub fn counted_bytes(&self) -> u64 {
-        self.totals.timer_bytes + self.totals.message_bytes + self.totals.index_bytes
+        self.totals.timer_bytes + self.totals.schedule_bytes + self.totals.message_bytes + self.totals.index_bytes
     }
 
     /// Returns the same size after a call's effects.
     pub fn counted_bytes_after(&self, effects: &Effects) -> u64 {
         let sent: u64 = effects.messages.iter().map(|message| message_bytes(&message.request, &message.tag)).sum();
-        self.timer_bytes_after(&effects.timers) + self.totals.message_bytes + sent + self.totals.index_bytes
+        self.timer_bytes_after(&effects.timers)
+            + self.schedule_bytes_after(&effects.schedules)
+            + self.totals.message_bytes
+            + sent
+            + self.totals.index_bytes
     }
 
     /// Applies the effects of a call, apart from its messages and their deadlines.
     ///
     /// # Errors
     /// There would be too many timers or backfills. Nothing has changed.
-    pub fn commit(&mut self, effects: &Effects) -> Result<(), Failure> {
+    pub fn commit(&mut self, effects: &Effects, now: LogTime) -> Result<(), Failure> {
         assert!(self.level() >= FeatureLevel::MACHINES, "a machine used events or timers at the base feature level");
         if !effects.deadlines.is_empty() && !self.tracks_attempts() {
             return Err(misuse("cannot stop a message", "it needs feature level 6"));
         }
+        if !effects.schedules.is_empty() && self.level() < FeatureLevel::DEADLINES {
+            return Err(misuse(CANNOT_SCHEDULE, "it needs feature level 6"));
+        }
         self.check_backfills(&effects.backfills)?;
         self.change_timers(&effects.timers)?;
+        self.change_schedules(&effects.schedules, now);
         for (name, prefix) in &effects.backfills {
             self.continue_backfill(name, &Progress { prefix: prefix.clone().into(), ..Progress::default() });
         }
@@ -243,6 +257,12 @@ impl System {
             Some((&index::CATALOG, [])) if self.level() >= FeatureLevel::DEADLINES => self.restore_catalog(value)?,
             Some((&index::ENTRIES, _)) if self.level() >= FeatureLevel::DEADLINES => {
                 self.restore_index_entry(key, value)?
+            }
+            Some((&schedules::BY_NAME, name)) if self.level() >= FeatureLevel::DEADLINES => {
+                self.restore_schedule(name, value)?
+            }
+            Some((&schedules::BY_TIME, rest)) if self.level() >= FeatureLevel::DEADLINES => {
+                schedules::check_time(rest)?
             }
             Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
             Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use lockstep_types::quota::ENTRY_OVERHEAD;
-use lockstep_types::{Failure, FailureCode, FeatureLevel};
+use lockstep_types::{Failure, FailureCode, FeatureLevel, LogTime};
 
 use super::{System, key, retries, split_number};
 use crate::snapshot::COUNT_MAX;
@@ -33,13 +33,20 @@ impl System {
         self.registers.clock = self.registers.clock.saturating_add(elapsed).min(COUNT_MAX);
     }
 
-    /// Returns the microseconds until the next timer is due, if any is set.
-    pub fn next_timer(&self) -> Option<u64> {
-        if self.totals.timers == 0 || self.is_importing() {
+    /// Returns the microseconds until the next timer or schedule is due, if any is set. `now` is the time of day.
+    pub fn next_timer(&self, now: LogTime) -> Option<u64> {
+        if self.is_importing() {
             return None;
         }
-        let deadline = self.first_timer().map(|(deadline, _)| deadline).into_iter().chain(self.next_retry()).min()?;
-        Some(deadline.saturating_sub(self.registers.clock))
+        let timer = self.next_deadline().map(|deadline| deadline.saturating_sub(self.registers.clock));
+        timer.into_iter().chain(self.next_schedule(now)).min()
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        if self.totals.timers == 0 {
+            return None;
+        }
+        self.first_timer().map(|(deadline, _)| deadline).into_iter().chain(self.next_retry()).min()
     }
 
     /// Iterates over the names of the timers that a tick of this length would make due, apart from retries.

@@ -6,13 +6,14 @@ use lockstep_machine::{Executor, Sandbox};
 use lockstep_types::attempt::{AttemptId, Conclusion, Effect, Event, Report};
 use lockstep_types::block::{decode_body, encode_body};
 use lockstep_types::control::{Control, Cursor, Inquiry};
+use lockstep_types::inspect::{Inspection, Range, Repair};
 use lockstep_types::source::Source;
 
 use crate::attempts::{application, begin, end, fail, response, succeed};
 use crate::format_v2::{check_damage, chunks, restore};
 use crate::format_v7::check_list;
 use crate::script::keyed;
-use crate::{indexes, shares};
+use crate::{indexes, schedules, shares};
 
 /// Returns a service with a message in each state.
 fn deliveries() -> Sandbox {
@@ -87,7 +88,32 @@ fn v8_indexes_yield_the_frozen_state() {
 }
 
 #[test]
+fn v8_schedules_yield_the_frozen_state() {
+    let (frozen, mut service) = (Fixtures::of("v8", "schedules"), schedules::scheduled());
+    service.advance(86_400_000);
+    check_state(&frozen, &service);
+    let cancel = Control::Repair([1; 16], Repair::CancelSchedules(vec!["count".into()]));
+    check_list(&frozen, "repairs", vec![cancel], Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    frozen.finish();
+}
+
+#[test]
+fn v8_inspections_yield_the_frozen_replies() {
+    let (frozen, mut service) = (Fixtures::of("v8", "inspections"), indexes::seats());
+    service.call("schedule Asia/Tokyo|@daily|count").unwrap();
+    let search =
+        |index: &str| Inspection::Search { index: index.into(), search: r#"{"limit":2}"#.into(), value_bytes: 9 };
+    let inspections = [Inspection::Indexes, search("price"), Inspection::Schedules(Range::new("c", 9))];
+    let replies = inspections.iter().map(|it| service.executor().reader().unwrap().inspect(it).unwrap()).collect();
+    let inquiries = inspections.map(Inquiry::Inspect).to_vec();
+    check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
+    check_list(&frozen, "replies", replies, Bytes::clone, |bytes| bytes);
+    frozen.finish();
+}
+
+#[test]
 fn damaged_snapshots_are_rejected_or_canonical() {
+    check_damage(&schedules::scheduled());
     check_damage(&indexes::seats());
     check_damage(&sources());
     check_damage(&deliveries());

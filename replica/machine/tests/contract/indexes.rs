@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use lockstep_machine::{Export, Sandbox};
-use lockstep_types::control::Control;
-use lockstep_types::inspect::{Guard, Repair};
+use lockstep_machine::{Export, REPLY_BYTES_MAX, Sandbox};
+use lockstep_types::codec::Reader;
+use lockstep_types::control::{Control, Inquiry};
+use lockstep_types::inspect::{Guard, Index, IndexState, Inspection, Listing, Repair, SearchPage};
 use lockstep_types::{Command, Failure, FailureCode, FeatureLevel, Outcome};
 use proptest::prelude::*;
 
 use crate::attempts::application;
 use crate::outbox::restart;
 use crate::script::{deploy, keyed, replied, service_without_code};
+use crate::signed::{Signed, query};
 
 const SEATS: &str = r#"application;indexes {"price":{"prefix":"s/","fields":["row","at.price"]}}"#;
 const USERS: &str = r#"application;indexes {"mail":{"prefix":"u/","fields":["mail"],"unique":true}}"#;
@@ -50,6 +52,30 @@ fn search_all(service: &Sandbox, index: &str, members: &str) -> Vec<String> {
         }
         cursor = next.into();
     }
+}
+
+/// Returns the state of each index, as an admin sees it.
+fn states(service: &Sandbox) -> Vec<IndexState> {
+    let reply = service.executor().reader().unwrap().inspect(&Inspection::Indexes).unwrap();
+    Reader::decode(reply, |reader| Listing::read(reader, Index::read))
+        .unwrap()
+        .items
+        .iter()
+        .map(|it| it.state)
+        .collect()
+}
+
+fn inspection(index: &str, search: &str) -> Inspection {
+    Inspection::Search { index: index.into(), search: search.to_owned().into(), value_bytes: u32::MAX }
+}
+
+fn import(original: &Sandbox) -> Sandbox {
+    let mut copy = service_without_code();
+    copy.raise_level(FeatureLevel::DEADLINES);
+    for step in Export::new(original.executor()).steps() {
+        copy.block(&[Command::Import(step)]);
+    }
+    copy
 }
 
 fn with_users(count: usize) -> Sandbox {
@@ -165,11 +191,17 @@ fn large_index_is_unreadable_until_it_is_built_and_a_duplicate_stops_the_build()
     assert_eq!(service.block(std::slice::from_ref(&insert)).outcomes, [Outcome::Failed { failure: building.clone() }]);
     service.call(r#"delete u/17000;delete u/00001;put u/00002 {"mail":"m2","n":1}"#).unwrap();
 
+    assert_eq!(states(&service), [IndexState::Building]);
+    let inspected = service.executor().reader().unwrap().inspect(&inspection("mail", "{}"));
+    assert_eq!(inspected, Err(Failure::rejected(building.detail.clone())));
+
     let stops = service.advance(100).into_iter().flat_map(|block| block.failed_timers);
     let stops: Vec<_> = stops.map(|it| (it.name, it.key)).collect();
     assert_eq!(stops, [("index mail/0".into(), Some("u/17999".into()))]);
     restart(&mut service);
-    assert_eq!(search(&service, "mail", "{}"), Err(building));
+    // The build also continues in a restored service.
+    let mut service = import(&service);
+    assert_eq!((search(&service, "mail", "{}"), states(&service)), (Err(building), vec![IndexState::Blocked]));
     let repair = Repair::Write("u/17999".into(), Guard::Always, Some(r#"{"mail":"other"}"#.into()));
     service.control(&Control::Repair([0; 16], repair)).unwrap();
     service.advance(20_000);
@@ -194,6 +226,7 @@ fn entries_count_against_the_quota_until_their_index_is_removed() {
     deploy(&mut service, &format!("{USERS};nothing")).unwrap();
     assert_eq!((bytes(&service), service.executor().next_timer()), (indexed, None));
     deploy(&mut service, &USERS.replace("true", "false")).unwrap();
+    assert_eq!(states(&service), [IndexState::Removing, IndexState::Ready]);
     service.call(r#"put u/00001 {"mail":"m0"}"#).unwrap();
     assert_eq!(search(&service, "mail", r#"{"equal":["m0"]}"#).unwrap(), "u/00000 u/00001");
     deploy(&mut service, "application").unwrap();
@@ -205,13 +238,45 @@ fn entries_count_against_the_quota_until_their_index_is_removed() {
 
 #[test]
 fn export_carries_the_indexes() {
-    let (original, mut copy) = (seats(), service_without_code());
-    copy.raise_level(FeatureLevel::DEADLINES);
-    for step in Export::new(original.executor()).steps() {
-        copy.block(&[Command::Import(step)]);
+    let mut original = seats();
+    let mut copy = import(&original);
+    for service in [&mut original, &mut copy] {
+        service.call(r#"put s/a {"row":3};delete s/b"#).unwrap();
+        assert_eq!(search(service, "price", "{}").unwrap(), "s/d s/e s/c s/a s/f");
     }
-    assert_eq!(search(&copy, "price", "{}"), search(&original, "price", "{}"));
     assert_eq!(copy.executor().stats().state_bytes, original.executor().stats().state_bytes);
+}
+
+#[test]
+fn admin_pages_through_records_that_exceed_a_reply() {
+    let mut service = running(SEATS);
+    for key in 0..5 {
+        service
+            .call(format!(r#"put s/{key} {{"row":{},"text":"{}"}}"#, -key, "x".repeat(key as usize * 150_000)))
+            .unwrap();
+    }
+    let (reader, mut pages, mut cursor) = (service.executor().reader().unwrap(), Vec::new(), Some(String::new()));
+    while let Some(last) = cursor {
+        let reply = reader.inspect(&inspection("price", &format!(r#"{{"cursor":"{last}"}}"#))).unwrap();
+        assert!(reply.len() <= REPLY_BYTES_MAX);
+        let page = Reader::decode(reply, SearchPage::read).unwrap();
+        pages.push(Vec::from_iter(page.entries.into_iter().map(|entry| entry.key)));
+        cursor = page.cursor;
+    }
+    assert_eq!(pages, [&["s/4"][..], &["s/3"], &["s/2"], &["s/1", "s/0"]]);
+}
+
+#[test]
+fn ordered_reads_of_a_byzantine_service_see_the_writes_before_them() {
+    let mut service = Signed::running(SEATS, FeatureLevel::DEADLINES);
+    let (all, write) = (query("search price {}"), service.call(r#"put s/a {"row":2};put s/b {"row":1}"#));
+    let inspect = Inquiry::Inspect(inspection("price", r#"{"gt":1}"#)).encode();
+    let outcomes = service.block(&[all.clone(), write, all.clone(), inspect]);
+    assert_eq!(outcomes[..3], [replied(""), replied(""), replied("s/b s/a")]);
+    let Outcome::Replied { reply } = outcomes[3].clone() else { panic!("{outcomes:?}") };
+    assert_eq!(Reader::decode(reply, SearchPage::read).unwrap().entries[0].key, "s/a");
+    let outcomes = service.block(&[service.call("delete s/a;fail"), all]);
+    assert_eq!(outcomes[1], replied("s/b s/a"));
 }
 
 /// A row, and maybe a price.

@@ -67,6 +67,11 @@ impl Interpreter {
                 "emit" => transaction.emit(first.into(), second.into())?,
                 "after" => transaction.set_timer(second.replace('&', "+").into(), number(first) as u64)?,
                 "cancel" => transaction.cancel_timer(rest.replace('&', "+").into())?,
+                "schedule" => {
+                    let [zone, cron, name] = Vec::from_iter(rest.split('|'))[..] else { panic!("{operation:?}") };
+                    transaction.set_schedule(name.replace('&', "+").into(), cron, zone)?;
+                }
+                "unschedule" => transaction.cancel_schedule(rest.replace('&', "+").into())?,
                 "require" if transaction.store().get(first.as_bytes()).is_some() => {}
                 "require-not" if transaction.store().get(first.as_bytes()).is_none() => {}
                 "require" | "require-not" | "fail" => return Err(Failure::rejected(rest.to_owned())),

@@ -5,6 +5,7 @@
 
 mod callers;
 mod indexes;
+mod schedules;
 mod text;
 
 use std::ops::Bound;
@@ -198,6 +199,8 @@ pub(crate) fn linker(engine: &Engine, world: &World) -> Result<Linker<Host>> {
     host.func_wrap("put-text", text::put_text)?;
     host.func_wrap("declare-indexes", indexes::declare)?;
     host.func_wrap("search", indexes::search)?;
+    host.func_wrap("set-schedule", schedules::set)?;
+    host.func_wrap("cancel-schedule", schedules::cancel)?;
     Ok(linker)
 }
 

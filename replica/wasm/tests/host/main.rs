@@ -6,6 +6,7 @@ mod compilation;
 mod components;
 mod deadlines;
 mod files;
+mod indexes;
 mod limits;
 mod metering;
 mod restoring;

@@ -1,0 +1,129 @@
+//! Schedules, which call the handler of timers at times of day.
+//!
+//! Unlike timers, they follow the blocks' timestamps, which include outages. A run moves its schedule to the first time
+//! after its block, so all runs that an outage has missed become one. A run that fails is retried as a timer of the
+//! same name, until the schedule runs again or is cancelled.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::inspect::Schedule;
+use lockstep_types::quota::ENTRY_OVERHEAD;
+use lockstep_types::{DecodeError, LogTime};
+
+use super::{System, key, split_number};
+use crate::schedule::{TEXT_BYTES_MAX, Timetable};
+use crate::transaction::{ScheduleChange, Transaction};
+
+pub(super) const BY_NAME: u8 = b'N';
+pub(super) const BY_TIME: u8 = b'W';
+
+/// The time of a schedule that has no further run.
+const NEVER: u64 = u64::MAX;
+
+impl System {
+    /// Returns the microseconds from `now` until the next run of a schedule, if any is set.
+    pub(super) fn next_schedule(&self, now: LogTime) -> Option<u64> {
+        self.first_schedule().map(|(time, _)| time.saturating_sub(now.as_millis()).saturating_mul(1000))
+    }
+
+    /// Advances the earliest schedule and returns its name, if it is due.
+    pub fn take_due_schedule(&mut self, now: LogTime) -> Option<Vec<u8>> {
+        let (time, name) = self.first_schedule().filter(|(time, _)| *time <= now.as_millis().min(NEVER - 1))?;
+        let name = name.to_vec();
+        self.store.delete(&queue_key(time, &name));
+        let Schedule { cron, zone, .. } = self.find_schedule(&name)?;
+        self.set_schedule(&name, &Timetable::parse(&cron, &zone).ok()?, now);
+        self.drop_retry(&name);
+        Some(name)
+    }
+
+    pub fn find_schedule(&self, name: &[u8]) -> Option<Schedule> {
+        decode(name, self.store.get(&key(BY_NAME, &[name]))?).ok()
+    }
+
+    /// Returns the size that the schedules would have after a call's changes.
+    pub(super) fn schedule_bytes_after(&self, changes: &[ScheduleChange]) -> u64 {
+        last_changes(changes).into_iter().fold(self.totals.schedule_bytes, |total, (name, new)| {
+            let old = self.find_schedule(name).map_or(0, |old| schedule_bytes(name, [&old.cron, &old.zone]));
+            total - old + new.map_or(0, |new| schedule_bytes(name, new.texts()))
+        })
+    }
+
+    /// Applies a call's changes. An equal schedule keeps its next run, even if that is overdue.
+    pub(super) fn change_schedules(&mut self, changes: &[ScheduleChange], now: LogTime) {
+        for (name, new) in last_changes(changes) {
+            match (self.find_schedule(name), new) {
+                (Some(old), Some(new)) if new.texts() == [&old.cron, &old.zone] => {}
+                (_, Some(new)) => self.set_schedule(name, new, now),
+                (Some(_), None) => {
+                    self.remove_schedule(name);
+                    self.drop_retry(name);
+                }
+                (None, None) => {}
+            }
+        }
+    }
+
+    fn set_schedule(&mut self, name: &[u8], timetable: &Timetable, now: LogTime) {
+        self.remove_schedule(name);
+        let (time, [cron, zone]) = (timetable.next_after(now).map_or(NEVER, LogTime::as_millis), timetable.texts());
+        let value = Writer::encode(|out| out.u64(time).bytes(cron.as_bytes()).bytes(zone.as_bytes()));
+        self.store.put(&key(BY_NAME, &[name]), &value);
+        self.store.put(&queue_key(time, name), &[]);
+        self.totals.schedule_bytes += schedule_bytes(name, [cron, zone]);
+    }
+
+    fn remove_schedule(&mut self, name: &[u8]) {
+        let Some(Schedule { cron, zone, next, .. }) = self.find_schedule(name) else { return };
+        self.store.delete(&key(BY_NAME, &[name]));
+        self.store.delete(&queue_key(next.map_or(NEVER, LogTime::as_millis), name));
+        self.totals.schedule_bytes -= schedule_bytes(name, [&cron, &zone]);
+    }
+
+    fn drop_retry(&mut self, name: &[u8]) {
+        if self.failures(name).is_some_and(|failures| failures > 0) {
+            self.cancel_timer(name);
+        }
+    }
+
+    fn first_schedule(&self) -> Option<(u64, &[u8])> {
+        // Most services have none, and each block asks.
+        (self.totals.schedule_bytes > 0).then(|| split_number(self.first(BY_TIME)?.0))?
+    }
+
+    pub(super) fn restore_schedule(&mut self, name: &[u8], value: &[u8]) -> Result<(), &'static str> {
+        let schedule = decode(name, value).ok().filter(|_| name.len() <= Transaction::TIMER_NAME_BYTES_MAX);
+        let timetable =
+            schedule.and_then(|it| Timetable::parse(&it.cron, &it.zone).ok()).ok_or("malformed schedule")?;
+        self.totals.schedule_bytes += schedule_bytes(name, timetable.texts());
+        Ok(())
+    }
+}
+
+pub(super) fn decode(name: &[u8], value: &[u8]) -> Result<Schedule, DecodeError> {
+    Reader::decode(value, |reader| {
+        let next = Some(reader.u64("time")?).filter(|time| *time != NEVER).map(LogTime::from_millis);
+        let (cron, zone) = (reader.text(TEXT_BYTES_MAX, "cron expression")?, reader.text(TEXT_BYTES_MAX, "zone")?);
+        Ok(Schedule::new(Bytes::copy_from_slice(name), cron, zone, next))
+    })
+}
+
+pub(super) fn check_time(key: &[u8]) -> Result<(), &'static str> {
+    let valid = split_number(key).filter(|(_, name)| name.len() <= Transaction::TIMER_NAME_BYTES_MAX);
+    valid.map(drop).ok_or("malformed time of a schedule")
+}
+
+fn last_changes(changes: &[ScheduleChange]) -> BTreeMap<&[u8], Option<&Timetable>> {
+    changes.iter().map(|(name, timetable)| (&**name, timetable.as_ref())).collect()
+}
+
+/// A schedule has an entry in both tables.
+fn schedule_bytes(name: &[u8], [cron, zone]: [&str; 2]) -> u64 {
+    2 * (ENTRY_OVERHEAD + name.len() as u64) + (cron.len() + zone.len()) as u64
+}
+
+fn queue_key(time: u64, name: &[u8]) -> Vec<u8> {
+    key(BY_TIME, &[&time.to_be_bytes(), name])
+}
