@@ -6,18 +6,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_types::codec::Reader;
 use lockstep_types::control::Inquiry;
-pub use lockstep_types::inspect::{Entry, Guard, Listing, Range, Selection, Timer};
+pub use lockstep_types::inspect::{
+    Entry, Guard, Index, IndexState, Listing, Range, Schedule, SearchPage, Selection, Timer,
+};
 use lockstep_types::inspect::{Inspection, Repair};
 use lockstep_types::{DecodeError, FailureCode};
 
 use crate::machine::control;
 use crate::{Client, ClientError, MachineError};
 
-/// The calls that read and repair a machine's keys and timers, obtained from
+/// The calls that read and repair a machine's keys, indexes, timers and schedules, obtained from
 /// [`Machine::state`](crate::Machine::state).
 ///
 /// Every call needs an admin, and fails with a [`MachineError`]. Reads are linearizable. A repair goes through the log
-/// with its caller, takes effect at most once, and raises the service to feature level 5.
+/// with its caller, takes effect at most once, and raises the service to feature level 5, or to 6 for schedules.
 #[derive(Clone)]
 pub struct State {
     client: Client,
@@ -56,7 +58,29 @@ impl State {
 
     /// Returns a page of keys in order, each with at most `value_bytes` of its value.
     pub async fn scan(&self, range: Range, value_bytes: u32) -> Result<Listing<Entry>, MachineError> {
-        self.inspect(Inspection::Entries(range, value_bytes), Entry::read).await
+        self.inspect(Inspection::Entries(range, value_bytes), |reader| Listing::read(reader, Entry::read)).await
+    }
+
+    /// Returns all indexes, in the order of their names.
+    pub async fn indexes(&self) -> Result<Vec<Index>, MachineError> {
+        Ok(self.inspect(Inspection::Indexes, |reader| Listing::read(reader, Index::read)).await?.items)
+    }
+
+    /// Returns a page of the records in an index, each with at most `value_bytes` of its value. `search` is a JSON
+    /// object with any of `equal`, `gt`, `gte`, `lt`, `lte`, `prefix`, `reverse`, `limit` and `cursor`.
+    ///
+    /// The service rejects a malformed search, and an index that is unknown or not ready.
+    pub async fn search(
+        &self,
+        index: &str,
+        search: impl Into<Bytes>,
+        value_bytes: u32,
+    ) -> Result<SearchPage, MachineError> {
+        self.inspect(
+            Inspection::Search { index: index.to_owned(), search: search.into(), value_bytes },
+            SearchPage::read,
+        )
+        .await
     }
 
     /// Sets a key, or deletes it if there is no value.
@@ -71,7 +95,7 @@ impl State {
 
     /// Returns a page of timers, in the order of their names.
     pub async fn timers(&self, range: Range, selection: Selection) -> Result<Listing<Timer>, MachineError> {
-        self.inspect(Inspection::Timers(range, selection), Timer::read).await
+        self.inspect(Inspection::Timers(range, selection), |reader| Listing::read(reader, Timer::read)).await
     }
 
     /// Cancels the selected ones of up to a page of the machine's timers, and returns their number.
@@ -84,6 +108,16 @@ impl State {
         self.repair(Repair::RetryTimers(names)).await
     }
 
+    /// Returns a page of schedules, in the order of their names.
+    pub async fn schedules(&self, range: Range) -> Result<Listing<Schedule>, MachineError> {
+        self.inspect(Inspection::Schedules(range), |reader| Listing::read(reader, Schedule::read)).await
+    }
+
+    /// Cancels up to a page of schedules, and returns the number of those that were set.
+    pub async fn cancel_schedules(&self, names: Vec<Bytes>) -> Result<u64, MachineError> {
+        self.repair(Repair::CancelSchedules(names)).await
+    }
+
     async fn repair(&self, repair: Repair) -> Result<u64, MachineError> {
         control::repair(&self.client, self.token.as_deref(), repair).await
     }
@@ -92,10 +126,9 @@ impl State {
         &self,
         inspection: Inspection,
         read: fn(&mut Reader) -> Result<T, DecodeError>,
-    ) -> Result<Listing<T>, MachineError> {
+    ) -> Result<T, MachineError> {
         let reply = control::inquire(&self.client, self.token.as_deref(), &Inquiry::Inspect(inspection)).await?;
-        Reader::decode(reply, |reader| Listing::read(reader, read))
-            .map_err(|error| ClientError::Reply { reason: error.to_string() }.into())
+        Reader::decode(reply, read).map_err(|error| ClientError::Reply { reason: error.to_string() }.into())
     }
 }
 

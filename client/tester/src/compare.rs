@@ -7,8 +7,8 @@ use lockstep_types::FailureCode;
 use crate::probe::{Call, Effects};
 use crate::report::{Cause, Mismatch, Origin, Subject, Value};
 
-/// Returns the reply, and the first key, event, message, deadline, timer and backfill that differ. Both calls started
-/// from the same state.
+/// Returns the reply, and the first key, event, message, deadline, timer or schedule, and backfill that differ. Both
+/// calls started from the same state.
 pub(crate) fn calls(expected: &Call, actual: &Call) -> Vec<Mismatch> {
     let reply = Mismatch::between(Subject::Reply, Value::from(&expected.result), Value::from(&actual.result));
     let (expected, actual) = (&expected.effects, &actual.effects);
@@ -18,10 +18,16 @@ pub(crate) fn calls(expected: &Call, actual: &Call) -> Vec<Mismatch> {
     [reply, writes(expected, actual), event, message, deadline, timer, backfill].into_iter().flatten().collect()
 }
 
-/// Returns the first event, message, deadline, timer and backfill that differ.
+/// Returns the first event, message, deadline, timer or schedule, and backfill that differ.
 pub(crate) fn beside_keys(expected: &Effects, actual: &Effects) -> [Option<Mismatch>; 5] {
     let [event, message, deadline] = outputs(&[expected], &[actual]);
-    [event, message, deadline, timers(expected, actual), backfills(expected, actual)]
+    [
+        event,
+        message,
+        deadline,
+        timers(expected, actual).or_else(|| schedules(expected, actual)),
+        backfills(expected, actual),
+    ]
 }
 
 /// Returns the first key that differs.
@@ -44,6 +50,17 @@ fn timers(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
         None => Value::Absent,
     };
     Some(Mismatch::new(Subject::Timer(name.clone()), value(expected), value(actual)))
+}
+
+fn schedules(expected: &Effects, actual: &Effects) -> Option<Mismatch> {
+    expected.schedules.keys().chain(actual.schedules.keys()).find_map(|name| {
+        let value = |effects: &Effects| match effects.schedules.get(name).cloned() {
+            Some(Some([cron, zone])) => Value::Schedule { cron, zone },
+            Some(None) => Value::Cancelled,
+            None => Value::Absent,
+        };
+        Mismatch::between(Subject::Schedule(name.clone()), value(expected), value(actual))
+    })
 }
 
 fn backfills(expected: &Effects, actual: &Effects) -> Option<Mismatch> {

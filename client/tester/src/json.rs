@@ -152,6 +152,7 @@ pub(crate) fn mismatch(mismatch: &Mismatch) -> Json {
         Subject::Message(number) => json!({ "subject": "message", "message": number }),
         Subject::Deadline(number) => json!({ "subject": "deadline", "deadline": number }),
         Subject::Backfill(name) => json!({ "subject": "backfill", "backfill": name }),
+        Subject::Schedule(name) => json!({ "subject": "schedule", "schedule": bytes(name) }),
         Subject::Timer(name) => json!({ "subject": "timer", "timer": bytes(name) }),
     };
     object["expected"] = value(&mismatch.expected);
@@ -168,6 +169,7 @@ fn value(value: &Value) -> Json {
         Value::Message(sent) => message(sent),
         Value::Delay(milliseconds) => json!({ "delayMs": milliseconds }),
         Value::Deadline(id, delay_ms) => deadline(*id, *delay_ms),
+        Value::Schedule { cron, zone } => json!({ "cron": cron, "zone": zone }),
         Value::Cancelled => json!({ "cancelled": true }),
     }
 }

@@ -83,6 +83,8 @@ pub(crate) struct Effects {
     pub events: Vec<(String, Bytes)>,
     /// The new delay of each timer, or `None` if the call cancelled it.
     pub timers: BTreeMap<Bytes, Option<u64>>,
+    /// The new cron expression and zone of each schedule, or `None` if the call cancelled it.
+    pub schedules: BTreeMap<Bytes, Option<[String; 2]>>,
     pub messages: Vec<Outgoing>,
     /// The id of the first one of the messages.
     pub first_message: u64,
@@ -110,8 +112,12 @@ impl Effects {
             writes.entry(Bytes::copy_from_slice(key)).or_insert_with(write);
         }
         writes.retain(|_, write| write.before != write.after);
+        let schedules = transaction.schedules().iter();
+        let schedules =
+            schedules.map(|(name, new)| (name.clone().into(), new.as_ref().map(|it| it.texts().map(String::from))));
         Effects {
             writes,
+            schedules: schedules.collect(),
             events: transaction.events().iter().map(|(topic, data)| (topic.clone(), data.clone().into())).collect(),
             timers: transaction.timers().iter().map(|(name, delay)| (name.clone().into(), *delay)).collect(),
             messages: transaction.messages().to_vec(),

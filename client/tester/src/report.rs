@@ -207,6 +207,8 @@ pub enum Subject {
     Backfill(String),
     /// The deadline or the cancellation of a message, at this position among those of the call, from 1.
     Deadline(usize),
+    /// The change to the schedule with this name.
+    Schedule(Bytes),
 }
 
 /// One side of a [`Mismatch`].
@@ -228,12 +230,19 @@ pub enum Value {
     },
     /// The call set the timer to this many milliseconds.
     Delay(u64),
-    /// The call cancelled the timer.
+    /// The call cancelled the timer or the schedule.
     Cancelled,
     /// A message.
     Message(Outgoing),
     /// The id of a message, and the milliseconds until its deadline, or `None` if the call cancelled it.
     Deadline(u64, Option<u64>),
+    /// The call set the schedule.
+    Schedule {
+        /// Its cron expression.
+        cron: String,
+        /// Its time zone.
+        zone: String,
+    },
 }
 
 /// A request or query that trapped or exceeded a limit, or another call that failed for any reason.
@@ -400,6 +409,14 @@ impl Report {
             && !reference.calls().any(|(_, call)| matches!(call.kind, CallKind::Timer(_)))
         {
             self.warn("the machine set timers, but none fired; add a line such as @wait 1h".into());
+        }
+        let schedules: HashMap<_, _> = reference.calls().flat_map(|(_, call)| &call.effects.schedules).collect();
+        if schedules.values().any(|times| times.is_some())
+            && !reference
+                .calls()
+                .any(|(_, call)| matches!(&call.kind, CallKind::Timer(name) if schedules.contains_key(name)))
+        {
+            self.warn("the machine set schedules, but none ran; add a line such as @wait 1d".into());
         }
     }
 

@@ -239,6 +239,7 @@ pub(crate) fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str
         Subject::Message(number) => writeln!(f, "    message {number}")?,
         Subject::Deadline(number) => writeln!(f, "    deadline {number}")?,
         Subject::Backfill(name) => writeln!(f, "    prefix of the backfill {name}")?,
+        Subject::Schedule(name) => writeln!(f, "    schedule {}", Shown::new(name))?,
         Subject::Timer(name) => writeln!(f, "    timer {}", Shown::new(name))?,
     }
     // Two long values must not look the same after they are shortened.
@@ -256,6 +257,7 @@ pub(crate) fn mismatch(f: &mut Formatter<'_>, mismatch: &Mismatch, labels: [&str
             Value::Event { topic, .. } => writeln!(f, "{topic} {shown}"),
             Value::Message(message) => writeln!(f, "{} {shown}", message.destination),
             Value::Delay(milliseconds) => writeln!(f, "set to {milliseconds} ms"),
+            Value::Schedule { .. } => writeln!(f, "set to {shown}"),
             Value::Cancelled => writeln!(f, "cancelled"),
             Value::Deadline(id, delay_ms) => writeln!(f, "{}", deadline(*id, *delay_ms)),
         }
@@ -268,6 +270,7 @@ fn content(value: &Value) -> Bytes {
         Value::Bytes(bytes) | Value::Event { payload: bytes, .. } => bytes.clone(),
         Value::Message(message) => message_text(message),
         Value::Failure(failure) => failure.detail.clone(),
+        Value::Schedule { cron, zone } => format!("{cron} in {zone}").into(),
         Value::Absent | Value::Delay(_) | Value::Cancelled | Value::Deadline(..) => Bytes::new(),
     }
 }

@@ -82,6 +82,25 @@ export default async function (t) {
     await eventually(async () => assert.equal(await cli("state", "get", "broken"), "1.10\n"));
   });
 
+  await t.test("an index is searched page by page", async () => {
+    await run(...[3, 1, 2].map((row, seat) => `put seat/${seat} {"row":${row}}`));
+    await go(page, "Indexes");
+    await press(page, "place");
+    const keys = all(page, '[aria-label="Records"] td:nth-child(1)');
+    const search = async (text) => {
+      await field(page, "Search").fill(text);
+      await field(page, "Search").press("Enter");
+    };
+    await shows(keys, ["seat/1", "seat/2", "seat/0"]);
+    await t.look(page, "indexes");
+    await search('{"gte": 2, "reverse": true, "limit": 1}');
+    await shows(keys, ["seat/0"]);
+    await press(all(page, ".pager"), "Next");
+    await shows(keys, ["seat/2"]);
+    await search('{"from": 2}');
+    await shows(page.locator(".notice"), /"from" is unknown/);
+  });
+
   await t.test("a large integer passes through a form unchanged, and a failure stays text", async () => {
     await go(page, "Routes");
     await page.getByRole("button", { name: "increment" }).first().click();

@@ -24,6 +24,7 @@ pub mod quota;
 pub mod receipt;
 pub mod recover;
 pub mod replay;
+pub mod schedules;
 pub mod snapshot;
 pub mod state;
 pub mod status;

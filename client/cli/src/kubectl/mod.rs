@@ -139,6 +139,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Machine(_)
         | Command::State(_)
         | Command::Timers(_)
+        | Command::Schedules(_)
         | Command::Replay(_)
         | Command::Outbox(_)
         | Command::Kv(_)

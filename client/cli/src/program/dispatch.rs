@@ -5,8 +5,8 @@ use lockstep_client::{Routes, genesis_to_json};
 
 use crate::commands::{
     backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
-    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, snapshot, state, status, timers,
-    transfer, watch, why,
+    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, snapshot, state,
+    status, timers, transfer, watch, why,
 };
 use crate::connect::credentials::{self, Need};
 use crate::connect::genesis;
@@ -40,6 +40,7 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Query(args) => call::query(args).await,
         Command::Watch(args) => watch::run(args).await,
         Command::State(args) => state::run(args).await,
+        Command::Schedules(args) => schedules::run(args).await,
         Command::Timers(args) => timers::run(args).await,
         Command::Replay(args) => replay::run(args).await,
         Command::Console(args) => console::run(args).await,

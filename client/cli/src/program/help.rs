@@ -10,7 +10,7 @@ pub const GROUPS: [(&str, &[&str]); 10] = [
     ("Call a service", &["call", "query", "watch", "kv"]),
     ("Call the outside", &["outbox", "deliver"]),
     ("Inspect", &["list", "status", "why", "console", "bundle"]),
-    ("Debug a state machine", &["state", "timers", "replay"]),
+    ("Debug a state machine", &["state", "timers", "schedules", "replay"]),
     ("Administer", &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "bootstrap"]),
     ("Back up and recover", &["backup", "recover", "import"]),
     ("Byzantine services", &["key", "genesis", "gateway", "receipt", "chain", "evidence"]),

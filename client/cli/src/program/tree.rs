@@ -5,8 +5,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use super::{arguments, help};
 use crate::commands::{
     backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
-    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, snapshot, state, status, timers,
-    transfer, watch, why,
+    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, snapshot, state,
+    status, timers, transfer, watch, why,
 };
 use crate::connect::credentials::Need;
 use crate::connect::options::{ServiceOptions, TokenOptions};
@@ -81,7 +81,7 @@ Examples:
   lockstep watch
   lockstep watch --after 0 --topic transfer --count 10 --output json")]
     Watch(watch::WatchArgs),
-    /// Read and repair the keys of your state machine, as an admin.
+    /// Read, search and repair the keys of your state machine, as an admin.
     #[command(after_help = "\
 Examples:
   lockstep state scan --prefix order/
@@ -93,6 +93,12 @@ Examples:
   lockstep timers
   lockstep timers --failing --output json")]
     Timers(timers::TimersArgs),
+    /// List and cancel the schedules of your state machine, as an admin.
+    #[command(after_help = "\
+Examples:
+  lockstep schedules
+  lockstep schedules cancel nightly")]
+    Schedules(schedules::SchedulesArgs),
     /// Show past calls and what they changed, or rehearse new code on them.
     ///
     /// The command executes the calls again in its own process, from what the replicas retain or from a backup and its
@@ -320,6 +326,7 @@ impl Command {
             Command::Watch(args) => Some(&mut args.service),
             Command::State(args) => Some(&mut args.admin.service),
             Command::Timers(args) => Some(&mut args.admin.service),
+            Command::Schedules(args) => Some(&mut args.admin.service),
             Command::Console(args) => Some(&mut args.admin.service),
             Command::Replay(args) => args.service_mut(),
             Command::Outbox(args) => Some(&mut args.service),
@@ -371,6 +378,7 @@ impl Command {
             | Command::Machine(_)
             | Command::State(_)
             | Command::Timers(_)
+            | Command::Schedules(_)
             | Command::Replay(_)
             | Command::Outbox(_)
                 if has_token =>
@@ -400,6 +408,7 @@ impl Command {
             Command::Chain(args) => args.token_mut(),
             Command::State(args) => Some(&mut args.admin.token),
             Command::Timers(args) => Some(&mut args.admin.token),
+            Command::Schedules(args) => Some(&mut args.admin.token),
             Command::Console(args) => Some(&mut args.admin.token),
             Command::Replay(args) => args.token_mut(),
             Command::Outbox(args) => args.token_mut(),

@@ -1,4 +1,5 @@
-//! Tests of `state`, `timers` and `outbox retry`, of the metrics of routes, and of the mark on a replayed reply.
+//! Tests of `state`, `timers`, `schedules` and `outbox retry`, of the metrics of routes, and of the mark on a replayed
+//! reply.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -73,12 +74,60 @@ fn long_byzantine_admin_reads_and_repairs() {
     reads_and_repairs(byzantine());
 }
 
+/// Waits for up to a minute, until an idle service has run a schedule.
+fn searches_and_schedules(spec: Value) {
+    let app = App::new(spec, &[]);
+    let _dev = app.start();
+    assert_eq!(app.ok("state indexes"), "the state machine declares no index");
+    assert_eq!(app.ok("schedules"), "no schedule is set");
+    app.write("next.wasm", lockstep_guests::application_with_indexes());
+    app.ok("machine upload next.wasm --timeout 60s");
+    for request in ["schedule often UTC * * * * *", "schedule rare Asia/Tokyo 0 9 29 2 *"] {
+        app.call(request);
+    }
+    for (key, price) in [("a", 9_007_199_254_740_993u64), ("b", 9_007_199_254_740_992), ("c", 9_007_199_254_740_994)] {
+        app.call(&format!(r#"put s/{key} {{"price":{price}}}"#));
+    }
+    assert_eq!(app.ok("query 'search price {}'"), "s/b;s/a;s/c;");
+    let index = json!({"name": "price", "prefix": "s/", "fields": ["price"], "unique": false, "state": "ready"});
+    assert_eq!(app.json("state indexes"), json!({ "indexes": [index] }));
+    let search = r#"state search price '{"gte":9007199254740993,"limit":1}'"#;
+    let first = app.json(search);
+    assert_eq!(first["entries"], json!([{"key": "s/a", "value": r#"{"price":9007199254740993}"#}]));
+    let cursor = first["cursor"].as_str().unwrap();
+    assert_eq!(app.json(&format!("{search} --cursor {cursor} --keys-only")), json!({"entries": [{"key": "s/c"}]}));
+    assert_eq!(app.ok(&format!("state search price --cursor {cursor} --keys-only")), "s/c");
+    fails(&mut app.command("state search other"), 3, "declares no index \"other\"");
+    fails(&mut app.command("state search price [1]"), 2, "not a JSON object");
+
+    let rare = &app.json("schedules --prefix r")["schedules"][0];
+    assert!(rare["zone"] == "Asia/Tokyo" && rare["nextRun"].as_str().unwrap().ends_with("-02-29T00:00:00Z"), "{rare}");
+    assert_eq!(app.ok("schedules cancel rare other"), "cancelled 1 schedule");
+    fails(&mut app.command("schedules cancel rare"), 3, "no such schedule");
+    assert!(app.ok("watch --after 0 --topic timer --count 1 --timeout 90s").ends_with("often"));
+    let replayed = app.ok("replay --route repair");
+    assert!(replayed.contains("cancel the schedules rare"), "{replayed}");
+}
+
+#[test]
+#[ignore = "slow: tests/run units-long"]
+fn long_case_crash_service_has_indexes_and_schedules() {
+    searches_and_schedules(json!({"replicas": 3}));
+}
+
+#[test]
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_service_has_indexes_and_schedules() {
+    searches_and_schedules(byzantine());
+}
+
 #[test]
 fn only_an_admin_sees_the_state() {
     let app = App::new(with_certificate("alice"), &[]);
     let _dev = app.start();
     app.ok("state put secret 1");
-    for command in ["state get secret", "state scan", "state put secret 2", "timers", "timers cancel a"] {
+    let reads = ["state get secret", "state scan", "state indexes", "state search a", "timers", "schedules"];
+    for command in reads.into_iter().chain(["state put secret 2", "timers cancel a", "schedules cancel a"]) {
         fails(&mut app.command(&format!("{command} --tls .lockstep/app/tls/clients/alice")), 4, "role admin");
     }
     let denied = fails(&mut app.command("replay --tls .lockstep/app/tls/clients/alice"), 1, "role admin");

@@ -39,6 +39,10 @@ fn call(call: &Call) -> Json {
         keys.map(|(key, it)| json!({"key": bytes(key), "before": optional(&it.before), "after": optional(&it.after)}));
     let events = effects.events.iter().map(|(topic, payload)| json!({ "topic": topic, "payload": bytes(payload) }));
     let timers = effects.timers.iter().map(|(name, delay)| json!({ "timer": bytes(name), "delayMs": delay }));
+    let schedules = effects.schedules.iter().map(|(name, new)| {
+        let [cron, zone] = [0, 1].map(|part| new.as_ref().map(|new| &new[part]));
+        json!({ "schedule": bytes(name), "cron": cron, "zone": zone })
+    });
     let messages = (effects.first_message..).zip(&effects.messages);
     let backfills = effects.backfills.iter().map(|(name, prefix)| json!({ "backfill": name, "prefix": bytes(prefix) }));
     let mut object = json!({
@@ -56,6 +60,7 @@ fn call(call: &Call) -> Json {
         "keys": Json::from_iter(keys),
         "events": Json::from_iter(events),
         "timers": Json::from_iter(timers),
+        "schedules": Json::from_iter(schedules),
         "messages": Json::from_iter(messages.map(|(id, sent)| json!({ "id": id, "message": message(sent) }))),
         "deadlines": Json::from_iter(effects.deadlines.iter().map(|&(id, delay_ms)| deadline(id, delay_ms))),
         "backfills": Json::from_iter(backfills),

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use lockstep_machine::{Executor, Sandbox, Unavailable};
 use lockstep_types::codec::Reader;
 use lockstep_types::control::{Control, Cursor, Inquiry, Page};
-use lockstep_types::inspect::{self, Inspection, Listing, Range, Timer};
+use lockstep_types::inspect::{self, Inspection, Listing, Range, Schedule, Timer};
 use lockstep_types::outbox::{Answer, BODY_BYTES_MAX, Details, HttpResponse, Message};
-use lockstep_types::{FeatureLevel, LogTime};
+use lockstep_types::{DecodeError, FeatureLevel, LogTime};
 
 use super::differences::{Differences, Selection};
 use super::samples::Samples;
@@ -32,7 +32,7 @@ const REASON: &str = "a rehearsal delivers no message";
 /// How the new code would do the pending work.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// The number of the machine's timers in the last state.
+    /// The number of the machine's timers and schedules in the last state.
     pub timers: u64,
     /// The number of messages without an answer, by destination.
     pub messages: BTreeMap<String, u64>,
@@ -45,20 +45,33 @@ pub(super) struct Pending {
 
 /// Returns the selected timers, including those of backfills and answers.
 pub(super) fn timers(state: &Executor, selection: inspect::Selection) -> Vec<Timer> {
+    list(state, |range| Inspection::Timers(range, selection), Timer::read, |timer| &timer.name)
+}
+
+fn list<T>(
+    state: &Executor,
+    inspection: impl Fn(Range) -> Inspection,
+    read: fn(&mut Reader) -> Result<T, DecodeError>,
+    name: fn(&T) -> &Bytes,
+) -> Vec<T> {
     let (view, mut range, mut all) = (state.view(), Range::new("", u32::MAX), Vec::new());
-    while let Ok(reply) = view.inspect(&Inspection::Timers(range.clone(), selection), state.store())
-        && let Ok(page) = Reader::decode(reply, |reader| Listing::read(reader, Timer::read))
+    while let Ok(reply) = view.inspect(&inspection(range.clone()), state.store())
+        && let Ok(page) = Reader::decode(reply, |reader| Listing::read(reader, read))
         && let Some(last) = page.items.last()
     {
-        range = range.after(&last.name);
+        range = range.after(name(last));
         all.extend(page.items);
     }
     all
 }
 
+/// Returns the milliseconds until the handler gets each name, from a timer or else from a schedule.
 fn own_timers(state: &Executor) -> HashMap<Bytes, u64> {
     let own = timers(state, inspect::Selection::All).into_iter().filter(|timer| timer.job().is_none());
-    own.map(|timer| (timer.name, timer.due_in_ms)).collect()
+    let schedules = list(state, Inspection::Schedules, Schedule::read, |schedule| &schedule.name).into_iter();
+    let now = state.context().log_time.as_millis();
+    let runs = schedules.filter_map(|it| Some((it.name, it.next?.as_millis().saturating_sub(now))));
+    runs.chain(own.map(|timer| (timer.name, timer.due_in_ms))).collect()
 }
 
 fn unanswered(state: &Executor) -> Vec<Message> {
@@ -178,7 +191,8 @@ fn fire_timers(probe: &Probe, mut sandbox: Sandbox, time: LogTime) -> Result<Tri
             budget = budget.saturating_sub(made.len().max(1));
             for call in &made {
                 let own = if let CallKind::Timer(name) = &call.kind { Some(name) } else { None };
-                own.into_iter().chain(call.effects.timers.keys()).for_each(|name| _ = waiting.remove(name));
+                let changed = call.effects.timers.keys().chain(call.effects.schedules.keys());
+                own.into_iter().chain(changed).for_each(|name| _ = waiting.remove(name));
             }
             calls.extend(made);
         }

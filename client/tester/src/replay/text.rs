@@ -128,6 +128,7 @@ pub(super) fn input(call: &Call) -> Option<Bytes> {
             Repair::Write(key, guard, Some(value)) => [condition(guard), b"put ", key, b" = ", value].concat(),
             Repair::Write(key, guard, None) => [condition(guard), b"delete ", key].concat(),
             Repair::CancelTimers(timers, _) => names("cancel the timers ", timers),
+            Repair::CancelSchedules(schedules) => names("cancel the schedules ", schedules),
             Repair::RetryTimers(timers) => names("retry the timers ", timers),
             Repair::RetryMessages(destination, ids) => format!("retry the messages {ids:?} to {destination}").into(),
             _ => return None,
@@ -175,6 +176,10 @@ fn detail(f: &mut Formatter<'_>, call: &Call) -> fmt::Result {
     }
     for (name, delay) in &effects.timers {
         writeln!(f, "Timer:    {} {}", whole(name), delay.map_or("cancelled".into(), |ms| format!("set to {ms} ms")))?;
+    }
+    for (name, new) in &effects.schedules {
+        let change = new.as_ref().map_or("cancelled".into(), |[cron, zone]| format!("set to {cron} in {zone}"));
+        writeln!(f, "Schedule: {} {}", whole(name), Shown::up_to(change.as_bytes(), usize::MAX / 2))?;
     }
     for (id, message) in (effects.first_message..).zip(&effects.messages) {
         let text = message_text(message);

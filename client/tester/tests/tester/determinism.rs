@@ -169,3 +169,13 @@ fn code_that_cannot_run_is_an_error() {
     assert!(matches!(try_run("unavailable", None, Seeds::Auto, "add 1"), Err(Error::Unavailable(_))));
     assert_eq!(try_run("", None, Seeds::Auto, "add 1"), Err(Error::InvalidCode));
 }
+
+#[test]
+fn schedules_are_compared_and_run_during_a_wait() {
+    let run = |script| try_run("application-with-deadlines", None, Seeds::Auto, script).expect("the test runs");
+    let times = |cron: &str| Value::Schedule { cron: cron.into(), zone: "UTC".into() };
+    let expected = (Subject::Schedule("daily".into()), times("0 9 * * *"), times("1 9 * * *"));
+    assert_eq!(parts(&run("bump; global-schedule").difference.expect("a difference").mismatches), [expected]);
+    let reports = ["global-schedule; @wait 8h59m", "global-schedule; @wait 9h"].map(run);
+    assert_eq!(reports.map(|report| report.to_string().contains("schedules, but none ran")), [true, false]);
+}

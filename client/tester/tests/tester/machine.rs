@@ -90,6 +90,9 @@ impl Instance for Running {
                 transaction.emit("global".into(), global)?;
             }
             "global-timer" => transaction.set_timer(b"idle".into(), self.global)?,
+            "global-schedule" => {
+                transaction.set_schedule(b"daily".into(), &format!("{} 9 * * *", self.global), "UTC")?
+            }
             "global-message" => {
                 let request = HttpRequest::new("PUT", "/n", Vec::new(), global);
                 transaction.send(Outgoing { destination: "bank".into(), request, order_key: vec![], tag: vec![] })?;

@@ -390,3 +390,21 @@ fn rehearsal_keeps_the_users_and_fails_if_their_routes_close() {
     assert_eq!((&rehearsal["passed"], &rehearsal["differingCalls"]), (&json!(false), &json!(2)), "{text}");
     assert!(text.contains("opens no such route"), "{text}");
 }
+
+#[test]
+fn replay_shows_a_schedule_and_a_rehearsal_runs_it() {
+    let mut watched = Watched::new(Some(&probe(1)));
+    watched.block(|service| service.raise_level(lockstep_types::FeatureLevel::DEADLINES));
+    watched.deploy(&lockstep_guests::application_with_indexes());
+    watched.calls(&["schedule a Asia/Tokyo @monthly"]);
+    let (found, text) = watched.finish();
+    let pending = &found["rehearsal"]["pending"];
+    assert_eq!([&pending["timers"], &pending["untried"]], [1, 0], "{text}");
+
+    let mut watched = Watched::new(None);
+    watched.block(|service| service.raise_level(lockstep_types::FeatureLevel::DEADLINES));
+    watched.deploy(&lockstep_guests::application_with_indexes());
+    watched.calls(&["schedule a Asia/Tokyo @monthly"]);
+    let set = json!([{"schedule": "a", "cron": "@monthly", "zone": "Asia/Tokyo"}]);
+    assert_eq!(watched.finish().0["calls"][1]["schedules"], set);
+}

@@ -1,3 +1,5 @@
+//! Checks the times of schedules against examples, another implementation, and a walk over each minute.
+
 use lockstep_types::Digest;
 use proptest::prelude::*;
 

@@ -18,7 +18,7 @@ use super::session::Session;
 use crate::CliError;
 use crate::commands::kv::format::Format;
 use crate::commands::machine::{failure_value, status_value};
-use crate::commands::state::explain;
+use crate::commands::state::{explain, indexes};
 use crate::commands::{outbox, status, timers};
 use crate::text::text_or_hex;
 use crate::view;
@@ -65,7 +65,7 @@ impl Fields {
         Ok(self.optional_bytes("after")?.into_iter().fold(range, |range, after| range.after(&after)))
     }
 
-    fn text(&self, name: &str) -> Result<&str, CliError> {
+    pub fn text(&self, name: &str) -> Result<&str, CliError> {
         self.0.get(name).and_then(Value::as_str).ok_or_else(|| Self::invalid(name))
     }
 
@@ -97,6 +97,8 @@ pub(super) async fn call(session: &Session, name: &str, body: &[u8]) -> Result<V
         ("keys", "") => keys::list(session, fields).await,
         ("keys", "get") => keys::get(session, fields).await,
         ("keys", "write") => keys::write(session, fields).await,
+        ("indexes", "") => Ok(indexes::value(&session.state().await?.indexes().await?)),
+        ("indexes", "search") => keys::search(session, fields).await,
         ("events", "") => events(session, fields).await,
         ("timers", action) => timers(session, action, fields).await,
         ("outbox", action) => outbox(session, action, fields).await,

@@ -14,6 +14,7 @@ const FILES: &[(&str, &str)] = files![
     "format.js",
     "icon.svg",
     "index.html",
+    "indexes.js",
     "json.js",
     "main.js",
     "outbox.js",

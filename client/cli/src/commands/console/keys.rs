@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::api::{Fields, with_bytes};
 use super::session::Session;
 use crate::CliError;
-use crate::commands::state::explain;
+use crate::commands::state::{explain, indexes};
 
 /// The number of bytes of each value that a list shows.
 const PREVIEW_BYTES: u32 = 256;
@@ -49,13 +49,20 @@ async fn read(session: &Session, range: Range, value_bytes: u32) -> Result<(Vec<
 
 pub(super) async fn list(session: &Session, fields: &Fields) -> Result<Value, CliError> {
     let (entries, has_more) = read(session, fields.range()?, PREVIEW_BYTES).await?;
-    let value = |Entry { key, value, size, .. }: &Entry| {
-        // Text that was cut inside a character is still text.
-        let is_cut = |error: &std::str::Utf8Error| error.error_len().is_none() && value.len() < *size as usize;
-        let end = str::from_utf8(value).err().filter(is_cut).map_or(value.len(), |error| error.valid_up_to());
-        with_bytes(with_bytes(json!({ "size": size }), "key", key), "value", &value[..end])
-    };
-    Ok(json!({"entries": Value::from_iter(entries.iter().map(value)), "more": has_more}))
+    Ok(json!({"entries": Value::from_iter(entries.iter().map(preview)), "more": has_more}))
+}
+
+pub(super) async fn search(session: &Session, fields: &Fields) -> Result<Value, CliError> {
+    let (index, search, cursor) = (fields.text("index")?, fields.text("search")?, fields.text("cursor").ok());
+    let page = indexes::read(&session.state().await?, index, search, cursor, PREVIEW_BYTES).await?;
+    Ok(json!({"entries": Value::from_iter(page.entries.iter().map(preview)), "cursor": page.cursor}))
+}
+
+fn preview(Entry { key, value, size, .. }: &Entry) -> Value {
+    // Text that was cut inside a character is still text.
+    let is_cut = |error: &std::str::Utf8Error| error.error_len().is_none() && value.len() < *size as usize;
+    let end = str::from_utf8(value).err().filter(is_cut).map_or(value.len(), |error| error.valid_up_to());
+    with_bytes(with_bytes(json!({ "size": size }), "key", key), "value", &value[..end])
 }
 
 pub(super) async fn get(session: &Session, fields: &Fields) -> Result<Value, CliError> {

@@ -66,8 +66,16 @@ impl<W: Write> Listing<W> {
     }
 
     /// Ends the list. `next` is the first key that it leaves out.
-    pub fn finish(mut self, next: Option<&Bytes>) -> Result<(), CliError> {
-        let mut rest = Map::from_iter(next.map(|next| self.format.field("next", next)));
+    pub fn finish(self, next: Option<&Bytes>) -> Result<(), CliError> {
+        let format = self.format;
+        self.finish_with(
+            Map::from_iter(next.map(|next| format.field("next", next))),
+            next.map(|next| continuation(next, format)),
+        )
+    }
+
+    /// Ends the list with further fields of the document. `options` continue the list, if it is incomplete.
+    pub fn finish_with(mut self, mut rest: Map<String, Value>, options: Option<String>) -> Result<(), CliError> {
         let end = match self.format.output {
             Output::Table => String::new(),
             _ if self.is_empty => {
@@ -81,8 +89,8 @@ impl<W: Write> Listing<W> {
         };
         self.out.write_all(end.as_bytes())?;
         self.out.flush()?;
-        if let (Output::Table, Some(next)) = (self.format.output, next) {
-            eprintln!("lockstep: more keys follow; continue with {}", continuation(next, self.format));
+        if let (Output::Table, Some(options)) = (self.format.output, options) {
+            eprintln!("lockstep: more keys follow; continue with {options}");
         }
         Ok(())
     }

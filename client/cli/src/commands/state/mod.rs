@@ -1,5 +1,6 @@
 //! `lockstep state`: reads and repairs the keys of a user's state machine.
 
+pub(super) mod indexes;
 mod types;
 
 use std::ffi::OsString;
@@ -56,6 +57,13 @@ enum StateCommand {
     /// Each page of keys is a separate read, so a long listing is not atomic.
     #[command(after_help = "Example:\n  lockstep state scan --prefix order/ --limit 10")]
     Scan(ScanArgs),
+    /// List the indexes, and whether each is building, blocked by a record, ready or being removed.
+    #[command(after_help = "Example:\n  lockstep state indexes")]
+    Indexes,
+    /// Print a page of the records in an index. Exits with 3 if the index or the search is refused.
+    #[command(after_help = r#"Example:
+  lockstep state search offers '{"equal":["tosca","free"],"lte":40,"limit":10}'"#)]
+    Search(indexes::SearchArgs),
     /// Set a key, without the state machine's code. Exits with 3 if a condition is not met.
     ///
     /// The repair is in the log with its caller, so `lockstep replay` shows it. It emits no event.
@@ -152,6 +160,8 @@ pub async fn run(StateArgs { admin, output, hex, command }: StateArgs) -> Result
             if raw { print_raw(&value) } else { format.output.print(&format.block(&value), &fields) }
         }
         StateCommand::Scan(args) => scan(&connect(Access::Read).await?, args, format).await,
+        StateCommand::Indexes => indexes::list(&connect(Access::Read).await?, format).await,
+        StateCommand::Search(args) => indexes::search(&connect(Access::Read).await?, args, format).await,
         StateCommand::Put { key, value, expect, expect_absent, exact } => {
             if value.uses_standard_input() && expect.expect_value_file.as_deref().is_some_and(input::is_standard_input)
             {

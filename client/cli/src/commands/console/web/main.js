@@ -4,7 +4,7 @@ import { CallError, poll } from "./api.js";
 import { visible } from "./bytes.js";
 import { find, h, patch } from "./dom.js";
 import { events } from "./events.js";
-
+import { indexes } from "./indexes.js";
 import { outbox } from "./outbox.js";
 import { overview } from "./overview.js";
 import { routes } from "./routes.js";
@@ -14,7 +14,7 @@ import { timers } from "./timers.js";
 import { badge, empty, explain, prose } from "./widgets.js";
 
 /** @type {Map<string, (reload: () => void) => Tab>} */
-const TABS = new Map(Object.entries({ overview, state, events, timers, outbox, routes }));
+const TABS = new Map(Object.entries({ overview, state, indexes, events, timers, outbox, routes }));
 /** The tabs that were opened. They stay in the document, with whatever the user has typed. @type {Map<string, Tab>} */
 const opened = new Map();
 const [problem, placeholder] = [h("div", { role: "alert" }), h("div")];

@@ -113,6 +113,8 @@ export interface Replies {
   keys: { entries: { size: number }[]; more: boolean };
   "keys/get": { size: number | null };
   "keys/write": object;
+  indexes: { indexes: { name: string; prefix: string; fields: string[]; unique: boolean; state: string }[] };
+  "indexes/search": { entries: { size: number }[]; cursor: string | null };
   events: { events: { sequence: string; topic: string }[] };
   timers: { timers: { dueInMs: Integer; failures: number; job: string | null }[]; more: boolean };
   "timers/cancel": Count;
