@@ -1,9 +1,11 @@
 //! The gateway (`docs/guides/gateway.md`): the replica's front ends, connected to a client that signs and verifies.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use lockstep_client::Client;
+use lockstep_replica_http::{FrontEnds, Web};
 use lockstep_replica_ingress::backend::Backend;
 use lockstep_replica_ingress::gateway;
 use lockstep_types::{Genesis, MachineStatus};
@@ -11,19 +13,30 @@ use tokio::net::TcpListener;
 use tonic::transport::Error;
 
 /// Offers the plain gRPC calls and the HTTP API of a service with the Byzantine fault model.
-#[derive(Clone, Debug)]
-pub struct Gateway(Arc<gateway::Gateway>);
+#[derive(Debug)]
+pub struct Gateway {
+    backend: Arc<gateway::Gateway>,
+    web: Option<(TcpListener, Arc<Web>)>,
+}
 
 impl Gateway {
     /// Returns a gateway that signs with the key of `client`, or `None` if the client has no credentials for a
     /// machine that this release knows.
     pub fn new(client: Client) -> Option<Self> {
-        gateway::Gateway::new(client).map(Arc::new).map(Gateway)
+        gateway::Gateway::new(client).map(|backend| Gateway { backend: Arc::new(backend), web: None })
+    }
+
+    /// Adds a port for users, guests and webhooks, with the settings in a file.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid. The message names the cause.
+    pub fn with_web(self, listener: TcpListener, config: PathBuf) -> Result<Self, String> {
+        Ok(Gateway { web: Some((listener, Web::load(Some(config))?)), ..self })
     }
 
     /// Returns the genesis of the service.
     pub fn genesis(&self) -> &Genesis {
-        self.0.genesis()
+        self.backend.genesis()
     }
 
     /// Reads the status of the state machine.
@@ -31,7 +44,7 @@ impl Gateway {
     /// # Errors
     /// The service does not answer, or it does not accept the gateway's key. The message names the cause.
     pub async fn machine_status(&self) -> Result<MachineStatus, String> {
-        self.0.machine_status().await
+        self.backend.machine_status().await
     }
 
     /// Serves calls until `shutdown` completes and the calls in flight have ended.
@@ -39,8 +52,10 @@ impl Gateway {
     /// # Errors
     /// The server fails.
     pub fn serve(self, listener: TcpListener, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), Error>> {
-        let grpc = lockstep_replica_grpc::gateway_routes(&self.0);
-        let http = lockstep_replica_http::front_end(Backend::Gateway(Arc::clone(&self.0)));
-        lockstep_replica_port::gateway::serve(self.0, grpc, http, listener, shutdown)
+        let (grpc, (web_listener, settings)) = (lockstep_replica_grpc::gateway_routes(&self.backend), self.web.unzip());
+        let FrontEnds { for_clients, for_web } =
+            FrontEnds::new(Backend::Gateway(Arc::clone(&self.backend)), settings.unwrap_or_default());
+        let web = web_listener.map(|listener| (for_web, listener));
+        lockstep_replica_port::gateway::serve(self.backend, grpc, (for_clients, listener), web, shutdown)
     }
 }

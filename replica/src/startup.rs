@@ -9,8 +9,9 @@
 
 use std::sync::Arc;
 
+use lockstep_replica_http::{FrontEnds, Web};
 use lockstep_replica_ingress::backend::Backend;
-use lockstep_replica_port::{Router, scrape};
+use lockstep_replica_port::{Audience, Router, scrape};
 use lockstep_replica_runtime::args::Args;
 use lockstep_replica_runtime::{ClientSide, RunError, Runtime};
 use tokio::task::JoinHandle;
@@ -22,20 +23,31 @@ pub(crate) async fn run(args: Args) -> Result<(), RunError> {
     args.check()?;
     exit_with_parent(&args)?;
     let mut signals = Signals::new()?;
+    let web =
+        Web::load(args.web_config.clone()).map_err(|reason| RunError::Option { option: "--web-config", reason })?;
     let (mut runtime, client_side) = Runtime::open(args).await?;
-    let clients = start_front_ends(client_side);
+    let clients = start_front_ends(client_side, web);
     runtime.run_until(Box::pin(signals.next())).await?;
     runtime.shut_down(clients, Box::pin(signals.next())).await;
     Ok(())
 }
 
-/// Serves the metrics port and the client port, and returns the task of the latter.
-fn start_front_ends(ClientSide { ingress, tls, clients, metrics }: ClientSide) -> JoinHandle<()> {
+/// Serves the ports, and returns a task that ends when clients and visitors have left.
+fn start_front_ends(
+    ClientSide { ingress, tls, clients, web, metrics }: ClientSide,
+    settings: Arc<Web>,
+) -> JoinHandle<()> {
     let etcd = lockstep_replica_etcd::front_end(&ingress);
     // The kubelet cannot present a client certificate, so its probes come to the metrics port.
     let routes = lockstep_replica_grpc::with_health(scrape::routes(Arc::clone(&etcd)), &ingress);
     scrape::start(&ingress, routes, metrics);
-    let grpc = lockstep_replica_grpc::front_end(&ingress);
-    let http = lockstep_replica_http::front_end(Backend::Replica(Arc::clone(&ingress)));
-    lockstep_replica_port::start(Router { ingress, grpc, http, etcd }, tls, clients)
+    let FrontEnds { for_clients, for_web } = FrontEnds::new(Backend::Replica(Arc::clone(&ingress)), settings);
+    let start = |audience, http, listener| {
+        let (grpc, etcd) = (lockstep_replica_grpc::front_end(&ingress), Arc::clone(&etcd));
+        let router = Router { ingress: Arc::clone(&ingress), audience, grpc, http, etcd };
+        lockstep_replica_port::start(router, tls.clone(), listener)
+    };
+    let clients = start(Audience::Clients, for_clients, clients);
+    let Some(web) = web.map(|listener| start(Audience::Web, for_web, listener)) else { return clients };
+    tokio::spawn(async move { drop(tokio::join!(clients, web)) })
 }

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use lockstep_client::SavedReceipt;
+use lockstep_machine::openings::Openings;
 use lockstep_machine::{MachineKind, Transaction};
 use lockstep_replica_net::budget::Account;
-use lockstep_types::ServiceId;
+use lockstep_types::{Caller, FailureCode, ServiceId};
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{Refusal, limits};
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
@@ -91,6 +92,30 @@ impl Backend {
         gateway.take_receipt()
     }
 
+    /// Returns the routes that were open to visitors at some time. The executor decides on each request.
+    pub fn known_openings(&self) -> Arc<Openings> {
+        match self {
+            Backend::Replica(ingress) => {
+                let known = ingress.running().and_then(|it| Some(it.published.views.borrow().as_ref()?.openings()));
+                known.unwrap_or_default()
+            }
+            Backend::Gateway(gateway) => gateway.known_openings().0,
+        }
+    }
+
+    /// Returns the routes that the active code opens to visitors.
+    pub async fn current_openings(&self, timeout: Duration) -> Result<Arc<Openings>, CallError> {
+        let (openings, has_code) = match self {
+            Backend::Replica(ingress) => {
+                let running = ingress.check_accepting(None).map_err(CallError::Refused)?;
+                let view = ingress.current_view(timeout).await.map_err(CallError::Refused)?;
+                (view.openings(), !running.runs_code() || view.status().deployment.active.is_some())
+            }
+            Backend::Gateway(gateway) => (gateway.current_openings(timeout).await?, true),
+        };
+        if has_code { Ok(openings) } else { Err(CallError::Failed(FailureCode::NoCode.into())) }
+    }
+
     /// Starts a stream of events. Its first batch is empty, and its last item is an error.
     pub async fn watch(
         &self,
@@ -130,12 +155,16 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
+    fn caller(&self) -> &Caller {
+        self.access.caller().unwrap_or(&Caller::ANONYMOUS)
+    }
+
     /// Answers a linearizable query.
     pub async fn read(&self, body: Bytes) -> Result<Bytes, CallError> {
         let Context { backend, access, account, timeout, request_id } = *self;
         match backend {
             Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.read(body).await,
-            Backend::Gateway(gateway) => gateway.read(body, timeout).await,
+            Backend::Gateway(gateway) => gateway.read(self.caller(), body, timeout).await,
         }
     }
 
@@ -156,7 +185,7 @@ impl Context<'_> {
             Backend::Replica(ingress) => {
                 Call { ingress, access, account, timeout, request_id }.write(key, body, is_replayed).await
             }
-            Backend::Gateway(gateway) => gateway.write(key, body, timeout, is_replayed).await,
+            Backend::Gateway(gateway) => gateway.write(self.caller(), key, body, timeout, is_replayed).await,
         }
     }
 }

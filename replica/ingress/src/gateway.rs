@@ -4,7 +4,7 @@
 //! keep the state of its futures out of every call to a replica, and compile the client library's code only here.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +13,15 @@ use futures::stream;
 use futures::stream::{BoxStream, StreamExt};
 use lockstep_client::{Client, ClientError, MachineError, SavedReceipt, WatchError as ClientWatchError, WatchOptions};
 use lockstep_machine::MachineKind;
+use lockstep_machine::openings::Openings;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
-use lockstep_types::{Genesis, MachineStatus, ServiceId};
+use lockstep_types::{Caller, Genesis, MachineStatus, ServiceId, caller};
 use lockstep_wire::Refusal;
 use lockstep_wire::v1::refusal::Reason;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use crate::access::Denial;
 use crate::call::CallError;
 use crate::watch::{Batch, KEEP_ALIVE_INTERVAL, WatchError};
 
@@ -29,6 +31,11 @@ const WATCHERS_MAX: usize = 256;
 const EVENTS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a read of the status, which is also the health check.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The age up to which a copy of the open routes counts as current.
+const OPENINGS_AGE_MAX: Duration = Duration::from_millis(250);
+
+/// The open routes, and when they were read.
+type KnownOpenings = (Arc<Openings>, Option<Instant>);
 
 /// Executes unsigned requests in a service with the Byzantine fault model.
 #[derive(Clone, Debug)]
@@ -37,6 +44,7 @@ pub struct Gateway {
     genesis: Genesis,
     machine: MachineKind,
     watchers: Arc<Semaphore>,
+    openings: Arc<Mutex<KnownOpenings>>,
     is_stopping: watch::Sender<bool>,
 }
 
@@ -46,7 +54,14 @@ impl Gateway {
     pub fn new(client: Client) -> Option<Self> {
         let genesis = client.signed_admin()?.genesis().clone();
         let (watchers, is_stopping) = (Arc::new(Semaphore::new(WATCHERS_MAX)), watch::Sender::new(false));
-        Some(Gateway { client, machine: genesis.machine.parse().ok()?, genesis, watchers, is_stopping })
+        Some(Gateway {
+            client,
+            machine: genesis.machine.parse().ok()?,
+            genesis,
+            watchers,
+            openings: Arc::default(),
+            is_stopping,
+        })
     }
 
     /// Returns the genesis of the service.
@@ -114,9 +129,14 @@ impl Gateway {
     }
 
     /// Answers a linearizable query.
-    pub fn read(&self, body: Bytes, timeout: Duration) -> BoxFuture<'_, Result<Bytes, CallError>> {
+    pub fn read<'a>(
+        &'a self,
+        caller: &'a Caller,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
         Box::pin(async move {
-            check_size(&body)?;
+            let body = request_of(caller, body)?;
             self.client.with_timeout(timeout).machine().query(body).await.map_err(call_error)
         })
     }
@@ -125,16 +145,36 @@ impl Gateway {
         Box::pin(async move { self.client.with_timeout(timeout).machine().description().await.map_err(call_error) })
     }
 
+    /// Returns the open routes as they were last read, which may be long ago.
+    pub(crate) fn known_openings(&self) -> KnownOpenings {
+        self.openings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) async fn current_openings(&self, timeout: Duration) -> Result<Arc<Openings>, CallError> {
+        let ((known, read_at), now) = (self.known_openings(), Instant::now());
+        if read_at.is_some_and(|read_at| now - read_at < OPENINGS_AGE_MAX) {
+            return Ok(known);
+        }
+        let openings = Arc::new(Openings::parse(&self.description(timeout).await?));
+        *self.openings.lock().unwrap_or_else(PoisonError::into_inner) = (Arc::clone(&openings), Some(now));
+        Ok(openings)
+    }
+
+    pub(crate) fn sequence(&self, timeout: Duration) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async move { self.client.with_timeout(timeout).machine().sequence().await.ok() })
+    }
+
     /// Executes a request, at most once for the idempotency key if there is one.
     pub fn write<'a>(
         &'a self,
+        caller: &'a Caller,
         key: Option<Bytes>,
         body: Bytes,
         timeout: Duration,
         is_replayed: &'a mut bool,
     ) -> BoxFuture<'a, Result<Bytes, CallError>> {
         Box::pin(async move {
-            check_size(&body)?;
+            let body = request_of(caller, body)?;
             let machine = self.client.with_timeout(timeout).machine();
             let result = match key {
                 Some(key) => {
@@ -186,11 +226,16 @@ impl Gateway {
     }
 }
 
-fn check_size(body: &[u8]) -> Result<(), CallError> {
-    if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(()) }
+/// Returns the request to sign. The service takes the gateway's word for a visitor, so no client may put it there.
+fn request_of(caller: &Caller, body: Bytes) -> Result<Bytes, CallError> {
+    if caller::is_vouched(&body) {
+        return Err(Denial::Vouching.into());
+    }
+    let body = if caller.role().is_visitor() { caller.vouch(body) } else { body };
+    if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(body) }
 }
 
-fn not_executed(reason: Reason, message: String) -> Refusal {
+pub(crate) fn not_executed(reason: Reason, message: String) -> Refusal {
     Refusal { reason, message, never_proposed: true, leader: None }
 }
 

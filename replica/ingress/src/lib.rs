@@ -16,6 +16,7 @@
 //! | [`admin`] | Admin calls and backups | An admin certificate or the [`token`] |
 //! | [`control`] | Requests to the outbox | The same, or a declared worker's certificate |
 //! | [`watch`] | A stream of events | The certificate's role |
+//! | [`live`] | A stream of the results of queries | The same as a read |
 //!
 //! A front end can also [`observe`] the replica, read its [`settings`] and [inspect](Ingress::inspect) its state. It
 //! checks the caller itself for a leadership transfer, and for etcd's watches and lookups of leases.
@@ -33,6 +34,7 @@ pub mod etcd;
 pub mod failures;
 pub mod frames;
 pub mod gateway;
+pub mod live;
 pub mod observe;
 pub mod queue;
 pub mod replica;

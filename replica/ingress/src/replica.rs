@@ -21,6 +21,7 @@ use tonic::codegen::http::HeaderValue;
 
 use crate::admin::Operations;
 use crate::backend::service_header;
+use crate::live::Changes;
 use crate::observe::{ClientLoad, Scrape};
 use crate::queue::CoreStopped;
 use crate::verifier::FrameVerifier;
@@ -176,6 +177,8 @@ pub struct Published {
     pub applied: watch::Receiver<Height>,
     /// The settings of etcd's authentication at that height.
     pub etcd_auth: watch::Receiver<lockstep_etcd::auth::Settings>,
+    /// What the applied blocks have changed, for live queries.
+    pub changes: Changes,
     /// What every request needs of all this.
     pub essentials: Arc<Essentials>,
 }

@@ -17,12 +17,18 @@ pub struct StreamHealth {
     /// The start of the current outage, during which this replica cannot deliver new events.
     outage_since: Option<Instant>,
     ignores_leader: bool,
+    needs_reads: bool,
 }
 
 impl StreamHealth {
     /// Returns the health of streams that wait while there is no leader.
     pub fn ignoring_the_leader() -> Self {
-        StreamHealth { outage_since: None, ignores_leader: true }
+        StreamHealth { ignores_leader: true, ..StreamHealth::default() }
+    }
+
+    /// Returns the health of live queries, which are not woken while the state lags.
+    pub(crate) fn for_queries() -> Self {
+        StreamHealth { needs_reads: true, ..StreamHealth::default() }
     }
 
     /// Returns whether this replica can deliver new events, or an error if clients should go elsewhere. The error
@@ -42,6 +48,7 @@ impl StreamHealth {
         let outages = [
             (status.leader.is_none() && !self.ignores_leader, "has no leader"),
             (status.is_stalled, "cannot execute the state machine's code"),
+            (status.refuses_reads && self.needs_reads, "is catching up"),
             (core_idle >= OUTAGE_MAX, "has an unresponsive core thread"),
         ];
         let Some((_, reason)) = outages.into_iter().find(|(applies, _)| *applies) else {

@@ -350,7 +350,7 @@ impl Server {
         if sender.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready() {
             return;
         }
-        let target = Target::of(&request);
+        let target = self.router.target(&request);
         self.stream_limit.count_arrival(!matches!(target, Target::Http { .. }));
         let limit = &self.router.ingress.connections;
         if !target.is_for_operators() && !limit.promote(&self.seat) {

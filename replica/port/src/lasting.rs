@@ -53,7 +53,7 @@ impl Lifetime {
                 | "/v3electionpb.Election/Observe" => Lifetime::MayWait,
                 _ => Lifetime::Short,
             },
-            Target::Http { .. } if path == http::EVENTS => Lifetime::Events,
+            Target::Http { .. } if path == http::EVENTS || path.starts_with(http::SUBSCRIBE) => Lifetime::Events,
             Target::Http { .. } => match etcd::without_version(path) {
                 // The stream ends with its body, and most clients send a single renewal.
                 Some("lease/keepalive") if !request.headers().contains_key(CONTENT_LENGTH) => Lifetime::Channel,

@@ -1,4 +1,5 @@
-//! The server on the client port, for HTTP/1 and HTTP/2. It passes each request to a front end of its [`Router`].
+//! The server on the client port and the web port, for HTTP/1 and HTTP/2. It passes each request to a front end of its
+//! [`Router`].
 //!
 //! The servers are spawned or boxed here, because an async function would be compiled in the crate that awaits it.
 //!
@@ -70,7 +71,7 @@ use idle::{HeaderTimer, IdleTimer};
 pub use lasting::Wait;
 use lasting::{Lifetime, NO_ROOM, NoPlace, Places};
 pub use respond::Resumable;
-pub use router::{Answer, EtcdFrontEnd, GrpcFrontEnd, HttpFrontEnd, PROBE_BYTES_MAX, Router, Target};
+pub use router::{Answer, Audience, EtcdFrontEnd, GrpcFrontEnd, HttpFrontEnd, PROBE_BYTES_MAX, Router, Target};
 
 /// The size limit of the headers of an HTTP/1 request, which is also that of the connection's buffers.
 const HTTP1_BUFFER_BYTES: usize = 32 << 10;
@@ -87,7 +88,10 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
     let ingress = &router.ingress;
     // `ConnectionLimit` has already counted the connections that come here.
     let mut spare = Seats::new(ingress.limits.spare_connections, Counter::default());
-    let (mut connections, places) = (JoinSet::new(), Places::among(ingress.limits.client_connections));
+    // Both ports share the limit, and visitors must leave some of it to the service's own clients.
+    let (is_web, limit) = (router.audience == Audience::Web, ingress.limits.client_connections);
+    let limit = if is_web { limit - limit / 4 } else { limit };
+    let (mut connections, places) = (JoinSet::new(), Places::among(limit));
     let mut draining = pin!(ingress.reached(Stage::Draining));
     loop {
         let (stream, address) = tokio::select! {
@@ -95,8 +99,14 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
             Some(_) = connections.join_next() => continue,
             () = &mut draining => break,
         };
+        while connections.try_join_next().is_some() {}
+        if is_web && connections.len() >= limit {
+            ingress.metrics.refused_connections.inc();
+            continue;
+        }
         let seat = match ingress.connections.admit() {
             Some(seat) => Some(seat),
+            None if is_web => None,
             None => spare.take().await,
         };
         if let Some(seat) = seat {
@@ -110,7 +120,9 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
-    router.etcd.finished().await;
+    if !is_web {
+        router.etcd.finished().await;
+    }
 }
 
 async fn serve_connection(router: Arc<Router>, tls: Option<Arc<Tls>>, places: Places, connection: Connection) {
@@ -134,6 +146,7 @@ async fn secure_and_serve(
     unless_idle(&router, &idle, connection.peek()).await?;
     // The boxes keep a connection from paying for the state of the handshake and of both protocols.
     let mut connection = match &tls {
+        Some(tls) if router.audience == Audience::Web => Box::pin(tls.accept_visitor(connection)).await?,
         Some(tls) => Box::pin(tls.accept(Port::Clients, connection, refuse_plaintext)).await?,
         None => Secured::Plain(connection),
     };
@@ -142,7 +155,8 @@ async fn secure_and_serve(
     if let Some(identity) = &identity {
         tracing::debug!(%address, %identity, "accepted a client certificate");
     }
-    let _plaintext = identity.is_none().then(|| OpenStream::new(&router.ingress.metrics.plaintext_connections));
+    let is_plain_client = identity.is_none() && router.audience == Audience::Clients;
+    let _plaintext = is_plain_client.then(|| OpenStream::new(&router.ingress.metrics.plaintext_connections));
     if is_http2 {
         Ok(Box::pin(http2::serve(router, connection, account)).await?)
     } else {
@@ -177,7 +191,7 @@ async fn serve_http1(
     let identity = caller.identity.as_ref();
     let service = service_fn(|mut request: Request<hyper::body::Incoming>| async move {
         Access::attach(ingress, identity, &mut request);
-        let target = Target::of(&request);
+        let target = router.target(&request);
         let place = if target.is_for_operators() || ingress.connections.promote(seat) {
             places.admit(Lifetime::of(target, &request), &mut request).map_err(|NoPlace| NO_ROOM.to_owned())
         } else {

@@ -197,8 +197,19 @@ pub trait EtcdFrontEnd: Send + Sync {
     fn finished(&self) -> BoxFuture<'_, ()>;
 }
 
-/// The front ends of a replica's client port.
+/// Whom a port serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// The clients and the operators of the service.
+    Clients,
+    /// Anybody. The port passes every request to its HTTP front end, which trusts nobody.
+    Web,
+}
+
+/// The front ends of a replica's client port or web port.
 pub struct Router {
+    /// Which of the two it is.
+    pub audience: Audience,
     /// The replica that they serve.
     pub ingress: Arc<Ingress>,
     /// Lockstep's own gRPC services.
@@ -210,12 +221,20 @@ pub struct Router {
 }
 
 impl Router {
+    #[inline]
+    pub(crate) fn target<B>(&self, request: &Request<B>) -> Target {
+        if self.audience == Audience::Web { Target::Http { is_status: false } } else { Target::of(request) }
+    }
+
     /// Serves a request that is not a gRPC call.
     pub(crate) fn serve_http<'a>(
         &'a self,
         request: Request<Body>,
         account: &'a Account,
     ) -> BoxFuture<'a, Response<Body>> {
+        if self.audience == Audience::Web {
+            return self.http.serve(request, account);
+        }
         if let Some(location) = http::normalize(request.uri()).filter(|uri| self.etcd.serves_json(uri.path())) {
             return Box::pin(std::future::ready(http::redirect(&location)));
         }

@@ -9,8 +9,8 @@ use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoClientAuth, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, ServerConfig, SupportedProtocolVersion};
@@ -206,6 +206,11 @@ impl Material {
     pub fn etcd_server_config(&self, guests: Guests) -> Arc<ServerConfig> {
         let verifier = Arc::new(GuestVerifier::new(&self.any_holder, guests));
         server_config(self.for_clients.crypto_provider(), &[&TLS13, &TLS12], &self.own, verifier)
+    }
+
+    /// Returns the configuration for the web port, which asks for no certificate. Many proxies offer only TLS 1.2.
+    pub fn web_server_config(&self) -> Arc<ServerConfig> {
+        server_config(self.for_clients.crypto_provider(), &[&TLS13, &TLS12], &self.own, Arc::new(NoClientAuth))
     }
 
     /// Like [`Self::verify_caller`], for a guest's chain. It needs no identity.

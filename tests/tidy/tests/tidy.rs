@@ -101,6 +101,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lockstep-replica-net",
             "lockstep-replica-port",
             "lockstep-types",
+            "lockstep-users",
             "lockstep-wire",
         ],
     ),

@@ -11,7 +11,7 @@ use lockstep_replica_ingress::failures::AcceptsFailures;
 use lockstep_replica_ingress::gateway::{Gateway, stopping};
 use lockstep_replica_ingress::{errors, timeout_of};
 use lockstep_replica_port::{deadline, idempotency, metadata};
-use lockstep_types::{Command, Outcome};
+use lockstep_types::{Caller, Command, Outcome};
 use lockstep_wire::limits::FRAME_BYTES_MAX;
 use lockstep_wire::v1::client_server::ClientServer;
 use lockstep_wire::v1::key_value_server::KeyValueServer;
@@ -67,9 +67,9 @@ impl Services {
         let timeout = metadata::grpc_timeout(headers).map_or(timeout, |limit| limit.min(timeout));
         let timeout = deadline::limit(headers, timeout)?;
         let result = match convert::operation(request.operation)? {
-            Operation::Read { body } => self.0.read(body, timeout).await,
+            Operation::Read { body } => self.0.read(&Caller::ANONYMOUS, body, timeout).await,
             Operation::Command(Command::Plain { body }) => {
-                self.0.write(idempotency::key(headers)?, body, timeout, &mut false).await
+                self.0.write(&Caller::ANONYMOUS, idempotency::key(headers)?, body, timeout, &mut false).await
             }
             Operation::Command(_) => return Err(errors::not_executed(Status::unimplemented(NO_SESSIONS))),
         };

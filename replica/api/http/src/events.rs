@@ -4,18 +4,14 @@
 //! normalizes line ends and must be UTF-8. The topic is not the event's type, because `EventSource` cannot subscribe to
 //! all types and gives some of them a meaning.
 
-use std::convert::Infallible;
-
-use axum::http::header::CONTENT_TYPE;
+use axum::http::Response;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Response};
 use futures::StreamExt;
 use lockstep_replica_ingress::access::Access;
 use lockstep_replica_ingress::backend::Backend;
 use lockstep_replica_ingress::watch::{Batch, WatchError};
 use lockstep_replica_net::budget::Account;
-use lockstep_replica_port::http::{ApiError, insert_bytes};
-use lockstep_replica_port::http::{EVENT_STREAM, error_event};
+use lockstep_replica_port::http::{ApiError, error_event, event_stream, insert_bytes};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 use tonic::body::Body;
@@ -24,12 +20,7 @@ pub(super) async fn serve(backend: &Backend, request: &Parts, account: &Account)
     let (after, prefix) = parameters(request)?;
     let mut last_id = None;
     let batches = backend.watch(Access::of(&request.extensions), account, after, prefix).await?;
-    let text = batches.map(move |batch| Ok::<_, Infallible>(encode(batch, &mut last_id)));
-    let mut response = Response::new(Body::new(axum::body::Body::from_stream(text)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
-    // nginx would otherwise hold events back.
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-    Ok(response)
+    Ok(event_stream(batches.map(move |batch| encode(batch, &mut last_id))))
 }
 
 /// Returns the resume token and the topic prefix.

@@ -1,4 +1,5 @@
-//! The HTTP API on the client port (`docs/reference/http-api.md`): its routes, calls, queries and status.
+//! The HTTP API on the client port and the web port (`docs/reference/http-api.md`): its routes, calls, queries and
+//! status.
 //!
 //! A replica and a gateway serve it alike, each through its [`Backend`]. The errors are in
 //! [`lockstep_replica_port::http`], because the port returns some of them itself.
@@ -6,70 +7,131 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `body`, `named` | The body of a request, and the routes that a machine names |
-//! | `events` | Server-sent events |
+//! | `events`, `subscribe` | The machine's events and live queries, as server-sent events |
 //! | `openapi` | The description of a machine's routes |
 //! | `receipts` | The receipts that a gateway returns |
+//! | `web` | Users, guests, webhooks and browsers |
 
 mod body;
 mod events;
 mod named;
 mod openapi;
 mod receipts;
+mod subscribe;
+mod web;
+
+use std::sync::Arc;
 
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode};
 use futures::future::BoxFuture;
 use lockstep_machine::MachineKind;
-use lockstep_replica_ingress::access::Access;
+use lockstep_machine::openings::Kind;
+use lockstep_replica_ingress::access::{Access, Denial};
 use lockstep_replica_ingress::backend::{Backend, Context};
 use lockstep_replica_ingress::gateway::Gateway;
+use lockstep_replica_ingress::live::{Live, Share};
 use lockstep_replica_ingress::{Ingress, timeout_of, unsigned};
 use lockstep_replica_net::budget::Account;
 use lockstep_replica_port::http::{self, ApiError, JSON, as_text, json_response, response};
-use lockstep_replica_port::{HttpFrontEnd, deadline, idempotency, metadata};
+use lockstep_replica_port::{Audience, HttpFrontEnd, deadline, idempotency, metadata};
 use lockstep_types::MachineStatus;
 use lockstep_types::kv::KvRequest;
 use serde_json::{Value, json};
 use tonic::body::Body;
 
+pub use web::Web;
+use web::{Visitor, cors, routes};
+
 const CALL: &str = "/v1/call";
 const QUERY: &str = "/v1/query";
+const WEBHOOK: &str = "/v1/webhook";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
     Call,
     Query,
+    Subscribe,
+    Webhook,
     Events,
     OpenApi,
     Status,
     Ready,
 }
 
-const ROUTES: [(Method, &str, Route); 6] = [
+/// The routes of both ports come first.
+const ROUTES: [(Method, &str, Route); 8] = [
     (Method::POST, CALL, Route::Call),
     (Method::POST, QUERY, Route::Query),
+    (Method::POST, http::SUBSCRIBE, Route::Subscribe),
+    (Method::POST, WEBHOOK, Route::Webhook),
+    (Method::GET, http::READY, Route::Ready),
     (Method::GET, http::EVENTS, Route::Events),
     (Method::GET, "/v1/openapi.json", Route::OpenApi),
     (Method::GET, http::STATUS, Route::Status),
-    (Method::GET, http::READY, Route::Ready),
 ];
+/// The number of those.
+const WEB_ROUTES: usize = 5;
 
-/// Returns the HTTP API of a replica or of a gateway.
-#[inline(never)]
-pub fn front_end(backend: Backend) -> Box<dyn HttpFrontEnd> {
-    Box::new(HttpApi { backend })
+/// The HTTP API of a replica or of a gateway.
+pub struct FrontEnds {
+    /// For the client port.
+    pub for_clients: Box<dyn HttpFrontEnd>,
+    /// For the web port, where every caller is a user or a guest.
+    pub for_web: Box<dyn HttpFrontEnd>,
 }
 
-/// The server of all requests on the client port that are not gRPC calls.
+impl FrontEnds {
+    /// Returns the two front ends, which share their live queries and the rates of their users.
+    #[inline(never)]
+    pub fn new(backend: Backend, web: Arc<Web>) -> Self {
+        let live = Arc::new(Live::new(backend.clone()));
+        let [for_clients, for_web] = [Audience::Clients, Audience::Web].map(|audience| {
+            let (backend, web, live) = (backend.clone(), Arc::clone(&web), Arc::clone(&live));
+            Box::new(HttpApi { audience, backend, web, live }) as Box<dyn HttpFrontEnd>
+        });
+        FrontEnds { for_clients, for_web }
+    }
+}
+
+/// The server of all requests on a port that are not gRPC calls.
 struct HttpApi {
+    audience: Audience,
     backend: Backend,
+    web: Arc<Web>,
+    live: Arc<Live>,
+}
+
+/// A request for the state machine, whose caller is known.
+struct Admitted<'a> {
+    request: &'a Parts,
+    /// The segment of the path that names one of the machine's routes.
+    name: Option<&'a str>,
+    visitor: Option<Visitor>,
+    account: &'a Account,
+}
+
+impl Admitted<'_> {
+    fn access(&self) -> &Access {
+        self.visitor.as_ref().map_or(Access::of(&self.request.extensions), |visitor| &visitor.access)
+    }
 }
 
 impl HttpFrontEnd for HttpApi {
     fn serve<'a>(&'a self, request: Request<Body>, account: &'a Account) -> BoxFuture<'a, Response<Body>> {
         Box::pin(async move {
             let (request, body) = request.into_parts();
-            let mut response = self.route(&request, body, account).await.unwrap_or_else(ApiError::into_response);
+            let checked = match self.audience {
+                Audience::Web => cors::check(&self.web, &request),
+                Audience::Clients => (http::check_origin(&request).map(|()| None))
+                    .map_err(|reason| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", reason)),
+            };
+            let (origin, result) = match checked {
+                Ok(origin) => (origin, self.route(&request, body, account).await),
+                Err(error) => (None, Err(error)),
+            };
+            let mut response = result.unwrap_or_else(ApiError::into_response);
+            origin.into_iter().for_each(|origin| cors::allow(&request, origin, response.headers_mut()));
             self.backend.name_service(response.headers_mut());
             http::with_common_headers(&request, response)
         })
@@ -78,39 +140,56 @@ impl HttpFrontEnd for HttpApi {
 
 impl HttpApi {
     async fn route(&self, request: &Parts, body: Body, account: &Account) -> Result<Response<Body>, ApiError> {
-        http::check_origin(request)
-            .map_err(|reason| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", reason))?;
         let (path, name) = match request.uri.path() {
             // This is HAProxy's default health check.
             "/" | "*" if request.method == Method::OPTIONS => (http::READY, None),
             path => named::split(path),
         };
-        let Some((method, _, route)) = ROUTES.into_iter().find(|(_, known, _)| *known == path) else {
-            return Err(wrong_route(StatusCode::NOT_FOUND, "not_found", "no such path"));
+        let is_web = self.audience == Audience::Web;
+        let known = &ROUTES[..if is_web { WEB_ROUTES } else { ROUTES.len() }];
+        let Some((method, _, route)) = known.iter().find(|(_, known, _)| *known == path).cloned() else {
+            return Err(wrong_route(known, StatusCode::NOT_FOUND, "not_found", "no such path"));
         };
         let route = match route {
             Route::Status | Route::Ready if request.method == Method::OPTIONS => Route::Ready,
             _ if request.method == Method::OPTIONS => return Ok(http::options(&method)),
             route if http::serves(&method, &request.method) => route,
             _ => {
-                let error =
-                    wrong_route(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "wrong method for this path");
+                let error = wrong_route(
+                    known,
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    "method_not_allowed",
+                    "wrong method for this path",
+                );
                 return Ok(http::allow(&method, error.into_response()));
             }
         };
         self.backend.check_service(&request.headers)?;
         let access = Access::of(&request.extensions);
-        if let Backend::Replica(ingress) = &self.backend {
+        if let (Backend::Replica(ingress), false) = (&self.backend, is_web) {
             access.admit(ingress, if route == Route::Ready { http::STATUS } else { path })?;
         }
-        match route {
-            Route::Call | Route::Query | Route::Events | Route::OpenApi if self.backend.needs_signatures() => {
-                Err(ApiError::new(StatusCode::FORBIDDEN, "signature_required", unsigned::UNSIGNED_REQUEST))
+        let visitor = match route {
+            Route::Status | Route::Ready => None,
+            _ if self.backend.needs_signatures() => {
+                return Err(ApiError::new(StatusCode::FORBIDDEN, "signature_required", unsigned::UNSIGNED_REQUEST));
             }
-            Route::Call | Route::Query => self.execute(route, name, request, body, account).await,
+            // The provider's own credentials are for the machine to check.
+            Route::Webhook => Some(self.web.guest(&request.headers, account)?),
+            _ if is_web || self.web.is_from_user(&request.headers) => {
+                Some(self.web.visitor(&request.headers, account)?)
+            }
+            _ => None,
+        };
+        match route {
+            Route::Call | Route::Query | Route::Webhook => {
+                self.execute(route, Admitted { request, name, visitor, account }, body).await
+            }
+            Route::Subscribe => Box::pin(self.subscribe(Admitted { request, name, visitor, account }, body)).await,
+            Route::Events | Route::OpenApi if visitor.is_some() => Err(Denial::Visitor.into()),
             Route::Events => events::serve(&self.backend, request, account).await,
             Route::OpenApi => {
-                let description = context(&self.backend, request, account).description().await;
+                let description = context(&self.backend, access, request, account).description().await;
                 Ok(json_response(StatusCode::OK, &openapi::document(&description.map_err(ApiError::of_query)?)?))
             }
             Route::Status => match &self.backend {
@@ -121,17 +200,19 @@ impl HttpApi {
         }
     }
 
-    async fn execute(
-        &self,
-        route: Route,
-        name: Option<&str>,
-        request: &Parts,
-        body: Body,
-        account: &Account,
-    ) -> Result<Response<Body>, ApiError> {
-        let (mut body, _charge) = body::read(&request.headers, body, account).await?;
-        if let Some(name) = name {
-            body = named::request(name, &body)?;
+    async fn execute(&self, route: Route, admitted: Admitted<'_>, body: Body) -> Result<Response<Body>, ApiError> {
+        let Admitted { request, name, account, .. } = admitted;
+        let (body, _charge) = body::read(&request.headers, body, account).await?;
+        let body = match name {
+            _ if route == Route::Webhook => {
+                Box::pin(routes::webhook(&self.backend, name.unwrap_or_default(), request, &body)).await?
+            }
+            Some(name) => named::request(name, &body)?,
+            None => body,
+        };
+        if let Some(visitor) = &admitted.visitor {
+            let kind = if route == Route::Query { Kind::Query } else { Kind::Call };
+            Box::pin(routes::check(&self.backend, visitor.role, kind, &body)).await?;
         }
         if self.backend.accepting(None)? == MachineKind::KeyValue && KvRequest::decode(body.clone()).is_err() {
             return Err(ApiError::invalid(
@@ -140,23 +221,41 @@ impl HttpApi {
             ));
         }
         let proving = receipts::backend(&request.headers, &self.backend)?;
-        let mut call = context(proving.as_ref().unwrap_or(&self.backend), request, account);
+        let mut call = context(proving.as_ref().unwrap_or(&self.backend), admitted.access(), request, account);
         call.timeout = deadline::limit(&request.headers, call.timeout)?;
         let mut is_replayed = false;
         let result = if route == Route::Query {
             call.read(body).await.map_err(ApiError::of_query)
         } else {
-            let key = idempotency::key(&request.headers).map_err(ApiError::invalid)?;
+            // Guests share their keys, so anybody could occupy the one that a provider is going to send.
+            let key = if route == Route::Webhook { Ok(None) } else { idempotency::key(&request.headers) };
+            let key = key.map_err(ApiError::invalid)?;
             let has_key = key.is_some();
             call.write(key, body, &mut is_replayed).await.map_err(|error| ApiError::of_write(error, has_key))
         };
         let mut response = match (proving, result) {
             (Some(backend), result) => receipts::response(result, backend.take_receipt()),
             (None, Ok(reply)) => response(StatusCode::OK, content_type(&reply), reply),
+            (None, Err(error)) if name.is_some() => error.into_chosen_response(),
             (None, Err(error)) => error.into_response(),
         };
         idempotency::mark(response.headers_mut(), is_replayed);
         Ok(response)
+    }
+
+    async fn subscribe(&self, admitted: Admitted<'_>, body: Body) -> Result<Response<Body>, ApiError> {
+        let Admitted { request, name, account, .. } = admitted;
+        let (body, _charge) = body::read(&request.headers, body, account).await?;
+        let (ids, queries) = subscribe::parse(name, &body)?;
+        let (share, revoked) = match &admitted.visitor {
+            Some(visitor) => {
+                routes::check_any(&self.backend).await?;
+                (self.web.subscribe(visitor, queries.len()), self.web.revoked(&request.headers))
+            }
+            None => (Share::of_stream(), Box::pin(std::future::pending()) as BoxFuture<'static, ApiError>),
+        };
+        let news = self.live.subscribe(admitted.access(), account, &share, queries).map_err(ApiError::of_query)?;
+        Ok(subscribe::response(ids, news, revoked))
     }
 
     /// Reports the field `ready` of the status as a status code, which is all that most load balancers look at.
@@ -165,7 +264,9 @@ impl HttpApi {
             Backend::Replica(ingress) => ingress.readiness(access)?.1,
             Backend::Gateway(gateway) => gateway.machine_status().await.err(),
         };
-        match problem {
+        // The reason may name keys and addresses.
+        match problem.map(|it| if self.audience == Audience::Web { "this server is not ready".to_owned() } else { it })
+        {
             Some(problem) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", problem)),
             None => Ok(json_response(StatusCode::OK, &json!({ "ready": true }))),
         }
@@ -204,9 +305,8 @@ impl HttpApi {
     }
 }
 
-fn context<'a>(backend: &'a Backend, request: &'a Parts, account: &'a Account) -> Context<'a> {
-    let (access, request_id) = (Access::of(&request.extensions), metadata::request_id(&request.headers));
-    Context { backend, access, account, timeout: timeout_of(0), request_id }
+fn context<'a>(backend: &'a Backend, access: &'a Access, request: &'a Parts, account: &'a Account) -> Context<'a> {
+    Context { backend, access, account, timeout: timeout_of(0), request_id: metadata::request_id(&request.headers) }
 }
 
 fn machine_json(machine: &MachineStatus) -> Value {
@@ -221,9 +321,13 @@ fn machine_json(machine: &MachineStatus) -> Value {
     })
 }
 
-fn wrong_route(status: StatusCode, code: &'static str, problem: &str) -> ApiError {
-    let routes = ROUTES.map(|(method, path, _)| format!("{method} {path}")).join(", ");
-    ApiError::new(status, code, format!("{problem}; the routes are {routes}, POST {CALL}/ROUTE, POST {QUERY}/ROUTE"))
+fn wrong_route(known: &[(Method, &str, Route)], status: StatusCode, code: &'static str, problem: &str) -> ApiError {
+    let routes = known.iter().map(|(method, path, route)| match route {
+        Route::Call | Route::Query | Route::Subscribe => format!("{method} {path}, {method} {path}/ROUTE"),
+        Route::Webhook => format!("{method} {path}/ROUTE"),
+        _ => format!("{method} {path}"),
+    });
+    ApiError::new(status, code, format!("{problem}; the routes are {}", routes.collect::<Vec<_>>().join(", ")))
 }
 
 /// Returns the media type of a reply. A state machine does not declare one.

@@ -1,19 +1,23 @@
-//! The paths `/v1/call/ROUTE` and `/v1/query/ROUTE`, which pass `{"ROUTE":BODY}` to the state machine.
+//! The paths that end in the name of a route, and pass `{"ROUTE":BODY}` to the state machine.
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
-use lockstep_replica_port::http::ApiError;
+use lockstep_replica_port::http::{ApiError, SUBSCRIBE};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use super::{CALL, QUERY};
+use super::{CALL, QUERY, WEBHOOK};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Splits the segment that names a route off a path.
 pub(super) fn split(path: &str) -> (&str, Option<&str>) {
     match path.rsplit_once('/') {
-        Some((base @ (CALL | QUERY), segment)) if is_addressable(segment) => (base, Some(segment)),
+        Some((base @ (CALL | QUERY | SUBSCRIBE | WEBHOOK), segment)) if is_addressable(segment) => {
+            (base, Some(segment))
+        }
         _ => (path, None),
     }
 }
@@ -31,14 +35,22 @@ fn is_addressable(name: &str) -> bool {
 /// Returns the request for a route. The body is checked, so that it cannot name a second route behind a proxy that
 /// authorizes by path. It is not encoded again, which could change its numbers.
 pub(super) fn request(segment: &str, body: &[u8]) -> Result<Bytes, ApiError> {
-    let name = percent_decode_str(segment).decode_utf8();
-    let name = name.map_err(|_| ApiError::invalid("the route's name is not UTF-8"))?;
-    let body = str::from_utf8(body).map_err(|_| ApiError::invalid("the body must be JSON in UTF-8"))?;
-    let body = body.strip_prefix('\u{feff}').unwrap_or(body);
+    let (name, body) = (name(segment)?, text(body)?);
     let body = if body.trim_ascii().is_empty() { "{}" } else { body };
     serde_json::from_str::<IgnoredAny>(body)
         .map_err(|error| ApiError::invalid(format!("the body must be one JSON value: {error}")))?;
     Ok(["{", &Value::from(name).to_string(), ":", body, "}"].concat().into())
+}
+
+/// Returns the name of the route in a segment of a path.
+pub(super) fn name(segment: &str) -> Result<Cow<'_, str>, ApiError> {
+    percent_decode_str(segment).decode_utf8().map_err(|_| ApiError::invalid("the route's name is not UTF-8"))
+}
+
+/// Returns the text of a body that must be JSON.
+pub(super) fn text(body: &[u8]) -> Result<&str, ApiError> {
+    let body = str::from_utf8(body).map_err(|_| ApiError::invalid("the body must be JSON in UTF-8"))?;
+    Ok(body.strip_prefix('\u{feff}').unwrap_or(body))
 }
 
 #[cfg(test)]

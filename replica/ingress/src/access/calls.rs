@@ -46,13 +46,13 @@ fn row(path: &str) -> Option<Need> {
     Some(match path.strip_prefix('/')?.split_once('/')? {
         ("lockstep.v1.KeyValue", "Put" | "Delete" | "CompareAndSet")
         | ("lockstep.v1.Machine", "Call")
-        | ("v1", "call") => Need::Role(Write),
+        | ("v1", "call" | "webhook") => Need::Role(Write),
 
         // A transaction or a request to `Client` needs the role write only if it can write.
         ("lockstep.v1.KeyValue", "Get" | "Scan" | "Transaction")
         | ("lockstep.v1.Client", "Exchange" | "Call")
         | ("lockstep.v1.Machine", "Query")
-        | ("v1", "query")
+        | ("v1", "query" | "subscribe")
         | ("lockstep.v1.Byzantine", "GetEpochs")
         | (
             "grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection",

@@ -24,6 +24,12 @@ pub enum Denial {
     /// The caller has no role.
     #[error("without a certificate that has a role, a client may use only etcd's API")]
     Guest,
+    /// A user or a guest asks for more than a route.
+    #[error("users and guests can reach only the routes that the state machine opens to them")]
+    Visitor,
+    /// A gateway's client tries to speak for a visitor.
+    #[error("only the web port of a gateway can vouch for a user or a guest")]
+    Vouching,
     /// The role is too low.
     #[error("the certificate has the role {has}, and this call needs the role {needs}")]
     Role {

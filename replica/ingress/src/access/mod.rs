@@ -10,7 +10,8 @@
 //! | [`status`] | Which parts of the status a certificate may see |
 //!
 //! The client port [attaches](Access::attach) the caller's [`Access`] to each request. A caller without a certificate
-//! has no role. It may make every call, and the admin token guards the admin calls.
+//! has no role. It may make every call, and the admin token guards the admin calls. The HTTP API replaces the access of
+//! a user or a guest with that of a [visitor](Access::visitor), whose calls and queries the executor checks.
 
 mod calls;
 mod denial;
@@ -49,7 +50,15 @@ static IS_ADMIN: HeaderName = HeaderName::from_static("lockstep-certificate-is-a
 
 /// What the caller of a request may do.
 #[derive(Clone)]
-pub struct Access(Option<Holder>);
+pub struct Access(Option<Holder>, Option<Visitor>);
+
+/// A user or a guest.
+#[derive(Clone)]
+struct Visitor {
+    caller: Caller,
+    /// Tells it from other visitors, even from the guests behind the same proxy.
+    number: u32,
+}
 
 /// A caller that uses TLS.
 #[derive(Clone)]
@@ -60,7 +69,12 @@ struct Holder {
 
 impl Access {
     /// The access of a caller without a certificate, and of this replica itself.
-    pub(crate) const UNRESTRICTED: &Access = &Access(None);
+    pub(crate) const UNRESTRICTED: &Access = &Access(None, None);
+
+    /// Returns the access of a user or a guest, which reaches nothing but the machine's open routes.
+    pub fn visitor(caller: Caller, number: u32) -> Self {
+        Access(None, Some(Visitor { caller, number }))
+    }
 
     /// Records the caller's certificate, or the lack of one, in a request.
     pub fn attach<B>(ingress: &Arc<Ingress>, identity: Option<&Arc<Certified>>, request: &mut Request<B>) {
@@ -70,7 +84,7 @@ impl Access {
         if holder.grant().is_some_and(|grant| grant.role() == Role::Admin) {
             request.headers_mut().insert(&IS_ADMIN, HeaderValue::from_static("true"));
         }
-        request.extensions_mut().insert(Access(Some(holder)));
+        request.extensions_mut().insert(Access(Some(holder), None));
     }
 
     /// Returns the access that is attached to a request.
@@ -87,6 +101,7 @@ impl Access {
     /// Checks that the caller may call a gRPC method or an HTTP route, whatever the request's content.
     pub fn admit(&self, ingress: &Ingress, path: &str) -> Result<(), Denial> {
         match &self.0 {
+            _ if self.1.is_some() => Err(Denial::Visitor),
             Some(holder) if holder.is_guest() && calls::is_etcd(path) => Ok(()),
             Some(holder) => holder.counted(holder.check(calls::need(path))),
             // Every replica can read the token, so a faulty one could otherwise give a new replica a false genesis.
@@ -116,12 +131,15 @@ impl Access {
     }
 
     fn require(&self, need: Need) -> Result<(), Denial> {
+        if self.1.is_some() {
+            return Err(Denial::Visitor);
+        }
         self.0.as_ref().map_or(Ok(()), |holder| holder.counted(holder.check(need)))
     }
 
-    /// Returns the holder of the certificate, if there is one.
+    /// Returns the holder of the certificate or the visitor, if there is one.
     pub(super) fn caller(&self) -> Option<&Caller> {
-        self.0.as_ref().map(|holder| &holder.certified.caller)
+        self.0.as_ref().map(|holder| &holder.certified.caller).or(self.1.as_ref().map(|visitor| &visitor.caller))
     }
 
     /// Adds the caller and the source to an operation, as far as the service has a use for them.
@@ -137,21 +155,22 @@ impl Access {
 
     fn source(&self, account: &Account) -> Source {
         let mut hasher = DefaultHasher::new();
-        match self.caller() {
-            Some(caller) => caller.hash(&mut hasher),
-            None => account.address().hash(&mut hasher),
+        match (&self.1, self.caller()) {
+            (Some(visitor), _) => visitor.number.hash(&mut hasher),
+            (None, Some(caller)) => caller.hash(&mut hasher),
+            (None, None) => account.address().hash(&mut hasher),
         }
         Source { client: hasher.finish() as u32, connection: account.number() }
     }
 
-    /// Only a user's machine has a use for the caller.
+    /// Only a user's machine has a use for the holder of a certificate.
     #[inline]
     fn with_caller(&self, operation: Operation) -> Operation {
-        let runs_code = |holder: &&Holder| holder.ingress.running().is_some_and(|it| it.runs_code());
-        let Some(Holder { certified, .. }) = self.0.as_ref().filter(runs_code) else { return operation };
+        let is_needed = self.0.as_ref().is_none_or(|holder| holder.ingress.running().is_some_and(|it| it.runs_code()));
+        let Some(caller) = self.caller().filter(|_| is_needed) else { return operation };
         match operation {
-            Operation::Command(command) => Operation::Command(certified.caller.wrap(command)),
-            Operation::Read(query) => Operation::ReadAs(Box::new((certified.caller.clone(), query))),
+            Operation::Command(command) => Operation::Command(caller.wrap(command)),
+            Operation::Read(query) => Operation::ReadAs(Box::new((caller.clone(), query))),
             operation => operation,
         }
     }

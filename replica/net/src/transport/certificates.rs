@@ -155,6 +155,18 @@ impl Tls {
         Err(io::Error::other(reason))
     }
 
+    /// Accepts a connection to the web port, with TLS if its first byte asks for that. It proves no identity.
+    pub async fn accept_visitor(&self, mut connection: Connection) -> io::Result<Secured<Connection>> {
+        if connection.peek().await?[0] != HANDSHAKE_BYTE {
+            return Ok(Secured::Plain(connection));
+        }
+        let acceptor = TlsAcceptor::from(self.certificates.current().web_server_config());
+        let handshake = acceptor.accept(BufReader::with_capacity(CLIENT_BUFFER_BYTES, connection));
+        let mut stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+        stream.get_mut().1.set_buffer_limit(Some(CLIENT_BUFFER_BYTES));
+        Ok(Secured::Tls(Box::new(stream.into()), Proof::Nothing(Arc::new(Certified::anonymous()))))
+    }
+
     async fn handshake(&self, port: Port, connection: Connection) -> io::Result<Secured<Connection>> {
         let (material, address) = (self.certificates.current(), connection.address());
         let capacity = if port == Port::Clients { CLIENT_BUFFER_BYTES } else { READ_BUFFER_BYTES };

@@ -1,6 +1,6 @@
 //! The errors of the HTTP API: their status codes and their JSON form.
 
-use axum::http::header::RETRY_AFTER;
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, Response, StatusCode};
 use lockstep_replica_ingress::access::Denial;
 use lockstep_replica_ingress::call::CallError;
@@ -13,7 +13,7 @@ use lockstep_wire::v1::refusal::Reason;
 use serde_json::{Value, json};
 use tonic::body::Body;
 
-use super::{insert_bytes, json_response};
+use super::{JSON, insert_bytes, json_response, response};
 use crate::deadline::DeadlineError;
 
 /// An error response.
@@ -32,6 +32,11 @@ impl ApiError {
     /// Returns the error for a malformed request.
     pub fn invalid(message: impl ToString) -> Self {
         ApiError::new(StatusCode::BAD_REQUEST, "invalid_request", message)
+    }
+
+    /// Returns the error for a request that needs a valid token.
+    pub fn unauthenticated(message: impl ToString) -> Self {
+        ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated", message)
     }
 
     pub(crate) fn overloaded(message: impl ToString) -> Self {
@@ -81,11 +86,32 @@ impl ApiError {
     /// Returns the response that reports this error.
     pub fn into_response(self) -> Response<Body> {
         let mut response = json_response(self.status, &self.json);
-        if self.status == StatusCode::SERVICE_UNAVAILABLE {
-            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-        }
+        let (name, value) = match self.status {
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => (RETRY_AFTER, "1"),
+            StatusCode::UNAUTHORIZED => (WWW_AUTHENTICATE, "Bearer"),
+            _ => return response,
+        };
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
         response
     }
+
+    /// Like [`Self::into_response`], but a rejection has the status and the body that the machine has chosen. Released
+    /// client libraries would take that for the response of a proxy, so only the paths of routes use it.
+    pub fn into_chosen_response(self) -> Response<Body> {
+        let status = self.json["status"].as_u64().and_then(|status| StatusCode::from_u16(status as u16).ok());
+        let (Some(status), Some(body)) = (status, self.json["detail"].as_str()) else { return self.into_response() };
+        let mut response = response(status, JSON, body.to_owned().into());
+        response.headers_mut().insert("lockstep-error", HeaderValue::from_static("rejected"));
+        response
+    }
+}
+
+/// Returns the status and the JSON in a rejection that has the form which `machine.wit` gives for them.
+fn chosen(detail: &[u8]) -> Option<(u16, &str)> {
+    let (status, rest) = str::from_utf8(detail).ok()?.strip_prefix(r#"{"lockstep.status":"#)?.split_at_checked(3)?;
+    let status = status.parse().ok().filter(|status| (400..500).contains(status))?;
+    let body = rest.strip_prefix(r#","body":"#)?.strip_suffix('}')?;
+    serde_json::from_str::<serde::de::IgnoredAny>(body).ok().map(|_| (status, body))
 }
 
 impl From<DeadlineError> for ApiError {
@@ -100,13 +126,16 @@ impl From<Failure> for ApiError {
     fn from(Failure { code, detail }: Failure) -> Self {
         let status = match code {
             FailureCode::Rejected => StatusCode::UNPROCESSABLE_ENTITY,
-            FailureCode::NotAuthorized => StatusCode::FORBIDDEN,
+            FailureCode::NotAuthorized | FailureCode::PermissionDenied => StatusCode::FORBIDDEN,
             FailureCode::KeyReused => StatusCode::CONFLICT,
             FailureCode::QuotaExceeded | FailureCode::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
             FailureCode::Busy | FailureCode::NoCode => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let mut error = ApiError::new(status, code.name(), code.description());
+        if let Some((status, body)) = chosen(&detail).filter(|_| code == FailureCode::Rejected) {
+            return error.with("status", status).with("detail", body);
+        }
         if !detail.is_empty() {
             insert_bytes(&mut error.json, "detail", &detail);
         }

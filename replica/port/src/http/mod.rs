@@ -7,19 +7,21 @@ mod methods;
 mod origin;
 mod path;
 
+use std::convert::Infallible;
+
 use axum::http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
+use futures::{Stream, StreamExt};
 use http_body_util::Full;
-use lockstep_replica_ingress::watch::WatchError;
 use serde_json::Value;
 use tonic::body::Body;
 
 pub use error::ApiError;
 pub use methods::{allow, options, reads_health, serves};
-pub use origin::check as check_origin;
+pub use origin::{check as check_origin, host, is_from_other_site};
 pub(crate) use path::{normalize, redirect};
 
 use crate::metadata;
@@ -34,6 +36,8 @@ pub const STATUS: &str = "/v1/status";
 pub const READY: &str = "/v1/ready";
 /// The path of its events.
 pub const EVENTS: &str = "/v1/events";
+/// The path of its live queries.
+pub const SUBSCRIBE: &str = "/v1/subscribe";
 
 /// Returns whether a path of the HTTP API only reports the replica's health. HAProxy checks `/` by default.
 pub(crate) fn is_status(path: &str) -> bool {
@@ -117,6 +121,15 @@ pub fn insert_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
 }
 
 /// Returns the server-sent event that ends a stream.
-pub fn error_event(error: WatchError) -> String {
-    format!("event: error\ndata: {}\n\n", ApiError::from(error).json())
+pub fn error_event(error: impl Into<ApiError>) -> String {
+    format!("event: error\ndata: {}\n\n", error.into().json())
+}
+
+/// Returns a response that consists of server-sent events.
+pub fn event_stream(texts: impl Stream<Item = String> + Send + 'static) -> Response<Body> {
+    let mut response = Response::new(Body::new(axum::body::Body::from_stream(texts.map(Ok::<_, Infallible>))));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+    // nginx would otherwise hold events back.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
 }

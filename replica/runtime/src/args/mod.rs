@@ -64,6 +64,16 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_METRICS_LISTEN", value_name = "ADDRESS", default_value_t = any(limits::METRICS_PORT))]
     pub metrics_listen: SocketAddr,
 
+    /// Address on which to serve users, guests and webhooks, such as 0.0.0.0:7403. They reach only the routes that the
+    /// state machine opens to them [default: none]
+    #[arg(long, env = "LOCKSTEP_WEB_LISTEN", value_name = "ADDRESS")]
+    pub web_listen: Option<SocketAddr>,
+
+    /// JSON file with the allowed origins, and the issuers of users' tokens with their keys. A new version takes effect
+    /// without a restart
+    #[arg(long, env = "LOCKSTEP_WEB_CONFIG", value_name = "FILE")]
+    pub web_config: Option<PathBuf>,
+
     /// Peer addresses of the members, in any order; may include this replica. Names are resolved periodically, and the
     /// replica connects to every resolved address. It learns further addresses from peers that connect to it
     #[arg(long, env = "LOCKSTEP_PEERS", value_name = "HOST:PORT,...", value_delimiter = ',')]
@@ -270,6 +280,8 @@ impl Default for Args {
             client_listen: any(limits::CLIENT_PORT),
             peer_listen: any(limits::PEER_PORT),
             metrics_listen: any(limits::METRICS_PORT),
+            web_listen: None,
+            web_config: None,
             peers: Vec::new(),
             advertise_client: None,
             advertise_peer: None,
@@ -355,6 +367,10 @@ impl Args {
         if self.tls_dir.is_none() && (self.etcd_client_certificate_optional || self.etcd_common_name_users) {
             let options = "--etcd-client-certificate-optional and --etcd-common-name-users";
             return invalid(options, "need certificates; set --tls-dir".to_owned());
+        }
+        if self.is_byzantine() && (self.web_listen.is_some() || self.web_config.is_some()) {
+            let reason = "belong to `lockstep gateway` in the Byzantine model".to_owned();
+            return invalid("--web-listen and --web-config", reason);
         }
         if let Err(reason) = log_filter(&self.log_level) {
             return invalid("--log-level", reason);

@@ -1,9 +1,11 @@
-//! Lets other threads read the applied state without a read index, and tells them its height and whether
-//! etcd's clients must log in.
+//! Lets other threads read the applied state without a read index, and tells them its height, what has changed,
+//! and whether etcd's clients must log in.
 
+use lockstep_engine::AppliedBlock;
 use lockstep_etcd::View;
 use lockstep_etcd::auth::Settings;
 use lockstep_machine::Executor;
+use lockstep_replica_ingress::live::Changes;
 use lockstep_replica_ingress::replica::Inspection;
 use lockstep_types::Height;
 use tokio::sync::watch;
@@ -13,12 +15,19 @@ pub(crate) struct Inspector {
     waiting: Vec<Inspection>,
     applied: watch::Sender<Height>,
     etcd_auth: watch::Sender<Settings>,
+    pub(super) changes: Changes,
     is_etcd: bool,
 }
 
 impl Inspector {
     pub fn new(is_etcd: bool) -> Self {
-        Inspector { waiting: Vec::new(), applied: Default::default(), etcd_auth: Default::default(), is_etcd }
+        Inspector {
+            waiting: Vec::new(),
+            applied: Default::default(),
+            etcd_auth: Default::default(),
+            changes: Changes::default(),
+            is_etcd,
+        }
     }
 
     pub fn subscribe(&self) -> (watch::Receiver<Height>, watch::Receiver<Settings>) {
@@ -29,12 +38,17 @@ impl Inspector {
         self.waiting.push(inspection);
     }
 
+    pub(super) fn observe_blocks(&self, blocks: &[AppliedBlock]) {
+        blocks.iter().for_each(|applied| self.changes.record(applied.block.height, &applied.changed));
+    }
+
     /// Publishes the height of the state, and runs the waiting reads on it.
     pub fn serve(&mut self, state: Option<&Executor>) {
         if let Some(state) = state.filter(|state| state.applied() != *self.applied.borrow()) {
             if self.is_etcd {
                 self.etcd_auth.send_replace(View::Live(state.store()).auth());
             }
+            self.changes.observe(state.applied());
             self.applied.send_replace(state.applied());
         }
         self.waiting.drain(..).for_each(|inspection| inspection(state));

@@ -129,7 +129,8 @@ pub(crate) fn start(parts: CoreParts, runtime: &Handle) -> io::Result<(CoreHandl
     let (applied, etcd_auth) = inspector.subscribe();
     let essentials = Arc::new(Essentials::default());
     essentials.set_standing(status.borrow().standing);
-    let published = Published { summary, views, applied, etcd_auth, essentials: Arc::clone(&essentials) };
+    let changes = inspector.changes.clone();
+    let published = Published { summary, views, applied, etcd_auth, changes, essentials: Arc::clone(&essentials) };
     let (handle, queues) =
         queues::queues(max_queued_bytes, clients.batches, status, published, Arc::clone(&last_iteration));
     machine.last_timer_failure = handle.timer_failure.clone();
@@ -426,6 +427,7 @@ impl<D: Disk> Core<D> {
         }
         self.tasks.run(task, reads);
         self.machine.observe_blocks(now, &applied);
+        self.inspector.observe_blocks(&applied);
         // A caller may read the view as soon as it has its reply.
         if let Some(view) = view {
             self.peers.raise_level(view.status().feature_level);

@@ -40,6 +40,8 @@ pub struct ClientSide {
     pub tls: Option<Arc<Tls>>,
     /// The client port.
     pub clients: TcpListener,
+    /// The web port, if the replica has one.
+    pub web: Option<TcpListener>,
     /// The metrics port.
     pub metrics: TcpListener,
 }
@@ -74,6 +76,10 @@ async fn open(args: Args) -> Result<(Runtime, ClientSide), RunError> {
     let metrics = Arc::new(Metrics::new());
     let tls = start_tls(&args, &metrics)?;
     let clients = bind("clients", args.client_listen, "--client-listen").await?;
+    let web = match args.web_listen {
+        Some(address) => Some(bind("users", address, "--web-listen").await?),
+        None => None,
+    };
     let core_runtime = core::runtime().map_err(system("start a thread"))?;
     // A socket is tied to the runtime that opened it, so the core thread must open the peer port.
     let peers = core_runtime.spawn(bind("peers", args.peer_listen, "--peer-listen"));
@@ -96,7 +102,7 @@ async fn open(args: Args) -> Result<(Runtime, ClientSide), RunError> {
     let (process, endings) =
         Process::new(args, bound, (disk, key, startup_identity), metrics, tls, core_runtime, inlet);
     let ingress = Arc::new(host::ingress(&process, queue, token, client_limits));
-    let client_side = ClientSide { ingress, tls: process.tls.clone(), clients, metrics: metrics_listener };
+    let client_side = ClientSide { ingress, tls: process.tls.clone(), clients, web, metrics: metrics_listener };
     let peer_server = peer_port::start(&process, peers, client_limits.peer_connections);
     Ok((Runtime { process, endings, peer_server }, client_side))
 }

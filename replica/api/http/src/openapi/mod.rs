@@ -34,6 +34,7 @@ struct Route {
     description: Option<String>,
     request: Value,
     reply: Value,
+    access: Value,
 }
 
 /// Returns the document. Its version is a digest of the description, so it changes only with the routes.
@@ -54,10 +55,14 @@ pub(super) fn document(description: &[u8]) -> Result<Value, ApiError> {
             let (request, reply) = (content("application/octet-stream", bytes.clone()), content("*/*", bytes));
             document["paths"][base]["post"] = operation(base, verb, request, reply);
         }
-        for (name, Route { description, request, reply }) in routes {
+        for (name, Route { description, request, reply, access }) in routes {
             let Some(path) = named::path(base, &name) else { continue };
             let [request, reply] = [request, reply].map(|schema| content(JSON, known.convert(schema)));
             let mut operation = operation(base, &format!("{verb}_{}", identifier(&name)), request, reply);
+            if access == "users" {
+                operation["security"] = json!([{ "User": [] }]);
+                document["components"]["securitySchemes"]["User"] = json!({ "type": "http", "scheme": "bearer" });
+            }
             if let Some(description) = description {
                 operation["description"] = description.into();
             }

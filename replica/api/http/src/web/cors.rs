@@ -1,0 +1,48 @@
+//! Decides which pages may call the web port, and tells the browser (the Fetch standard's CORS protocol).
+//!
+//! A browser sends a form of any site without asking first, so a foreign origin is refused and not only left without
+//! headers. Nothing here allows credentials: a token is not a cookie, and only the page itself can attach it.
+
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS, ORIGIN, VARY,
+};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use lockstep_replica_port::http::{ApiError, host, is_from_other_site};
+
+use super::Web;
+
+const EXPOSED: &str = "idempotent-replayed, lockstep-error, lockstep-service, retry-after, x-request-id";
+
+/// Returns the origin of the page that has made a request, if a page has and it may.
+pub(crate) fn check<'a>(web: &Web, request: &'a Parts) -> Result<Option<&'a HeaderValue>, ApiError> {
+    let origin = request.headers.get(ORIGIN);
+    let is_allowed = match origin.map(|origin| origin.to_str().unwrap_or_default()) {
+        None => !is_from_other_site(request),
+        Some(origin) => is_own(request, origin) || web.settings().settings.allows_origin(origin),
+    };
+    let message = "the page's origin is not among the allowed origins of this service";
+    is_allowed.then_some(origin).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", message))
+}
+
+/// The browser knows best, because a proxy may have changed the host and always hides the scheme.
+fn is_own(request: &Parts, origin: &str) -> bool {
+    match request.headers.get("sec-fetch-site") {
+        Some(site) => site == "same-origin",
+        None => origin.split_once("://").is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host(request))),
+    }
+}
+
+/// Lets a page with an allowed origin read a response, or make the request that it asks about.
+pub(crate) fn allow(request: &Parts, origin: &HeaderValue, response: &mut HeaderMap) {
+    response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+    response.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
+    response.insert(VARY, HeaderValue::from_static("origin"));
+    if request.method == Method::OPTIONS {
+        response.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, OPTIONS"));
+        response.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
+        let wanted = request.headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+        response.extend(wanted.map(|names| (ACCESS_CONTROL_ALLOW_HEADERS, names)));
+    }
+}

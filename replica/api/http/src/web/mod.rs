@@ -1,0 +1,126 @@
+//! What the HTTP API needs in order to serve visitors, who are users and guests.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `cors` | The pages that may call the web port |
+//! | `file` | The settings, which change without a restart |
+//! | `rates` | The rate of each visitor, and its share of the live queries |
+//! | `routes` | The routes that a machine opens, and the request of a webhook |
+
+pub(crate) mod cors;
+mod file;
+mod rates;
+pub(crate) mod routes;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending};
+use lockstep_replica_ingress::access::Access;
+use lockstep_replica_ingress::live::Share;
+use lockstep_replica_net::budget::Account;
+use lockstep_replica_port::http::ApiError;
+use lockstep_types::{Caller, CallerRole, Digest};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use file::Loaded;
+use rates::Rates;
+
+/// The settings for visitors, and what they have used of them. By default, there are no issuers and no origins.
+#[derive(Debug, Default)]
+pub struct Web {
+    current: watch::Sender<Arc<Loaded>>,
+    rates: Rates,
+}
+
+/// A user or a guest whose request has been let in.
+pub(crate) struct Visitor {
+    pub access: Access,
+    pub role: CallerRole,
+    /// Stands for the user, or for the address of the guest.
+    id: Digest,
+}
+
+impl Web {
+    /// Reads the file with the settings, if there is one, and from then on follows its changes.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid. The message names the cause.
+    pub fn load(path: Option<PathBuf>) -> Result<Arc<Self>, String> {
+        let web = Arc::new(Web::default());
+        path.map_or(Ok(()), |path| file::follow(&web, path)).map(|()| web)
+    }
+
+    fn settings(&self) -> Arc<Loaded> {
+        Arc::clone(&self.current.borrow())
+    }
+
+    /// Returns whether a request to the client port is a user's. Without issuers, a token means nothing there.
+    pub(crate) fn is_from_user(&self, headers: &HeaderMap) -> bool {
+        bearer(headers).is_some() && !self.settings().settings.issuers.is_empty()
+    }
+
+    /// Returns the user with the request's token, or a guest if it has none, and counts the request against the rate.
+    pub(crate) fn visitor(&self, headers: &HeaderMap, account: &Account) -> Result<Visitor, ApiError> {
+        let Some(token) = bearer(headers) else { return self.guest(headers, account) };
+        let user = self.settings().verifier.verify(&token).map_err(ApiError::unauthenticated)?;
+        let caller = Caller::user(&user.issuer, &user.subject, &user.claims);
+        let caller = caller.ok_or_else(|| ApiError::unauthenticated("the token's name and claims are too large"))?;
+        self.admit(caller.digest(), caller)
+    }
+
+    /// Like [`Self::visitor`], whatever token the request has.
+    ///
+    /// A proxy appends its client's address to `X-Forwarded-For`. The id includes the address of the connection too, so a
+    /// client that forges the header cannot use up the rate of somebody who connects from elsewhere.
+    pub(crate) fn guest(&self, headers: &HeaderMap, account: &Account) -> Result<Visitor, ApiError> {
+        let forwarded = headers.get_all("x-forwarded-for").iter().next_back().and_then(|value| value.to_str().ok());
+        let client = forwarded.and_then(|list| list.rsplit(',').next()).and_then(rates::network);
+        let mut hasher = DefaultHasher::new();
+        (account.address().map(rates::network_of), client).hash(&mut hasher);
+        self.admit(Digest::of(&hasher.finish().to_le_bytes()), Caller::GUEST)
+    }
+
+    fn admit(&self, id: Digest, caller: Caller) -> Result<Visitor, ApiError> {
+        self.rates.admit(id, self.settings().settings.requests_per_second)?;
+        let number = u32::from_le_bytes(*id.as_bytes().first_chunk().expect("a digest has 32 bytes"));
+        Ok(Visitor { role: caller.role(), access: Access::visitor(caller, number), id })
+    }
+
+    /// Counts each further query of a stream as a request, and returns the visitor's share of the live queries.
+    pub(crate) fn subscribe(&self, visitor: &Visitor, queries: usize) -> Arc<Share> {
+        self.rates.subscribe(visitor.id, self.settings().settings.requests_per_second, queries as u32 - 1)
+    }
+
+    /// Returns a future that completes when a request's token stops being valid, for its age or under new settings.
+    pub(crate) fn revoked(&self, headers: &HeaderMap) -> BoxFuture<'static, ApiError> {
+        let (Some(token), mut current) = (bearer(headers), self.current.subscribe()) else { return pending().boxed() };
+        Box::pin(async move {
+            loop {
+                let loaded = Arc::clone(&current.borrow_and_update());
+                let left = match loaded.verifier.verify(&token) {
+                    Ok(user) => user.expires.duration_since(SystemTime::now()).unwrap_or_default(),
+                    Err(error) => return ApiError::unauthenticated(error),
+                };
+                if let Ok(Err(_)) = timeout(left, current.changed()).await {
+                    return ApiError::unauthenticated("the server has stopped checking tokens");
+                }
+            }
+        })
+    }
+}
+
+/// Returns the token of a request. Another scheme, such as the password of a proxy, is none.
+fn bearer(headers: &HeaderMap) -> Option<String> {
+    headers.get_all(AUTHORIZATION).iter().find_map(|value| {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        let (scheme, token) = value.split_once([' ', '\t']).unwrap_or((&value, ""));
+        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
+    })
+}

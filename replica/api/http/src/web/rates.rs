@@ -1,0 +1,114 @@
+//! Limits the requests of each visitor.
+//!
+//! A visitor has one time, which each request moves ahead by the interval of the rate. It is refused while that time is
+//! more than a burst ahead of the clock. An entry whose time has passed says nothing, and is dropped.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use lockstep_replica_ingress::live::Share;
+use lockstep_replica_port::http::ApiError;
+use lockstep_types::Digest;
+use tokio::time::Instant;
+
+/// A visitor may make the requests of this time at once.
+const BURST: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Rates(Mutex<HashMap<Digest, Entry>>);
+
+#[derive(Debug)]
+struct Entry {
+    paid_until: Instant,
+    share: Weak<Share>,
+}
+
+impl Rates {
+    pub fn admit(&self, id: Digest, per_second: u32) -> Result<(), ApiError> {
+        let (mut entries, now) = (self.lock(), Instant::now());
+        let entry = entry(&mut entries, id, now);
+        if entry.paid_until >= now + BURST {
+            let message = format!("this client has exceeded its rate of {per_second} requests a second");
+            return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, "rate_limited", message));
+        }
+        entry.paid_until = entry.paid_until.max(now) + interval(per_second);
+        Ok(())
+    }
+
+    /// Counts further requests, even beyond a burst, and returns the share that all the visitor's streams have.
+    pub fn subscribe(&self, id: Digest, per_second: u32, requests: u32) -> Arc<Share> {
+        let mut entries = self.lock();
+        let entry = entry(&mut entries, id, Instant::now());
+        entry.paid_until += interval(per_second) * requests;
+        let share = entry.share.upgrade().unwrap_or_else(Share::of_visitor);
+        entry.share = Arc::downgrade(&share);
+        share
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Digest, Entry>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn entry(entries: &mut HashMap<Digest, Entry>, id: Digest, now: Instant) -> &mut Entry {
+    if entries.len() == entries.capacity() {
+        entries.retain(|_, entry| entry.paid_until > now || entry.share.strong_count() > 0);
+        // The next sweep is then as many new visitors away as this one has kept.
+        entries.reserve(entries.len().max(64));
+    }
+    entries.entry(id).or_insert(Entry { paid_until: now, share: Weak::new() })
+}
+
+fn interval(per_second: u32) -> Duration {
+    Duration::from_secs(1) / per_second.max(1)
+}
+
+/// Returns the network of an entry of `X-Forwarded-For`. Some proxies add the port.
+pub(super) fn network(text: &str) -> Option<IpAddr> {
+    let text = text.trim();
+    text.parse().or_else(|_| text.parse().map(|address: SocketAddr| address.ip())).ok().map(network_of)
+}
+
+/// Returns the part of an address that its holder cannot change. A host with IPv6 chooses the second half.
+pub(super) fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_visitor_has_a_burst_and_then_its_rate() {
+        let rates = Rates::default();
+        let admitted = |name: &[u8]| (0..1000).take_while(|_| rates.admit(Digest::of(name), 10).is_ok()).count();
+        assert_eq!([admitted(b"ada"), admitted(b"ada"), admitted(b"bob")], [50, 0, 50]);
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert_eq!(admitted(b"ada"), 20);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_visitors_with_a_debt_or_a_stream_take_memory() {
+        let rates = Rates::default();
+        let share = rates.subscribe(Digest::ZERO, 10, 0);
+        for number in 0..10_000_u32 {
+            rates.admit(Digest::of(&number.to_le_bytes()), 10).unwrap();
+            tokio::time::advance(Duration::from_millis(10)).await;
+        }
+        assert!(rates.lock().capacity() < 256);
+        assert!(Arc::ptr_eq(&share, &rates.subscribe(Digest::ZERO, 10, 0)));
+    }
+
+    #[test]
+    fn guest_cannot_change_its_network() {
+        assert_eq!(network(" 2001:db8::1"), network("[2001:db8::2]:443"));
+        assert_eq!(network("::ffff:192.0.2.1"), network("192.0.2.1:50000"));
+        assert_ne!(network("192.0.2.1"), network("192.0.2.2"));
+    }
+}

@@ -1,0 +1,217 @@
+//! Wakes the live queries whose reads a block has changed.
+//!
+//! The core thread reports each applied block. A query runs on another thread, and asks to be woken only afterwards, so
+//! the last blocks are kept for it. Whenever it is unclear what has changed, the query is woken.
+//!
+//! Each query is filed under prefixes of what it has read. A write thus costs one lookup for each length of a prefix
+//! that is in use, however many queries wait.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use lockstep_machine::reads::{BOUND_BYTES_MAX, Changed, ReadSet};
+use lockstep_types::Height;
+use tokio::sync::oneshot;
+
+/// The size of the changes that are kept for running queries.
+const RECENT_BYTES_MAX: usize = 128 << 10;
+/// What a kept block counts for beside its places.
+const BLOCK_OVERHEAD: usize = 64;
+/// The comparisons with a query's reads that one block may cost the core thread. Further candidates are simply woken.
+const CHECKS_MAX: usize = 10_000;
+
+/// The changes of one replica's state. A clone shares them.
+#[derive(Clone, Default)]
+pub struct Changes(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    applied: Height,
+    /// `recent` has every change above this height.
+    floor: Height,
+    recent: VecDeque<(Height, Changed)>,
+    recent_bytes: usize,
+    /// Dropping a sender wakes its query.
+    waiting: HashMap<u64, (ReadSet, oneshot::Sender<()>)>,
+    /// The hash of each prefix, and the number of its query.
+    by_prefix: BTreeSet<(u64, u64)>,
+    /// The number of prefixes with each length.
+    lengths: Vec<u32>,
+    last_number: u64,
+}
+
+impl Changes {
+    /// Reports an applied block.
+    pub fn record(&self, height: Height, changed: &Changed) {
+        let mut state = self.lock();
+        if height != state.applied.next() || *changed == Changed::Everything {
+            return state.reset(height);
+        }
+        state.applied = height;
+        if *changed != Changed::NOTHING {
+            state.wake(changed);
+            state.keep(height, changed.clone());
+        }
+    }
+
+    /// Reports the height of the state, which differs from that of the last block if a snapshot has replaced it.
+    pub fn observe(&self, applied: Height) {
+        let mut state = self.lock();
+        if applied != state.applied {
+            state.reset(applied);
+        }
+    }
+
+    /// Returns a future that completes once a block above `height` may have changed what a query has read.
+    pub(super) fn after(&self, height: Height, reads: &ReadSet) -> impl Future<Output = ()> + Send + use<> {
+        let ((sender, woken), mut state) = (oneshot::channel(), self.lock());
+        state.last_number += 1;
+        let guard = Waiting(self.clone(), state.last_number);
+        let later = state.recent.iter().rev().take_while(|(changed_at, _)| *changed_at > height);
+        if height >= state.floor && !{ later }.any(|(_, changed)| changed.affects(reads)) {
+            state.insert(guard.1, reads, sender);
+        }
+        async move {
+            let _guard = guard;
+            let _ = woken.await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct Waiting(Changes, u64);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.lock().remove(self.1);
+    }
+}
+
+impl State {
+    fn reset(&mut self, height: Height) {
+        *self = State { applied: height, floor: height, last_number: self.last_number, ..State::default() };
+    }
+
+    fn keep(&mut self, height: Height, changed: Changed) {
+        self.recent_bytes += kept_bytes(&changed);
+        self.recent.push_back((height, changed));
+        while self.recent_bytes > RECENT_BYTES_MAX
+            && let Some((height, changed)) = self.recent.pop_front()
+        {
+            (self.floor, self.recent_bytes) = (height, self.recent_bytes - kept_bytes(&changed));
+        }
+    }
+
+    fn wake(&mut self, changed: &Changed) {
+        let (mut checks, mut woken) = (0, Vec::new());
+        for place in changed.places().into_iter().flatten() {
+            if self.waiting.is_empty() {
+                return;
+            }
+            for (hash, _) in hashes(place).zip(&self.lengths).filter(|(_, count)| **count > 0) {
+                for (_, number) in self.by_prefix.range((hash, 0)..=(hash, u64::MAX)) {
+                    checks += 1;
+                    if checks > CHECKS_MAX || self.waiting[number].0.contains(place) {
+                        woken.push(*number);
+                    }
+                }
+            }
+            woken.drain(..).for_each(|number| self.remove(number));
+        }
+    }
+
+    fn insert(&mut self, number: u64, reads: &ReadSet, sender: oneshot::Sender<()>) {
+        self.lengths.resize(BOUND_BYTES_MAX + 1, 0);
+        for prefix in reads.prefixes() {
+            self.by_prefix.insert((hash(prefix), number));
+            self.lengths[prefix.len()] += 1;
+        }
+        self.waiting.insert(number, (reads.clone(), sender));
+    }
+
+    fn remove(&mut self, number: u64) {
+        let Some((reads, _)) = self.waiting.remove(&number) else { return };
+        for prefix in reads.prefixes() {
+            self.by_prefix.remove(&(hash(prefix), number));
+            self.lengths[prefix.len()] -= 1;
+        }
+    }
+}
+
+fn kept_bytes(changed: &Changed) -> usize {
+    BLOCK_OVERHEAD + if let Changed::Places(places) = changed { places.len() } else { 0 }
+}
+
+/// Iterates over the FNV-1a hashes of all prefixes, from the empty one. A collision costs only a comparison.
+fn hashes(place: &[u8]) -> impl Iterator<Item = u64> {
+    let mut bytes = place.iter();
+    let next = move |hash: &u64| bytes.next().map(|byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
+    std::iter::successors(Some(0xcbf2_9ce4_8422_2325), next)
+}
+
+fn hash(prefix: &[u8]) -> u64 {
+    hashes(prefix).last().expect("even an empty prefix has a hash")
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures::FutureExt;
+    use lockstep_machine::reads::Traced;
+    use lockstep_types::Outcome;
+    use lockstep_types::codec::Writer;
+
+    use super::*;
+
+    fn reads(start: &str, end: &str) -> ReadSet {
+        let (spans, result) =
+            (Writer::encode(|out| out.bytes(start.as_bytes()).bytes(end.as_bytes())), Ok(Bytes::new()));
+        let traced = Writer::encode(|out| out.u64(0).bytes(&spans).u8(0).raw(&Outcome::from(result).encode()));
+        Traced::decode(&traced).unwrap().reads
+    }
+
+    fn write(changes: &Changes, height: u64, place: &str) {
+        changes.record(Height::new(height), &Changed::Places(Writer::encode(|out| out.bytes(place.as_bytes()))));
+    }
+
+    #[test]
+    fn only_a_change_of_what_was_read_wakes_a_query() {
+        let changes = Changes::default();
+        let mut waits = [("a/", "a0"), ("a/1", "a/5"), ("b", "d")]
+            .map(|(start, end)| changes.after(Height::ZERO, &reads(start, end)).boxed().shared());
+        for (height, (place, expected)) in
+            (1..).zip([("a", [false; 3]), ("a/5", [true, false, false]), ("c", [true, false, true])])
+        {
+            write(&changes, height, place);
+            assert_eq!(waits.each_mut().map(|wait| wait.clone().now_or_never().is_some()), expected, "{place}");
+        }
+        drop(waits);
+        let state = changes.lock();
+        assert!(state.by_prefix.is_empty() && state.lengths.iter().all(|count| *count == 0));
+    }
+
+    #[test]
+    fn change_during_a_query_or_a_doubt_wakes_it() {
+        let changes = Changes::default();
+        let is_woken = |height| changes.after(Height::new(height), &reads("a", "b")).now_or_never().is_some();
+        write(&changes, 1, "a");
+        write(&changes, 2, "z");
+        assert_eq!([0, 1, 2].map(is_woken), [true, false, false]);
+        write(&changes, 3, &"z".repeat(RECENT_BYTES_MAX));
+        assert_eq!([2, 3].map(is_woken), [true, false]);
+
+        let doubts: [&dyn Fn(); 3] =
+            [&|| changes.record(Height::new(4), &Changed::Everything), &|| changes.observe(Height::new(9)), &|| {
+                write(&changes, 2, "z")
+            }];
+        for doubt in doubts {
+            let height = changes.lock().applied;
+            let wait = changes.after(height, &reads("a", "b"));
+            doubt();
+            assert!(wait.now_or_never().is_some());
+        }
+    }
+}
