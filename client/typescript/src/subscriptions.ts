@@ -14,9 +14,6 @@ const ID_BYTES_MAX = 24;
 const STREAM_MS_MIN = 100;
 /** The pause after a failure that retries have not overcome. */
 const FAILURE_PAUSE_MS = 5000;
-/** The codes of a failed query that do not come from the machine. */
-const REFUSED = /^(unauthenticated|permission_denied|not_authorized|invalid_request|request_too_large)$/;
-const UNAVAILABLE = /^(busy|overloaded|rate_limited|no_code|no_leader|unavailable|deadline|leader_lost)$/;
 
 interface Subscription {
   request: string;
@@ -25,6 +22,8 @@ interface Subscription {
   onError(error: Error): void;
   /** The text of the latest result or error, which is not delivered twice in a row. */
   latest?: string;
+  /** The end of the first stream that has failed since the latest result. */
+  staleSince?: number;
 }
 
 interface Stream {
@@ -91,11 +90,7 @@ export class Subscriptions {
         await this.#follow(await this.#open(signal), signal);
       } catch (cause) {
         const error = cause instanceof Error ? cause : new Error(String(cause));
-        // The message of an outage changes with the endpoint.
-        const text = error instanceof UnavailableError ? error.name : String(error);
-        for (const [id, subscription] of [...this.#all]) {
-          if (!signal.aborted) this.#deliver(id, text, () => subscription.onError(error));
-        }
+        for (const id of [...this.#all.keys()]) if (!signal.aborted) this.#report(id, error);
         await sleep(error instanceof UnavailableError && !error.untrusted ? PAUSE_MS_MAX : FAILURE_PAUSE_MS, signal);
       }
     }
@@ -116,41 +111,56 @@ export class Subscriptions {
     if (signal.aborted) return drop(stream);
     this.#stream = stream;
     if (this.#hasChanged) this.#change();
-    let hasExpired = false;
+    let failure = Failure.of(new Error("the stream has ended"));
     try {
       for await (const { event, data } of messagesOf(stream.response)) {
         if (stream.isReplaced) break;
         if (!data) continue;
         const fields = parseJson<Record<string, unknown>>(data);
         if (event === "error") {
-          hasExpired = fields.code === "unauthenticated";
+          failure = new Failure(0, fields);
           break;
         }
-        if (!event) this.#deliver(String(fields.id), data, (subscription) => notify(subscription, fields));
+        const subscription = event ? undefined : this.#all.get(String(fields.id));
+        if (!subscription) continue;
+        subscription.staleSince = undefined;
+        deliver(subscription, data, () => notify(subscription, fields));
       }
-    } catch {
-      // The next stream gets the error again if it lasts.
+    } catch (error) {
+      failure = Failure.of(error);
     }
     clearTimeout(stream.replacement);
     if (this.#stream === stream) this.#stream = undefined;
     if (stream.isReplaced) return;
-    if (hasExpired) this.rotation.credentials?.refuse(stream.authorization);
+    // Streams that open and then fail must not hide an outage.
+    for (const [id, subscription] of [...this.#all]) {
+      subscription.staleSince ??= performance.now();
+      if (performance.now() - subscription.staleSince < this.rotation.timeoutMs) continue;
+      this.#report(id, new UnavailableError(`${stream.endpoint.url}: ${failure.message}`));
+    }
+    if (failure.code === "unauthenticated") this.rotation.credentials?.refuse(stream.authorization);
     else this.rotation.leave(stream.endpoint);
     await sleep(PAUSE_MS_MAX, signal);
   }
 
-  #deliver(id: string, text: string, callBack: (subscription: Subscription) => void): void {
+  #report(id: string, error: Error): void {
     const subscription = this.#all.get(id);
-    if (!subscription || subscription.latest === text) return;
-    subscription.latest = text;
-    try {
-      callBack(subscription);
-    } catch (error) {
-      // The platform reports it as uncaught, and the other subscriptions go on.
-      queueMicrotask(() => {
-        throw error;
-      });
-    }
+    // The message of an outage changes with the endpoint.
+    const text = error instanceof UnavailableError ? error.name : String(error);
+    if (subscription) deliver(subscription, text, () => subscription.onError(error));
+  }
+}
+
+function deliver(subscription: Subscription, text: string, callBack: () => void): void {
+  if (subscription.latest === text) return;
+  subscription.latest = text;
+  try {
+    callBack();
+  } catch (error) {
+    // The platform reports it as uncaught, and the other subscriptions go on.
+    queueMicrotask(() => {
+      throw error;
+    });
   }
 }
 
@@ -166,6 +176,9 @@ function notify({ onResult, onError }: Subscription, fields: Record<string, unkn
 }
 
 function errorOf(failure: Failure): Error {
-  if (REFUSED.test(failure.code)) return new RefusedError(failure.code, failure.message);
-  return UNAVAILABLE.test(failure.code) ? new UnavailableError(failure.message) : failure.toMachineError();
+  // These codes do not come from the machine, and a query gets status 403 or 503 for them.
+  if (["permission_denied", "not_authorized"].includes(failure.code)) {
+    return new RefusedError(failure.code, failure.message);
+  }
+  return ["busy", "no_code"].includes(failure.code) ? new UnavailableError(failure.message) : failure.toMachineError();
 }

@@ -55,6 +55,7 @@ class Log extends EventTarget {
 
 /** Makes the timers of the given range of milliseconds fire at once. */
 function hurry(t: TestContext, least: number, most: number): void {
+  t.mock.reset();
   const original = setTimeout;
   t.mock.method(globalThis, "setTimeout", (run: () => void, ms: number, ...rest: []) =>
     original(run, ms >= least && ms <= most ? 50 : ms, ...rest),
@@ -225,6 +226,16 @@ for (const [name, Client] of Object.entries({ node: NodeClient, browser: Browser
     test("an outage is reported after the timeout", async (t) => {
       const { watch } = await start(t, { timeoutMs: 20 });
       await watch("a")[0].becomes("UnavailableError undefined");
+    });
+
+    test("so are streams that keep ending before a subscription has its result", async (t) => {
+      const { next, watch } = await start(t, { timeoutMs: 1000 });
+      const [[served], [starved]] = [watch("a"), watch("b")];
+      const end = `event: error\ndata: ${JSON.stringify(failure("overloaded"))}`;
+      for (let left = 10; left > 0 && starved.items.length === 0; left--) {
+        await (await next()).send({ id: "0", result: 1 }, end).closed;
+      }
+      assert.deepEqual([served.items, starved.items], [[1], ["UnavailableError undefined"]]);
     });
 
     test("a subscription beyond a limit is refused at once", async (t) => {
