@@ -39,6 +39,7 @@ mod tls;
 mod tutorial;
 mod unary;
 mod upgrade;
+mod web;
 mod zones;
 
 use std::fmt;
@@ -337,6 +338,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Main,
         concurrent: true,
         run: |scope, _| Box::pin(faults::replace_leader(scope)),
+    },
+    Test {
+        name: "web",
+        description: "a service account's token makes a user, and the web port follows spec.web without a restart",
+        suite: Suite::Main,
+        concurrent: true,
+        run: |scope, _| Box::pin(web::run(scope)),
     },
     Test {
         name: "bank",
