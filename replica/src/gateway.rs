@@ -52,10 +52,27 @@ impl Gateway {
     /// # Errors
     /// The server fails.
     pub fn serve(self, listener: TcpListener, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), Error>> {
+        self.serve_ports(Some(listener), shutdown)
+    }
+
+    /// Serves the port of [`Self::with_web`], and no port for clients, until the future is dropped.
+    ///
+    /// # Errors
+    /// The server fails.
+    pub fn serve_only_web(self) -> BoxFuture<'static, Result<(), Error>> {
+        self.serve_ports(None, Box::pin(std::future::pending()))
+    }
+
+    fn serve_ports(
+        self,
+        listener: Option<TcpListener>,
+        shutdown: BoxFuture<'_, ()>,
+    ) -> BoxFuture<'_, Result<(), Error>> {
         let (grpc, (web_listener, settings)) = (lockstep_replica_grpc::gateway_routes(&self.backend), self.web.unzip());
         let FrontEnds { for_clients, for_web } =
             FrontEnds::new(Backend::Gateway(Arc::clone(&self.backend)), settings.unwrap_or_default());
         let web = web_listener.map(|listener| (for_web, listener));
-        lockstep_replica_port::gateway::serve(self.backend, grpc, (for_clients, listener), web, shutdown)
+        let clients = listener.map(|listener| (for_clients, listener));
+        lockstep_replica_port::gateway::serve(self.backend, grpc, clients, web, shutdown)
     }
 }

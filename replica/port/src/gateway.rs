@@ -42,14 +42,14 @@ pub type Port = (Box<dyn HttpFrontEnd>, TcpListener);
 pub fn serve(
     gateway: Arc<Gateway>,
     grpc: Routes,
-    clients: Port,
+    clients: Option<Port>,
     web: Option<Port>,
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
-        let clients = serve_port(&gateway, Some(grpc), clients, CONNECTIONS_MAX);
+        let clients = clients.map(|clients| serve_port(&gateway, Some(grpc), clients, CONNECTIONS_MAX));
         let web = web.map(|web| serve_port(&gateway, None, web, WEB_CONNECTIONS_MAX));
-        let mut served = pin!(try_join_all([Some(clients), web].into_iter().flatten()).map_ok(drop));
+        let mut served = pin!(try_join_all([clients, web].into_iter().flatten()).map_ok(drop));
         tokio::select! {
             result = &mut served => return result,
             () = shutdown => gateway.stop(),

@@ -211,6 +211,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lockstep-tester",
             "lockstep-tls",
             "lockstep-types",
+            "lockstep-users",
             "lockstep-wasm",
         ],
     ),

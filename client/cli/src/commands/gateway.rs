@@ -2,8 +2,11 @@
 
 use std::io::Write;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use clap::Args;
+use lockstep_client::Client;
+use lockstep_client::proof::Signer;
 use lockstep_replica::Gateway;
 use tokio::net::TcpListener;
 
@@ -18,6 +21,14 @@ pub struct GatewayArgs {
     /// anyone who reaches it, and its responses carry no proof.
     #[arg(long, env = "LOCKSTEP_GATEWAY_LISTEN", default_value = "127.0.0.1:7399", value_name = "IP:PORT")]
     listen: SocketAddr,
+    /// Address of the web port, which serves only the routes that the state machine opens to users and guests. The
+    /// admin must trust the gateway's key, with `lockstep key trust`.
+    #[arg(long, env = "LOCKSTEP_WEB_LISTEN", value_name = "IP:PORT", requires = "web_config")]
+    web_listen: Option<SocketAddr>,
+    /// File with the origins and issuers of the web port, as `lockstep web-config` writes it. The gateway applies
+    /// changes within a second.
+    #[arg(long, env = "LOCKSTEP_WEB_CONFIG", value_name = "FILE", requires = "web_listen")]
+    web_config: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
 }
@@ -27,7 +38,8 @@ pub struct GatewayArgs {
 /// # Errors
 /// Fails if there are no credentials, or the address is not available.
 pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
-    let gateway = Gateway::new(args.service.client()?).ok_or_else(|| {
+    let client = args.service.client()?;
+    let mut gateway = Gateway::new(client.clone()).ok_or_else(|| {
         CliError::Usage(
             "the gateway needs the credentials of a service with the Byzantine fault model: pass --credentials or set \
              LOCKSTEP_CREDENTIALS; a service with the crash model serves unsigned calls itself"
@@ -35,9 +47,13 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
         )
     })?;
     let mut signals = Signals::new()?;
-    let unavailable = |error| CliError::Failed(format!("failed to listen on {}: {error}; check --listen", args.listen));
-    let listener = TcpListener::bind(args.listen).await.map_err(unavailable)?;
-    let address = listener.local_addr().map_err(unavailable)?;
+    let (listener, address) = listen(args.listen, "--listen").await?;
+    let mut web_address = None;
+    if let (Some(wanted), Some(config)) = (args.web_listen, args.web_config.clone()) {
+        let (listener, address) = listen(wanted, "--web-listen").await?;
+        gateway = gateway.with_web(listener, config).map_err(CliError::Usage)?;
+        web_address = Some(address);
+    }
     if !address.ip().is_loopback() {
         eprintln!("lockstep: warning: anyone who reaches {address} can read and write with the gateway's key");
     }
@@ -50,10 +66,35 @@ pub async fn run(args: GatewayArgs) -> Result<(), CliError> {
     // The service may start later, as when the gateway is a sidecar.
     if let Err(error) = gateway.machine_status().await {
         eprintln!("lockstep: warning: the gateway is not ready: {error}");
+    } else if web_address.is_some() {
+        warn_unless_trusted(&client, &args.service).await;
+    }
+    if let Some(address) = web_address {
+        writeln!(std::io::stdout(), "web port on {address}")?;
     }
     writeln!(std::io::stdout(), "gateway for service {} listening on {address}", gateway.genesis().service)?;
     let shutdown = Box::pin(async {
         signals.next().await;
     });
     gateway.serve(listener, shutdown).await.map_err(|error| CliError::Failed(format!("the gateway failed: {error}")))
+}
+
+async fn listen(address: SocketAddr, option: &str) -> Result<(TcpListener, SocketAddr), CliError> {
+    let unavailable = |error| CliError::Failed(format!("failed to listen on {address}: {error}; check {option}"));
+    let listener = TcpListener::bind(address).await.map_err(unavailable)?;
+    let bound = listener.local_addr().map_err(unavailable)?;
+    Ok((listener, bound))
+}
+
+async fn warn_unless_trusted(client: &Client, service: &ServiceOptions) {
+    let Some(credentials) = service.credentials.as_ref().filter(|credentials| !credentials.is_admin()) else { return };
+    let key = credentials.key().public_key().to_string();
+    match client.machine().gateways().await {
+        Ok(trusted) if trusted.contains(&key) => {}
+        Ok(_) => eprintln!(
+            "lockstep: warning: the service refuses all requests from the web port until the admin runs `lockstep key \
+             trust {key}`"
+        ),
+        Err(error) => eprintln!("lockstep: warning: failed to check that the gateway's key is trusted: {error}"),
+    }
 }

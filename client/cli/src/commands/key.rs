@@ -51,6 +51,15 @@ Examples:
     /// List the authorized client keys. The admin key is always authorized, and is not listed.
     #[command(after_help = "Example:\n  lockstep key list")]
     List(ServiceOptions),
+    /// Let the gateway with this client key serve a web port. It can then act as any user.
+    #[command(after_help = "Example:\n  lockstep key trust gateway")]
+    Trust(ChangeArgs),
+    /// Stop a gateway from acting as users. Its key stays authorized. Exits with 3 if the key is not trusted.
+    #[command(after_help = "Example:\n  lockstep key distrust gateway")]
+    Distrust(ChangeArgs),
+    /// List the keys of the trusted gateways. The admin key is always trusted, and is not listed.
+    #[command(after_help = "Example:\n  lockstep key gateways")]
+    Gateways(ServiceOptions),
 }
 
 #[derive(Debug, Args)]
@@ -84,6 +93,9 @@ impl KeyArgs {
             KeyCommand::Create(CreateArgs { genesis: None, admin: false, service, .. })
             | KeyCommand::Add(ChangeArgs { service, .. })
             | KeyCommand::Revoke(ChangeArgs { service, .. })
+            | KeyCommand::Trust(ChangeArgs { service, .. })
+            | KeyCommand::Distrust(ChangeArgs { service, .. })
+            | KeyCommand::Gateways(service)
             | KeyCommand::List(service) => Some(service),
             KeyCommand::Create(_) | KeyCommand::Show { .. } => None,
         }
@@ -92,7 +104,12 @@ impl KeyArgs {
     pub(crate) fn need(&self) -> Need {
         match self.command {
             KeyCommand::Create(_) | KeyCommand::Show { .. } => Need::Genesis,
-            KeyCommand::Add(_) | KeyCommand::Revoke(_) | KeyCommand::List(_) => Need::AdminKey,
+            KeyCommand::Add(_)
+            | KeyCommand::Revoke(_)
+            | KeyCommand::List(_)
+            | KeyCommand::Trust(_)
+            | KeyCommand::Distrust(_)
+            | KeyCommand::Gateways(_) => Need::AdminKey,
         }
     }
 }
@@ -121,11 +138,40 @@ pub async fn run(KeyArgs { output: OutputOptions { output }, command }: KeyArgs)
         KeyCommand::Revoke(ChangeArgs { key, service }) => revoke(&service, public_key(&key)?, output).await,
         KeyCommand::List(service) => {
             let keys = require_admin(&service).await?.client_keys().await.map_err(CliError::failed)?;
-            let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
-            let lines = || keys.iter().map(|key| format!("{key}\n")).collect();
-            print_raw(output.structured(&json!({"keys": keys}))?.unwrap_or_else(lines).as_bytes())
+            print_keys(output, &keys.iter().map(ToString::to_string).collect::<Vec<_>>())
+        }
+        KeyCommand::Trust(ChangeArgs { key, service }) => set_trust(&service, public_key(&key)?, true, output).await,
+        KeyCommand::Distrust(ChangeArgs { key, service }) => {
+            set_trust(&service, public_key(&key)?, false, output).await
+        }
+        KeyCommand::Gateways(service) => {
+            require_admin(&service).await?;
+            print_keys(output, &service.client()?.machine().gateways().await?)
         }
     }
+}
+
+fn print_keys(output: Output, keys: &[String]) -> Result<(), CliError> {
+    let lines = || keys.iter().map(|key| format!("{key}\n")).collect();
+    print_raw(output.structured(&json!({"keys": keys}))?.unwrap_or_else(lines).as_bytes())
+}
+
+async fn set_trust(service: &ServiceOptions, key: PublicKey, trusted: bool, output: Output) -> Result<(), CliError> {
+    let admin = require_admin(service).await?;
+    if service.credentials.as_ref().is_some_and(|credentials| credentials.key().public_key() == key) {
+        return Err(CliError::Usage("this is the admin key, which is always trusted".to_owned()));
+    }
+    let (machine, text) = (service.client()?.machine(), key.to_string());
+    if trusted && !admin.client_keys().await.map_err(CliError::failed)?.contains(&key) {
+        return Err(CliError::Unmet(format!("key {key} is not authorized; run `lockstep key add` first")));
+    }
+    // A mistyped key must not look distrusted while the real one still works.
+    if !trusted && !machine.gateways().await?.contains(&text) {
+        return Err(CliError::Unmet(format!("key {key} is not trusted; see `lockstep key gateways`")));
+    }
+    machine.trust_gateway(&text, trusted).await?;
+    let state = if trusted { "trusted" } else { "no longer trusted" };
+    output.print(format!("key {key} is {state} as a gateway").as_bytes(), &json!({"key": text, "trusted": trusted}))
 }
 
 async fn require_admin(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
@@ -186,7 +232,7 @@ fn check_same_service(directory: &Path, service: &ServiceOptions) -> Result<(), 
     )))
 }
 
-/// Resolves the argument of `add` and `revoke`. The error does not quote it, because it may be a secret key.
+/// Resolves the argument KEY. The error does not quote it, because it may be a secret key.
 fn public_key(argument: &str) -> Result<PublicKey, CliError> {
     match argument.parse() {
         Ok(key) => Ok(key),

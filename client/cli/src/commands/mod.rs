@@ -29,6 +29,8 @@ pub mod snapshot;
 pub mod state;
 pub mod status;
 pub mod timers;
+pub mod token;
 pub mod transfer;
 pub mod watch;
+pub mod web_config;
 pub mod why;

@@ -104,6 +104,8 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Deliver(_)
         | Command::Dev(_)
         | Command::Gateway(_)
+        | Command::Token(_)
+        | Command::WebConfig(_)
         | Command::Completion(_)
         | Command::Recover(_)
         | Command::Replica(_) => {

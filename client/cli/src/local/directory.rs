@@ -3,7 +3,8 @@
 //! It holds `service.json`, `genesis`, `admin-token`, and `rN/` and `rN.log` for each replica. `LOCK` is locked while
 //! the service runs and contains its base port, which [`running`](super::running) reads for other commands. A
 //! Byzantine service also has `credentials/`, with the admin key. A service with `spec.tls` has `tls/`. The replicas
-//! of a WebAssembly service share their native code in `code/`.
+//! of a WebAssembly service share their native code in `code/`, and the settings of their web ports in `web.json`.
+//! Such a service also has `test-issuer.key`.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -24,6 +25,8 @@ pub const SECRETS: &str = "secrets";
 pub const TLS: &str = "tls";
 /// The hash of the code that the resource names. Only a WebAssembly service has this file.
 pub const WANTED_CODE: &str = "wanted-code";
+pub const WEB_SETTINGS: &str = "web.json";
+pub const TEST_ISSUER_KEY: &str = "test-issuer.key";
 
 /// The directory of one service, locked by this process.
 #[derive(Debug)]

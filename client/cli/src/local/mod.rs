@@ -4,3 +4,4 @@ pub mod directory;
 pub mod ports;
 pub mod replacement;
 pub mod running;
+pub mod test_issuer;

@@ -6,7 +6,7 @@ use lockstep_client::{Routes, genesis_to_json};
 use crate::commands::{
     backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
     import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, snapshot, state,
-    status, timers, transfer, watch, why,
+    status, timers, token, transfer, watch, web_config, why,
 };
 use crate::connect::credentials::{self, Need};
 use crate::connect::genesis;
@@ -68,6 +68,8 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Bench(args) => bench::run(args).await,
         Command::Bootstrap(args) => bootstrap::run(args).await,
         Command::Dev(args) => dev::run(args).await,
+        Command::Token(args) => token::run(&args),
+        Command::WebConfig(args) => web_config::run(args).await,
         Command::Completion(args) => completion::run(&args, Cli::command()),
         Command::Replica(_) => unreachable!("`run` starts replicas outside the runtime"),
     }

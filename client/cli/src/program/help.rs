@@ -6,12 +6,15 @@ use clap::Command;
 
 /// The commands of `lockstep` and of the plugin, by task.
 pub const GROUPS: [(&str, &[&str]); 10] = [
-    ("Develop", &["dev", "machine"]),
+    ("Develop", &["dev", "machine", "token"]),
     ("Call a service", &["call", "query", "watch", "kv"]),
     ("Call the outside", &["outbox", "deliver"]),
     ("Inspect", &["list", "status", "why", "console", "bundle"]),
     ("Debug a state machine", &["state", "timers", "schedules", "replay"]),
-    ("Administer", &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "bootstrap"]),
+    (
+        "Administer",
+        &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "bootstrap", "web-config"],
+    ),
     ("Back up and recover", &["backup", "recover", "import"]),
     ("Byzantine services", &["key", "genesis", "gateway", "receipt", "chain", "evidence"]),
     ("Measure", &["bench", "load"]),

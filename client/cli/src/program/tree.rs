@@ -6,7 +6,7 @@ use super::{arguments, help};
 use crate::commands::{
     backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
     import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, snapshot, state,
-    status, timers, transfer, watch, why,
+    status, timers, token, transfer, watch, web_config, why,
 };
 use crate::connect::credentials::Need;
 use crate::connect::options::{ServiceOptions, TokenOptions};
@@ -240,7 +240,7 @@ Example:
     /// Serve plain gRPC and HTTP calls for a Byzantine service.
     ///
     /// The gateway signs each request and verifies each reply, for programs that do not use the Rust library. Run it
-    /// next to your program, which trusts it completely.
+    /// next to your program, which trusts it completely. With --web-listen, it also serves web pages and their users.
     #[command(after_help = "Example:\n  lockstep gateway --credentials app --listen 127.0.0.1:7399")]
     Gateway(gateway::GatewayArgs),
     /// Write continuously, then verify that each write was executed exactly once.
@@ -294,6 +294,24 @@ Examples:
   lockstep dev --demo --kills 2
   lockstep dev examples/kv.yaml --port-base 9000 --data-dir .lockstep/other")]
     Dev(dev::DevArgs),
+    /// Print a user's token for a service that `lockstep dev` runs.
+    ///
+    /// Send it to the web port in the header `Authorization: Bearer TOKEN`. Only that service accepts it, also after
+    /// a restart.
+    #[command(after_help = r#"Examples:
+  lockstep token ada
+  lockstep token ada --claim email=ada@example.com --claim 'roles:=["staff"]' --lifetime 5m"#)]
+    Token(token::TokenArgs),
+    /// Write the settings of a web port, with the current keys of its issuers.
+    ///
+    /// Use it for replicas and gateways that you run yourself, and pass them the file as --web-config. They fetch
+    /// nothing, so keep this command running with --watch, or repeat it regularly. If a fetch fails, the file keeps
+    /// that issuer's earlier keys.
+    #[command(after_help = "\
+Examples:
+  lockstep web-config web.json --origin https://app.example
+  lockstep web-config web.json --issuer https://id.example --audience app --claim email --watch")]
+    WebConfig(web_config::WebConfigArgs),
     /// Make empty replicas a new service, without the operator or `lockstep dev`.
     ///
     /// List every replica in --endpoints. Their --fault-model decides that of the service. The command is safe to
@@ -353,6 +371,8 @@ impl Command {
             Command::Certificate(_)
             | Command::Receipt(_)
             | Command::Dev(_)
+            | Command::Token(_)
+            | Command::WebConfig(_)
             | Command::Completion(_)
             | Command::Replica(_) => None,
         }
@@ -429,6 +449,8 @@ impl Command {
             | Command::Bundle(_)
             | Command::Bench(_)
             | Command::Dev(_)
+            | Command::Token(_)
+            | Command::WebConfig(_)
             | Command::Completion(_)
             | Command::Replica(_) => None,
         }

@@ -55,8 +55,12 @@ impl App {
     }
 
     pub fn set_destinations(&self, destinations: &[Value]) {
+        self.set_state_machine(json!({"wasm": {"sha256": hash(&application()), "destinations": destinations}}));
+    }
+
+    pub fn set_state_machine(&self, machine: Value) {
         let mut spec = self.spec.clone();
-        spec["stateMachine"] = json!({"wasm": {"sha256": hash(&application()), "destinations": destinations}});
+        spec["stateMachine"] = machine;
         spec["storage"] = json!({"size": "1Gi"});
         let (version, kind) = ("lockstep.dev/v1alpha1", "ReplicatedService");
         let resource = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "app"}, "spec": spec});

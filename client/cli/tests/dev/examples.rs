@@ -46,6 +46,8 @@ fn is_runnable(example: &str) -> bool {
         "lockstep call ",
         "lockstep query ",
         "lockstep watch",
+        "lockstep token ",
+        "lockstep web-config web.json --issuer ",
     ];
     !excluded.iter().any(|excluded| example.starts_with(excluded))
 }

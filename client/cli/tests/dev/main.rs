@@ -15,6 +15,7 @@
 //! | `machine` | services that run WebAssembly code |
 //! | `delivery` | their messages, callers and backfills |
 //! | `inspection`, `replay` | reading, repairing and replaying their state |
+//! | `web` | their web port, its users, and the file of its settings |
 //! | `etcd` | services with etcd's API |
 //! | `byzantine` | keys, receipts, the chain and evidence of a Byzantine service |
 //! | `format_v4` | the frozen files of a Byzantine service |
@@ -54,6 +55,7 @@ mod serving;
 mod support;
 mod tls;
 mod validation;
+mod web;
 
 /// Returns a command that runs `lockstep`.
 fn program() -> std::process::Command {

@@ -5,6 +5,7 @@
 //! decides whether it must be replaced.
 
 use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitStatus;
@@ -18,6 +19,7 @@ use lockstep_client::{AdminClient, Client, ClientOptions, Credentials, Routes, S
 use lockstep_types::Slot;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
+use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 
 use super::console::{closed, print_event};
@@ -26,7 +28,7 @@ use super::process::{exit_reason, spawn};
 use super::tls::LocalTls;
 use crate::CliError;
 use crate::commands::console::ProcessState;
-use crate::local::directory::ServiceDir;
+use crate::local::directory::{ServiceDir, WEB_SETTINGS};
 use crate::local::ports::Ports;
 use crate::signals::{Interrupt, Signals};
 
@@ -72,6 +74,8 @@ pub struct Fleet {
     /// Set until the service first has a ready leader. During startup, exits are collected for the startup error
     /// instead of being printed one by one.
     pub(super) starting: bool,
+    /// The web ports of the replicas that do not hang, the best one first.
+    pub(super) web_targets: watch::Sender<Vec<SocketAddr>>,
     signals: Signals,
 }
 
@@ -163,6 +167,9 @@ impl Fleet {
             options.extend(await_restore.then(|| "--await-restore".to_owned()));
             if service.spec.fault_model == FaultModel::Byzantine {
                 options.push("--fault-model=byzantine".to_owned());
+            } else if let Some(address) = ports.web(index) {
+                options.push(format!("--web-listen={address}"));
+                options.push(format!("--web-config={}", directory.path().join(WEB_SETTINGS).display()));
             }
             if service.spec.state_machine.wasm.is_some() {
                 // `guest_log` reads the state machine's lines from the log.
@@ -203,7 +210,9 @@ impl Fleet {
             });
         }
         let (directory, token) = (directory.path().to_owned(), directory.token_file());
-        let mut fleet = Fleet { replicas, ports, directory, token, credentials: None, tls, starting: true, signals };
+        let web_targets = watch::Sender::default();
+        let mut fleet =
+            Fleet { replicas, ports, directory, token, credentials: None, tls, starting: true, web_targets, signals };
         fleet.start_due()?;
         Ok(fleet)
     }

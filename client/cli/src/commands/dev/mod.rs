@@ -20,6 +20,7 @@
 //! | [`process`] | spawns a replica |
 //! | [`console`] | prints to standard output |
 //! | [`web`] | serves the web console |
+//! | [`web_port`] | serves the web port of a user's state machine |
 //! | [`demo`] | the `--demo` failover check |
 //! | [`twin`], [`forgery`] | the faulty replicas that `--demo` adds for a Byzantine service |
 
@@ -40,6 +41,7 @@ mod restore;
 mod tls;
 mod twin;
 mod web;
+mod web_port;
 
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -54,6 +56,7 @@ use lockstep_types::{FaultModel, Genesis, ServiceId};
 use crate::CliError;
 use crate::commands::console::Console;
 use crate::commands::machine::deploy::{COMPILE_TIMEOUT, Deployer};
+use crate::commands::web_config::WebOptions;
 use crate::connect::kind::use_etcdctl;
 use crate::files::module::Target;
 use crate::files::resource;
@@ -67,6 +70,7 @@ use delivery::Delivery;
 use fleet::{Fleet, StopReason};
 use guest_log::GuestLog;
 use web::Web;
+use web_port::WebPort;
 
 /// The timeout for the replicas to start, and again for them to elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -112,6 +116,12 @@ pub struct DevArgs {
     /// Number of times that --demo kills the leader.
     #[arg(long, default_value_t = 5, value_name = "COUNT", requires = "demo")]
     kills: u32,
+    /// Port on which web pages and users reach your state machine. Defaults to --port-base plus 3. With 0, the system
+    /// selects a free one.
+    #[arg(long, value_name = "PORT", help_heading = "Web port")]
+    web_port: Option<u16>,
+    #[command(flatten)]
+    web: WebOptions,
 }
 
 /// Runs the service until it is interrupted or the demo finishes.
@@ -133,6 +143,7 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     }
     let quota = service.spec.quota_bytes().map_err(CliError::Usage)?;
     let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
+    let ports = if code.is_some() { ports.with_web().map_err(CliError::Usage)? } else { ports };
     let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
     let directory = ServiceDir::open(dir, &service).map_err(CliError::Failed)?;
     let saved = directory.genesis().map_err(CliError::Failed)?;
@@ -144,6 +155,13 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
         code.prepare()?;
     }
     ports.check_free().map_err(CliError::Failed)?;
+    let web_port = match ports.service_web().map(|default| args.web_port.unwrap_or(default)) {
+        Some(port) => Some(WebPort::prepare(port, &args.web, &service, directory.path()).await?),
+        None => None,
+    };
+    if args.web_port.is_some() && ports.check_free().is_err() {
+        return Err(CliError::Usage("--web-port is one of the replicas' ports; choose another one".to_owned()));
+    }
     let tls = tls::prepare(directory.path(), &service)?;
     directory.save_port(args.port_base).map_err(CliError::Failed)?;
     let console = (Console::bind(args.console_port).await?, name.clone());
@@ -152,13 +170,14 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
     let noun = if replicas == 1 { "replica" } else { "replicas" };
     print_line!("service {name}: {replicas} {noun}, data in {}{origin}", directory.path().display());
     let started = Instant::now();
-    let machine = code.map(|code| (code, GuestLog::open((0..replicas).map(|index| directory.log(index)))));
+    let machine =
+        code.zip(web_port).map(|code| (code, GuestLog::open((0..replicas).map(|index| directory.log(index)))));
     let mut fleet = Fleet::start(&directory, &service, ports, args.await_restore, tls)?;
     let result = match (bootstrap(&service, &directory, saved, &mut fleet).await, machine) {
-        (Ok(genesis), Some((code, mut log))) => {
-            let destinations = service.spec.destinations();
+        (Ok(genesis), Some(((code, web_port), mut log))) => {
+            let machine = (code, service.spec.destinations(), web_port);
             let result = tokio::select! {
-                ended = serve_code(&args, &genesis, quota, (code, destinations), console, &mut fleet, started) => ended,
+                ended = serve_code(&args, &genesis, quota, machine, console, &mut fleet, started) => ended,
                 never = log.follow() => match never {},
             };
             // The last lines may explain why the first migration failed.
@@ -194,6 +213,9 @@ fn code_source(args: &DevArgs, service: &ReplicatedService) -> Result<Option<Cod
             Ok(Some(CodeSource::new(file, args.name.clone(), args.module.clone(), target, service)))
         }
         None if args.module.is_some() => usage("--module needs a resource with spec.stateMachine.wasm"),
+        None if args.web_port.is_some() || !args.web.is_empty() => {
+            usage("the options of the web port need a resource with spec.stateMachine.wasm")
+        }
         None => Ok(None),
     }
 }
@@ -252,7 +274,7 @@ async fn serve(
             own_commands(&["kv put colour blue", "kv get colour", "status"])
         }
     };
-    print_ready(args, fleet, &console, leader, started.elapsed(), &examples);
+    print_ready(args, fleet, &[("console", console.url())], leader, started.elapsed(), &examples);
     if args.demo && genesis.fault_model == FaultModel::Byzantine {
         twin::run(fleet, genesis.configuration().liars_max()).await?;
         forgery::run(fleet).await?;
@@ -269,7 +291,7 @@ async fn serve_code(
     args: &DevArgs,
     genesis: &Genesis,
     quota: Option<NonZeroU64>,
-    (mut code, destinations): (CodeSource, &[Destination]),
+    (mut code, destinations, web_port): (CodeSource, &[Destination], WebPort),
     (console, name): (Console, String),
     fleet: &mut Fleet,
     started: Instant,
@@ -286,8 +308,10 @@ async fn serve_code(
     let deployer = Deployer { admins: admins.collect(), signed: fleet.signed_admin()?, timeout: STARTUP_TIMEOUT };
     fleet.supervise_until(code.start(&deployer)).await??;
     let leader = fleet.leader(genesis, COMPILE_TIMEOUT).await?;
-    let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status"]);
-    print_ready(args, fleet, &console, leader, started.elapsed(), &examples);
+    let examples = own_commands(&["call REQUEST", "query REQUEST", "watch", "machine status", "token USER"]);
+    let urls = [("web", web_port.url()), ("console", console.url())];
+    let _web_port = web_port.start(fleet)?;
+    print_ready(args, fleet, &urls, leader, started.elapsed(), &examples);
     let web = Web::start(console, name, fleet);
     let result = tokio::select! {
         result = fleet.watch(web) => result,
@@ -328,7 +352,14 @@ fn own_commands(commands: &[&str]) -> Vec<String> {
     commands.iter().map(|command| format!("lockstep {command}")).collect()
 }
 
-fn print_ready(args: &DevArgs, fleet: &Fleet, console: &Console, leader: usize, took: Duration, examples: &[String]) {
+fn print_ready(
+    args: &DevArgs,
+    fleet: &Fleet,
+    urls: &[(&str, String)],
+    leader: usize,
+    took: Duration,
+    examples: &[String],
+) {
     let names: Vec<String> = (0..fleet.len()).map(|index| fleet.name(index)).collect();
     let width = names.iter().map(String::len).max().unwrap_or_default();
     for (index, name) in names.iter().enumerate() {
@@ -344,7 +375,7 @@ fn print_ready(args: &DevArgs, fleet: &Fleet, console: &Console, leader: usize, 
         print_line!("  certificate with the role {role} in {}", directory.display());
     }
     if !args.demo {
-        print_line!("  console {}", console.url());
+        urls.iter().for_each(|(name, url)| print_line!("  {name} {url}"));
     }
     print_line!("ready after {:.1} s", took.as_secs_f64());
     if args.demo {

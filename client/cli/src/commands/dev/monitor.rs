@@ -1,6 +1,7 @@
 //! Polls the replicas of `lockstep dev`: waits for them to start and elect a leader, prints changes in their health,
 //! and prints the commands that replace a failed replica.
 
+use std::cmp::Reverse;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
@@ -336,12 +337,23 @@ impl Fleet {
                 print_event!("{} is the leader of view {}", self.name(index), leader.view);
             }
             self.report_hung_replicas();
+            self.publish_web_targets(&statuses);
             self.advise(&statuses)?;
             web.publish(self);
             if let Ok(Some(request)) = self.supervise_until(timeout(WATCH_INTERVAL, web.requests.recv())).await? {
                 web.carry_out(self, request)?;
             }
         }
+    }
+
+    /// Tells the web port where to connect: to the leader, or else to another ready replica.
+    fn publish_web_targets(&self, statuses: &[Option<ReplicaStatus>]) {
+        let responds =
+            |index: &usize| statuses[*index].is_some() || self.replicas[*index].reported != ReportedHealth::Hung;
+        let mut indexes: Vec<usize> = (0..self.len()).filter(responds).collect();
+        indexes
+            .sort_by_key(|index| Reverse(statuses[*index].as_ref().map(|it| (it.is_ready(), it.role == Role::Leader))));
+        self.web_targets.send_replace(indexes.into_iter().filter_map(|index| self.ports.web(index)).collect());
     }
 
     async fn within<T>(&mut self, limit: Duration, what: &str, work: impl Future<Output = T>) -> Result<T, StopReason> {

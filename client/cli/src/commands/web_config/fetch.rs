@@ -1,0 +1,132 @@
+//! Fetches an issuer's keys by OpenID Connect discovery.
+
+use std::error::Error;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use lockstep_tls::ServerTrust;
+use lockstep_users::{DOCUMENT_BYTES_MAX, discovery};
+use reqwest::redirect::{Attempt, Policy};
+use reqwest::{Client, Url};
+use serde_json::Value;
+
+use crate::CliError;
+use crate::files::input;
+
+/// The timeout of one request, including its redirects and its body.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const REDIRECTS_MAX: usize = 5;
+
+/// Checks the value of `--issuer`, and returns it unchanged, because tokens must match it exactly.
+pub fn parse_issuer(text: &str) -> Result<String, String> {
+    let url = Url::parse(&discovery::url(text)?).map_err(|error| error.to_string())?;
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err("an issuer has no user name or password".to_owned());
+    }
+    check(&url, is_local(&url)).map(|()| text.to_owned())
+}
+
+/// Whoever can change the keys on their way can act as any user, so plaintext must stay on this machine.
+fn check(url: &Url, is_issuer_local: bool) -> Result<(), String> {
+    if url.scheme() == "https" || url.scheme() == "http" && is_issuer_local && is_local(url) {
+        return Ok(());
+    }
+    Err("use https; http is allowed only for localhost and loopback addresses".to_owned())
+}
+
+fn is_local(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+/// The source of one issuer's keys.
+#[derive(Clone)]
+pub struct Provider {
+    issuer: String,
+    client: Client,
+    /// Whether the issuer runs on this machine.
+    pub is_local: bool,
+}
+
+impl Provider {
+    /// Prepares a client that trusts the system's CAs, and those in the file `ca`.
+    pub fn new(issuer: &str, ca: Option<&Path>) -> Result<Self, CliError> {
+        let trust = match ca {
+            None => ServerTrust::system(),
+            Some(file) => {
+                let unreadable = |error| CliError::Usage(format!("failed to read {}: {error}", file.display()));
+                let pem = input::text(file).map_err(unreadable)?;
+                let trust = ServerTrust::from_pem("--issuer-ca", pem.as_bytes());
+                trust.map_err(|error| CliError::Usage(error.to_string()))?.and_system()
+            }
+        };
+        let is_local = Url::parse(issuer).is_ok_and(|url| is_local(&url));
+        let redirect = move |attempt: Attempt<'_>| match check(attempt.url(), is_local) {
+            Err(_) => attempt.error("it redirects to a URL without https"),
+            Ok(()) if attempt.previous().len() > REDIRECTS_MAX => attempt.error("it redirects too often"),
+            Ok(()) => attempt.follow(),
+        };
+        let builder = Client::builder()
+            .tls_backend_preconfigured(trust.into_builder().with_no_client_auth())
+            .redirect(Policy::custom(redirect))
+            .timeout(TIMEOUT)
+            .pool_max_idle_per_host(0)
+            .user_agent(concat!("lockstep/", env!("CARGO_PKG_VERSION")));
+        let builder = if is_local { builder.no_proxy() } else { builder };
+        Ok(Provider { issuer: issuer.to_owned(), client: builder.build().map_err(CliError::failed)?, is_local })
+    }
+
+    /// Returns the issuer's current key set.
+    pub async fn keys(&self) -> Result<Value, String> {
+        let document = self.get(&discovery::url(&self.issuer)?).await?;
+        discovery::keys(&self.get(&discovery::keys_url(&self.issuer, &document)?).await?)
+    }
+
+    async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
+        self.download(url).await.map_err(|why| format!("{url}: {why}"))
+    }
+
+    async fn download(&self, url: &str) -> Result<Vec<u8>, String> {
+        let url = Url::parse(url).map_err(|error| error.to_string())?;
+        check(&url, self.is_local)?;
+        let mut response = self.client.get(url).send().await.map_err(|error| explain(&error))?;
+        if !response.status().is_success() {
+            return Err(format!("status {}", response.status()));
+        }
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(|error| explain(&error))? {
+            body.extend_from_slice(&chunk);
+            if body.len() > DOCUMENT_BYTES_MAX {
+                return Err(format!("the response has more than {DOCUMENT_BYTES_MAX} bytes"));
+            }
+        }
+        Ok(body)
+    }
+}
+
+fn explain(error: &reqwest::Error) -> String {
+    if error.is_timeout() {
+        return format!("no response within {TIMEOUT:?}");
+    }
+    let error: &(dyn Error + 'static) = error;
+    let root = std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error);
+    ServerTrust::explain(error, "--issuer-ca").unwrap_or_else(|| root.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plaintext_stays_on_this_machine() {
+        for issuer in ["https://id.example/", "http://localhost:1", "http://127.0.0.2/a", "http://[::1]:1"] {
+            assert_eq!(parse_issuer(issuer).as_deref(), Ok(issuer));
+        }
+        for issuer in ["http://id.example", "http://localhost.example", "http://localhost@id.example", "id.example"] {
+            assert!(parse_issuer(issuer).is_err(), "{issuer}");
+        }
+        let local = Url::parse("http://localhost/keys").unwrap();
+        assert!(check(&local, false).is_err(), "another machine's issuer cannot point here");
+    }
+}
