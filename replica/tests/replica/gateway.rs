@@ -25,10 +25,28 @@ use crate::probe::{request, text};
 use crate::service::{Replica, Service, TIMEOUT, eventually, with_key};
 use crate::signing::{self, admin_key};
 
-fn client(service: &Service, key: SecretKey) -> Client {
+pub fn client(service: &Service, key: SecretKey) -> Client {
     let options = ClientOptions::new(service.replicas.iter().map(Replica::client_address)).with_timeout(TIMEOUT);
     Client::connect_signed(options, Credentials::new(service.genesis.clone().expect("a genesis"), key))
         .expect("a client")
+}
+
+/// Starts a service with this code, and returns the client of its admin too.
+pub async fn with_code(code: &[u8]) -> (Service, Client) {
+    let mut service = Service::stopped(4);
+    service.replicas.iter_mut().for_each(signing::start);
+    let wasm = |genesis: &Genesis| Genesis { machine: Genesis::WASM.to_owned(), ..genesis.clone() };
+    service.bootstrap_with(|genesis| *genesis = AdminPin::seal(wasm(genesis), &admin_key().public_key())).await;
+    let client = client(&service, admin_key());
+    let admin = client.signed_admin().expect("the client signs");
+    let module = Module::from_file(code).expect("a valid component");
+    admin.upload_code(module.id(), module.packed()).await.expect("the service is up");
+    eventually("the code is active", || async {
+        let activation = admin.activate_code(module.id(), CodeLimits::default()).await.expect("the service is up");
+        (activation == Activation::Active).then_some(())
+    })
+    .await;
+    (service, client)
 }
 
 /// A gateway that stops when `stop` is dropped.
@@ -125,19 +143,7 @@ async fn returns_receipts(gateway: &Running, genesis: &Genesis) {
 
 #[tokio::test]
 async fn deployed_machine_is_called_and_watched() {
-    let mut service = Service::stopped(4);
-    service.replicas.iter_mut().for_each(signing::start);
-    let wasm = |genesis: &Genesis| Genesis { machine: Genesis::WASM.to_owned(), ..genesis.clone() };
-    service.bootstrap_with(|genesis| *genesis = AdminPin::seal(wasm(genesis), &admin_key().public_key())).await;
-    let client = client(&service, admin_key());
-    let admin = client.signed_admin().expect("the client signs");
-    let module = Module::from_file(&lockstep_guests::probe(1)).expect("a valid component");
-    admin.upload_code(module.id(), module.packed()).await.expect("the service is up");
-    eventually("the code is active", || async {
-        let activation = admin.activate_code(module.id(), CodeLimits::default()).await.expect("the service is up");
-        (activation == Activation::Active).then_some(())
-    })
-    .await;
+    let (service, client) = with_code(&lockstep_guests::probe(1)).await;
 
     let gateway = start(client).await;
     let mut machine = MachineClient::new(gateway.channel.clone());
@@ -154,7 +160,7 @@ async fn deployed_machine_is_called_and_watched() {
 
     let document = send_to(&gateway.address, "GET /v1/openapi.json", &[], b"").await.json().await;
     assert_eq!(document["openapi"], "3.1.0");
-    returns_receipts(&gateway, admin.genesis()).await;
+    returns_receipts(&gateway, service.genesis.as_ref().expect("a genesis")).await;
 
     let event = loop {
         if let Some(event) = events.message().await.expect("no error").expect("a batch").events.pop() {

@@ -82,3 +82,4 @@ mod startup;
 mod threads;
 mod tls;
 mod tls_rotation;
+mod web;

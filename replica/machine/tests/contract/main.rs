@@ -26,4 +26,5 @@ mod shares;
 mod signed;
 mod signed_levels;
 mod timers;
+mod traces;
 mod visitors;

@@ -1,0 +1,44 @@
+//! Visitors of a Byzantine service.
+
+use futures::FutureExt;
+use lockstep_proof::{SecretKey, Signer};
+use lockstep_replica::Gateway;
+use lockstep_types::Caller;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+use super::{ISSUER, Results, Site, post, text};
+use crate::gateway::{client, with_code};
+
+#[tokio::test]
+async fn trusted_gateway_serves_users_and_live_queries() {
+    let (site, key) = (Site::new(), SecretKey::generate());
+    let (service, admin) = with_code(&lockstep_guests::web()).await;
+    let public = key.public_key();
+    admin.signed_admin().unwrap().add_client_key(public).await.unwrap();
+    let (own, web) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let [own_address, address] = &[&own, &web].map(|listener| listener.local_addr().unwrap().to_string());
+    let gateway = Gateway::new(client(&service, key)).unwrap().with_web(web, site.path()).unwrap();
+    tokio::spawn(gateway.serve(own, std::future::pending().boxed()));
+
+    let (ada, increment) = (&site.bearer("ada"), r#""increment""#);
+    let refused = post(address, "/v1/call/do", &[ada], increment).await.json().await;
+    assert!(refused["detail"].as_str().unwrap().contains("does not trust this key"), "{refused}");
+    admin.machine().trust_gateway(&public.to_string(), true).await.unwrap();
+    assert_eq!(admin.machine().gateways().await.unwrap(), [public.to_string()]);
+    assert_eq!(text(post(address, "/v1/call/me", &[ada], "").await).await, format!("200 {ISSUER}#ada user {{}}"));
+    assert_eq!(post(address, "/v1/call/no", &[ada], increment).await.error().await, "403 permission_denied");
+    let forged = Caller::user(ISSUER, "ada", "{}").unwrap().vouch(r#"{"do":"increment"}"#.into());
+    assert_eq!(post(own_address, "/v1/call", &[], forged).await.error().await, "403 permission_denied");
+    assert_eq!(post(address, "/v1/webhook/hi", &[], "x").await.json().await["hi"]["body"], "x");
+
+    let mut stream = Results::open(address, &[ada], &json!({ "a": { "do": "count" } })).await;
+    stream.expect("a", "0").await;
+    for (user, count) in [(ada, "1"), (&site.bearer("bob"), "2")] {
+        for _ in 0..2 {
+            let response = post(address, "/v1/call/do", &[user, "Idempotency-Key: 1"], increment).await;
+            assert_eq!(text(response).await, format!("200 {count}"));
+        }
+        stream.expect("a", count).await;
+    }
+}

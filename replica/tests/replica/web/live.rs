@@ -1,0 +1,144 @@
+//! Live queries on replicas of the crash model.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+
+use super::{ISSUER, Results, Site, port, post};
+use crate::probe::{call, deploy, query};
+use crate::service::Replica;
+
+/// Returns the number of queries of the route `do` that a replica has run.
+async fn runs(replica: &Replica) -> u64 {
+    let page = crate::http::send_to(&replica.metrics_address(), "GET /metrics", &[], b"").await.bytes().await;
+    let is_count = |line: &&str| line.contains("_count{") && line.contains("\"do\"") && line.contains("\"query\"");
+    let counts = str::from_utf8(&page).unwrap().lines().filter(is_count);
+    counts.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+#[tokio::test]
+async fn query_runs_again_only_for_what_it_has_read_and_once_for_all() {
+    let site = Site::new();
+    let service = site.serve(1).await;
+    let (replica, queries) = (&service.replicas[0], json!({ "list": { "do": "scan a 2 b" } }));
+    let mut streams = Vec::new();
+    for user in ["ada", "bob", "eve"] {
+        streams.push(Results::open(&port(replica), &[&site.bearer(user)], &queries).await);
+        streams.last_mut().unwrap().expect("list", "").await;
+    }
+    assert_eq!(runs(replica).await, 3);
+    for (runs_before, (unrelated, request, expected)) in (3..).zip([
+        ("put b 1", "put a2 x", "a2=x;"),
+        ("put 0 1", "put a1 y", "a1=y;a2=x;"),
+        ("put a3 z", "delete a1", "a2=x;a3=z;"),
+    ]) {
+        call(replica, unrelated).await;
+        call(replica, request).await;
+        for stream in &mut streams {
+            stream.expect("list", expected).await;
+        }
+        assert_eq!(runs(replica).await, runs_before + 1, "{request}");
+    }
+
+    for user in ["ada", "bob"] {
+        streams.push(Results::open(&port(replica), &[&site.bearer(user)], &json!({ "me": { "me": {} } })).await);
+        streams.last_mut().unwrap().expect("me", &format!("{ISSUER}#{user} user {{}}")).await;
+    }
+    let mut guest = Results::open(&port(replica), &[], &queries).await;
+    guest.expect("list", "permission_denied").await;
+    deploy(replica, &lockstep_guests::application()).await;
+    streams[0].expect("list", "permission_denied").await;
+    deploy(replica, &lockstep_guests::web()).await;
+    streams[4].expect("me", "permission_denied").await;
+    streams[4].expect("me", &format!("{ISSUER}#bob user {{}}")).await;
+}
+
+#[tokio::test]
+async fn live_results_reach_those_of_fresh_queries() {
+    let (site, seed) = (Site::new(), rand::random());
+    let (service, mut random) = (site.serve(3).await, StdRng::seed_from_u64(seed));
+    let mut key = move || format!("k{}", random.random_range(10..30));
+    let requests = (0..24).map(|id| match id % 3 {
+        0 => format!("scan {} {}", key(), 1 + id / 3),
+        1 => format!("scan {} 99 {}", key(), key()),
+        _ => format!("scan {0} 1 {0}0", key()),
+    });
+    let requests: BTreeMap<String, String> = requests.enumerate().map(|(id, it)| (id.to_string(), it)).collect();
+    let queries = Value::from_iter(requests.iter().map(|(id, request)| (id.clone(), json!({ "go": request }))));
+    let mut streams = Vec::new();
+    for round in 0..12 {
+        // Subscribers join while the state changes, and share their feeds with earlier ones.
+        let writes: Vec<_> = (0..4)
+            .map(|at| if at == 3 { format!("delete {}", key()) } else { format!("put {} v{round}", key()) })
+            .collect();
+        let (writer, address) = (&service.replicas[round % 3], port(&service.replicas[round % 2]));
+        let writes = futures::future::join_all(writes.iter().map(|write| call(writer, write)));
+        let (stream, _) = tokio::join!(Results::open(&address, &[], &queries), writes);
+        streams.push((stream, BTreeMap::new()));
+        let fresh = requests.iter().map(|(id, request)| async { (id.clone(), query(writer, request).await) });
+        let fresh: BTreeMap<_, _> = futures::future::join_all(fresh).await.into_iter().collect();
+        for (stream, seen) in &mut streams {
+            while *seen != fresh {
+                let next = tokio::time::timeout(crate::service::TIMEOUT / 2, stream.next_text()).await;
+                seen.extend([next.unwrap_or_else(|_| panic!("seed {seed}: {seen:?} instead of {fresh:?}"))]);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn results_never_go_back_across_a_failover() {
+    let site = Site::new();
+    let (mut service, queries) = (site.serve(3).await, json!({ "count": { "go": "count" } }));
+    let leader = service.leader().await;
+    let [stale, survivor] = [1, 2].map(|offset| (leader + offset) % 3);
+    let mut streams = Vec::new();
+    for replica in [leader, stale, survivor] {
+        streams.push(Results::open(&port(&service.replicas[replica]), &[], &queries).await);
+        streams.last_mut().unwrap().expect("count", "0").await;
+    }
+    service.replicas[stale].signal(rustix::process::Signal::STOP);
+    call(&service.replicas[leader], "increment").await;
+    streams[0].expect("count", "1").await;
+    service.replicas[leader].kill();
+    service.replicas[stale].signal(rustix::process::Signal::CONT);
+    // That replica has a feed with the old result.
+    let address = port(&service.replicas[stale]);
+    let first = loop {
+        let first = Results::open(&address, &[], &queries).await.next().await;
+        if first["id"] == "count" {
+            break first;
+        }
+    };
+    assert_eq!(first["result"], 1);
+}
+
+#[tokio::test]
+async fn slow_subscriber_skips_results_and_a_greedy_one_stops_only_itself() {
+    let site = Site::new();
+    let service = site.serve(1).await;
+    let (replica, ada) = (&service.replicas[0], site.bearer("ada"));
+    let (web, queries) = (&port(replica), json!({ "a": { "do": "get large" } }));
+    let (mut slow, mut quick) =
+        (Results::open(web, &[&ada], &queries).await, Results::open(web, &[&site.bearer("bob")], &queries).await);
+    slow.expect("a", "rejected").await;
+    quick.expect("a", "rejected").await;
+    let sizes = 1_000_000..1_000_024;
+    for size in sizes.clone() {
+        call(replica, &format!("fill large {size}")).await;
+        assert_eq!(quick.next_text().await.1.len(), size);
+    }
+    let mut received = 1;
+    while slow.next_text().await.1.len() != sizes.end - 1 {
+        received += 1;
+    }
+    assert!(received < sizes.len(), "the replica has queued all results");
+
+    let many = Value::from_iter((0..8).map(|id| (id.to_string(), json!({ "do": format!("scan large {}", id + 1) }))));
+    let mut greedy = Results::open(web, &[&site.bearer("eve")], &many).await;
+    while greedy.next().await["code"] != "overloaded" {}
+    Results::open(web, &[&ada], &json!({ "a": { "do": "count" } })).await.expect("a", "0").await;
+    assert_eq!(post(web, "/v1/subscribe", &[&ada], "{}").await.error().await, "400 invalid_request");
+}
