@@ -3,7 +3,6 @@ package lockstep
 // This file has what a machine needs for callers from the web: users, open routes, webhooks and statuses.
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -114,8 +113,25 @@ func Reject(status int, body any) error {
 
 // Detail returns the text with which a handler's error rejects a request. Only hosts need this function.
 func Detail(err error) string {
-	if status := statusError(""); errors.As(err, &status) {
+	if status := findStatus(err); status != "" {
 		return string(status)
 	}
 	return err.Error()
+}
+
+// findStatus is errors.As without the reflection, which would make every program larger.
+func findStatus(err error) statusError {
+	switch err := err.(type) {
+	case statusError:
+		return err
+	case interface{ Unwrap() error }:
+		return findStatus(err.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, part := range err.Unwrap() {
+			if status := findStatus(part); status != "" {
+				return status
+			}
+		}
+	}
+	return ""
 }

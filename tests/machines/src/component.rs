@@ -8,6 +8,7 @@ use lockstep_types::attempt::{AttemptId, Conclusion, Effect, Event, History, Rep
 use lockstep_types::caller::{Caller, CallerRole};
 use lockstep_types::codec::Reader;
 use lockstep_types::control::{Control, Inquiry};
+use lockstep_types::inspect::{Inspection, Listing, Range, Schedule};
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
 use lockstep_types::outbox::{Declaration, Destination, HttpResponse, Message};
 use lockstep_types::{CodeLimits, Command, Failure, FailureCode, FeatureLevel, Outcome};
@@ -111,6 +112,21 @@ fn perform(service: &mut Sandbox, caller: &mut Caller, line: &str) -> Result<Vec
     Ok(match command {
         "query" => vec![show(service.query_as(caller, argument).into())],
         "advance" => first_failure(service.advance(argument.parse()?)),
+        "as" if first == "user" => {
+            let (id, claims) = rest.split_once(' ').unwrap_or((rest, "{}"));
+            let user = id.split_once('#').and_then(|(issuer, subject)| Caller::user(issuer, subject, claims));
+            *caller = user.ok_or_else(|| format!("invalid user: {line}"))?;
+            Vec::new()
+        }
+        "as" if first == "guest" => {
+            *caller = Caller::GUEST;
+            Vec::new()
+        }
+        "schedules" => {
+            let show = |it: Schedule| format!("schedule {} {} {}", text(&it.name), it.cron, it.zone);
+            schedules(service)?.into_iter().map(show).collect()
+        }
+        "fire" => first_failure(service.advance(rest.parse()?)),
         "as" => {
             let role = CallerRole::OF_CLIENTS.into_iter().find(|role| role.name() == first);
             *caller = Caller::new(rest, role.ok_or_else(|| format!("unknown role: {line}"))?);
@@ -149,6 +165,15 @@ fn perform(service: &mut Sandbox, caller: &mut Caller, line: &str) -> Result<Vec
         }
         _ => return Err(format!("unexpected command: {line}").into()),
     })
+}
+
+fn schedules(service: &Sandbox) -> Result<Vec<Schedule>> {
+    let listing = service
+        .executor()
+        .reader()
+        .map_err(|cause| format!("{cause:?}"))?
+        .inspect(&Inspection::Schedules(Range::new("", 100)))?;
+    Ok(Reader::decode(listing, |reader| Listing::read(reader, Schedule::read))?.items)
 }
 
 /// Returns the running attempt at a message, or begins one that never times out.

@@ -11,6 +11,9 @@
 //!
 //! ```text
 //! as ROLE [NAME]               sets the caller of later calls and queries
+//! as user ISSUER#SUB [CLAIMS]  makes that caller a user, and `as guest` a guest
+//! schedules                    lists those that are set: schedule NAME CRON ZONE
+//! fire NAME MILLISECONDS       runs a schedule: a driver by its name, and the real host by letting that time pass
 //! messages                     lists the ready ones: message ID DESTINATION METHOD [PATH] [header=VALUE] [BODY]
 //! answer ID STATUS [BODY]      answers a message, with the header `x-mock: yes`
 //! fail ID REASON               gives up after an attempt that may have acted

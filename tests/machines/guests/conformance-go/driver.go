@@ -4,6 +4,8 @@ package main
 
 import (
 	"bufio"
+	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -45,6 +47,16 @@ func execute(service *machinetest.Service, line string) error {
 		return service.Advance(time.Duration(number(argument)) * time.Millisecond)
 	case "as":
 		service.Caller = lockstep.Caller{Name: rest, Role: lockstep.Role(first)}
+		if id, claims, _ := strings.Cut(rest, " "); first == "user" {
+			service.Caller.Name, service.Claims = id, nil
+			return json.Unmarshal([]byte(cmp.Or(claims, "null")), &service.Claims)
+		}
+	case "schedules":
+		for _, schedule := range service.Schedules() {
+			fmt.Println("schedule", schedule.Name, schedule.Cron, schedule.Zone)
+		}
+	case "fire":
+		return service.FireSchedule(first)
 	case "messages":
 		for _, message := range service.Messages() {
 			head := strings.TrimSpace(message.Method + " " + message.Path)

@@ -17,8 +17,11 @@ import (
 )
 
 var routes = lockstep.Dispatch(lockstep.Routes{
-	"run":  lockstep.JSON(run),
-	"case": lockstep.JSON(runCase),
+	"run":    lockstep.JSON(run),
+	"users":  lockstep.ForUsers(lockstep.JSON(run)),
+	"anyone": lockstep.Doc("Is open.", lockstep.ForAnyone(lockstep.JSON(run))),
+	"hook":   lockstep.Webhook([]string{"X-Signature"}, hook),
+	"case":   lockstep.JSON(runCase),
 	"echo": lockstep.JSON(func(ctx *lockstep.Context, request struct{ Value any }) (value any, _ error) {
 		ctx.PutJSON("echo", request.Value)
 		ctx.GetJSON("echo", &value)
@@ -61,6 +64,12 @@ func run(ctx *lockstep.Context, request struct {
 		name, a, b := words[0], expand(words[1]), expand(words[2])
 		if name == "reject" {
 			return nil, errors.New(a)
+		} else if operation, ok := rejecting[name]; ok {
+			result, err := operation(ctx, a, b)
+			if err != nil {
+				return nil, err
+			}
+			results = append(results, result)
 		} else if !write(ctx, name, a, b) {
 			results = append(results, read(ctx, name, a, b))
 		}
@@ -92,6 +101,10 @@ func write(ctx *lockstep.Context, name, a, b string) bool {
 		ctx.CancelMessage(uint64(number(a)))
 	case "cancel":
 		ctx.CancelTimer(a)
+	case "schedule":
+		schedule(ctx, a, b)
+	case "unschedule":
+		ctx.CancelSchedule(a)
 	case "backfill":
 		ctx.StartBackfill(a, b)
 	case "log":
@@ -138,6 +151,10 @@ func read(ctx *lockstep.Context, name, a, b string) string {
 		return fmt.Sprint(ctx.Sequence, ctx.Time.UnixMilli(), ctx.Version)
 	case "caller":
 		return caller(ctx)
+	case "sha1", "sha256", "sha512":
+		return authenticate(ctx, name, a, b)
+	case "verify":
+		return fmt.Sprint(ctx.VerifyHMAC(lockstep.SHA256, []byte(a), []byte("what do ya want for nothing?"), b))
 	case "send":
 		return fmt.Sprint(ctx.Send(a, lockstep.Message{Tag: b}))
 	case "ordered", "request", "header", "body", "post":

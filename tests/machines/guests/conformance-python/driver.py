@@ -5,7 +5,7 @@ import sys
 from typing import Any
 
 from lockstep import Caller
-from lockstep.testing import Failure, Service
+from lockstep.testing import Failure, Service, user
 from machine import machine
 
 service = Service(machine, ["payments", "mail"])
@@ -16,6 +16,15 @@ def execute(command: str, argument: Any) -> None:
     match command:
         case "advance":
             service.advance(int(argument))
+        case "as" if first == "user":
+            id, _, claims = rest.partition(" ")
+            issuer, _, subject = id.partition("#")
+            service.caller = user(subject, json.loads(claims or "{}"), issuer)
+        case "schedules":
+            for schedule in service.schedules():
+                print("schedule", *schedule)
+        case "fire":
+            service.fire_schedule(first)
         case "as":
             service.caller = Caller(rest, first)
         case "messages":

@@ -13,8 +13,9 @@ from random import Random, random
 from typing import Literal
 
 from cases import CASES
-from lockstep import Answer, Backfill, Context, Index, Machine, Page, Rejection, dispatch, from_json
+from lockstep import Answer, Backfill, Context, Index, Machine, Page, Rejection, dispatch, from_json, route
 from ordinary import ROUTES
+from users import USERS, hook
 
 
 def fill(context: Context, prefix: str, count: str) -> None:
@@ -140,6 +141,7 @@ OPERATIONS: dict[str, Callable[..., object]] = {
     "import": lambda _, name: importlib.import_module(name),
     "traceback": format_exception,
     "recurse": recurse,
+    **USERS,
 }
 
 
@@ -198,7 +200,15 @@ async def mark(context: Context, key: bytes, value: bytes) -> None:
 
 
 routes = dispatch(
-    **ROUTES, run=run, echo=echo, increment=increment, types=types, case=lambda context, name: CASES[name](context)
+    **ROUTES,
+    run=run,
+    echo=echo,
+    increment=increment,
+    types=types,
+    case=lambda context, name: CASES[name](context),
+    users=route(access="users")(run),
+    anyone=route(access="anyone")(run),
+    hook=hook,
 )
 machine = Machine(
     apply=routes,

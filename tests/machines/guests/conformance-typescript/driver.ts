@@ -11,9 +11,14 @@ const COMMANDS: Record<string, (...words: string[]) => unknown> = {
   call: async (...words) => console.log("reply", toText(await service.callBytes(words.join(" ")))),
   query: async (...words) => console.log("reply", toText(await service.queryBytes(words.join(" ")))),
   advance: (delay) => service.advance(Number(delay)),
-  as(role, ...name) {
-    service.caller = { role: role as Caller["role"], name: name.join(" ") };
+  as(role, ...words) {
+    if (role === "user") service.caller = { role, name: words[0] ?? "", claims: JSON.parse(words[1] ?? "{}") };
+    else service.caller = { role: role as Caller["role"], name: words.join(" ") };
   },
+  async schedules() {
+    for (const { name, cron, zone } of await service.schedules()) console.log("schedule", name, cron, zone);
+  },
+  fire: (name) => service.fireSchedule(name),
   async messages() {
     for (const { id, destination, method, path, headers, body } of await service.messages()) {
       const pairs = Object.entries(headers).map((header) => header.join("="));

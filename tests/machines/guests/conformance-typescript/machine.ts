@@ -12,6 +12,7 @@ import {
   t,
   toText,
 } from "./lockstep/index.ts";
+import { hook, USERS } from "./users.ts";
 
 console.log("top-level code may log", new TextEncoder().encode("and encode"));
 
@@ -105,6 +106,7 @@ const OPERATIONS: Record<string, (context: Context, a: string, b: string) => unk
   stop: (context, id) => context.cancelMessage(Number(id)),
   form: (context, name, value) => context.send("payments", { body: new URLSearchParams({ [name]: value }) }),
   backfill: (context, name, prefix) => context.startBackfill(name, prefix),
+  ...USERS,
 };
 
 function caller(context: Context): string {
@@ -116,14 +118,21 @@ function expand(word: string): string {
   return text.repeat(Number(count));
 }
 
+const RUN = { ops: t.array(t.string) };
+
+function run(context: Context, { ops }: { ops: string[] }): string[] {
+  return ops.flatMap((op) => {
+    const [name = "", a = "", b = ""] = op.split(" ").map(expand);
+    const result = OPERATIONS[name]?.(context, a, b);
+    return result === undefined ? [] : [String(result)];
+  });
+}
+
 const routes = dispatch({
-  run: route({ ops: t.array(t.string) }, (context, { ops }) =>
-    ops.flatMap((op) => {
-      const [name = "", a = "", b = ""] = op.split(" ").map(expand);
-      const result = OPERATIONS[name]?.(context, a, b);
-      return result === undefined ? [] : [String(result)];
-    }),
-  ),
+  run: route(RUN, run),
+  users: route(RUN, run, { access: "users" }),
+  anyone: route(RUN, run, { access: "anyone" }),
+  hook,
   echo: route({ value: t.json }, (context, { value }) => {
     context.putJson("echo", value);
     return context.getJson("echo");

@@ -16,8 +16,8 @@ test("a failure has the status and the body of a rejection", () => {
     }),
   });
   service.caller = user("a#b", { n: 1 });
-  const id = "https://id.example#a#b";
-  assert.deepEqual(service.call({ me: {} }), { id, issuer: "https://id.example", subject: "a#b", claims: { n: 1 } });
+  const id = "urn:lockstep:test#a#b";
+  assert.deepEqual(service.call({ me: {} }), { id, issuer: "urn:lockstep:test", subject: "a#b", claims: { n: 1 } });
   assert.throws(() => service.call({ taken: {} }), { code: "rejected", status: 409, body: { seat: "a" } });
   service.caller = GUEST;
   assert.throws(() => service.call({ me: {} }), { code: "rejected", status: 401 });

@@ -27,6 +27,14 @@ fn execute(service: &mut Service, line: &str) -> Result<(), Failure> {
         "call" => println!("reply {}", service.call(argument)?),
         "query" => println!("reply {}", service.query(argument)?),
         "advance" => service.advance(Duration::from_millis(argument.parse().unwrap()))?,
+        "as" if first == "user" => {
+            let (id, claims) = rest.split_once(' ').unwrap_or((rest, "{}"));
+            service.caller = Caller::new(id, Role::User).with_claims(&claims.parse::<serde_json::Value>().unwrap());
+        }
+        "schedules" => {
+            service.schedules().iter().for_each(|it| println!("schedule {} {} {}", it.name, it.cron, it.zone))
+        }
+        "fire" => service.fire_schedule(first)?,
         "as" => service.caller = Caller::new(rest, Role::from_name(first).unwrap()),
         "messages" => service.messages().into_iter().for_each(print_message),
         "answer" => {

@@ -1,12 +1,14 @@
 //! The machine for `scenarios/conformance.txt`, which describes its operations.
 
+mod users;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use lockstep::{
-    Answer, Backfill, Context, Entries, Index, Machine, Message, Result, Routes, Search, from_json, json, reject,
-    to_json,
+    Access, Answer, Backfill, Context, Entries, Index, Machine, Message, Result, Routes, Search, WebhookRequest,
+    from_json, json, reject, to_json,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -15,6 +17,9 @@ use serde::Deserialize;
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum Request {
     Run { ops: Vec<String> },
+    Users { ops: Vec<String> },
+    Anyone { ops: Vec<String> },
+    Hook(WebhookRequest),
     Case { name: String },
     Echo { value: serde_json::Value },
     Increment { number: i64 },
@@ -42,7 +47,10 @@ impl Machine for Conformance {
 
     fn apply(context: &mut Context, request: &[u8]) -> Result<Vec<u8>> {
         match from_json(request)? {
-            Request::Run { ops } => run(&ops, |op| write(context, op)),
+            Request::Run { ops } | Request::Users { ops } | Request::Anyone { ops } => {
+                run(&ops, |op| write(context, op))
+            }
+            Request::Hook(request) => Ok(users::hook(context, &request)),
             Request::Case { name } => case(context, &name),
             Request::Echo { value } => {
                 context.put_json("echo", &value);
@@ -53,7 +61,7 @@ impl Machine for Conformance {
     }
 
     fn query(context: &Context, request: &[u8]) -> Result<Vec<u8>> {
-        let Request::Run { ops } = from_json(request)? else { reject!("invalid request") };
+        let (Request::Run { ops } | Request::Anyone { ops }) = from_json(request)? else { reject!("invalid request") };
         run(&ops, |op| read(context, op))
     }
 
@@ -81,7 +89,14 @@ impl Machine for Conformance {
     }
 
     fn describe() -> String {
-        Routes::calls::<Request>().reply::<i64>("increment").queries::<Request>().finish()
+        Routes::calls::<Request>()
+            .reply::<i64>("increment")
+            .access("users", Access::Users)
+            .access("anyone", Access::Anyone)
+            .webhook("hook", &["X-Signature"])
+            .queries::<Request>()
+            .access("anyone", Access::Anyone)
+            .finish()
     }
 
     fn migrate(context: &mut Context) -> Result<()> {
@@ -144,6 +159,8 @@ fn write(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
         ["emit", topic, payload] => context.emit(topic, payload),
         ["timer", name, delay] => context.set_timer(name, Duration::from_millis(delay.parse()?)),
         ["cancel", name, _] => context.cancel_timer(name),
+        ["schedule", name, times] => users::schedule(context, name, times),
+        ["unschedule", name, _] => context.cancel_schedule(name),
         ["backfill", name, prefix] => context.start_backfill(name, prefix),
         ["walk", prefix, _] => return Ok(Some(walk(context, prefix))),
         ["back", prefix, doomed] => {
@@ -213,6 +230,7 @@ fn read(context: &Context, op: [&str; 3]) -> Result<Option<String>> {
         ["search", index, json] => search(context, index, &from_json(json.as_bytes())?),
         ["context", ..] => format!("{} {} {}", context.sequence, context.time_ms, context.version),
         ["caller", ..] => caller(context),
+        ["user" | "status" | "sha1" | "sha256" | "sha512" | "verify", ..] => users::read(context, op)?,
         ["random", ..] => context.random().to_string(),
         ["now", ..] => format!("{:?}", SystemTime::now()),
         ["log", line, _] => {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conformance_machine::Conformance;
-use lockstep::testing::Service;
+use lockstep::testing::{GUEST, Service, user};
 use lockstep::{Context, Machine, Result, Routes};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -70,4 +70,14 @@ fn reply_needs_a_route() {
 #[should_panic(expected = "it must be an enum")]
 fn routes_need_an_enum() {
     let _ = Routes::calls::<Tree>();
+}
+
+#[test]
+fn failure_has_the_status_and_the_body_of_a_rejection() {
+    let mut service = Service::new::<Conformance>();
+    service.caller = user("ada");
+    let failure = service.call(r#"{"users":{"ops":["user","status 409 a"]}}"#).unwrap_err();
+    assert_eq!(failure.status(), Some((409, r#"{"text":"a"}"#)));
+    service.caller = GUEST;
+    assert_eq!(service.call(r#"{"anyone":{"ops":["reject a"]}}"#).unwrap_err().status(), None);
 }
