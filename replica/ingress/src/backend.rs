@@ -173,7 +173,7 @@ impl Context<'_> {
         let Context { backend, access, account, timeout, request_id } = *self;
         match backend {
             Backend::Replica(ingress) => Call { ingress, access, account, timeout, request_id }.description().await,
-            Backend::Gateway(gateway) => gateway.description(timeout).await,
+            Backend::Gateway(gateway) => gateway.description(self.caller(), timeout).await,
         }
     }
 
@@ -185,7 +185,7 @@ impl Context<'_> {
             Backend::Replica(ingress) => {
                 Call { ingress, access, account, timeout, request_id }.write(key, body, is_replayed).await
             }
-            Backend::Gateway(gateway) => gateway.write(self.caller(), key, body, timeout, is_replayed).await,
+            Backend::Gateway(gateway) => gateway.write(access, key, body, timeout, is_replayed).await,
         }
     }
 }

@@ -13,7 +13,7 @@ use futures::stream;
 use futures::stream::{BoxStream, StreamExt};
 use lockstep_client::{Client, ClientError, MachineError, SavedReceipt, WatchError as ClientWatchError, WatchOptions};
 use lockstep_machine::MachineKind;
-use lockstep_machine::openings::Openings;
+use lockstep_machine::openings::{Kind, Openings};
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::{Caller, Genesis, MachineStatus, ServiceId, caller};
 use lockstep_wire::Refusal;
@@ -21,7 +21,7 @@ use lockstep_wire::v1::refusal::Reason;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::access::Denial;
+use crate::access::{Access, Denial};
 use crate::call::CallError;
 use crate::watch::{Batch, KEEP_ALIVE_INTERVAL, WatchError};
 
@@ -136,13 +136,26 @@ impl Gateway {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, CallError>> {
         Box::pin(async move {
-            let body = request_of(caller, body)?;
-            self.client.with_timeout(timeout).machine().query(body).await.map_err(call_error)
+            let body = request_of(caller, 0, body)?;
+            self.client.with_timeout(timeout).machine().query(body).await.map_err(|error| call_error(caller, error))
         })
     }
 
-    pub(crate) fn description(&self, timeout: Duration) -> BoxFuture<'_, Result<Bytes, CallError>> {
-        Box::pin(async move { self.client.with_timeout(timeout).machine().description().await.map_err(call_error) })
+    /// Like [`Self::read`], but keeps a visitor's query to a closed route out of the log.
+    pub(crate) async fn read_open(&self, caller: &Caller, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
+        if caller.role().is_visitor() && self.known_openings().0.admit(caller, Kind::Query, &body).is_err() {
+            self.current_openings(timeout).await?.admit(caller, Kind::Query, &body).map_err(CallError::Failed)?;
+        }
+        self.read(caller, body, timeout).await
+    }
+
+    pub(crate) fn description<'a>(
+        &'a self,
+        caller: &'a Caller,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, CallError>> {
+        let machine = self.client.with_timeout(timeout).machine();
+        Box::pin(async move { machine.description().await.map_err(|error| call_error(caller, error)) })
     }
 
     /// Returns the open routes as they were last read, which may be long ago.
@@ -155,7 +168,7 @@ impl Gateway {
         if read_at.is_some_and(|read_at| now - read_at < OPENINGS_AGE_MAX) {
             return Ok(known);
         }
-        let openings = Arc::new(Openings::parse(&self.description(timeout).await?));
+        let openings = Arc::new(Openings::parse(&self.description(&Caller::GUEST, timeout).await?));
         *self.openings.lock().unwrap_or_else(PoisonError::into_inner) = (Arc::clone(&openings), Some(now));
         Ok(openings)
     }
@@ -167,14 +180,15 @@ impl Gateway {
     /// Executes a request, at most once for the idempotency key if there is one.
     pub fn write<'a>(
         &'a self,
-        caller: &'a Caller,
+        access: &'a Access,
         key: Option<Bytes>,
         body: Bytes,
         timeout: Duration,
         is_replayed: &'a mut bool,
     ) -> BoxFuture<'a, Result<Bytes, CallError>> {
         Box::pin(async move {
-            let body = request_of(caller, body)?;
+            let caller = access.caller().unwrap_or(&Caller::ANONYMOUS);
+            let body = request_of(caller, access.visitor_number().unwrap_or(0), body)?;
             let machine = self.client.with_timeout(timeout).machine();
             let result = match key {
                 Some(key) => {
@@ -184,7 +198,7 @@ impl Gateway {
                 }
                 None => machine.call(body).await,
             };
-            result.map_err(call_error)
+            result.map_err(|error| call_error(caller, error))
         })
     }
 
@@ -227,11 +241,11 @@ impl Gateway {
 }
 
 /// Returns the request to sign. The service takes the gateway's word for a visitor, so no client may put it there.
-fn request_of(caller: &Caller, body: Bytes) -> Result<Bytes, CallError> {
+fn request_of(caller: &Caller, number: u32, body: Bytes) -> Result<Bytes, CallError> {
     if caller::is_vouched(&body) {
         return Err(Denial::Vouching.into());
     }
-    let body = if caller.role().is_visitor() { caller.vouch(body) } else { body };
+    let body = if caller.role().is_visitor() { caller.vouch(number, body) } else { body };
     if body.len() > REQUEST_BYTES_MAX { Err(CallError::TooLarge) } else { Ok(body) }
 }
 
@@ -245,9 +259,12 @@ pub fn stopping() -> Refusal {
 }
 
 /// Translates an error of the client library, whose own messages refer to its API.
-fn call_error(error: MachineError) -> CallError {
+fn call_error(caller: &Caller, error: MachineError) -> CallError {
+    // The causes name the addresses of the replicas.
+    let shown =
+        |cause: String| if caller.role().is_visitor() { "the service has not answered".to_owned() } else { cause };
     let uncertain = |reason, cause: String| {
-        let message = format!("{cause}; the request may have been executed");
+        let message = format!("{}; the request may have been executed", shown(cause));
         Refusal { reason, message, never_proposed: false, leader: None }
     };
     CallError::Refused(match error {
@@ -257,7 +274,7 @@ fn call_error(error: MachineError) -> CallError {
         }
         MachineError::Client(ClientError::Lost { reason, .. }) => uncertain(Reason::LeaderLost, reason),
         MachineError::Client(ClientError::Closed) => stopping(),
-        error if error.is_certain() => not_executed(Reason::NoLeader, error.to_string()),
+        error if error.is_certain() => not_executed(Reason::NoLeader, shown(error.to_string())),
         error => uncertain(Reason::LeaderLost, error.to_string()),
     })
 }

@@ -148,9 +148,10 @@ impl Caller {
         out.finish().into()
     }
 
-    /// Returns the request with which a gateway passes on the request of this visitor.
-    pub fn vouch(&self, request: Bytes) -> Bytes {
-        [VOUCHED, &self.wrap(request)].concat().into()
+    /// Returns the request with which a gateway passes on the request of this visitor. `client` is that of its
+    /// [`Source`], which tells guests apart.
+    pub fn vouch(&self, client: u32, request: Bytes) -> Bytes {
+        [VOUCHED, &client.to_be_bytes(), &self.wrap(request)].concat().into()
     }
 }
 
@@ -160,9 +161,11 @@ pub fn is_vouched(request: &[u8]) -> bool {
     request.starts_with(VOUCHED)
 }
 
-/// Splits what [`Caller::vouch`] has joined, as [`split`] does.
-pub fn split_vouched(request: &[u8]) -> Option<(&str, CallerRole, &[u8])> {
-    split_fields(request.strip_prefix(VOUCHED)?.strip_prefix(&[WITH_CALLER])?).filter(|(_, role, _)| role.is_visitor())
+/// Splits what [`Caller::vouch`] has joined into the client, and the parts that [`split`] returns.
+pub fn split_vouched(request: &[u8]) -> Option<(u32, (&str, CallerRole, &[u8]))> {
+    let (client, wrapped) = request.strip_prefix(VOUCHED)?.split_first_chunk()?;
+    let parts = split_fields(wrapped.strip_prefix(&[WITH_CALLER])?).filter(|(_, role, _)| role.is_visitor())?;
+    Some((u32::from_be_bytes(*client), parts))
 }
 
 /// Splits what [`Caller::wrap`] has joined into the name, the role and the command. Other input is an anonymous command.

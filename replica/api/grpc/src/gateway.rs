@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::stream;
 use futures::stream::{BoxStream, StreamExt};
+use lockstep_replica_ingress::access::Access;
 use lockstep_replica_ingress::backend::Backend;
 use lockstep_replica_ingress::call::CallError;
 use lockstep_replica_ingress::failures::AcceptsFailures;
@@ -69,7 +70,7 @@ impl Services {
         let result = match convert::operation(request.operation)? {
             Operation::Read { body } => self.0.read(&Caller::ANONYMOUS, body, timeout).await,
             Operation::Command(Command::Plain { body }) => {
-                self.0.write(&Caller::ANONYMOUS, idempotency::key(headers)?, body, timeout, &mut false).await
+                self.0.write(Access::UNRESTRICTED, idempotency::key(headers)?, body, timeout, &mut false).await
             }
             Operation::Command(_) => return Err(errors::not_executed(Status::unimplemented(NO_SESSIONS))),
         };

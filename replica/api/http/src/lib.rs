@@ -21,6 +21,7 @@ mod subscribe;
 mod web;
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode};
@@ -38,6 +39,7 @@ use lockstep_replica_port::{Audience, HttpFrontEnd, deadline, idempotency, metad
 use lockstep_types::MachineStatus;
 use lockstep_types::kv::KvRequest;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 use tonic::body::Body;
 
 pub use web::Web;
@@ -88,7 +90,7 @@ impl FrontEnds {
         let live = Arc::new(Live::new(backend.clone()));
         let [for_clients, for_web] = [Audience::Clients, Audience::Web].map(|audience| {
             let (backend, web, live) = (backend.clone(), Arc::clone(&web), Arc::clone(&live));
-            Box::new(HttpApi { audience, backend, web, live }) as Box<dyn HttpFrontEnd>
+            Box::new(HttpApi { audience, backend, web, live, last_check: Mutex::default() }) as Box<dyn HttpFrontEnd>
         });
         FrontEnds { for_clients, for_web }
     }
@@ -100,6 +102,8 @@ struct HttpApi {
     backend: Backend,
     web: Arc<Web>,
     live: Arc<Live>,
+    /// When a gateway was last checked for the web port, and its problem then.
+    last_check: Mutex<Option<(Instant, Option<String>)>>,
 }
 
 /// A request for the state machine, whose caller is known.
@@ -211,6 +215,7 @@ impl HttpApi {
             None => body,
         };
         if let Some(visitor) = &admitted.visitor {
+            self.web.charge(visitor, body.len(), 1);
             let kind = if route == Route::Query { Kind::Query } else { Kind::Call };
             Box::pin(routes::check(&self.backend, visitor.role, kind, &body)).await?;
         }
@@ -249,8 +254,9 @@ impl HttpApi {
         let (ids, queries) = subscribe::parse(name, &body)?;
         let (share, revoked) = match &admitted.visitor {
             Some(visitor) => {
+                self.web.charge(visitor, body.len(), queries.len());
                 routes::check_any(&self.backend).await?;
-                (self.web.subscribe(visitor, queries.len()), self.web.revoked(&request.headers))
+                (self.web.share(visitor, &self.live), self.web.revoked(&request.headers))
             }
             None => (Share::of_stream(), Box::pin(std::future::pending()) as BoxFuture<'static, ApiError>),
         };
@@ -262,6 +268,7 @@ impl HttpApi {
     async fn ready(&self, access: &Access) -> Result<Response<Body>, ApiError> {
         let problem = match &self.backend {
             Backend::Replica(ingress) => ingress.readiness(access)?.1,
+            Backend::Gateway(gateway) if self.audience == Audience::Web => self.recent_problem(gateway).await,
             Backend::Gateway(gateway) => gateway.machine_status().await.err(),
         };
         // The reason may name keys and addresses.
@@ -270,6 +277,19 @@ impl HttpApi {
             Some(problem) => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", problem)),
             None => Ok(json_response(StatusCode::OK, &json!({ "ready": true }))),
         }
+    }
+
+    /// Checks a gateway at most once a second, because anybody may ask and each check costs the service a block.
+    async fn recent_problem(&self, gateway: &Gateway) -> Option<String> {
+        let mut last = self.last_check.lock().await;
+        if last.as_ref().is_none_or(|(at, _)| at.elapsed() >= Duration::from_secs(1)) {
+            // A client that leaves must not cause the next check.
+            let previous = last.take().map_or_else(|| Some(String::new()), |(_, problem)| problem);
+            *last = Some((Instant::now(), previous));
+            let problem = gateway.machine_status().await.err();
+            *last = Some((Instant::now(), problem));
+        }
+        last.as_ref().and_then(|(_, problem)| problem.clone())
     }
 
     /// Describes this replica from its last published state, without asking the leader.

@@ -69,7 +69,7 @@ struct Holder {
 
 impl Access {
     /// The access of a caller without a certificate, and of this replica itself.
-    pub(crate) const UNRESTRICTED: &Access = &Access(None, None);
+    pub const UNRESTRICTED: &Access = &Access(None, None);
 
     /// Returns the access of a user or a guest, which reaches nothing but the machine's open routes.
     pub fn visitor(caller: Caller, number: u32) -> Self {
@@ -140,6 +140,10 @@ impl Access {
     /// Returns the holder of the certificate or the visitor, if there is one.
     pub(super) fn caller(&self) -> Option<&Caller> {
         self.0.as_ref().map(|holder| &holder.certified.caller).or(self.1.as_ref().map(|visitor| &visitor.caller))
+    }
+
+    pub(crate) fn visitor_number(&self) -> Option<u32> {
+        self.1.as_ref().map(|visitor| visitor.number)
     }
 
     /// Adds the caller and the source to an operation, as far as the service has a use for them.

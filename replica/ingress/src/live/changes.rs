@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 const RECENT_BYTES_MAX: usize = 128 << 10;
 /// What a kept block counts for beside its places.
 const BLOCK_OVERHEAD: usize = 64;
-/// The comparisons with a query's reads that one block may cost the core thread. Further candidates are simply woken.
-const CHECKS_MAX: usize = 10_000;
+/// The bytes of queries' reads that one block may make the core thread compare. Further candidates are simply woken.
+const COMPARED_BYTES_MAX: usize = 2 << 20;
 
 /// The changes of one replica's state. A clone shares them.
 #[derive(Clone, Default)]
@@ -68,8 +68,14 @@ impl Changes {
         state.last_number += 1;
         let guard = Waiting(self.clone(), state.last_number);
         let later = state.recent.iter().rev().take_while(|(changed_at, _)| *changed_at > height);
-        if height >= state.floor && !{ later }.any(|(_, changed)| changed.affects(reads)) {
+        let later: Vec<Changed> = later.map(|(_, changed)| changed.clone()).collect();
+        if height >= state.floor {
             state.insert(guard.1, reads, sender);
+        }
+        // The core thread must not wait for this comparison.
+        drop(state);
+        if later.iter().any(|changed| changed.affects(reads)) {
+            self.lock().remove(guard.1);
         }
         async move {
             let _guard = guard;
@@ -106,15 +112,16 @@ impl State {
     }
 
     fn wake(&mut self, changed: &Changed) {
-        let (mut checks, mut woken) = (0, Vec::new());
+        let (mut compared, mut woken) = (0, Vec::new());
         for place in changed.places().into_iter().flatten() {
             if self.waiting.is_empty() {
                 return;
             }
             for (hash, _) in hashes(place).zip(&self.lengths).filter(|(_, count)| **count > 0) {
                 for (_, number) in self.by_prefix.range((hash, 0)..=(hash, u64::MAX)) {
-                    checks += 1;
-                    if checks > CHECKS_MAX || self.waiting[number].0.contains(place) {
+                    let reads = &self.waiting[number].0;
+                    compared += reads.as_bytes().len();
+                    if compared > COMPARED_BYTES_MAX || reads.contains(place) {
                         woken.push(*number);
                     }
                 }

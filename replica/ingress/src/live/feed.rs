@@ -7,11 +7,11 @@
 //! linearizable, so none of its results is older than one that it has seen before, even on another replica.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, select_all};
 use lockstep_types::{Caller, Digest, Failure};
 use lockstep_wire::Refusal;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -22,6 +22,8 @@ use super::source::{Run, Source};
 
 /// The live queries that run at a time. An ordinary query thus never waits behind thousands of them.
 const TURNS: usize = 64;
+/// The clients of a feed among whom it looks for a turn. A few busy ones thus cannot delay the rest.
+const SPONSORS: usize = 8;
 /// The shortest pause between two runs of a feed. It is also at least as long as the last run has taken.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The memory of a feed's task and of its entries, apart from its query and its run.
@@ -40,6 +42,19 @@ struct Feed {
     progress: Mutex<(u64, Option<Digest>)>,
     /// Asks for a run although nothing is known to have changed.
     wanted: Notify,
+    /// The shares of the clients that have joined, by their addresses. Each run takes a turn from one of them.
+    shares: Mutex<HashMap<usize, Weak<Share>>>,
+}
+
+impl Feed {
+    fn add(&self, share: &Arc<Share>) -> watch::Receiver<Update> {
+        let mut shares = lock(&self.shares);
+        if shares.len() == shares.capacity() {
+            shares.retain(|_, share| share.strong_count() > 0);
+        }
+        shares.insert(Arc::as_ptr(share).addr(), Arc::downgrade(share));
+        self.updates.subscribe()
+    }
 }
 
 /// The last word of a feed.
@@ -69,7 +84,7 @@ impl Feeds {
 
     /// Runs a query for a new subscriber, and finds or starts its feed.
     pub async fn join(self: Arc<Self>, caller: Caller, query: Bytes, mut held: Held) -> Result<Joined, Refusal> {
-        let run = self.run(&caller, &query, Some(&held.share)).await?;
+        let run = self.run(&caller, &query, std::slice::from_ref(&held.share)).await?;
         held.resize(run.bytes())?;
         let (key, fingerprint) = (key(&caller, &query, run.is_private), Some(run.fingerprint()));
         let mut by_key = lock(&self.by_key);
@@ -78,22 +93,26 @@ impl Feeds {
             if current != fingerprint {
                 feed.wanted.notify_one();
             }
-            return Ok((run.result, held, Membership { updates: feed.updates.subscribe(), runs_before }));
+            let updates = feed.add(&held.share);
+            return Ok((run.result, held, Membership { updates, runs_before }));
         }
         let own = held.another(FEED_BYTES + query.len() + run.bytes())?;
-        let (sender, updates) = watch::channel(Update::Result(0, Ok(Bytes::new())));
-        let feed = Arc::new(Feed { updates: sender, progress: Mutex::new((0, fingerprint)), wanted: Notify::new() });
+        let feed = Arc::new(Feed {
+            updates: watch::Sender::new(Update::Result(0, Ok(Bytes::new()))),
+            progress: Mutex::new((0, fingerprint)),
+            wanted: Notify::new(),
+            shares: Mutex::default(),
+        });
+        let updates = feed.add(&held.share);
         by_key.insert(key, Arc::clone(&feed));
         let task = Task { feeds: Arc::clone(&self), feed, key, caller, query, is_private: run.is_private, held: own };
         tokio::spawn(task.serve(run.outdated));
         Ok((run.result, held, Membership { updates, runs_before: 0 }))
     }
 
-    async fn run(&self, caller: &Caller, query: &Bytes, share: Option<&Share>) -> Result<Run, Refusal> {
-        let _own_turn = match share {
-            Some(share) => share.turns.acquire().await.ok(),
-            None => None,
-        };
+    /// Runs a query once any of the shares has a turn. There must be at least one.
+    async fn run(&self, caller: &Caller, query: &Bytes, shares: &[Arc<Share>]) -> Result<Run, Refusal> {
+        let _own_turn = select_all(shares.iter().map(|share| Box::pin(share.turns.acquire()))).await.0;
         let _turn = self.turns.acquire().await;
         // The box keeps the state of a read out of the thousands of tasks that only wait.
         Box::pin(self.source.run(caller, query)).await
@@ -149,9 +168,9 @@ impl Task {
             *progress = (progress.0 + 1, None);
             progress.0
         };
-        // Others must not wait for the first subscriber's turns.
-        let share = Some(&*self.held.share).filter(|_| self.is_private || self.feed.updates.receiver_count() <= 1);
-        let run = self.feeds.run(&self.caller, &self.query, share).await.map_err(Update::Refused)?;
+        // The task itself keeps the first subscriber's share alive.
+        let shares: Vec<_> = lock(&self.feed.shares).values().filter_map(Weak::upgrade).take(SPONSORS).collect();
+        let run = self.feeds.run(&self.caller, &self.query, &shares).await.map_err(Update::Refused)?;
         if run.is_private && !self.is_private {
             return Err(Update::Split);
         }

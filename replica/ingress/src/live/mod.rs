@@ -20,16 +20,17 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use lockstep_machine::MachineKind;
-use lockstep_replica_net::budget::Account;
+use lockstep_replica_net::budget::{Account, Pool};
 use lockstep_replica_net::client_limits::WATCH_STREAM_BYTES;
 use lockstep_types::{Caller, Digest, Failure, FailureCode};
 use lockstep_wire::Refusal;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 pub use changes::Changes;
 use feed::{Feeds, Membership, Update};
-use share::Held;
 pub use share::Share;
+use share::{Held, Quota};
 use source::Source;
 
 use crate::access::Access;
@@ -42,6 +43,8 @@ use crate::watch::{KEEP_ALIVE_INTERVAL, WatchError};
 
 /// The memory of a subscription, apart from its query and its feed.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
+/// The memory of the subscriptions of all visitors on a gateway.
+const GATEWAY_BYTES: usize = 192 << 20;
 /// The interval at which a stream checks the replica's health.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -58,12 +61,22 @@ pub enum News {
 pub struct Live {
     backend: Backend,
     feeds: Arc<Feeds>,
+    of_visitors: Arc<Quota>,
 }
 
 impl Live {
     /// Returns the live queries of a backend that has none yet.
     pub fn new(backend: Backend) -> Self {
-        Live { feeds: Arc::new(Feeds::new(Source::new(&backend))), backend }
+        let of_visitors = Arc::new(Quota::new(match &backend {
+            Backend::Replica(ingress) => ingress.limits.bytes(Pool::Watches) / 4 * 3,
+            Backend::Gateway(_) => GATEWAY_BYTES,
+        }));
+        Live { feeds: Arc::new(Feeds::new(Source::new(&backend))), backend, of_visitors }
+    }
+
+    /// Returns a new share for a user, or for the guests at one address.
+    pub fn visitor_share(&self) -> Arc<Share> {
+        Share::of_visitor(&self.of_visitors)
     }
 
     /// Starts a stream with the results of some queries. It is of no use after its first error.
@@ -83,6 +96,7 @@ impl Live {
         }
         queries.iter().try_for_each(|query| access.check_read(query))?;
         let bytes = WATCH_STREAM_BYTES + queries.iter().map(|query| SUBSCRIPTION_BYTES + query.len()).sum::<usize>();
+        let place = share.open_stream().map_err(CallError::Refused)?;
         let held = Arc::new(Held::new(share, account, bytes).map_err(CallError::Refused)?);
         let caller = access.caller().cloned().unwrap_or_default();
         let subscriptions = queries.into_iter().enumerate().map(|(position, query)| {
@@ -91,7 +105,8 @@ impl Live {
             let results = stream::unfold(subscription, |mut it| async move { Some((it.next().await, it)) });
             results.map(move |next| next.map(|it| News::Result(position, it)).map_err(WatchError::Refused)).boxed()
         });
-        Ok(stream::select(stream::select_all(subscriptions), vital_signs(self.backend.clone())).boxed())
+        let signs = vital_signs(self.backend.clone()).inspect(move |_| _ = &place);
+        Ok(stream::select(stream::select_all(subscriptions), signs).boxed())
     }
 }
 
@@ -120,9 +135,11 @@ impl Subscription {
 
     async fn receive(&mut self) -> Result<Option<Result<Bytes, Failure>>, Refusal> {
         let Some(Membership { updates, runs_before }) = &mut self.membership else {
-            // A stream whose client does not read is not polled, so it must not hold a turn itself.
-            let join = Arc::clone(&self.feeds).join(self.caller.clone(), self.query.clone(), self.held.another(0)?);
-            let (result, _held, membership) = tokio::spawn(join).await.map_err(|_| stopping())??;
+            // A stream whose client does not read is not polled, so it must not hold a turn itself. The set ends the
+            // task together with the stream, which pays for the query.
+            let (mut task, held) = (JoinSet::new(), self.held.another(0)?);
+            task.spawn(Arc::clone(&self.feeds).join(self.caller.clone(), self.query.clone(), held));
+            let (result, _held, membership) = task.join_next().await.and_then(Result::ok).ok_or_else(stopping)??;
             self.membership = Some(membership);
             return Ok(Some(result));
         };

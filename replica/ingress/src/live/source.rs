@@ -116,7 +116,7 @@ impl Source {
                 poller.call_once(|| drop(tokio::spawn(poll(Arc::clone(gateway), sequence.clone()))));
                 // The number that this has seen is from before the read.
                 let mut sequence = sequence.subscribe();
-                let result = match gateway.read(caller, query.clone(), RUN_TIMEOUT).await {
+                let result = match gateway.read_open(caller, query.clone(), RUN_TIMEOUT).await {
                     Ok(reply) => Ok(reply),
                     Err(CallError::Failed(failure)) => Err(failure),
                     Err(CallError::Denied(denial)) => Err(denial.into()),

@@ -14,6 +14,8 @@ pub(super) struct Callers {
     pub changes: Vec<(usize, Caller)>,
     /// The source of the current command.
     pub source: Option<Source>,
+    /// The client in that source, if a gateway has vouched for the current request.
+    pub vouched_client: Option<u32>,
     /// The index of each work with an idempotency key and a source, and that source.
     pub key_sources: Vec<(usize, Source)>,
     /// Whether a session without an owner goes to the caller that opens or uses it.
@@ -40,12 +42,6 @@ impl Batch<'_> {
 }
 
 impl Callers {
-    /// Returns a number that tells the current caller from other visitors, if it is one.
-    pub fn visitor_number(&mut self) -> Option<u32> {
-        self.changes.last().filter(|(_, caller)| caller.role().is_visitor())?;
-        self.digest().as_bytes().first_chunk().copied().map(u32::from_be_bytes)
-    }
-
     fn digest(&mut self) -> Digest {
         let current = self.changes.last().map_or(&Caller::ANONYMOUS, |(_, caller)| caller);
         *self.digest.get_or_insert_with(|| current.digest())

@@ -6,9 +6,10 @@
 //!
 //! Visitors do not trust each other, and keep their names. Each therefore has keys of its own.
 
-use lockstep_types::{Caller, Digest, FailureCode, Outcome};
+use lockstep_types::{Caller, Digest, FailureCode, Outcome, caller};
 
 use super::run::{Run, outcome_bytes};
+use crate::openings::Kind;
 use crate::system::{Arrival, Recall};
 
 impl Run<'_> {
@@ -21,6 +22,10 @@ impl Run<'_> {
         digest: Digest,
         request: Option<&[u8]>,
     ) -> Outcome {
+        // The key of a visitor whose gateway is not trusted must not pass for the gateway's own.
+        if let Some(Err(failure)) = request.filter(|it| caller::is_vouched(it)).map(|it| self.admit(Kind::Call, it)) {
+            return Outcome::Failed { failure };
+        }
         let own_key = self.caller.role().is_visitor().then(|| visitor_key(&self.caller, key));
         let key = own_key.as_deref().unwrap_or(key);
         // Both forms count, because the code may have changed since the first attempt.

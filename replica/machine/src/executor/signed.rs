@@ -105,7 +105,10 @@ impl Executor {
                 let at = Position { height: header.height, index: batch.first_index + verdicts.len() as u32 };
                 let mut decoded = Request::decode(*request);
                 let visitor = decoded.as_mut().ok().filter(|_| may_vouch).and_then(take_visitor);
-                if let Some((name, role)) = visitor.or(signer.as_deref().map(|name| (name, role))) {
+                batch.callers.vouched_client = visitor.map(|(client, _)| client);
+                if let Some((name, role)) =
+                    visitor.map(|(_, caller)| caller).or(signer.as_deref().map(|name| (name, role)))
+                {
                     batch.set_caller(name, role);
                 }
                 let verdict = match decoded {
@@ -205,7 +208,7 @@ impl Executor {
         let (needs_admin, freshness) = (request.needs_admin(), seen.unwrap_or_default());
         // A session stands in for a connection, such as that of one gateway among several with the same key.
         let connection = session_of(&request).map_or(0, |id| (id.height.get() as u32).rotate_left(16) ^ id.index);
-        let source = Source { client: batch.callers.visitor_number().unwrap_or(client), connection };
+        let source = Source { client: batch.callers.vouched_client.unwrap_or(client), connection };
         batch.callers.source = (self.system.level() >= FeatureLevel::DEADLINES).then_some(source);
         match request {
             // The nonce records the owner, so that no client can use or guess the session of another.
@@ -241,15 +244,15 @@ impl Executor {
 }
 
 /// Removes and returns the visitor for whom a request to the machine vouches.
-fn take_visitor<'a>(request: &mut Request<&'a [u8]>) -> Option<(&'a str, CallerRole)> {
+fn take_visitor<'a>(request: &mut Request<&'a [u8]>) -> Option<(u32, (&'a str, CallerRole))> {
     let (Request::Command(Command::Execute { body, .. }) | Request::Keyed { body, .. } | Request::Query(body)) =
         request
     else {
         return None;
     };
-    let (name, role);
-    (name, role, *body) = caller::split_vouched(body)?;
-    Some((name, role))
+    let (client, (name, role, request)) = caller::split_vouched(body)?;
+    *body = request;
+    Some((client, (name, role)))
 }
 
 /// Adds a control request or an inquiry to the batch. Its execution checks the signer's role.

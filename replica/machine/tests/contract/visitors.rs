@@ -8,6 +8,7 @@ use lockstep_proof::{Frame, Request, Signer};
 use lockstep_types::block::decode_body;
 use lockstep_types::caller::for_older_release;
 use lockstep_types::control::{Control, Inquiry};
+use lockstep_types::outbox::{DeliveryKey, Stream};
 use lockstep_types::{Caller, Command, FailureCode, FeatureLevel, Invalid, Outcome};
 
 use crate::format_v4::{ADMIN, genesis, key};
@@ -87,7 +88,7 @@ fn only_a_trusted_gateway_vouches_for_visitors() {
     sign(ADMIN, 1, &upload(OPEN).iter().map(Command::encode).collect::<Vec<_>>());
     sign(ADMIN, 2, &[activate(OPEN, 0).encode(), Request::AddClientKey(gateway).encode()]);
 
-    let as_ada = |request: &'static str| Request::Query(user("ada", "{}").vouch(request.into())).encode();
+    let as_ada = |request: &'static str| Request::Query(user("ada", "{}").vouch(0, request.into())).encode();
     let queries = [as_ada(r#"{"u":"caller"}"#), Request::Query("caller".into()).encode(), as_ada("caller")];
     let own = Ok(format!("{gateway} write").into());
     assert_eq!(sign(11, 0, &queries), [denied.clone(), own.clone(), denied.clone()]);
@@ -95,9 +96,18 @@ fn only_a_trusted_gateway_vouches_for_visitors() {
     assert_eq!(sign(11, 0, &trust), [Err(FailureCode::NotAuthorized)]);
     assert_eq!(sign(ADMIN, 3, &trust), [Ok(vec![1].into())]);
     assert_eq!(sign(11, 0, &queries), [Ok("https://id.example#ada user".into()), own, denied.clone()]);
-    assert_eq!(sign(11, 0, &[Request::Query(Caller::ADMIN.vouch("caller".into())).encode()]), [denied.clone()]);
+    assert_eq!(sign(11, 0, &[Request::Query(Caller::ADMIN.vouch(0, "caller".into())).encode()]), [denied.clone()]);
     assert_eq!(sign(11, 0, &[Inquiry::Gateways.encode()]), [Ok(gateway.0.to_vec().into())]);
 
     sign(ADMIN, 4, &[Request::RevokeClientKey(gateway).encode(), Request::AddClientKey(gateway).encode()]);
     assert_eq!(sign(11, 0, &queries[..1]), [denied]);
+}
+
+#[test]
+fn key_of_a_message_does_not_take_a_vouched_request_past_the_check() {
+    let mut service = service();
+    let key = DeliveryKey::new(Stream::from_bytes([1; 12]), 1, Some(0)).to_string();
+    let request = Command::Idempotent { key: key.into(), body: Caller::GUEST.vouch(0, "count".into()) };
+    assert_eq!(service.command(request).unwrap_err().code, FailureCode::PermissionDenied);
+    assert!(service.executor().view().outbox_status().senders.is_empty());
 }

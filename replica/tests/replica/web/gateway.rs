@@ -28,9 +28,16 @@ async fn trusted_gateway_serves_users_and_live_queries() {
     assert_eq!(admin.machine().gateways().await.unwrap(), [public.to_string()]);
     assert_eq!(text(post(address, "/v1/call/me", &[ada], "").await).await, format!("200 {ISSUER}#ada user {{}}"));
     assert_eq!(post(address, "/v1/call/no", &[ada], increment).await.error().await, "403 permission_denied");
-    let forged = Caller::user(ISSUER, "ada", "{}").unwrap().vouch(r#"{"do":"increment"}"#.into());
+    let forged = Caller::user(ISSUER, "ada", "{}").unwrap().vouch(0, r#"{"do":"increment"}"#.into());
     assert_eq!(post(own_address, "/v1/call", &[], forged).await.error().await, "403 permission_denied");
     assert_eq!(post(address, "/v1/webhook/hi", &[], "x").await.json().await["hi"]["body"], "x");
+
+    let height = || async { service.replicas[0].status().await.unwrap().applied };
+    let before = height().await;
+    for _ in 0..40 {
+        assert_eq!(crate::http::send_to(address, "GET /v1/ready", &[], b"").await.status, 200);
+    }
+    assert!(height().await.get() - before.get() < 20, "each health check has cost a block");
 
     let mut stream = Results::open(address, &[ada], &json!({ "a": { "do": "count" } })).await;
     stream.expect("a", "0").await;

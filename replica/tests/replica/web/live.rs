@@ -142,3 +142,19 @@ async fn slow_subscriber_skips_results_and_a_greedy_one_stops_only_itself() {
     Results::open(web, &[&ada], &json!({ "a": { "do": "count" } })).await.expect("a", "0").await;
     assert_eq!(post(web, "/v1/subscribe", &[&ada], "{}").await.error().await, "400 invalid_request");
 }
+
+#[tokio::test]
+async fn visitor_has_few_streams() {
+    let site = Site::new();
+    let service = site.serve(1).await;
+    let (web, queries) = (&port(&service.replicas[0]), json!({ "a": { "go": "count" } }));
+    let mut streams = Vec::new();
+    for _ in 0..32 {
+        streams.push(Results::open(web, &[], &queries).await);
+    }
+    let another = || post(web, "/v1/subscribe", &[], queries.to_string());
+    assert_eq!(another().await.error().await, "503 overloaded");
+    Results::open(web, &[&site.bearer("ada")], &queries).await.expect("a", "0").await;
+    streams.pop();
+    crate::service::eventually("the place is free", || async { (another().await.status == 200).then_some(()) }).await;
+}

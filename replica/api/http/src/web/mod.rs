@@ -22,7 +22,7 @@ use axum::http::header::AUTHORIZATION;
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 use lockstep_replica_ingress::access::Access;
-use lockstep_replica_ingress::live::Share;
+use lockstep_replica_ingress::live::{Live, Share};
 use lockstep_replica_net::budget::Account;
 use lockstep_replica_port::http::ApiError;
 use lockstep_types::{Caller, CallerRole, Digest};
@@ -31,6 +31,9 @@ use tokio::time::timeout;
 
 use file::Loaded;
 use rates::Rates;
+
+/// The size that counts as one more request, so that the rate also bounds what a visitor puts into the log.
+const REQUEST_BYTES: usize = 16 << 10;
 
 /// The settings for visitors, and what they have used of them. By default, there are no issuers and no origins.
 #[derive(Debug, Default)]
@@ -67,6 +70,9 @@ impl Web {
     }
 
     /// Returns the user with the request's token, or a guest if it has none, and counts the request against the rate.
+    ///
+    /// An invalid token counts against nobody. All that is known of it is an address, whose users could otherwise be
+    /// locked out by one neighbour.
     pub(crate) fn visitor(&self, headers: &HeaderMap, account: &Account) -> Result<Visitor, ApiError> {
         let Some(token) = bearer(headers) else { return self.guest(headers, account) };
         let user = self.settings().verifier.verify(&token).map_err(ApiError::unauthenticated)?;
@@ -93,9 +99,17 @@ impl Web {
         Ok(Visitor { role: caller.role(), access: Access::visitor(caller, number), id })
     }
 
-    /// Counts each further query of a stream as a request, and returns the visitor's share of the live queries.
-    pub(crate) fn subscribe(&self, visitor: &Visitor, queries: usize) -> Arc<Share> {
-        self.rates.subscribe(visitor.id, self.settings().settings.requests_per_second, queries as u32 - 1)
+    /// Counts the size of a request that has been let in, and its further queries, as more requests.
+    pub(crate) fn charge(&self, visitor: &Visitor, bytes: usize, queries: usize) {
+        let further = bytes / REQUEST_BYTES + queries - 1;
+        if further > 0 {
+            self.rates.charge(visitor.id, self.settings().settings.requests_per_second, further as u32);
+        }
+    }
+
+    /// Returns the visitor's share of the live queries.
+    pub(crate) fn share(&self, visitor: &Visitor, live: &Live) -> Arc<Share> {
+        self.rates.share(visitor.id, || live.visitor_share())
     }
 
     /// Returns a future that completes when a request's token stops being valid, for its age or under new settings.

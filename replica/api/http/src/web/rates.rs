@@ -38,12 +38,16 @@ impl Rates {
         Ok(())
     }
 
-    /// Counts further requests, even beyond a burst, and returns the share that all the visitor's streams have.
-    pub fn subscribe(&self, id: Digest, per_second: u32, requests: u32) -> Arc<Share> {
+    /// Counts further requests, even beyond a burst.
+    pub fn charge(&self, id: Digest, per_second: u32, requests: u32) {
+        entry(&mut self.lock(), id, Instant::now()).paid_until += interval(per_second) * requests;
+    }
+
+    /// Returns the share that all the visitor's streams have.
+    pub fn share(&self, id: Digest, new: impl FnOnce() -> Arc<Share>) -> Arc<Share> {
         let mut entries = self.lock();
         let entry = entry(&mut entries, id, Instant::now());
-        entry.paid_until += interval(per_second) * requests;
-        let share = entry.share.upgrade().unwrap_or_else(Share::of_visitor);
+        let share = entry.share.upgrade().unwrap_or_else(new);
         entry.share = Arc::downgrade(&share);
         share
     }
@@ -90,19 +94,20 @@ mod tests {
         let admitted = |name: &[u8]| (0..1000).take_while(|_| rates.admit(Digest::of(name), 10).is_ok()).count();
         assert_eq!([admitted(b"ada"), admitted(b"ada"), admitted(b"bob")], [50, 0, 50]);
         tokio::time::advance(Duration::from_secs(2)).await;
-        assert_eq!(admitted(b"ada"), 20);
+        rates.charge(Digest::of(b"ada"), 10, 5);
+        assert_eq!(admitted(b"ada"), 15);
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_visitors_with_a_debt_or_a_stream_take_memory() {
         let rates = Rates::default();
-        let share = rates.subscribe(Digest::ZERO, 10, 0);
+        let share = rates.share(Digest::ZERO, Share::of_stream);
         for number in 0..10_000_u32 {
             rates.admit(Digest::of(&number.to_le_bytes()), 10).unwrap();
             tokio::time::advance(Duration::from_millis(10)).await;
         }
         assert!(rates.lock().capacity() < 256);
-        assert!(Arc::ptr_eq(&share, &rates.subscribe(Digest::ZERO, 10, 0)));
+        assert!(Arc::ptr_eq(&share, &rates.share(Digest::ZERO, Share::of_stream)));
     }
 
     #[test]
