@@ -82,7 +82,10 @@ impl MachineMonitor {
         let status = view.status().clone();
         let code = |view: &MachineView| (view.status().deployment.active, view.import());
         if status.deployment.active.is_some() && self.views.borrow().as_ref().map(code) != Some(code(&view)) {
-            self.metrics.routes.describe(&view.inquire(&Inquiry::Description).unwrap_or_default());
+            let description = view.inquire(&Inquiry::Description).inspect_err(|error| {
+                tracing::warn!(%error, "the code failed to describe its routes, so none is open to users or guests");
+            });
+            self.metrics.routes.describe(&description.unwrap_or_default());
         }
         let news = |view: &MachineView| (view.status().last_event, view.outbox_revision());
         let (latest, mut replaced) = (news(&view), None);
