@@ -46,7 +46,8 @@ func (c *httpClient) balance(account int) (int64, error) {
 	return reply.Balance, err
 }
 
-func (c *httpClient) exchange(path, headers string, request, reply any) error {
+// request returns as soon as the headers of the response have arrived.
+func (c *httpClient) request(path, headers string, request any) (*http.Response, error) {
 	method, body := "GET", []byte(nil)
 	if request != nil {
 		method, body = "POST", must(json.Marshal(request))
@@ -55,13 +56,18 @@ func (c *httpClient) exchange(path, headers string, request, reply any) error {
 		"Content-Type: application/json\r\nContent-Length: %d\r\n%s\r\n%s", method, path, c.host, len(body), headers, body)
 	c.connection.SetDeadline(time.Now().Add(requestTimeout))
 	if _, err := c.connection.Write(c.buffer); err != nil {
-		return err
+		return nil, err
 	}
-	response, err := http.ReadResponse(c.reader, nil)
+	return http.ReadResponse(c.reader, nil)
+}
+
+func (c *httpClient) exchange(path, headers string, request, reply any) error {
+	response, err := c.request(path, headers, request)
 	if err != nil {
 		return err
 	}
-	if body, err = io.ReadAll(response.Body); err != nil {
+	body, err := io.ReadAll(response.Body)
+	if err != nil {
 		return err
 	}
 	if response.StatusCode/100 != 2 {

@@ -23,50 +23,60 @@ var machineFiles = map[string]string{
 
 var lockstep, replica = os.Getenv("LOCKSTEP"), os.Getenv("REPLICA")
 
-// project returns the built project of the group's language. The CLI contains the SDKs, so another CLI builds it again.
+// project returns the built ledger of the group's language.
 func project(g *group) string {
-	code := source(g.name + "/" + machineFiles[g.name])
+	return buildProject(g, g.name, g.name, source(g.name+"/"+machineFiles[g.name]))
+}
+
+// buildProject returns a project with this code. The CLI contains the SDKs, so another CLI builds it again.
+func buildProject(g *group, name, language string, code []byte) string {
 	stamp := sha256.Sum256(append(must(os.ReadFile(lockstep)), code...))
-	return cached("machine-"+g.name, stamp[:], func(directory string) {
-		g.run(lockstep, "machine", "new", "ledger", "--language", g.name)
+	return cached("machine-"+name, stamp[:], func(directory string) {
+		g.run(lockstep, "machine", "new", "ledger", "--language", language)
 		check(os.Rename(g.data+"/ledger", directory+"/ledger"))
-		check(os.WriteFile(directory+"/ledger/"+machineFiles[g.name], code, 0o644))
+		check(os.WriteFile(directory+"/ledger/"+machineFiles[language], code, 0o644))
 		g.run(lockstep, "machine", "build", directory+"/ledger")
 		check(os.Mkdir(directory+"/ledger/.native", 0o755))
 	}) + "/ledger"
 }
 
-// startReplicas runs the project with the default settings, as on hosts. The rounds share its native code.
-func startReplicas(g *group, directory string) (members []string) {
-	check(os.WriteFile(g.data+"/token", []byte(rand.Text()+rand.Text()), 0o600))
+// startReplicas runs the project with the default settings, as on hosts. The rounds share its native code. Each replica
+// takes ten ports, from this offset on.
+func startReplicas(g *group, directory string, offset, count int, options ...string) (members []string) {
+	token := fmt.Sprint("token", offset)
+	check(os.WriteFile(g.data+"/"+token, []byte(rand.Text()+rand.Text()), 0o600))
 	var peers []string
-	for i := range 3 {
-		members, peers = append(members, address(10*i)), append(peers, address(10*i+1))
+	for i := range count {
+		members, peers = append(members, address(offset+10*i)), append(peers, address(offset+10*i+1))
 	}
 	for i := range members {
-		g.start(replica, fmt.Sprint("--data-dir=r", i), "--admin-token-file=token", "--client-listen="+members[i],
-			"--peer-listen="+peers[i], "--metrics-listen="+address(10*i+2), "--peers="+strings.Join(peers, ","),
-			"--shared-code-dir="+directory+"/.native")
+		g.start(replica, append([]string{fmt.Sprint("--data-dir=r", offset+i), "--admin-token-file=" + token,
+			"--client-listen=" + members[i], "--peer-listen=" + peers[i], "--metrics-listen=" + address(offset+10*i+2),
+			"--peers=" + strings.Join(peers, ","), "--shared-code-dir=" + directory + "/.native"}, options...)...)
 	}
-	admin := []string{"--endpoints=" + strings.Join(members, ","), "--admin-token-file=token", "--timeout=60s"}
-	g.run(lockstep, append([]string{"bootstrap", "genesis", "--machine=Wasm"}, admin...)...)
+	admin := []string{"--endpoints=" + strings.Join(members, ","), "--admin-token-file=" + token, "--timeout=60s"}
+	g.run(lockstep, append([]string{"bootstrap", fmt.Sprint("genesis", offset), "--machine=Wasm"}, admin...)...)
 	g.run(lockstep, append([]string{"machine", "upload", directory + "/ledger.wasm"}, admin...)...)
 	return members
 }
 
-func startLockstep(g *group) system {
-	members := startReplicas(g, project(g))
-	var leader string
-	settle := func() {
-		// A linearizable read makes a replica execute all committed blocks.
-		awaitEdition(g, "unedited", members...)
-		for _, member := range members {
-			var status struct{ Replica, Leader string }
-			if check(call(member, "/v1/status", nil, &status)); status.Replica == status.Leader {
-				leader = member
-			}
+// awaitLeader returns the leader once every member has executed all committed blocks, which a linearizable read makes
+// it do.
+func awaitLeader(g *group, members []string) (leader string) {
+	awaitEdition(g, "unedited", members...)
+	for _, member := range members {
+		var status struct{ Replica, Leader string }
+		if check(call(member, "/v1/status", nil, &status)); status.Replica == status.Leader {
+			leader = member
 		}
 	}
+	return leader
+}
+
+func startLockstep(g *group) system {
+	members := startReplicas(g, project(g), 0, 3)
+	var leader string
+	settle := func() { leader = awaitLeader(g, members) }
 	settle()
 	for first := 0; first < accounts; first += accountPage {
 		check(call(leader, "/v1/call/open", object{"first": first, "size": accountPage, "balance": opening}, new(any)))

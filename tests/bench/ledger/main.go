@@ -1,4 +1,5 @@
-// The driver starts each system with a ledger, loads it, audits it and stops it. See ../RESULTS.md for the method.
+// The driver starts each system with a ledger, loads it, audits it and stops it. With -application, it measures indexes
+// and subscriptions instead. See ../RESULTS.md for the methods.
 package main
 
 import (
@@ -36,6 +37,10 @@ func main() {
 	flag.Parse()
 	if *isService {
 		log.Fatal(servePostgres())
+	}
+	if *isApplication {
+		measureApplication(flag.Args())
+		return
 	}
 	known := append(slices.Clone(languages), function, service, edit)
 	names := flag.Args()

@@ -10,7 +10,7 @@ import { empty, list, pager, table } from "./widgets.js";
 export function indexes(reload) {
   const [catalog, rows] = [list(), list()];
   const pages = pager(rows, reload);
-  const placeholder = 'Search, such as {"equal": ["a"], "gte": 10, "reverse": true}';
+  const placeholder = '{"equal": ["a"], "gte": 10, "reverse": true}';
   const props = { "aria-label": "Search", class: "mono line", placeholder, spellcheck: "false", autocomplete: "off" };
   const input = h("input", props);
   /** The search applies on Enter, because it is not valid JSON while it is being typed. */
