@@ -40,6 +40,7 @@ fn is_runnable(example: &str) -> bool {
         "lockstep outbox",
         "lockstep state ",
         "lockstep timers",
+        "lockstep schedules",
         "lockstep replay ",
         "lockstep console ",
         "lockstep deliver ",

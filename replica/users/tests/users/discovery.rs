@@ -1,3 +1,5 @@
+//! The checks of discovery documents and key sets.
+
 use lockstep_users::discovery::{keys, keys_url, url};
 use serde_json::json;
 

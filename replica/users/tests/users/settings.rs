@@ -1,3 +1,5 @@
+//! The file of settings, and its origins.
+
 use lockstep_users::{Settings, normalize_origin};
 use serde_json::{Value, json};
 

@@ -1,3 +1,5 @@
+//! The verification of tokens.
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
