@@ -44,19 +44,19 @@ static_busybox() {
 }
 
 # A program out of a Debian package that is not installed, for that would start its services: prints where it is.
-unpacked_program() { # PACKAGE PROGRAM
-  local dir="$cache/packages/$1" tmp
+unpacked_program() { # PACKAGE PROGRAM [FOLDER]
+  local dir="$cache/packages/$1" program=usr/${3:-bin}/$2 tmp
   download() { apt-get -o APT::Sandbox::User=root download -qq "$1"; }
-  if [[ ! -x $dir/usr/bin/$2 ]]; then
+  if [[ ! -x $dir/$program ]]; then
     command -v dpkg >/dev/null && command -v apt-get >/dev/null || return 1
     mkdir -p "$cache/packages"
     tmp=$(mktemp -d "$cache/packages/.$1-XXXXXX")
     # Whoever comes second finds the folder there and keeps it.
     (cd "$tmp" && { download "$1" || { apt-get update -qq && download "$1"; }; } &&
-      dpkg --extract ./*.deb root && { mv -T root "$dir" || [[ -x $dir/usr/bin/$2 ]]; }) >&2 || { rm -rf "$tmp"; return 1; }
+      dpkg --extract ./*.deb root && { mv -T root "$dir" || [[ -x $dir/$program ]]; }) >&2 || { rm -rf "$tmp"; return 1; }
     rm -rf "$tmp"
   fi
-  echo "$dir/usr/bin/$2"
+  echo "$dir/$program"
 }
 
 apt_install() { # PACKAGE…
