@@ -10,7 +10,7 @@ pub use lockstep_types::inspect::{
     Entry, Guard, Index, IndexState, Listing, Range, Schedule, SearchPage, Selection, Timer,
 };
 use lockstep_types::inspect::{Inspection, Repair};
-use lockstep_types::{DecodeError, FailureCode};
+use lockstep_types::{DecodeError, Failure};
 
 use crate::machine::control;
 use crate::{Client, ClientError, MachineError};
@@ -88,7 +88,7 @@ impl State {
         match self.repair(Repair::Write(key, guard, value)).await {
             Ok(0) => Ok(Written::Missing),
             Ok(_) => Ok(Written::Done),
-            Err(MachineError::Failed(failure)) if failure.code == FailureCode::Rejected => Ok(Written::Refused),
+            Err(MachineError::Failed(failure)) if failure == Failure::rejected(Guard::FAILED) => Ok(Written::Refused),
             Err(error) => Err(error),
         }
     }

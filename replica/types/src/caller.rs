@@ -161,8 +161,11 @@ pub fn is_vouched(request: &[u8]) -> bool {
     request.starts_with(VOUCHED)
 }
 
+/// The name, the role, and what follows them.
+pub type Parts<'a> = (&'a str, CallerRole, &'a [u8]);
+
 /// Splits what [`Caller::vouch`] has joined into the client, and the parts that [`split`] returns.
-pub fn split_vouched(request: &[u8]) -> Option<(u32, (&str, CallerRole, &[u8]))> {
+pub fn split_vouched(request: &[u8]) -> Option<(u32, Parts<'_>)> {
     let (client, wrapped) = request.strip_prefix(VOUCHED)?.split_first_chunk()?;
     let parts = split_fields(wrapped.strip_prefix(&[WITH_CALLER])?).filter(|(_, role, _)| role.is_visitor())?;
     Some((u32::from_be_bytes(*client), parts))
@@ -171,12 +174,12 @@ pub fn split_vouched(request: &[u8]) -> Option<(u32, (&str, CallerRole, &[u8]))>
 /// Splits what [`Caller::wrap`] has joined into the name, the role and the command. Other input is an anonymous command.
 /// It skips a [`Source`].
 #[inline]
-pub fn split(command: &[u8]) -> (&str, CallerRole, &[u8]) {
+pub fn split(command: &[u8]) -> Parts<'_> {
     let (_, command) = Source::split(command);
     command.strip_prefix(&[WITH_CALLER]).and_then(split_fields).unwrap_or(("", CallerRole::Anonymous, command))
 }
 
-fn split_fields(fields: &[u8]) -> Option<(&str, CallerRole, &[u8])> {
+fn split_fields(fields: &[u8]) -> Option<Parts<'_>> {
     let mut reader = Reader::new(fields);
     let number = reader.u8("role").ok()?;
     let mut roles = CallerRole::OF_CLIENTS.into_iter().chain([CallerRole::User, CallerRole::Guest]);

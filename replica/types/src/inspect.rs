@@ -360,6 +360,9 @@ pub enum Guard {
 }
 
 impl Guard {
+    /// The detail of the rejection if the guard does not hold. It must never change.
+    pub const FAILED: &str = "the key does not have the expected value";
+
     /// Returns the condition that the key has this value, or none.
     pub fn expecting(value: Option<&[u8]>) -> Self {
         value.map_or(Guard::Absent, |value| Guard::Value(Digest::of(value)))

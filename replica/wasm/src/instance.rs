@@ -77,10 +77,11 @@ impl WasmInstance {
         let returned = guest.call(&self.program, context, call, budget);
         let host = guest.host();
         host.access = Access::None;
+        let refusal = host.refusal.take();
         if let State::Write(transaction) = state {
             mem::swap(transaction, &mut host.transaction);
         }
-        match returned {
+        let result = match returned {
             Ok((result, steps)) => {
                 self.steps += steps;
                 result.map(Bytes::from).map_err(|detail| Stop::Failed(Failure::rejected(detail)))
@@ -91,6 +92,10 @@ impl WasmInstance {
                 self.end();
                 Err(stop)
             }
+        };
+        match (result, refusal) {
+            (Ok(_) | Err(Stop::Failed(_)), Some(refusal)) => Err(Stop::Failed(refusal)),
+            (result, _) => result,
         }
     }
 

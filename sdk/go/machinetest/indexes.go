@@ -116,6 +116,9 @@ func (t *transaction) Search(name string, request []byte) (page []lockstep.Entry
 	if !isDeclared || decodeExactly(request, &search) != nil {
 		t.trap(fmt.Sprintf("cannot search the index: the machine declares no index %q", name))
 	}
+	if search.Limit < 0 || search.Limit > 1000 {
+		t.trap(fmt.Sprintf("cannot search the index %s: limit must be from 1 to 1,000", name))
+	}
 	var last row
 	if text, err := hex.DecodeString(search.Cursor); err != nil || (len(text) > 0 && decodeExactly(text, &last) != nil) {
 		t.fail("rejected", "invalid cursor")

@@ -118,8 +118,11 @@ class Transaction:
     def search(self, index: str, search: bytes) -> tuple[list[tuple[bytes, bytes]], str]:
         problem = f'cannot search the index: the machine declares no index "{index}"'
         self.require(index in self.indexes, "trapped", problem)
+        wanted = json.loads(search)
+        problem = f"cannot search the index {index}: limit must be from 1 to 1,000"
+        self.require(wanted["limit"] is None or wanted["limit"] in range(1, 1001), "trapped", problem)
         try:
-            keys, cursor = _test_indexes.search(self.indexes[index], self.store, json.loads(search))
+            keys, cursor = _test_indexes.search(self.indexes[index], self.store, wanted)
         except (TypeError, ValueError):
             self.require(False, "rejected", "invalid cursor")
         return [(key, self.store[key]) for key in keys], cursor

@@ -162,7 +162,12 @@ export class Transaction implements WebHost, State {
   search(name: string, search: Uint8Array): [entries: Entry[], cursor: string] {
     const index = Object.hasOwn(this.indexes, name) ? this.indexes[name] : undefined;
     if (!index) return this.#fail("trapped", `cannot search the index: the machine declares no index "${name}"`);
-    const [keys, cursor] = indexes.search(index, this.store, fromJson(search) as Search, this.#fail);
+    const wanted = fromJson(search) as Search;
+    const limit = wanted.limit ?? 1;
+    if (!Number.isInteger(limit) || limit < 1 || limit > 1000) {
+      return this.#fail("trapped", `cannot search the index ${name}: limit must be from 1 to 1,000`);
+    }
+    const [keys, cursor] = indexes.search(index, this.store, wanted, this.#fail);
     return [keys.map((key) => [fromHex(key), (this.store.get(key) as Uint8Array).slice()]), cursor];
   }
 

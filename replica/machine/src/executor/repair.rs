@@ -20,8 +20,6 @@ use crate::transaction::Transaction;
 const KEY_PREFIX: &[u8] = b"\xffrepair ";
 /// What the table holds in place of the digest of a request. No client can cause that entry.
 const DIGEST: Digest = Digest::from_bytes([0xff; 32]);
-/// The detail of a repair whose guard does not hold. It must never change.
-const GUARD_FAILED: &str = "the key does not have the expected value";
 
 impl Run<'_> {
     pub(super) fn repair(&mut self, nonce: &[u8; 16], repair: &Repair) -> Result<Bytes, Failure> {
@@ -86,7 +84,7 @@ pub(crate) fn apply(repair: &Repair, transaction: &mut Transaction) -> Result<By
         Repair::Write(key, guard, value) => {
             let current = transaction.store().get(key).map(|value| &**value);
             if *guard != Guard::Always && *guard != Guard::expecting(current) {
-                return Err(Failure::rejected(GUARD_FAILED));
+                return Err(Failure::rejected(Guard::FAILED));
             }
             match value {
                 Some(value) => transaction.put(key, value).map(|()| 1)?,

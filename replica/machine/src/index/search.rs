@@ -128,7 +128,11 @@ impl Search {
         let equal = members.iter().rfind(|(name, _)| *name == b"equal").map_or(Ok(Vec::new()), |(_, it)| it.items());
         let equal = equal.map_err(|_| invalid("equal is not an array"))?;
         let followed_by = |mut key: Vec<u8>, (position, value): (usize, Json<'_>)| {
-            let field = index.definition.fields.get(position).ok_or_else(|| invalid("it has too few fields"))?;
+            let field = index
+                .definition
+                .fields
+                .get(position)
+                .ok_or_else(|| invalid("the search has more values than the index has fields"))?;
             order::append(&mut key, value).map_err(|kind| invalid(&format!("the value for {field} is {kind}")))?;
             Ok::<_, Failure>(key)
         };

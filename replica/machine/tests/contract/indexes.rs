@@ -128,7 +128,7 @@ fn mistakes_name_their_cause() {
     for (script, cause) in [
         ("search other {}", "declares no index \"other\""),
         ("search price []", "index price: the search is not a JSON object"),
-        (r#"search price {"equal":[1,2],"gt":1}"#, "too few fields"),
+        (r#"search price {"equal":[1,2],"gt":1}"#, "more values than the index has fields"),
         (r#"search price {"equal":[[]]}"#, "the value for row is an array"),
         (r#"search price {"limit":0}"#, "limit must be"),
         (r#"search price {"from":0}"#, "\"from\" is unknown"),

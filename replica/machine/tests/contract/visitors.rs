@@ -96,7 +96,7 @@ fn only_a_trusted_gateway_vouches_for_visitors() {
     assert_eq!(sign(11, 0, &trust), [Err(FailureCode::NotAuthorized)]);
     assert_eq!(sign(ADMIN, 3, &trust), [Ok(vec![1].into())]);
     assert_eq!(sign(11, 0, &queries), [Ok("https://id.example#ada user".into()), own, denied.clone()]);
-    assert_eq!(sign(11, 0, &[Request::Query(Caller::ADMIN.vouch(0, "caller".into())).encode()]), [denied.clone()]);
+    assert_eq!(sign(11, 0, &[Request::Query(Caller::ADMIN.vouch(0, "caller".into())).encode()])[0], denied);
     assert_eq!(sign(11, 0, &[Inquiry::Gateways.encode()]), [Ok(gateway.0.to_vec().into())]);
 
     sign(ADMIN, 4, &[Request::RevokeClientKey(gateway).encode(), Request::AddClientKey(gateway).encode()]);

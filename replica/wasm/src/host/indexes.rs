@@ -17,7 +17,10 @@ pub(super) fn declare(mut guest: Guest<'_>, (declaration,): (List,)) -> Result<(
 pub(super) fn search(mut guest: Guest<'_>, (index, search): (WasmStr, List)) -> Result<((Vec<Entry>, String),)> {
     let index = text(&mut guest, &index)?;
     guest.data_mut().charge(4 * CALL_STEPS, PASSES * search.len())?;
-    let found = guest.data().store()?.search(&index, search.as_le_slice(&guest))?;
+    let found = match guest.data().store()?.search(&index, search.as_le_slice(&guest)) {
+        Ok(found) => found,
+        Err(failure) => return guest.data_mut().defer(failure).map(|()| Default::default()),
+    };
     let entries: Vec<Entry> = found.records.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
     let cursor = found.cursor.unwrap_or_default();
     // Each record takes a lookup beside its entry.

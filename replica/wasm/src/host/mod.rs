@@ -55,6 +55,8 @@ pub(crate) struct Host {
     /// The steps that the host has charged in the current call. The guest's own are added when the call returns.
     pub steps: u64,
     pub steps_max: u64,
+    /// The result of the current call, once an index has [refused](Host::defer) it.
+    pub refusal: Option<Failure>,
     /// The bytes by which the memories and tables may still grow.
     memory_left: u64,
     pub memories: Memories,
@@ -73,6 +75,7 @@ impl Host {
             answer_details: (0, false, 0),
             steps: 0,
             steps_max: 0,
+            refusal: None,
             memory_left: memory_bytes,
             memories: Memories::default(),
             log,
@@ -112,12 +115,23 @@ impl Host {
     /// Sets or deletes a key, and pays for that and for the work of the indexes.
     fn write(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
         let transaction = self.change(key.len() + value.map_or(0, <[u8]>::len))?;
-        match value {
-            Some(value) => transaction.put(key, value)?,
-            None => _ = transaction.delete(key)?,
-        }
+        let written = match value {
+            Some(value) => transaction.put(key, value),
+            None => transaction.delete(key).map(drop),
+        };
         let steps = transaction.take_index_steps();
+        written.or_else(|failure| self.defer(failure))?;
         self.charge(steps, 0)
+    }
+
+    /// Lets the guest run on after a failure that is no bug, such as a duplicate or a bad cursor, and fails the call at
+    /// its end. A trap would cost the block all the steps that a call may take, so a few dozen could fill it.
+    fn defer(&mut self, failure: Failure) -> Result<()> {
+        if !matches!(failure.code, FailureCode::Rejected | FailureCode::Busy) {
+            return Err(failure.into());
+        }
+        self.refusal.get_or_insert(failure);
+        Ok(())
     }
 
     fn charge_entries(&mut self, entries: &[Entry]) -> Result<()> {

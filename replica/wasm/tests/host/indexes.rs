@@ -1,6 +1,6 @@
 //! Reverse scans, indexes and schedules.
 
-use lockstep_types::{CodeLimits, Command, FailureCode, FeatureLevel};
+use lockstep_types::{CodeLimits, Command, Failure, FailureCode, FeatureLevel, Outcome};
 use lockstep_wasm::Module;
 
 use crate::support::{Service, failed};
@@ -54,6 +54,17 @@ fn wrong_use_fails_the_call() {
         let failure = service.call(&request).unwrap_err();
         assert!(failure.to_string().contains(cause), "{failure}");
     }
+}
+
+#[test]
+fn mistakes_of_clients_do_not_fill_a_block() {
+    let request = |text: &'static str| Command::Plain { body: text.into() };
+    let mut commands = vec![request(r#"search price {"cursor":"x"}"#); 100];
+    commands.push(request("search price {}"));
+    let applied = service().sandbox.block(&commands);
+    let expected = [Err(Failure::rejected("invalid cursor")), Ok("s/b;s/c;s/a;".into())].map(Outcome::from);
+    assert_eq!(applied.outcomes[99..], expected);
+    assert!(applied.steps < CodeLimits::default().steps);
 }
 
 #[test]

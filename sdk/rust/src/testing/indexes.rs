@@ -83,7 +83,10 @@ pub(super) fn search(index: &Index, store: &Store, search: &[u8]) -> (Vec<Entry>
             && last.as_ref().is_none_or(|last| order(row, last) == Greater)
     });
     rows.sort_by(order);
-    let limit = search["limit"].as_u64().unwrap_or(100).max(1) as usize;
+    let limit = search["limit"].as_u64().unwrap_or(100) as usize;
+    if !(1..=1000).contains(&limit) {
+        trap(format!("cannot search the index {}: limit must be from 1 to 1,000", index.name));
+    }
     let cursor = if rows.len() > limit { json!(rows[limit - 1]).to_string() } else { String::new() };
     (rows.into_iter().take(limit).map(|(_, key)| (key.clone(), store[&key].clone())).collect(), cursor)
 }

@@ -249,6 +249,9 @@ pub(super) fn explain(error: MachineError) -> CliError {
         MachineError::Failed(failure) if failure.code == FailureCode::KeyTooLarge => {
             CliError::Usage(format!("a key may have at most {} bytes", Store::KEY_BYTES_MAX))
         }
+        MachineError::Failed(failure) if matches!(failure.code, FailureCode::Rejected | FailureCode::Trapped) => {
+            CliError::Failed(format!("nothing was changed: {}", failure.detail.escape_ascii()))
+        }
         error => error.into(),
     }
 }
