@@ -56,7 +56,7 @@ test("another user can neither see the booking, pay for it, take its seat nor se
   assert.deepEqual(theatre.query({ bookings: {} }), []);
   assert.throws(() => theatre.call({ pay: { id: 1 } }), /no such booking/);
   assert.throws(() => theatre.call({ hold: { seat: "A1" } }), /is taken/);
-  assert.throws(() => theatre.call({ configure: { secret: "mine", holdMs: 1 } }), /not open/);
+  assert.throws(() => theatre.call({ configure: { secret: "mine", holdMs: 1 } }), /permission_denied/);
 });
 
 test("a user holds at most four seats", () => {
