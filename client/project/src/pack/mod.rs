@@ -19,12 +19,15 @@ pub const WASI: &str = "wasi_snapshot_preview1";
 
 /// The export with which the Rust SDK prepares its memory.
 const PREPARE: &str = "lockstep_prepare";
+/// The 2 MiB of memory that a reactor has beyond those of its initialization. A replica cannot restore an instance that
+/// has grown, and without them it would be chance whether the first request of every block grows Go's heap.
+const SPARE_PAGES: u64 = 32;
 
 /// Packs a module that imports only the host interface.
 pub fn pack(mut module: Vec<u8>) -> Result<Vec<u8>, Error> {
     let world = World::of_module(&module);
     if has_export(&module, PREPARE) {
-        module = preinitialize(&module, PREPARE, &stub::stub(world, &module).map_err(Error::invalid_machine)?)?;
+        module = preinitialize(&module, PREPARE, &stub::stub(world, &module).map_err(Error::invalid_machine)?, 0)?;
     }
     encoder(world, module)?.encode().map_err(Error::invalid_machine)
 }
@@ -34,7 +37,7 @@ pub fn pack(mut module: Vec<u8>) -> Result<Vec<u8>, Error> {
 pub fn pack_wasi(module: &[u8], finish: impl FnOnce(Vec<u8>) -> Vec<u8>) -> Result<Vec<u8>, Error> {
     let world = World::of_module(module);
     let stub = stub::stub(world, module).map_err(Error::invalid_machine)?;
-    let encoder = encoder(world, finish(preinitialize(module, "_initialize", &stub)?))?;
+    let encoder = encoder(world, finish(preinitialize(module, "_initialize", &stub, SPARE_PAGES)?))?;
     let stub_wit = format!("package lockstep:stub; world stub {{ import {}; }}", world.host);
     let stub = with_world(world, stub, Some(&stub_wit))?;
     encoder.adapter(WASI, &stub).and_then(|mut encoder| encoder.encode()).map_err(Error::invalid_machine)
@@ -109,6 +112,13 @@ mod tests {
             lockstep_wasm::Module::from_file(&component).unwrap();
             assert!(String::from_utf8_lossy(&component).contains(world.host));
         }
+    }
+
+    #[test]
+    fn initialization_finds_spare_memory() {
+        let component = pack_reactor(World::V0_3, "(i32.store8 (i32.const 2) (memory.size))").unwrap();
+        let expected = [b"no", &[1 + SPARE_PAGES as u8][..], b"config"].concat();
+        assert!(component.windows(9).any(|window| window == expected));
     }
 
     #[test]

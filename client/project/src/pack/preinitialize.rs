@@ -20,7 +20,10 @@ struct State {
 }
 
 /// Returns the module after a call of this export. `stub` implements its WASI imports.
-pub fn preinitialize(module: &[u8], export: &str, stub: &[u8]) -> Result<Vec<u8>, Error> {
+///
+/// The memory gets `spare_pages` beyond what the call needs. A runtime counts the pages that it finds at its start, so
+/// that takes a second call in a larger memory.
+pub fn preinitialize(module: &[u8], export: &str, stub: &[u8], spare_pages: u64) -> Result<Vec<u8>, Error> {
     let mut wizer = Wizer::new();
     wizer.init_func(export);
     let (context, instrumented) = wizer.instrument(module).map_err(Error::invalid_machine)?;
@@ -28,9 +31,17 @@ pub fn preinitialize(module: &[u8], export: &str, stub: &[u8]) -> Result<Vec<u8>
     let mut store = Store::new(compiled.engine(), State { limits: engine::limits(), linked: None, output: Vec::new() });
     store.limiter(|state| &mut state.limits);
     let snapshot = engine::with_stack(|| {
-        store.set_fuel(FUEL)?;
-        let instance = instantiate(&mut store, World::of_module(module), &compiled, stub)?;
-        instance.get_typed_func::<(), ()>(&mut store, export)?.call(&mut store, ())?;
+        let mut initialize = |pages: u64| {
+            store.set_fuel(FUEL)?;
+            store.data_mut().linked = None;
+            let (instance, memory) = instantiate(&mut store, World::of_module(module), &compiled, stub)?;
+            let missing = pages.saturating_sub(memory.size(&store));
+            memory.grow(&mut store, missing)?;
+            instance.get_typed_func::<(), ()>(&mut store, export)?.call(&mut store, ())?;
+            Result::<_>::Ok((instance, memory.size(&store)))
+        };
+        let (first, pages) = initialize(0)?;
+        let instance = if spare_pages == 0 { first } else { initialize(pages + spare_pages)?.0 };
         engine::finish(wizer.snapshot(&context, &mut Initialized { store: &mut store, instance }))
     });
     snapshot.map(|module| data::join_segments(&module).unwrap_or(module)).map_err(|error| {
@@ -40,7 +51,12 @@ pub fn preinitialize(module: &[u8], export: &str, stub: &[u8]) -> Result<Vec<u8>
 }
 
 /// The program and the stub import from each other, so the program's imports look up the stub when they are called.
-fn instantiate(store: &mut Store<State>, World { host, .. }: World, module: &Module, stub: &[u8]) -> Result<Instance> {
+fn instantiate(
+    store: &mut Store<State>,
+    World { host, .. }: World,
+    module: &Module,
+    stub: &[u8],
+) -> Result<(Instance, Memory)> {
     let mut linker = Linker::new(store.engine());
     linker.allow_shadowing(true);
     linker.func_wrap(host, "log", |mut caller: Caller<State>, address: u32, length: u32| -> Result<()> {
@@ -67,7 +83,7 @@ fn instantiate(store: &mut Store<State>, World { host, .. }: World, module: &Mod
     let stub = Module::new(store.engine(), stub)?;
     let stub = linker.instantiate(&mut *store, &stub)?;
     store.data_mut().linked = Some((memory, stub));
-    Ok(instance)
+    Ok((instance, memory))
 }
 
 fn read(caller: &Caller<State>, address: u32, length: u32) -> Result<Vec<u8>> {
