@@ -202,7 +202,7 @@ pub trait EtcdFrontEnd: Send + Sync {
 pub enum Audience {
     /// The clients and the operators of the service.
     Clients,
-    /// Anybody. The port passes every request to its HTTP front end, which trusts nobody.
+    /// Users and guests. The port passes every request to its HTTP front end.
     Web,
 }
 

@@ -1,7 +1,7 @@
 //! A *feed* is a task that runs one query again whenever it is outdated, for all who subscribe to it.
 //!
 //! Subscribers with the same role share a feed as long as its query does not ask who they are. A feed keeps only its
-//! newest result, so a slow subscriber skips the others and delays nobody.
+//! newest result, so a slow subscriber skips the others and does not delay the feed.
 //!
 //! A subscriber first makes a read of its own. Of the feed's runs, it then takes only those that *start* later. All are
 //! linearizable, so none of its results is older than one that it has seen before, even on another replica.

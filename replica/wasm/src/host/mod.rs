@@ -124,7 +124,7 @@ impl Host {
         self.charge(steps, 0)
     }
 
-    /// Lets the guest run on after a failure that is no bug, such as a duplicate or a bad cursor, and fails the call at
+    /// Lets the guest run on after an expected failure, such as a duplicate or a bad cursor, and fails the call at
     /// its end. A trap would cost the block all the steps that a call may take, so a few dozen could fill it.
     fn defer(&mut self, failure: Failure) -> Result<()> {
         if !matches!(failure.code, FailureCode::Rejected | FailureCode::Busy) {

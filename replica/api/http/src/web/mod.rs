@@ -71,8 +71,8 @@ impl Web {
 
     /// Returns the user with the request's token, or a guest if it has none, and counts the request against the rate.
     ///
-    /// An invalid token counts against nobody. All that is known of it is an address, whose users could otherwise be
-    /// locked out by one neighbour.
+    /// An invalid token is not counted. Only its address is known, and a limit on that would let one client lock out
+    /// all users who share the address.
     pub(crate) fn visitor(&self, headers: &HeaderMap, account: &Account) -> Result<Visitor, ApiError> {
         let Some(token) = bearer(headers) else { return self.guest(headers, account) };
         let user = self.settings().verifier.verify(&token).map_err(ApiError::unauthenticated)?;
