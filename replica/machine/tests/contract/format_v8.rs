@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use lockstep_fixtures::Fixtures;
 use lockstep_machine::{Executor, Sandbox};
+use lockstep_types::Caller;
 use lockstep_types::attempt::{AttemptId, Conclusion, Effect, Event, Report};
 use lockstep_types::block::{decode_body, encode_body};
 use lockstep_types::control::{Control, Cursor, Inquiry};
@@ -12,8 +13,8 @@ use lockstep_types::source::Source;
 use crate::attempts::{application, begin, end, fail, response, succeed};
 use crate::format_v2::{check_damage, chunks, restore};
 use crate::format_v7::check_list;
-use crate::script::keyed;
-use crate::{indexes, schedules, shares};
+use crate::script::{keyed, replied};
+use crate::{indexes, schedules, shares, visitors};
 
 /// Returns a service with a message in each state.
 fn deliveries() -> Sandbox {
@@ -28,20 +29,24 @@ fn deliveries() -> Sandbox {
     service
 }
 
-fn check_state(frozen: &Fixtures, service: &Sandbox) {
+fn check_state(frozen: &Fixtures, state: &Executor) {
+    check_snapshot(frozen, state, |chunks| restore(chunks).unwrap());
+}
+
+fn check_snapshot(frozen: &Fixtures, state: &Executor, restore: impl Fn(Vec<Bytes>) -> Executor) {
     let summary = |executor: &Executor| (executor.machine_status(), executor.digest());
     frozen.check(
         "snapshot",
-        &summary(service.executor()),
-        |_| encode_body(&chunks(service.executor())).to_vec(),
-        |bytes| summary(&restore(decode_body(Bytes::from(bytes)).unwrap()).unwrap()),
+        &summary(state),
+        |_| encode_body(&chunks(state)).to_vec(),
+        |bytes| summary(&restore(decode_body(Bytes::from(bytes)).unwrap())),
     );
 }
 
 #[test]
 fn v8_deliveries_yield_the_frozen_state() {
     let (frozen, service) = (Fixtures::of("v8", "deliveries"), deliveries());
-    check_state(&frozen, &service);
+    check_state(&frozen, service.executor());
 
     let (message, attempt) = (service.message("pay", 5).unwrap().0, AttemptId { number: 1, nonce: 1 });
     let events = [
@@ -74,7 +79,7 @@ fn sources() -> Sandbox {
 #[test]
 fn v8_sources_yield_the_frozen_state() {
     let frozen = Fixtures::of("v8", "sources");
-    check_state(&frozen, &sources());
+    check_state(&frozen, sources().executor());
     let command = Source { client: 1, connection: 2 }.wrap(&keyed("key", "count").encode());
     check_list(&frozen, "commands", vec![command], Bytes::clone, |bytes| bytes);
     frozen.finish();
@@ -83,7 +88,7 @@ fn v8_sources_yield_the_frozen_state() {
 #[test]
 fn v8_indexes_yield_the_frozen_state() {
     let frozen = Fixtures::of("v8", "indexes");
-    check_state(&frozen, &indexes::seats());
+    check_state(&frozen, indexes::seats().executor());
     frozen.finish();
 }
 
@@ -91,7 +96,7 @@ fn v8_indexes_yield_the_frozen_state() {
 fn v8_schedules_yield_the_frozen_state() {
     let (frozen, mut service) = (Fixtures::of("v8", "schedules"), schedules::scheduled());
     service.advance(86_400_000);
-    check_state(&frozen, &service);
+    check_state(&frozen, service.executor());
     let cancel = Control::Repair([1; 16], Repair::CancelSchedules(vec!["count".into()]));
     check_list(&frozen, "repairs", vec![cancel], Control::encode, |bytes| Control::decode(&bytes).unwrap());
     frozen.finish();
@@ -108,6 +113,29 @@ fn v8_inspections_yield_the_frozen_replies() {
     let inquiries = inspections.map(Inquiry::Inspect).to_vec();
     check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
     check_list(&frozen, "replies", replies, Bytes::clone, |bytes| bytes);
+    frozen.finish();
+}
+
+#[test]
+fn v8_visitors_yield_the_frozen_state() {
+    let (frozen, mut service) = (Fixtures::of("v8", "visitors"), visitors::service());
+    let (ada, count) = (visitors::user("ada", r#"{"team":"a"}"#), keyed("key", r#"{"a":"count"}"#).encode());
+    let mut commands = vec![ada.wrap(count.clone()), Caller::GUEST.wrap(count.clone())];
+    assert_eq!(service.encoded_block(&commands).outcomes, ["1", "2"].map(replied));
+    check_state(&frozen, service.executor());
+    commands.extend([ada.vouch(7, count.clone()), Caller::GUEST.vouch(7, count)]);
+    check_list(&frozen, "commands", commands, Bytes::clone, |bytes| bytes);
+    frozen.finish();
+}
+
+#[test]
+fn v8_gateways_yield_the_frozen_state() {
+    let frozen = Fixtures::of("v8", "gateways");
+    check_snapshot(&frozen, &visitors::with_trusted_gateway(), visitors::restore_byzantine);
+    let controls = [true, false].map(|trusted| Control::TrustGateway([1; 32], trusted)).to_vec();
+    check_list(&frozen, "controls", controls, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    let inquiries = vec![Inquiry::Gateways, Inquiry::Sequence];
+    check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
     frozen.finish();
 }
 

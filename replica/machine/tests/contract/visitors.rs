@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{Executor, Sandbox};
+use lockstep_machine::{ChunkSizes, Executor, Restoring, Sandbox};
 use lockstep_proof::{Frame, Request, Signer};
 use lockstep_types::block::decode_body;
 use lockstep_types::caller::for_older_release;
@@ -18,11 +18,11 @@ use crate::script::{Scripted, activate, deploy, keyed, plain, replied, upload};
 
 const OPEN: &str = "application;open";
 
-fn user(subject: &str, claims: &str) -> Caller {
+pub fn user(subject: &str, claims: &str) -> Caller {
     Caller::user("https://id.example", subject, claims).unwrap()
 }
 
-fn service() -> Sandbox {
+pub fn service() -> Sandbox {
     let mut service = application();
     service.raise_level(FeatureLevel::DEADLINES);
     deploy(&mut service, OPEN).unwrap();
@@ -66,24 +66,50 @@ fn visitor_never_becomes_anonymous() {
     }
 }
 
+/// Applies a block with a frame of `requests`, signed by the key `signer`, and returns their results.
+fn apply_signed(
+    executor: &mut Executor,
+    signer: u8,
+    sequence: u64,
+    requests: &[Bytes],
+) -> Vec<Result<Bytes, FailureCode>> {
+    let frame = Frame::sign(genesis().service, &key(signer), [0; 16], sequence, requests).unwrap();
+    let block = block(executor.applied().next(), &[frame], Some(1));
+    let mut entries = decode_body(block.body().clone()).unwrap();
+    entries.insert(1, Command::SetFeatureLevel { level: FeatureLevel::DEADLINES }.encode());
+    let outcomes = executor.apply(block.header(), block.hash(), &entries).outcomes.into_iter();
+    outcomes
+        .map(|outcome| match outcome {
+            Outcome::Replied { reply } => Ok(reply),
+            Outcome::Failed { failure } => Err(failure.code),
+            outcome => panic!("{outcome}"),
+        })
+        .collect()
+}
+
+fn byzantine() -> Executor {
+    Executor::with_machine(&genesis(), Arc::new(Scripted { runs_code: true, ..Scripted::default() }))
+}
+
+pub fn restore_byzantine(chunks: Vec<Bytes>) -> Executor {
+    let machine = Arc::new(Scripted { runs_code: true, ..Scripted::default() });
+    let mut restoring = Restoring::with_machine(&genesis(), machine, ChunkSizes::default());
+    chunks.into_iter().for_each(|chunk| restoring.chunk(chunk).unwrap());
+    restoring.finish().unwrap()
+}
+
+/// Returns a Byzantine service that trusts one gateway.
+pub fn with_trusted_gateway() -> Executor {
+    let (mut executor, gateway) = (byzantine(), key(11).public_key());
+    let requests = [Request::AddClientKey(gateway).encode(), Control::TrustGateway(gateway.0, true).encode()];
+    assert_eq!(apply_signed(&mut executor, ADMIN, 1, &requests)[1], Ok(vec![1].into()));
+    executor
+}
+
 #[test]
 fn only_a_trusted_gateway_vouches_for_visitors() {
-    let machine = Arc::new(Scripted { runs_code: true, ..Scripted::default() });
-    let mut executor = Executor::with_machine(&genesis(), machine);
-    let mut sign = |signer: u8, sequence: u64, requests: &[Bytes]| -> Vec<Result<Bytes, FailureCode>> {
-        let frame = Frame::sign(genesis().service, &key(signer), [0; 16], sequence, requests).unwrap();
-        let block = block(executor.applied().next(), &[frame], Some(1));
-        let mut entries = decode_body(block.body().clone()).unwrap();
-        entries.insert(1, Command::SetFeatureLevel { level: FeatureLevel::DEADLINES }.encode());
-        let outcomes = executor.apply(block.header(), block.hash(), &entries).outcomes.into_iter();
-        outcomes
-            .map(|outcome| match outcome {
-                Outcome::Replied { reply } => Ok(reply),
-                Outcome::Failed { failure } => Err(failure.code),
-                outcome => panic!("{outcome}"),
-            })
-            .collect()
-    };
+    let mut executor = byzantine();
+    let mut sign = |signer, sequence, requests: &[Bytes]| apply_signed(&mut executor, signer, sequence, requests);
     let (gateway, denied) = (key(11).public_key(), Err(FailureCode::PermissionDenied));
     sign(ADMIN, 1, &upload(OPEN).iter().map(Command::encode).collect::<Vec<_>>());
     sign(ADMIN, 2, &[activate(OPEN, 0).encode(), Request::AddClientKey(gateway).encode()]);
