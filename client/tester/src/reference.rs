@@ -133,7 +133,7 @@ impl<'a> Reference<'a> {
         Ok(())
     }
 
-    /// Sends a request or a query. A closed route is no error, because the other version may open it.
+    /// Sends a request or a query. A closed route is not an error, because the other version may open it.
     fn send(&mut self, probe: &Probe, line: &'a Line, kind: Kind, body: &Bytes) -> Result<(), Error> {
         if let Some(Failure { detail, .. }) = refusal(&self.end, &line.caller, kind, body) {
             self.warnings.push(format!("line {} is refused: {}", line.number, String::from_utf8_lossy(&detail)));

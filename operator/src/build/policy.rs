@@ -33,7 +33,7 @@ pub fn network_policy(service: &Service, operator: &str) -> Option<NetworkPolicy
     ];
     // A rule without sources would admit everybody.
     let ingress = sources.into_iter().filter(|(_, from)| !from.is_empty()).map(|(port, from)| rule(port, from));
-    // The web port trusts nobody, so that is its default.
+    // The web port checks its callers itself, so it admits all sources by default.
     let ingress = ingress.chain(service.has_web_port().then(|| rule(web::PORT, settings.web)));
     let spec = NetworkPolicySpec {
         pod_selector: Some(label_selector(service)),

@@ -11,7 +11,7 @@ const ISSUERS_MAX: usize = 32;
 const NAMES_MAX: usize = 64;
 const REQUESTS_PER_SECOND_MAX: u32 = 1_000_000;
 
-/// Who may use a web port, and how often. Unknown fields are ignored, so that an older replica reads a newer file.
+/// The access rules and rates of a web port. Unknown fields are ignored, so that an older replica reads a newer file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {

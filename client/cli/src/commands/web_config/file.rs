@@ -64,7 +64,7 @@ pub fn check_replaceable(path: &Path) -> Result<(), CliError> {
 
 impl SettingsFile {
     /// Checks `settings`, whose first issuers must be those of `options`. Until a fetch succeeds, each of these keeps
-    /// the keys that the file has for it, so that an outage of a provider signs nobody out.
+    /// the keys that the file has for it, so that tokens stay valid during an outage of a provider.
     pub fn new(path: &Path, settings: Settings, options: &WebOptions) -> Result<Self, CliError> {
         let mut settings = settings.checked().map_err(CliError::Usage)?;
         let before = input::bytes(path, DOCUMENT_BYTES_MAX).ok().and_then(|bytes| Settings::parse(&bytes).ok());
