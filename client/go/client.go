@@ -1,5 +1,5 @@
 // Package lockstep calls a Lockstep state machine over HTTP. It fails over between replicas, executes each call exactly
-// once, and resumes event streams.
+// once, and resumes live queries and event streams.
 package lockstep
 
 import (
@@ -32,17 +32,21 @@ type Config struct {
 	// Verifier makes the client accept the result of a call or query only with a valid receipt. The endpoints must be
 	// gateways.
 	Verifier *receipt.Verifier
+	// Token makes the requests those of a user. It comes from [TokenString] or [TokenFunc]. Keep a client to one user,
+	// because idempotency keys belong to their user.
+	Token Token
 }
 
 // A Client talks to one service. It is safe for concurrent use.
 type Client struct {
-	endpoints []*endpoint
-	current   atomic.Int32
-	service   serviceID
-	transport http.RoundTripper
-	streams   http.RoundTripper
-	timeout   time.Duration
-	verifier  *receipt.Verifier
+	endpoints   []*endpoint
+	current     atomic.Int32
+	service     serviceID
+	transport   http.RoundTripper
+	streams     http.RoundTripper
+	timeout     time.Duration
+	verifier    *receipt.Verifier
+	credentials credentials
 }
 
 // New checks the settings and returns a client, which connects when it is first used.
@@ -64,6 +68,12 @@ func New(config Config) (*Client, error) {
 	if config.Service != "" {
 		if err := c.service.set(config.Service); err != nil {
 			return nil, err
+		}
+	}
+	c.credentials.token, c.credentials.renewing = config.Token, make(chan struct{}, 1)
+	if config.Token.isFixed {
+		if _, err := c.credentials.current(context.Background()); err != nil {
+			return nil, fmt.Errorf("lockstep: %w", err)
 		}
 	}
 	var err error
@@ -127,7 +137,7 @@ func (c *Client) execute(ctx context.Context, r *request, options []Option) ([]b
 	case r.receipt != nil && c.verifier == nil:
 		return nil, errors.New("lockstep: WithReceipt needs Config.Verifier")
 	case len(r.body) > requestBytesMax:
-		return nil, &RefusedError{Code: "request_too_large", Message: "the request is larger than 1 MiB"}
+		return nil, tooLarge()
 	}
 	send := c.send
 	if c.verifier != nil {
@@ -147,8 +157,12 @@ func newKey() string {
 }
 
 func isKey(key string) bool {
-	isInvisible := func(r rune) bool { return r < '!' || r > '~' }
-	return key != "" && len(key) <= 255 && key[0] != '"' && !strings.ContainsFunc(key, isInvisible)
+	return isVisible(key) && len(key) <= 255 && key[0] != '"'
+}
+
+// isVisible reports whether a text consists of one or more visible ASCII characters.
+func isVisible(text string) bool {
+	return text != "" && !strings.ContainsFunc(text, func(r rune) bool { return r < '!' || r > '~' })
 }
 
 func withJSON(route string, body, reply any, send func([]byte) ([]byte, error)) error {
@@ -156,8 +170,15 @@ func withJSON(route string, body, reply any, send func([]byte) ([]byte, error)) 
 	if err != nil {
 		return fmt.Errorf("lockstep: cannot encode the request: %w", err)
 	}
-	if raw, err = send(raw); err != nil || reply == nil {
+	if raw, err = send(raw); err != nil {
 		return err
+	}
+	return decodeReply(raw, reply)
+}
+
+func decodeReply(raw []byte, reply any) error {
+	if reply == nil {
+		return nil
 	}
 	if err := decodeJSON(raw, reply); err != nil {
 		return &ReplyError{Reply: raw, Cause: err}

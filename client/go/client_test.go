@@ -1,6 +1,7 @@
 package lockstep
 
 import (
+	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -147,6 +148,42 @@ func TestOnlyAnAlertThatEndsTheHandshakeIsCertain(t *testing.T) {
 		}
 		if err := client.Call(t.Context(), "r", nil, nil); errors.As(err, new(*UnavailableError)) != it.isCertain {
 			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+func TestResultReplacesThePreviousOne(t *testing.T) {
+	client, _ := serve(t, "data: {\"result\":{\"a\":1}}\n\ndata: {\"result\":{\"b\":2}}\n\n")
+	live, err := client.Subscribe(t.Context(), "r", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var reply map[string]int
+	if err := errors.Join(live.Next(&reply), live.Next(&reply)); err != nil || len(reply) != 1 || reply["b"] != 2 {
+		t.Errorf("got %v and %v", reply, err)
+	}
+	live.Close()
+	if err := live.Next(&reply); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v after Close", err)
+	}
+}
+
+func TestVerifierExcludesSubscriptions(t *testing.T) {
+	client, bodies := serve(t, "data: {\"result\":1}\n\n")
+	client.verifier = &receipt.Verifier{}
+	if _, err := client.Subscribe(t.Context(), "r", nil); err == nil || len(bodies) != 0 {
+		t.Errorf("got %v after %d requests", err, len(bodies))
+	}
+}
+
+func TestRejectionInAReceiptHasItsStatus(t *testing.T) {
+	const rejection = `{"lockstep.status":409,"body":{"a":1}}`
+	if status, body := splitRejection("rejected", []byte(rejection)); status != 409 || string(body) != `{"a":1}` {
+		t.Errorf("got %d and %s", status, body)
+	}
+	for _, it := range [][2]string{{"trapped", rejection}, {"rejected", rejection + "}"}, {"rejected", "text"}} {
+		if status, detail := splitRejection(it[0], []byte(it[1])); status != 0 || string(detail) != it[1] {
+			t.Errorf("%v: got %d and %s", it, status, detail)
 		}
 	}
 }

@@ -13,9 +13,14 @@ type MachineError struct {
 	// Replayed is true if the service has returned the stored result of the call's idempotency key, and has not executed
 	// the call again. A receipt does not prove this field.
 	Replayed bool
+	// Status is the HTTP status that the machine has given its rejection, or 0. With a status, Detail is JSON.
+	Status int
 
 	isOwnKey bool
 }
+
+// Decode decodes the body of a rejection with a Status, in the way that [Client.Call] decodes a reply.
+func (e *MachineError) Decode(body any) error { return decodeJSON([]byte(e.Detail), body) }
 
 func (e *MachineError) Error() string {
 	text := fmt.Sprintf("lockstep: %s: %q", e.Code, e.Detail)

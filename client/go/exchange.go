@@ -33,6 +33,20 @@ type request struct {
 	receipt  *[]byte
 }
 
+func tooLarge() error {
+	return &RefusedError{Code: "request_too_large", Message: "the request is larger than 1 MiB"}
+}
+
+// setHeaders names the user, and makes every other service refuse the request.
+func (a attempt) setHeaders(request *http.Request) {
+	if a.authorization != nil {
+		request.Header.Set("Authorization", *a.authorization)
+	}
+	if a.service != nil {
+		request.Header.Set(serviceHeader, *a.service)
+	}
+}
+
 // send returns the body of the response, also together with a failure.
 func (c *Client) send(ctx context.Context, a attempt, r *request) ([]byte, *failure) {
 	ctx, cancel := context.WithTimeout(ctx, a.patience)
@@ -54,7 +68,7 @@ func (c *Client) send(ctx context.Context, a attempt, r *request) ([]byte, *fail
 		return nil, &failure{cause: err}
 	}
 	post.ContentLength = int64(len(r.body))
-	a.nameService(post)
+	a.setHeaders(post)
 	if r.isCall {
 		post.Header.Set("Idempotency-Key", r.key)
 		post.Header.Set("Lockstep-Deadline", strconv.FormatInt(a.endpoint.serverTime(a.start.Add(attemptLife)), 10))

@@ -18,18 +18,20 @@ const (
 	timeoutMax  = time.Minute
 	attemptLife = 30 * time.Second
 	// The time after which an endpoint counts as frozen. It doubles whenever an attempt exceeds it.
-	patienceMin = 2 * time.Second
-	pauseMin    = 10 * time.Millisecond
-	pauseMax    = 500 * time.Millisecond
-	codeOfPage  = "unexpected_response"
+	patienceMin    = 2 * time.Second
+	pauseMin       = 10 * time.Millisecond
+	pauseMax       = 500 * time.Millisecond
+	codeOfPage     = "unexpected_response"
+	codeOfBadToken = "unauthenticated"
 )
 
 type attempt struct {
-	index    int32
-	endpoint *endpoint
-	start    time.Time
-	patience time.Duration
-	service  *string
+	index         int32
+	endpoint      *endpoint
+	start         time.Time
+	patience      time.Duration
+	service       *string
+	authorization *string
 }
 
 // A failure ends one attempt. It has either a status and the fields of the server's error, or a cause.
@@ -41,6 +43,7 @@ type failure struct {
 	Message         string `json:"message"`
 	Detail          string `json:"detail"`
 	BinaryDetail    []byte `json:"detail_base64"`
+	ChosenStatus    int    `json:"status"`
 	MayHaveExecuted bool   `json:"may_have_executed"`
 	ServerTime      int64  `json:"server_time_ms"`
 }
@@ -56,6 +59,11 @@ func (f *failure) Error() string {
 }
 
 func (f *failure) Unwrap() error { return f.cause }
+
+func (f *failure) machineError() *MachineError {
+	detail := f.Detail + string(f.BinaryDetail)
+	return &MachineError{Code: f.Code, Detail: detail, Replayed: f.isReplayed, Status: f.ChosenStatus}
+}
 
 // isRecorded reports whether the service has stored the failure under the call's key.
 func (f *failure) isRecorded() bool {
@@ -88,16 +96,14 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 		patience, pause        = patienceMin, pauseMin
 		index                  = c.current.Load()
 		isUncertain, corrected bool
-		hasChosen              bool
+		hasChosen, hasRenewed  bool
 		untrusted, failures    int
 		service                *string
 		refusals               []string
 		cause                  = errors.New("no attempt was made")
 	)
 	for ctx.Err() == nil && untrusted < len(c.endpoints) {
-		// The monotonic clock stops while the computer sleeps, and the other one can go back.
-		now := time.Now()
-		remaining := min(end.Sub(now), end.Round(0).Sub(now))
+		now, remaining := timeLeft(end)
 		if remaining <= 0 {
 			break
 		}
@@ -115,17 +121,36 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 			continue
 		}
 		hasChosen = false
+		limited, cancel := context.WithTimeout(ctx, remaining)
+		authorization, err := c.credentials.current(limited)
+		cancel()
+		if now, remaining = timeLeft(end); remaining <= 0 || ctx.Err() != nil {
+			if failures == 0 && remaining <= 0 {
+				cause = errors.New("the token function has not returned in time")
+			}
+			break
+		}
+		if err != nil {
+			if cause = fmt.Errorf("the token function has failed: %w", err); isUncertain {
+				break
+			}
+			return none, fmt.Errorf("lockstep: %w", cause)
+		}
 		endpoint := c.endpoints[index]
 		service = cmp.Or(service, c.service.known.Load())
-		result, f := try(attempt{index, endpoint, now, min(patience, remaining), service})
+		result, f := try(attempt{index, endpoint, now, min(patience, remaining), service, authorization})
 		if f == nil {
 			return result, nil
 		}
 		if f.isRecorded() {
-			return none, &MachineError{Code: f.Code, Detail: f.Detail + string(f.BinaryDetail), Replayed: f.isReplayed}
+			return none, f.machineError()
 		}
 		isUncertain = isUncertain || key != "" && f.MayHaveExecuted
 		cause = fmt.Errorf("%s: %w", endpoint.url, f)
+		if f.Code == codeOfBadToken && c.credentials.refuse(authorization) && !hasRenewed {
+			hasRenewed = true
+			continue
+		}
 		if failures++; failures == 1 {
 			refusals = make([]string, len(c.endpoints))
 		}
@@ -168,6 +193,12 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 		return none, &UnknownOutcomeError{Key: key, Cause: cause}
 	}
 	return none, &UnavailableError{Cause: cause, Untrusted: untrusted == len(c.endpoints)}
+}
+
+func timeLeft(end time.Time) (now time.Time, remaining time.Duration) {
+	now = time.Now()
+	// The monotonic clock stops while the computer sleeps, and the other one can go back.
+	return now, min(end.Sub(now), end.Round(0).Sub(now))
 }
 
 // leave returns the endpoint after a failed one. New requests move too, unless they already have.

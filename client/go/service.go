@@ -112,10 +112,3 @@ func (s *serviceID) wasReplaced(id *string, refusals []string) bool {
 	}
 	return true
 }
-
-// nameService makes every other service refuse the request.
-func (a attempt) nameService(request *http.Request) {
-	if a.service != nil {
-		request.Header.Set(serviceHeader, *a.service)
-	}
-}

@@ -9,6 +9,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"regexp"
+	"strconv"
 
 	"lockstep.dev/client/lockstep/receipt"
 )
@@ -37,14 +39,29 @@ func (c *Client) sendVerified(ctx context.Context, a attempt, r *request) ([]byt
 		*r.receipt = response.Receipt
 	}
 	if proven.Failure != 0 {
+		status, detail := splitRejection(proven.Failure.String(), proven.Reply)
 		return nil, &failure{
 			status:       http.StatusUnprocessableEntity,
 			isReplayed:   f != nil && f.isReplayed,
 			Code:         proven.Failure.String(),
-			BinaryDetail: proven.Reply,
+			BinaryDetail: detail,
+			ChosenStatus: status,
 		}
 	}
 	return proven.Reply, nil
+}
+
+// The form in which a receipt has a rejection with a status.
+var withStatus = regexp.MustCompile(`(?s)^\{"lockstep\.status":(4\d\d),"body":(.*)\}$`)
+
+// splitRejection returns the status and the body of a rejection, or else 0 and the whole detail.
+func splitRejection(code string, detail []byte) (int, []byte) {
+	parts := withStatus.FindSubmatch(detail)
+	if code != "rejected" || parts == nil || !json.Valid(parts[2]) {
+		return 0, detail
+	}
+	status, _ := strconv.Atoi(string(parts[1]))
+	return status, parts[2]
 }
 
 // checkAnsweredBy binds a receipt to the request, which was sent in this epoch or later.

@@ -51,7 +51,10 @@ class Driver:
     """A client in one language. It answers each line of JSON with {"ok"}, or {"error", "text"} and the error's fields.
 
     `call` and `query` make one request, and `load` makes `count` calls, eight at a time. `relay` sends a query's reply
-    as a call. `watch` starts a stream, and `next` takes `count` events from it.
+    as a call. `watch` starts a stream, and `next` takes `count` events from it. `subscribe` starts a live query,
+    and `result` takes its next result; the TypeScript driver has neither.
+
+    The setting `token` is a fixed token. With `tokenFile`, a function reads that file, or FILE.renewed for a renewal.
     """
 
     def __init__(self, language: str, endpoints: list[str], **settings: object) -> None:
@@ -125,8 +128,9 @@ class Service:
 
 
 @contextmanager
-def bank(directory: Path, port: int, replicas: int, **settings: object) -> Iterator[Service]:
-    module = Path(os.environ["BANK"])
+def bank(directory: Path, port: int, replicas: int, code: str = "BANK", **settings: object) -> Iterator[Service]:
+    """Runs a service named bank, with the module that the environment variable `code` names."""
+    module = Path(os.environ[code])
     machine = {"wasm": {"sha256": hashlib.sha256(module.read_bytes()).hexdigest()}}
     resource = {
         "apiVersion": "lockstep.dev/v1alpha1",

@@ -15,7 +15,7 @@ def response(status: int, body: object) -> bytes:
     return b"HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s" % (status, len(content), content)
 
 
-def error(status: int, code: str, **fields: object) -> bytes:
+def error(status: int, code: str, /, **fields: object) -> bytes:
     return response(status, {"code": code, "message": "m", "may_have_executed": False, **fields})
 
 
@@ -103,6 +103,9 @@ class Scripted(ThreadingHTTPServer):
     def play(self, *script: bytes) -> None:
         self.script = list(script)
         self.requests: list[Request] = []
+
+    def tokens(self) -> list[str | None]:
+        return [request.headers["Authorization"] for request in self.requests]
 
     def __exit__(self, *_: object) -> None:
         self.shutdown()

@@ -1,4 +1,4 @@
-"""What only the Python library has to do by itself: its pool, its timeouts and its default body."""
+"""What only the Python library has to do by itself: its pool, its timeouts, its default body and its threads."""
 
 import os
 import resource
@@ -6,9 +6,11 @@ import socket
 import ssl
 import threading
 import time
+import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -102,3 +104,49 @@ def test_none_is_null_and_no_body_is_an_empty_object() -> None:
             send("r")
             send("r", None)
         assert [request.body for request in server.requests] == [b'{"r":{}}', b'{"r":null}'] * 2
+
+
+def test_threads_share_a_renewal() -> None:
+    together, renewals = threading.Barrier(4), []
+
+    def token(renew: bool) -> str:
+        if renew:
+            renewals.append("new")
+            return "new"
+        together.wait(30)
+        return "old"
+
+    with (
+        Scripted(*[error(401, "unauthenticated")] * 4, OK) as server,
+        Client(server.address, token=token) as client,
+        ThreadPoolExecutor(4) as pool,
+    ):
+        assert list(pool.map(client.query, "r" * 4)) == [12345] * 4
+        assert (server.tokens(), renewals) == (["Bearer old"] * 4 + ["Bearer new"] * 4, ["new"])
+
+
+def test_reports_hide_the_token(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr(HTTPConnection, "debuglevel", 1)
+    with Scripted(error(401, "unauthenticated")) as server:
+        for token in ["secret", lambda _: "secret", lambda _: "secret value"]:
+            with Client(server.address, token=token) as client, pytest.raises((RefusedError, ValueError)) as caught:
+                client.call("r")
+            frames = caught.tb.tb_next
+            report = "".join(
+                traceback.TracebackException(caught.type, caught.value, frames, capture_locals=True).format()
+            )
+            assert "self = " in report
+            assert "secret" not in report + repr(caught.value) + capsys.readouterr().out
+
+
+def test_close_ends_a_subscription_that_another_thread_reads() -> None:
+    with (
+        Scripted(STREAM.replace(b"close", b"keep-alive") + b'data: {"id":"0","result":1}\n\n') as server,
+        Client(server.address) as client,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        with client.subscribe("r") as results:
+            assert next(results) == 1
+            rest = pool.submit(list, results)
+            eventually(rest.running)
+        assert (rest.result(10), len(server.requests)) == ([], 1)

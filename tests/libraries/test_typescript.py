@@ -1,4 +1,4 @@
-"""What only the TypeScript library has: its checks of values, its entry for browsers, tokens and subscriptions."""
+"""What only the TypeScript library has: its checks of values, its entry for browsers, and its callbacks."""
 
 import json
 import re

@@ -1,8 +1,9 @@
-"""Calls a Lockstep state machine over HTTP, with failover, exactly-once calls, and event streams that resume."""
+"""Calls a Lockstep state machine over HTTP, with failover, exactly-once calls, live queries and event streams."""
 
 from ._client import Client
 from ._errors import LockstepError, MachineError, RefusedError, ReplyError, UnavailableError, UnknownOutcomeError
 from ._events import Event, EventStream
+from ._subscription import Subscription
 
 __all__ = [
     "Client",
@@ -12,6 +13,7 @@ __all__ = [
     "MachineError",
     "RefusedError",
     "ReplyError",
+    "Subscription",
     "UnavailableError",
     "UnknownOutcomeError",
 ]

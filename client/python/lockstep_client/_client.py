@@ -1,4 +1,4 @@
-"""The client's calls and queries."""
+"""The client's calls, queries and streams."""
 
 import json
 import re
@@ -11,6 +11,8 @@ from ._endpoint import Endpoint, Tls, load_tls
 from ._errors import RefusedError, ReplyError
 from ._events import EventStream
 from ._retry import Attempt, Rotation
+from ._subscription import Subscription
+from ._token import Credentials, Token
 
 REQUEST_BYTES_MAX = 1 << 20
 # The default body. It is not None, which is null in JSON.
@@ -27,6 +29,7 @@ class Client:
         tls: Tls | None = None,
         timeout: float = 30.0,
         service: str | None = None,
+        token: Token | None = None,
     ) -> None:
         """Checks the settings. The client connects when it is first used.
 
@@ -35,9 +38,14 @@ class Client:
             tls: A context, or a directory with ca.crt, tls.crt and tls.key, which each new connection reads again.
             timeout: The seconds for a request with all its retries, at most 60.
             service: The id of the service. The default is the one that most endpoints name.
+            token: A user's bearer token, or a function that returns it, and None for a guest. The client calls the
+                function with False before each attempt. If that returns a token which the service has refused, the
+                client calls it with True to renew the token. Keep a client to one user, who owns its idempotency keys.
         """
         addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._rotation = Rotation([Endpoint(address, tls) for address in addresses], timeout, service)
+        self._rotation = Rotation(
+            [Endpoint(address, tls) for address in addresses], timeout, service, Credentials(token)
+        )
         load_tls(tls)
 
     def call(self, route: str, body: object = EMPTY, *, key: str | None = None) -> Any:
@@ -62,6 +70,12 @@ class Client:
         """Like `call_raw`, for a linearizable read."""
         return self._post("/v1/query", request, None)
 
+    def subscribe(self, route: str, body: object = EMPTY) -> Subscription:
+        """Starts a live query, which yields the result of `query`, and then each different one."""
+        request = b'{"0":%s}' % encode(route, body)
+        check_size(request)
+        return Subscription(self._rotation, request)
+
     def events(self, topic: str = "", *, after: int | None = None) -> EventStream:
         """Starts a stream of the events whose topic has this prefix: the future ones, or those after a position."""
         return EventStream(self._rotation, topic, after)
@@ -78,9 +92,7 @@ class Client:
         self.close()
 
     def _post(self, path: str, request: bytes, key: str | None, is_own_key: bool = False) -> bytes:
-        # This also refuses a string, which http.client would send as Latin-1.
-        if memoryview(request).nbytes > REQUEST_BYTES_MAX:
-            raise RefusedError("request_too_large", "the request is larger than 1 MiB")
+        check_size(request)
 
         def send(attempt: Attempt) -> bytes:
             headers = {"Idempotency-Key": key, "Lockstep-Deadline": str(attempt.deadline_ms)} if key else {}
@@ -89,6 +101,12 @@ class Client:
             return reply
 
         return self._rotation.retry(send, key, is_own_key=is_own_key)
+
+
+def check_size(request: bytes) -> None:
+    # This also refuses a string, which http.client would send as Latin-1.
+    if memoryview(request).nbytes > REQUEST_BYTES_MAX:
+        raise RefusedError("request_too_large", "the request is larger than 1 MiB")
 
 
 def new_key() -> str:

@@ -32,6 +32,9 @@ class Connection:
 
     def request(self, method: str, path: str, headers: dict[str, str], body: bytes | None = None) -> HTTPResponse:
         http = HTTPConnection(self._url.netloc)
+        if "Authorization" in headers:
+            # An application can turn on the printing of headers for the whole class.
+            http.set_debuglevel(0)
         http.sock = cast(socket.socket, self)
         # A server that closes the connection early has often sent the reason, such as a TLS alert.
         with suppress(ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError):

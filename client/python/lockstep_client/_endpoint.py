@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from ._connection import Connection
+from ._errors import MachineError
 
 Tls = str | os.PathLike[str] | ssl.SSLContext
 
@@ -36,6 +37,7 @@ class Failure(Exception):
         self.code = str(fields["code"])
         self.message = str(fields["message"])
         self.detail = bytes_in(fields, "detail")
+        self.chosen_status = fields["status"] if isinstance(fields.get("status"), int) else None
         self.server_time = int(fields.get("server_time_ms", 0))
         self.may_have_executed = fields.get("may_have_executed") is not False
         self.is_recorded = status in (422, 500, 507) and not self.may_have_executed
@@ -45,6 +47,9 @@ class Failure(Exception):
         # The request may be welcome at another endpoint.
         self.is_local = self.code == "wrong_service" or (is_page and not self.is_transient)
         super().__init__(f"{self.code}: {fields.get('detail', self.message)!r}")
+
+    def to_machine_error(self, is_own_key: bool = False) -> MachineError:
+        return MachineError(self.code, self.detail, self.is_replayed, is_own_key=is_own_key, status=self.chosen_status)
 
 
 class Endpoint:

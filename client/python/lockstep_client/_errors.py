@@ -1,5 +1,9 @@
 """The errors that callers see. Each type says what became of the request."""
 
+import json
+from contextlib import suppress
+from typing import Any
+
 
 class LockstepError(Exception):
     """The base of this library's errors."""
@@ -10,16 +14,30 @@ class MachineError(LockstepError):
 
     `code` is "rejected" if the machine returned an error, and otherwise a cause such as "trapped". `detail` is the
     machine's own message. `replayed` is true if the service has returned the stored result of the call's idempotency
-    key, and has not executed the call again.
+    key, and has not executed the call again. `status` and `body` are the HTTP status and the decoded JSON that the
+    machine has given its rejection, or None.
     """
 
-    def __init__(self, code: str, detail_bytes: bytes, replayed: bool = False, *, is_own_key: bool = False) -> None:
+    def __init__(
+        self,
+        code: str,
+        detail_bytes: bytes,
+        replayed: bool = False,
+        *,
+        is_own_key: bool = False,
+        status: int | None = None,
+    ) -> None:
         super().__init__(code, detail_bytes)
         self.code = code
         self.detail_bytes = detail_bytes
         self.detail = detail_bytes.decode(errors="replace")
         self.replayed = replayed
+        self.status = status
+        self.body: Any = None
         self._is_own_key = is_own_key
+        # A machine without an SDK can write any body, and `detail` still has it.
+        with suppress(ValueError):
+            self.body = json.loads(detail_bytes) if status else None
 
     def __str__(self) -> str:
         # With a random key, the stored result comes from an earlier attempt of the same call, so it is not stale.

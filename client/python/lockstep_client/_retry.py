@@ -10,7 +10,8 @@ from typing import NamedTuple, TypeVar
 
 from ._census import Census
 from ._endpoint import SERVICE, Endpoint, Failure, page
-from ._errors import MachineError, RefusedError, UnavailableError, UnknownOutcomeError
+from ._errors import RefusedError, UnavailableError, UnknownOutcomeError
+from ._token import Authorization, Credentials
 
 T = TypeVar("T")
 
@@ -23,6 +24,7 @@ PAUSE_MIN = 0.01
 PAUSE_MAX = 0.5
 LEVEL = "the endpoints belong to different services; list those of only one, or give its id"
 NO_ANSWER = "the endpoints have not named their service in time"
+NO_TOKEN = "the token function has not returned in time"
 
 
 class Attempt(NamedTuple):
@@ -30,15 +32,19 @@ class Attempt(NamedTuple):
     patience: float
     deadline_ms: int
     service: str | None
+    authorization: Authorization | None
 
     def headers(self) -> dict[str, str]:
-        return {SERVICE: self.service} if self.service else {}
+        headers = {SERVICE: self.service, "Authorization": self.authorization}
+        return {name: value for name, value in headers.items() if value}
 
 
 class Rotation:
     """The id and the endpoints of a service, and the endpoint at which new requests start."""
 
-    def __init__(self, endpoints: list[Endpoint], timeout: float, service: str | None) -> None:
+    def __init__(
+        self, endpoints: list[Endpoint], timeout: float, service: str | None, credentials: Credentials
+    ) -> None:
         if not endpoints:
             raise ValueError("at least one endpoint is required")
         if not 0 < timeout <= TIMEOUT_MAX:
@@ -46,6 +52,7 @@ class Rotation:
         if service is not None and not re.fullmatch("[0-9a-f]{32}", service):
             raise ValueError("a service id must be 32 lowercase hexadecimal digits")
         self.endpoints = endpoints
+        self.credentials = credentials
         self._service = self._given_service = service
         self._current = endpoints[0]
         self._timeout = timeout
@@ -65,15 +72,17 @@ class Rotation:
         """Makes attempts until one has a result. A request without a key changes nothing."""
         started, date = time.monotonic(), time.time()
         endpoint, patience, pause = self._current, PATIENCE_MIN, PAUSE_MIN
-        is_uncertain = corrected = has_chosen = False
+        is_uncertain = corrected = has_chosen = has_renewed = False
         untrusted, failures, cause = 0, 0, "no attempt was made"
         service: str | None = None
         refusals: dict[Endpoint, str] = {}
-        while untrusted < len(self.endpoints) and not (stop and stop.is_set()):
+
+        def time_left() -> float:
             # The monotonic clock stops while the computer sleeps, and the other one can go back.
-            now = time.monotonic()
-            remaining = self._timeout - max(now - started, time.time() - date)
-            if remaining <= 0:
+            return self._timeout - max(time.monotonic() - started, time.time() - date)
+
+        while untrusted < len(self.endpoints) and not (stop and stop.is_set()):
+            if (remaining := time_left()) <= 0:
                 break
             # Each round of attempts starts with a census, until the service is known.
             if not service and not has_chosen and failures % len(self.endpoints) == 0:
@@ -81,20 +90,33 @@ class Rotation:
                     # A question that the timeout has cut short says less than the previous result.
                     if problem == LEVEL or (cause != LEVEL and not failures):
                         cause = problem
-                    time.sleep(max(min(PAUSE_MAX, now + remaining - time.monotonic()), 0))
+                    time.sleep(max(min(PAUSE_MAX, time_left()), 0))
                 has_chosen = not problem
                 continue
             has_chosen = False
+            try:
+                authorization = self.credentials.current()
+            except Exception as error:
+                if key and is_uncertain:
+                    raise UnknownOutcomeError(key, f"the token function has failed: {error}") from error
+                raise
+            now = time.monotonic()
+            if (remaining := time_left()) <= 0:
+                cause = cause if failures else NO_TOKEN
+                break
             deadline = int(1000 * (endpoint.clock + now + ATTEMPT_LIFE))
             service = service or self._service
             try:
-                return attempt(Attempt(endpoint, min(patience, remaining), deadline, service))
+                return attempt(Attempt(endpoint, min(patience, remaining), deadline, service, authorization))
             except Failure as error:
                 failure = error
             if failure.is_recorded:
-                raise MachineError(failure.code, failure.detail, failure.is_replayed, is_own_key=is_own_key)
+                raise failure.to_machine_error(is_own_key)
             is_uncertain |= key is not None and failure.may_have_executed
             cause = f"{endpoint.url.netloc}: {failure}"
+            if failure.code == "unauthenticated" and self.credentials.refuse(authorization) and not has_renewed:
+                has_renewed = True
+                continue
             failures += 1
             refusals[endpoint] = failure.code if failure.is_local else ""
             if failures >= len(self.endpoints) and self._was_replaced(service, list(refusals.values())):

@@ -28,6 +28,7 @@ var (
 	ctx    = context.Background()
 	client *lockstep.Client
 	stream *lockstep.Stream
+	live   *lockstep.Subscription
 )
 
 func perform(c command, options ...lockstep.Option) (_ any, err error) {
@@ -58,6 +59,11 @@ func perform(c command, options ...lockstep.Option) (_ any, err error) {
 		}
 		group.Wait()
 		return results, errors.Join(errs...)
+	case "subscribe":
+		live, err = client.Subscribe(ctx, c.Route, c.Body)
+		return nil, err
+	case "result":
+		return &reply, live.Next(&reply)
 	case "watch":
 		if c.After == nil {
 			stream, err = client.Events(ctx, c.Topic)
@@ -87,6 +93,10 @@ func describe(value any, err error) map[string]any {
 	switch err := err.(type) {
 	case *lockstep.MachineError:
 		result["code"], result["detail"], result["replayed"] = err.Code, err.Detail, err.Replayed
+		var body any
+		if err.Status != 0 && err.Decode(&body) == nil {
+			result["status"], result["body"] = err.Status, body
+		}
 	case *lockstep.RefusedError:
 		result["code"] = err.Code
 	case *lockstep.UnknownOutcomeError:
@@ -99,12 +109,24 @@ func main() {
 	var settings struct {
 		Endpoints                 []string
 		TLS, Credentials, Service string
+		Token, TokenFile          string
 		TimeoutMs                 time.Duration
 	}
 	err := json.Unmarshal([]byte(os.Args[1]), &settings)
 	check(err)
 	config := lockstep.Config{Endpoints: settings.Endpoints, TLSDir: settings.TLS, Timeout: settings.TimeoutMs * time.Millisecond}
 	config.Service = settings.Service
+	config.Token = lockstep.TokenString(settings.Token)
+	if settings.TokenFile != "" {
+		config.Token = lockstep.TokenFunc(func(_ context.Context, renew bool) (string, error) {
+			path := settings.TokenFile
+			if renew {
+				path += ".renewed"
+			}
+			token, err := os.ReadFile(path)
+			return string(token), err
+		})
+	}
 	var options []lockstep.Option
 	var file []byte
 	if settings.Credentials != "" {

@@ -1,5 +1,6 @@
 /** Gives the tests the TypeScript library. `Driver` in ../processes.py describes the protocol. */
 
+import { readFile } from "node:fs/promises";
 import { createInterface } from "node:readline";
 import { Client, type EventStream, type MachineEvent } from "lockstep-client";
 import { Client as BrowserClient } from "lockstep-client/browser";
@@ -15,6 +16,9 @@ interface Command {
 }
 
 const settings = JSON.parse(process.argv[process.argv.length - 1]);
+if (settings.tokenFile) {
+  settings.token = ({ renew }: { renew: boolean }) => readFile(settings.tokenFile + (renew ? ".renewed" : ""), "utf8");
+}
 const client = new (process.argv[2] === "browser" ? BrowserClient : Client)(settings.endpoints, settings);
 const streams: EventStream[] = [];
 let events: AsyncIterator<MachineEvent>;
@@ -52,7 +56,7 @@ async function perform({ do: action, route, body, key, count, topic, after }: Co
 for await (const line of createInterface(process.stdin)) {
   const result = await perform(JSON.parse(line)).then(
     (ok) => ({ ok }),
-    ({ name, message, code, detail, key, replayed }) => ({ error: name, text: message, code, detail, key, replayed }),
+    (error) => ({ ...error, error: error.name, text: error.message }),
   );
   console.log(JSON.stringify(result));
 }

@@ -3,14 +3,27 @@
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
-from lockstep_client import Client, EventStream, LockstepError
+from lockstep_client import Client, EventStream, LockstepError, Subscription
 
 settings = json.loads(sys.argv[1])
-timeout = settings["timeoutMs"] / 1000
-client = Client(settings["endpoints"], tls=settings.get("tls"), timeout=timeout, service=settings.get("service"))
+
+
+def read_token(renew: bool) -> str:
+    return Path(settings["tokenFile"] + (".renewed" if renew else "")).read_text()
+
+
+client = Client(
+    settings["endpoints"],
+    tls=settings.get("tls"),
+    timeout=settings["timeoutMs"] / 1000,
+    service=settings.get("service"),
+    token=read_token if "tokenFile" in settings else settings.get("token"),
+)
 streams: list[EventStream] = []
+subscriptions: list[Subscription] = []
 
 
 def perform(command: dict[str, Any]) -> object:
@@ -28,6 +41,11 @@ def perform(command: dict[str, Any]) -> object:
         case "watch":
             streams.append(client.events(command["topic"], after=command.get("after")))
             return streams[-1].position
+        case "subscribe":
+            subscriptions.append(client.subscribe(route, body))
+            return None
+        case "result":
+            return next(subscriptions[-1])
         case _:
             events = [next(streams[-1]) for _ in range(command["count"])]
             return [[event.sequence, event.topic, event.payload.hex()] for event in events]
@@ -37,9 +55,13 @@ with client:
     for line in sys.stdin:
         try:
             result = {"ok": perform(json.loads(line))}
-        except (LockstepError, ValueError) as error:
-            fields = {name: getattr(error, name, None) for name in ("code", "detail", "key", "replayed")}
+        except (LockstepError, OSError, ValueError) as error:
+            fields = {
+                name: getattr(error, name, None) for name in ("code", "detail", "key", "replayed", "status", "body")
+            }
             result = {"error": type(error).__name__, "text": str(error), **fields}
         print(json.dumps(result), flush=True)
     for stream in streams:
         stream.close()
+    for subscription in subscriptions:
+        subscription.close()

@@ -11,6 +11,7 @@ import { Client as BrowserClient, type MachineError } from "lockstep-client/brow
 
 const failure = (code: string, fields = {}) => ({ code, message: "m", may_have_executed: false, ...fields });
 const REJECTION = failure("rejected", { status: 409, detail: '{"seat":18446744073709551616}' });
+const jwt = (sub: string, exp = 4e9) => `h.${Buffer.from(JSON.stringify({ iss: "i", sub, exp })).toString("base64url")}.s`;
 
 /** A request that waits for the test's response. */
 class Exchange {
@@ -140,6 +141,37 @@ for (const [name, Client] of Object.entries({ node: NodeClient, browser: Browser
       await assert.rejects(client.call("r"), { message: "a token must be a string of visible ASCII characters" });
       const stuck = await start(t, { token: () => new Promise(() => {}), timeoutMs: 20 });
       await assert.rejects(stuck.client.call("r"), { name: "UnavailableError", message: /token/ });
+    });
+
+    test("a call stays that of the user who began it", async (t) => {
+      for (const [first, second, isUncertain, expected] of [
+        [jwt("ada"), jwt("ada", 5e9), true, "result"],
+        [undefined, jwt("ada"), false, "result"],
+        [jwt("ada"), undefined, true, "UnknownOutcomeError"],
+        [undefined, jwt("ada"), true, "UnknownOutcomeError"],
+        [jwt("ada"), jwt("bob"), true, "UnknownOutcomeError"],
+        [jwt("ada"), jwt("bob"), false, "RefusedError"],
+      ] as const) {
+        const tokens = [first, second];
+        const { client, next } = await start(t, { token: () => tokens.shift() });
+        const outcome = client.call("r").catch((error) => error.name);
+        (await next()).answer(503, failure("no_leader", { may_have_executed: isUncertain }));
+        void next().then((it) => it.answer(200, "result"));
+        assert.equal(await outcome, expected);
+      }
+    });
+
+    test("a browser does not trust the refusal of a token that was valid when the attempt began", async (t) => {
+      for (const [exp, inBrowser] of [[2000, "UnknownOutcomeError"] as const, [999, "RefusedError"] as const]) {
+        const node = Object.getOwnPropertyDescriptor(process.versions, "node") as PropertyDescriptor;
+        Object.defineProperty(process.versions, "node", { value: "" });
+        const { client, next } = await start(t, { token: jwt("ada", exp) });
+        Object.defineProperty(process.versions, "node", node);
+        const outcome = client.call("r").catch((error) => error.name);
+        (await next()).answer(412, failure("deadline_out_of_range", { server_time_ms: 1_000_000 }));
+        (await next()).answer(401, failure("unauthenticated"));
+        assert.equal(await outcome, name === "browser" ? inBrowser : "RefusedError");
+      }
     });
 
     test("a rejection has its status and its body", async (t) => {
