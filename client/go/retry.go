@@ -99,6 +99,7 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 		hasChosen, hasRenewed  bool
 		untrusted, failures    int
 		service                *string
+		caller                 user
 		refusals               []string
 		cause                  = errors.New("no attempt was made")
 	)
@@ -135,6 +136,16 @@ func retry[T any](ctx context.Context, c *Client, key string, try func(attempt) 
 				break
 			}
 			return none, fmt.Errorf("lockstep: %w", cause)
+		}
+		// Each user has keys of its own, so the call would run again. Only a guest who changed nothing may sign in.
+		if key != "" {
+			previous := caller
+			if caller = userOf(authorization); caller != previous && (isUncertain || previous != user{}) {
+				if cause = errors.New("the token function has changed the user since the call began"); isUncertain {
+					break
+				}
+				return none, &RefusedError{Code: codeOfBadToken, Message: cause.Error()}
+			}
 		}
 		endpoint := c.endpoints[index]
 		service = cmp.Or(service, c.service.known.Load())

@@ -81,9 +81,9 @@ func parseUpdate(m message) (*update, error) {
 
 func (u *update) decode(reply any) error {
 	if f := u.Error; f != nil {
-		// These codes do not come from the machine, and a query gets status 403 or 503 for them.
+		// These codes do not come from the machine, and a query gets status 401, 403 or 503 for them.
 		switch f.Code {
-		case "permission_denied", "not_authorized":
+		case codeOfBadToken, "permission_denied", "not_authorized":
 			return &RefusedError{Code: f.Code, Message: f.Message}
 		case "busy", "no_code":
 			return &UnavailableError{Cause: f}

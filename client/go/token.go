@@ -4,6 +4,8 @@ package lockstep
 
 import (
 	"context"
+	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"strings"
 	"sync/atomic"
@@ -25,6 +27,25 @@ func TokenString(token string) Token {
 // renew. It must return when the context ends. Its error ends the request.
 func TokenFunc(ask func(ctx context.Context, renew bool) (string, error)) Token {
 	return Token{ask: ask}
+}
+
+// A user has the issuer and the subject that a token claims. Only the service checks them.
+type user struct{ issuer, subject string }
+
+// userOf returns the zero value for a guest, and for a token that is no JWT.
+func userOf(header *string) user {
+	if header == nil {
+		return user{}
+	}
+	_, rest, _ := strings.Cut(*header, ".")
+	encoded, _, _ := strings.Cut(rest, ".")
+	payload, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(encoded, "="))
+	// Unlike the fields of a struct, the keys of a map are case-sensitive.
+	var claims map[string]json.RawMessage
+	if err != nil || json.Unmarshal(payload, &claims) != nil || claims["sub"] == nil {
+		return user{}
+	}
+	return user{string(claims["iss"]), string(claims["sub"])}
 }
 
 // credentials provide the header Authorization. A header is a pointer, so that fmt prints only its address.

@@ -42,14 +42,16 @@ def test_subscription_moves_on_and_repeats_no_result(language: str) -> None:
 
 def test_subscription_goes_on_after_an_error(language: str) -> None:
     rejected = update(error=failure("rejected", status=404, detail='{"a":1}'))
-    others = update(error=failure("permission_denied")) + update(error=failure("busy")) + update(reply="text")
+    others = b"".join(update(error=failure(code)) for code in ["unauthenticated", "permission_denied", "busy"])
+    others += update(reply="text")
     script = STREAM + rejected * 2 + others + update(result=1), error(401, "unauthenticated"), STREAM + update(result=1)
     with Scripted(*script) as server, Driver(language, [server.address]) as client:
         assert client.fails("RefusedError", "subscribe", body="x" * 2**20)["code"] == "request_too_large"
         client.ok("subscribe")
         rejection = client.fails("MachineError", "result")
         assert (rejection["status"], rejection["body"]) == (404, {"a": 1})
-        assert client.fails("RefusedError", "result")["code"] == "permission_denied"
+        for code in ["unauthenticated", "permission_denied"]:
+            assert client.fails("RefusedError", "result")["code"] == code
         client.fails("UnavailableError", "result")
         client.fails("ReplyError", "result")
         assert client.ok("result") == 1

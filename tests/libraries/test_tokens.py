@@ -1,5 +1,7 @@
 """Tokens and rejections in all libraries, against scripted responses."""
 
+import base64
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -50,6 +52,28 @@ def test_refused_token_is_renewed_once(server: Scripted, client: Driver) -> None
     assert len(server.requests) == 2
     server.play(b"", UNAUTHENTICATED)
     client.fails("UnknownOutcomeError", "call")
+
+
+def jwt(subject: str, issuer: str = "i", expiry: int = 1) -> str:
+    claims = json.dumps({"iss": issuer, "sub": subject, "exp": expiry}).encode()
+    return f"h.{base64.urlsafe_b64encode(claims).decode().rstrip('=')}.s"
+
+
+def test_call_stays_that_of_the_user_who_began_it(server: Scripted, client: Driver, file: Path) -> None:
+    for first, second, is_uncertain, expected in [
+        (jwt("ada"), jwt("ada", expiry=22), True, None),
+        ("opaque", jwt("ada"), False, None),
+        ("opaque2", jwt("ada"), True, "UnknownOutcomeError"),
+        (jwt("bob"), "", True, "UnknownOutcomeError"),
+        (jwt("cy"), jwt("cy", issuer="other"), True, "UnknownOutcomeError"),
+        (jwt("di"), jwt("ada"), False, "RefusedError"),
+    ]:
+        file.write_text(first)
+        file.with_suffix(".renewed").write_text(second)
+        server.play(*[b""] * is_uncertain, UNAUTHENTICATED, OK)
+        client.send("call")
+        assert client.receive().get("error") == expected
+        assert len(server.requests) == is_uncertain + (1 if expected else 2)
 
 
 def test_fixed_token_is_refused_at_once(language: str, server: Scripted) -> None:

@@ -11,7 +11,7 @@ from typing import NamedTuple, TypeVar
 from ._census import Census
 from ._endpoint import SERVICE, Endpoint, Failure, page
 from ._errors import RefusedError, UnavailableError, UnknownOutcomeError
-from ._token import Authorization, Credentials
+from ._token import Authorization, Credentials, user_of
 
 T = TypeVar("T")
 
@@ -25,6 +25,7 @@ PAUSE_MAX = 0.5
 LEVEL = "the endpoints belong to different services; list those of only one, or give its id"
 NO_ANSWER = "the endpoints have not named their service in time"
 NO_TOKEN = "the token function has not returned in time"
+OTHER_USER = "the token function has changed the user since the call began"
 
 
 class Attempt(NamedTuple):
@@ -75,6 +76,7 @@ class Rotation:
         is_uncertain = corrected = has_chosen = has_renewed = False
         untrusted, failures, cause = 0, 0, "no attempt was made"
         service: str | None = None
+        user: object = None
         refusals: dict[Endpoint, str] = {}
 
         def time_left() -> float:
@@ -104,6 +106,13 @@ class Rotation:
             if (remaining := time_left()) <= 0:
                 cause = cause if failures else NO_TOKEN
                 break
+            # Each user has keys of its own, so the call would run again. Only a guest who changed nothing may sign in.
+            previous, user = user, user_of(authorization) if key else None
+            if key and user != previous:
+                if is_uncertain:
+                    raise UnknownOutcomeError(key, OTHER_USER)
+                if previous:
+                    raise RefusedError("unauthenticated", OTHER_USER)
             deadline = int(1000 * (endpoint.clock + now + ATTEMPT_LIFE))
             service = service or self._service
             try:

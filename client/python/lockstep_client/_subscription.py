@@ -42,7 +42,7 @@ class Subscription(Stream[tuple[bytes, dict[str, Any]]], Iterator[Any]):
 
 
 def error_of(failure: Failure) -> LockstepError:
-    # These codes do not come from the machine, and a query gets status 403 or 503 for them.
-    if failure.code in ("permission_denied", "not_authorized"):
+    # These codes do not come from the machine, and a query gets status 401, 403 or 503 for them.
+    if failure.code in ("unauthenticated", "permission_denied", "not_authorized"):
         return RefusedError(failure.code, failure.message)
     return UnavailableError(str(failure)) if failure.code in ("busy", "no_code") else failure.to_machine_error()

@@ -1,8 +1,11 @@
 """The bearer token of a user, and its renewal."""
 
+import base64
+import json
 import re
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
 Token = str | Callable[[bool], str | None]
 
@@ -42,6 +45,15 @@ class Credentials:
         """Notes that the service has refused a header, and returns whether the next one may differ."""
         self._refused = header
         return self._ask is not None
+
+
+def user_of(header: Authorization | None) -> tuple[object, object] | None:
+    """Returns the issuer and the subject that a JWT claims, or else None. Only the service checks them."""
+    with suppress(LookupError, TypeError, ValueError):
+        claims = json.loads(base64.urlsafe_b64decode((header or "").split(".")[1] + "=="))
+        subject = claims["sub"]
+        return claims.get("iss"), subject
+    return None
 
 
 def authorization_of(token: object) -> Authorization | None:
