@@ -134,10 +134,10 @@ export default async function booking(harness, { faultModel, replicas, host }) {
     const other = await open(`https://other.test:${port}/settings.js`);
     const headers = { Authorization: `Bearer ${await tokenOf(ann)}` };
     const outcome = await other.evaluate(
-      ([url, headers]) => fetch(url, { method: "POST", headers, body: '{"seat":"A3"}' }).then(String, String),
+      ([url, headers]) => fetch(url, { method: "POST", headers, body: '{"seat":"A3"}' }).then((it) => it.json()),
       [`${api}/v1/call/hold`, headers],
     );
-    assert.match(outcome, /Failed to fetch/);
+    assert.equal(outcome.code, "forbidden_origin");
     await other.setContent(`<form method="post" enctype="text/plain" action="${api}/v1/call/hold">
       <input name='{"seat":"A' value='3"}'><button>Send</button></form>`);
     const [response] = await Promise.all([other.waitForResponse(/hold$/), press(other, "Send")]);

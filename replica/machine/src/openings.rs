@@ -11,6 +11,8 @@ use crate::index::json::Json;
 
 /// The most headers that a webhook can declare.
 pub const WEBHOOK_HEADERS_MAX: usize = 32;
+/// The detail of the failure that a guest gets on a route for users.
+pub const ONLY_USERS: &str = "the route is open only to users";
 
 /// The two kinds of routes, whose names are independent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +75,7 @@ impl Openings {
         let problem = match caller.role() {
             role if role.is_visitor() => match self.of_request(kind, request) {
                 Some(opening) if opening.admits_guests || role == CallerRole::User => return Ok(()),
-                Some(_) => "the route is open only to users",
+                Some(_) => ONLY_USERS,
                 None => "the state machine opens no such route to users or guests",
             },
             _ if caller::is_vouched(request) => "the service does not trust this key as a gateway for users",

@@ -127,16 +127,23 @@ impl HttpFrontEnd for HttpApi {
             let (request, body) = request.into_parts();
             let checked = match self.audience {
                 Audience::Web => cors::check(&self.web, &request),
-                Audience::Clients => (http::check_origin(&request).map(|()| None))
-                    .map_err(|reason| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", reason)),
+                Audience::Clients => http::check_origin(&request).map_err(cors::forbidden),
             };
-            let (origin, result) = match checked {
-                Ok(origin) => (origin, self.route(&request, body, account).await),
-                Err(error) => (None, Err(error)),
+            let mut response = match checked {
+                Ok(()) => {
+                    let mut response =
+                        self.route(&request, body, account).await.unwrap_or_else(ApiError::into_response);
+                    self.backend.name_service(response.headers_mut());
+                    response
+                }
+                Err(_) if self.audience == Audience::Web && request.method == Method::OPTIONS => {
+                    http::options(&Method::POST)
+                }
+                Err(error) => error.into_response(),
             };
-            let mut response = result.unwrap_or_else(ApiError::into_response);
-            origin.into_iter().for_each(|origin| cors::allow(&request, origin, response.headers_mut()));
-            self.backend.name_service(response.headers_mut());
+            if self.audience == Audience::Web {
+                cors::let_read(&request, response.headers_mut());
+            }
             http::with_common_headers(&request, response)
         })
     }
@@ -226,18 +233,26 @@ impl HttpApi {
             ));
         }
         let proving = receipts::backend(&request.headers, &self.backend)?;
-        let mut call = context(proving.as_ref().unwrap_or(&self.backend), admitted.access(), request, account);
-        call.timeout = deadline::limit(&request.headers, call.timeout)?;
-        let mut is_replayed = false;
-        let result = if route == Route::Query {
-            call.read(body).await.map_err(ApiError::of_query)
-        } else {
-            // Guests share their keys, so anybody could occupy the one that a provider is going to send.
-            let key = if route == Route::Webhook { Ok(None) } else { idempotency::key(&request.headers) };
-            let key = key.map_err(ApiError::invalid)?;
-            let has_key = key.is_some();
-            call.write(key, body, &mut is_replayed).await.map_err(|error| ApiError::of_write(error, has_key))
+        // Guests share their keys, so anybody could occupy the one that a provider is going to send.
+        let key =
+            if route == Route::Call { idempotency::key(&request.headers).map_err(ApiError::invalid)? } else { None };
+        let (has_key, mut is_replayed) = (key.is_some(), false);
+        let turn = match &admitted.visitor {
+            Some(visitor) => Some(Box::pin(self.web.turn(visitor)).await?),
+            None => None,
         };
+        let mut call = context(proving.as_ref().unwrap_or(&self.backend), admitted.access(), request, account);
+        let limited = deadline::limit(&request.headers, call.timeout).map(|timeout| call.timeout = timeout);
+        let result = match limited {
+            Ok(()) if route == Route::Query => Ok(call.read(body).await),
+            Ok(()) => Ok(call.write(key, body, &mut is_replayed).await),
+            Err(error) => Err(error),
+        };
+        turn.into_iter().for_each(|turn| turn.end(result.as_ref().ok().and_then(|result| result.as_ref().err())));
+        let result = result?.map_err(|error| match route {
+            Route::Query => ApiError::of_query(error),
+            _ => ApiError::of_write(error, has_key),
+        });
         let mut response = match (proving, result) {
             (Some(backend), result) => receipts::response(result, backend.take_receipt()),
             (None, Ok(reply)) => response(StatusCode::OK, content_type(&reply), reply),

@@ -16,7 +16,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tonic::body::Body;
 
-use super::{content_type, named};
+use super::{content_type, named, routes};
 
 /// The most queries of one stream.
 const QUERIES_MAX: usize = 256;
@@ -94,7 +94,7 @@ fn data(id: &str, result: Result<Bytes, Failure>) -> String {
             return format!("{{\"id\":{},\"result\":{reply}}}", Value::from(id));
         }
         Ok(reply) => insert_bytes(&mut data, "reply", &reply),
-        Err(failure) => data["error"] = ApiError::from(failure).json().clone(),
+        Err(failure) => data["error"] = routes::explain(failure).json().clone(),
     }
     data.to_string()
 }

@@ -25,12 +25,12 @@ use lockstep_replica_net::client_limits::WATCH_STREAM_BYTES;
 use lockstep_types::{Caller, Digest, Failure, FailureCode};
 use lockstep_wire::Refusal;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub use changes::Changes;
 use feed::{Feeds, Membership, Update};
 pub use share::Share;
-use share::{Held, Quota};
+use share::{BEYOND_SHARE, Held, Quota};
 use source::Source;
 
 use crate::access::Access;
@@ -47,6 +47,8 @@ const SUBSCRIPTION_BYTES: usize = 1 << 10;
 const GATEWAY_BYTES: usize = 192 << 20;
 /// The interval at which a stream checks the replica's health.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause before a query runs again whose result has not fitted into its client's share.
+const BEYOND_SHARE_PAUSE: Duration = Duration::from_secs(5);
 
 /// An item of a stream of subscriptions.
 #[derive(Debug)]
@@ -101,7 +103,8 @@ impl Live {
         let caller = access.caller().cloned().unwrap_or_default();
         let subscriptions = queries.into_iter().enumerate().map(|(position, query)| {
             let (feeds, caller, held) = (Arc::clone(&self.feeds), caller.clone(), Arc::clone(&held));
-            let subscription = Subscription { feeds, caller, query, held, membership: None, last: None };
+            let subscription =
+                Subscription { feeds, caller, query, held, membership: None, is_beyond_share: false, last: None };
             let results = stream::unfold(subscription, |mut it| async move { Some((it.next().await, it)) });
             results.map(move |next| next.map(|it| News::Result(position, it)).map_err(WatchError::Refused)).boxed()
         });
@@ -117,6 +120,7 @@ struct Subscription {
     /// The memory of the whole stream.
     held: Arc<Held>,
     membership: Option<Membership>,
+    is_beyond_share: bool,
     /// The digest of the last result.
     last: Option<Digest>,
 }
@@ -125,7 +129,18 @@ impl Subscription {
     /// Waits for a result that differs from the last one.
     async fn next(&mut self) -> Result<Result<Bytes, Failure>, Refusal> {
         loop {
-            let Some(result) = self.receive().await? else { continue };
+            if std::mem::take(&mut self.is_beyond_share) {
+                sleep(BEYOND_SHARE_PAUSE).await;
+            }
+            let received = match self.receive().await {
+                // The other queries of the stream go on.
+                Err(refusal) if refusal.message == BEYOND_SHARE => {
+                    (self.membership, self.is_beyond_share) = (None, true);
+                    Some(Err(Failure { code: FailureCode::Busy, detail: BEYOND_SHARE.into() }))
+                }
+                received => received?,
+            };
+            let Some(result) = received else { continue };
             let digest = Some(source::digest(&result));
             if std::mem::replace(&mut self.last, digest) != digest {
                 return Ok(result);

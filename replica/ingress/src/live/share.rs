@@ -19,6 +19,9 @@ const VISITOR_STREAMS: usize = 32;
 const VISITOR_TURNS: usize = 2;
 /// The same for one stream of any other caller.
 const STREAM_TURNS: usize = 32;
+/// The message of the refusal that another replica would repeat.
+pub(super) const BEYOND_SHARE: &str =
+    "the subscriptions of this client and their results take more than 4 MiB; subscribe to less";
 
 /// An amount of memory, and its limit.
 #[derive(Debug)]
@@ -96,7 +99,7 @@ impl Held {
     fn change(&mut self, bytes: usize, resize: impl FnOnce(&mut Charge) -> bool) -> Result<(), Refusal> {
         let before = self.charge.bytes();
         let problem = if !self.share.own.allows(before, bytes) {
-            "the subscriptions of this client and their results take more than 4 MiB; subscribe to less"
+            BEYOND_SHARE
         } else if self.share.common.iter().all(|it| it.allows(before, bytes)) && resize(&mut self.charge) {
             self.share.count(before, bytes);
             return Ok(());

@@ -47,7 +47,7 @@ async fn query_runs_again_only_for_what_it_has_read_and_once_for_all() {
         streams.last_mut().unwrap().expect("me", &format!("{ISSUER}#{user} user {{}}")).await;
     }
     let mut guest = Results::open(&port(replica), &[], &queries).await;
-    guest.expect("list", "permission_denied").await;
+    guest.expect("list", "unauthenticated").await;
     deploy(replica, &lockstep_guests::application()).await;
     streams[0].expect("list", "permission_denied").await;
     deploy(replica, &lockstep_guests::web()).await;
@@ -138,7 +138,13 @@ async fn slow_subscriber_skips_results_and_a_greedy_one_stops_only_itself() {
 
     let many = Value::from_iter((0..8).map(|id| (id.to_string(), json!({ "do": format!("scan large {}", id + 1) }))));
     let mut greedy = Results::open(web, &[&site.bearer("eve")], &many).await;
-    while greedy.next().await["code"] != "overloaded" {}
+    let mut outcomes = Vec::new();
+    for _ in 0..8 {
+        outcomes.push(greedy.next_text().await.1);
+    }
+    assert!(outcomes.iter().any(|it| it == "busy") && outcomes.iter().any(|it| it.len() > sizes.start));
+    call(replica, "fill large 1").await;
+    while greedy.next_text().await.1.len() > sizes.start {}
     Results::open(web, &[&ada], &json!({ "a": { "do": "count" } })).await.expect("a", "0").await;
     assert_eq!(post(web, "/v1/subscribe", &[&ada], "{}").await.error().await, "400 invalid_request");
 }
@@ -157,4 +163,25 @@ async fn visitor_has_few_streams() {
     Results::open(web, &[&site.bearer("ada")], &queries).await.expect("a", "0").await;
     streams.pop();
     crate::service::eventually("the place is free", || async { (another().await.status == 200).then_some(()) }).await;
+}
+
+#[tokio::test]
+async fn page_can_change_many_subscriptions_often() {
+    let site = Site::new();
+    site.publish(5);
+    let service = site.serve(1).await;
+    let queries = Value::from_iter((0..32).map(|id| (id.to_string(), json!({ "go": "count" }))));
+    for _ in 0..8 {
+        Results::open(&port(&service.replicas[0]), &[], &queries).await.next().await;
+    }
+}
+
+#[tokio::test]
+async fn guest_learns_which_subscriptions_need_a_token() {
+    let site = Site::new();
+    let service = site.serve(1).await;
+    for (route, expected) in [("do", "unauthenticated"), ("no", "permission_denied"), ("go", "0")] {
+        let queries = json!({ "a": { route: "count" } });
+        Results::open(&port(&service.replicas[0]), &[], &queries).await.expect("a", expected).await;
+    }
 }

@@ -111,6 +111,13 @@ async fn only_allowed_pages_call_and_a_machine_chooses_its_responses() {
             );
         }
     }
+    // A page with another origin may learn that, and nothing else.
+    let other = "Origin: https://other.example";
+    for (request, status) in [("OPTIONS /v1/call/go", 200), ("GET /v1/ready", 403), ("POST /v1/query/go", 403)] {
+        let response = send_to(web, request, &[other], b"").await;
+        let granted = ["access-control-allow-origin", "lockstep-service"].map(|name| response.header(name));
+        assert_eq!((response.status, granted), (status, [Some("https://other.example"), None]), "{request}");
+    }
     assert_eq!(call(replica, "count").await, "0");
 
     let response = post(web, "/v1/call/st", &[], r#"{"seat": 1.10}"#).await;
@@ -131,4 +138,22 @@ async fn only_allowed_pages_call_and_a_machine_chooses_its_responses() {
     for path in ["/v1/webhook/go", "/v1/webhook/no", "/v1/webhook"] {
         assert_eq!(post(web, path, &[], "").await.error().await, "404 not_found");
     }
+}
+
+#[tokio::test]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_visitor_whose_calls_trap_stops_only_itself() {
+    let site = Site::new();
+    site.publish(50);
+    let service = site.serve(1).await;
+    let (web, ada, bob) = (&port(&service.replicas[0]), &site.bearer("ada"), &site.bearer("bob"));
+    let traps = (0..240).map(|_| async { post(web, "/v1/call/do", &[ada], r#""trap""#).await.error().await });
+    let increments = async {
+        for count in 1..=20 {
+            assert_eq!(text(post(web, "/v1/call/do", &[bob], r#""increment""#).await).await, format!("200 {count}"));
+        }
+    };
+    let (errors, ()) = tokio::join!(futures::future::join_all(traps), increments);
+    let errors = std::collections::BTreeSet::from_iter(errors);
+    assert_eq!(Vec::from_iter(errors), ["429 rate_limited", "500 trapped"]);
 }

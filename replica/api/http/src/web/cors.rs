@@ -2,6 +2,9 @@
 //!
 //! A browser sends a form of any site without asking first, so a foreign origin is refused and not only left without
 //! headers. Nothing here allows credentials: a token is not a cookie, and only the page itself can attach it.
+//!
+//! Every page passes the preflight and may read its response, which for a foreign one is always the refusal. A failed
+//! preflight looks like a broken connection to a script, which would then not know that its call has changed nothing.
 
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
@@ -15,15 +18,19 @@ use super::Web;
 
 const EXPOSED: &str = "idempotent-replayed, lockstep-error, lockstep-service, retry-after, x-request-id";
 
-/// Returns the origin of the page that has made a request, if a page has and it may.
-pub(crate) fn check<'a>(web: &Web, request: &'a Parts) -> Result<Option<&'a HeaderValue>, ApiError> {
-    let origin = request.headers.get(ORIGIN);
-    let is_allowed = match origin.map(|origin| origin.to_str().unwrap_or_default()) {
+/// Refuses the request of a page that may not call the service.
+pub(crate) fn check(web: &Web, request: &Parts) -> Result<(), ApiError> {
+    let is_allowed = match request.headers.get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default()) {
         None => !is_from_other_site(request),
         Some(origin) => is_own(request, origin) || web.settings().settings.allows_origin(origin),
     };
-    let message = "the page's origin is not among the allowed origins of this service";
-    is_allowed.then_some(origin).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", message))
+    is_allowed
+        .then_some(())
+        .ok_or_else(|| forbidden("the page's origin is not among the allowed origins of this service"))
+}
+
+pub(crate) fn forbidden(reason: impl ToString) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, "forbidden_origin", reason)
 }
 
 /// The browser knows best, because a proxy may have changed the host and always hides the scheme.
@@ -34,8 +41,9 @@ fn is_own(request: &Parts, origin: &str) -> bool {
     }
 }
 
-/// Lets a page with an allowed origin read a response, or make the request that it asks about.
-pub(crate) fn allow(request: &Parts, origin: &HeaderValue, response: &mut HeaderMap) {
+/// Lets a page read a response, or make the request that it asks about.
+pub(crate) fn let_read(request: &Parts, response: &mut HeaderMap) {
+    let Some(origin) = request.headers.get(ORIGIN) else { return };
     response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
     response.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
     response.insert(VARY, HeaderValue::from_static("origin"));

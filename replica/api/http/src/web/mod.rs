@@ -6,11 +6,13 @@
 //! | `file` | The settings, which change without a restart |
 //! | `rates` | The rate of each visitor, and its share of the live queries |
 //! | `routes` | The routes that a machine opens, and the request of a webhook |
+//! | `turns` | The requests of a visitor that execute at a time |
 
 pub(crate) mod cors;
 mod file;
 mod rates;
 pub(crate) mod routes;
+mod turns;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::PathBuf;
@@ -31,9 +33,13 @@ use tokio::time::timeout;
 
 use file::Loaded;
 use rates::Rates;
+use turns::Turn;
 
 /// The size that counts as one more request, so that the rate also bounds what a visitor puts into the log.
 const REQUEST_BYTES: usize = 16 << 10;
+/// The queries of a new stream that count as one more request. A page opens a stream whenever one of its queries
+/// changes, and the visitor's share of the live queries bounds their work.
+const QUERIES_PER_REQUEST: usize = 16;
 
 /// The settings for visitors, and what they have used of them. By default, there are no issuers and no origins.
 #[derive(Debug, Default)]
@@ -99,12 +105,17 @@ impl Web {
         Ok(Visitor { role: caller.role(), access: Access::visitor(caller, number), id })
     }
 
-    /// Counts the size of a request that has been let in, and its further queries, as more requests.
+    /// Counts the size of a request that has been let in, and its queries, as more requests.
     pub(crate) fn charge(&self, visitor: &Visitor, bytes: usize, queries: usize) {
-        let further = bytes / REQUEST_BYTES + queries - 1;
+        let further = bytes / REQUEST_BYTES + queries / QUERIES_PER_REQUEST;
         if further > 0 {
             self.rates.charge(visitor.id, self.settings().settings.requests_per_second, further as u32);
         }
+    }
+
+    /// Waits until a request of the visitor may execute.
+    pub(crate) async fn turn(&self, visitor: &Visitor) -> Result<Turn, ApiError> {
+        Turn::take(self.rates.turns(visitor.id, self.settings().settings.requests_per_second)).await
     }
 
     /// Returns the visitor's share of the live queries.

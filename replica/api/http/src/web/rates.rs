@@ -12,7 +12,10 @@ use axum::http::StatusCode;
 use lockstep_replica_ingress::live::Share;
 use lockstep_replica_port::http::ApiError;
 use lockstep_types::Digest;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
+
+use super::turns;
 
 /// A visitor may make the requests of this time at once.
 const BURST: Duration = Duration::from_secs(5);
@@ -24,6 +27,7 @@ pub(super) struct Rates(Mutex<HashMap<Digest, Entry>>);
 struct Entry {
     paid_until: Instant,
     share: Weak<Share>,
+    turns: Weak<Semaphore>,
 }
 
 impl Rates {
@@ -45,11 +49,12 @@ impl Rates {
 
     /// Returns the share that all the visitor's streams have.
     pub fn share(&self, id: Digest, new: impl FnOnce() -> Arc<Share>) -> Arc<Share> {
-        let mut entries = self.lock();
-        let entry = entry(&mut entries, id, Instant::now());
-        let share = entry.share.upgrade().unwrap_or_else(new);
-        entry.share = Arc::downgrade(&share);
-        share
+        existing_or(&mut entry(&mut self.lock(), id, Instant::now()).share, new)
+    }
+
+    /// Returns the turns that all the visitor's requests have.
+    pub fn turns(&self, id: Digest, per_second: u32) -> Arc<Semaphore> {
+        existing_or(&mut entry(&mut self.lock(), id, Instant::now()).turns, || turns::for_rate(per_second))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Digest, Entry>> {
@@ -59,11 +64,18 @@ impl Rates {
 
 fn entry(entries: &mut HashMap<Digest, Entry>, id: Digest, now: Instant) -> &mut Entry {
     if entries.len() == entries.capacity() {
-        entries.retain(|_, entry| entry.paid_until > now || entry.share.strong_count() > 0);
+        entries
+            .retain(|_, entry| entry.paid_until > now || entry.share.strong_count() + entry.turns.strong_count() > 0);
         // The next sweep is then as many new visitors away as this one has kept.
         entries.reserve(entries.len().max(64));
     }
-    entries.entry(id).or_insert(Entry { paid_until: now, share: Weak::new() })
+    entries.entry(id).or_insert(Entry { paid_until: now, share: Weak::new(), turns: Weak::new() })
+}
+
+fn existing_or<T>(known: &mut Weak<T>, new: impl FnOnce() -> Arc<T>) -> Arc<T> {
+    let value = known.upgrade().unwrap_or_else(new);
+    *known = Arc::downgrade(&value);
+    value
 }
 
 fn interval(per_second: u32) -> Duration {

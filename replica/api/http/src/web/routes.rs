@@ -5,12 +5,12 @@
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use lockstep_machine::openings::{Kind, Openings};
+use lockstep_machine::openings::{Kind, ONLY_USERS, Openings};
 use lockstep_replica_ingress::access::Denial;
 use lockstep_replica_ingress::backend::Backend;
 use lockstep_replica_ingress::timeout_of;
 use lockstep_replica_port::http::{ApiError, insert_bytes};
-use lockstep_types::CallerRole;
+use lockstep_types::{CallerRole, Failure, FailureCode};
 use serde_json::{Value, json};
 
 use crate::named;
@@ -19,10 +19,20 @@ use crate::named;
 pub(crate) async fn check(backend: &Backend, role: CallerRole, kind: Kind, request: &[u8]) -> Result<(), ApiError> {
     require(backend, |openings| match openings.of_request(kind, request) {
         Some(opening) if opening.admits_guests || role == CallerRole::User => Ok(()),
-        Some(_) => Err(ApiError::unauthenticated("this route needs a user's token, as `Authorization: Bearer TOKEN`")),
+        Some(_) => Err(needs_token()),
         None => Err(Denial::Visitor.into()),
     })
     .await
+}
+
+/// Converts the failure of a live query, which only the executor has checked.
+pub(crate) fn explain(failure: Failure) -> ApiError {
+    let is_for_users = failure.code == FailureCode::PermissionDenied && failure.detail == ONLY_USERS;
+    if is_for_users { needs_token() } else { failure.into() }
+}
+
+fn needs_token() -> ApiError {
+    ApiError::unauthenticated("this route needs a user's token, as `Authorization: Bearer TOKEN`")
 }
 
 /// Checks that the machine knows of visitors. A subscription to a closed route only fails, until new code opens it.
