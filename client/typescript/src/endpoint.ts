@@ -97,7 +97,7 @@ export abstract class Endpoint {
    */
   clock = 0;
   /** Whether the platform may send a request again by itself, when its connection breaks. */
-  protected readonly mayResend: boolean = false;
+  readonly mayResend: boolean = false;
   readonly url: string;
 
   /** The scheme is that of an address without one. `https` also refuses an address with `http`. */
@@ -140,7 +140,7 @@ export abstract class Endpoint {
     const response = await this.request(path, request);
     if (response.status === 200) return response;
     const failure = failureOf(response, await read(response));
-    // This may answer a second copy, after the first was executed. Other refusals would have met both copies.
+    // This may answer a second copy, after the first was executed. `Rotation.retry` judges status 401.
     const isPassing = response.status === 429 || response.status >= 500;
     if (this.mayResend && isPassing && !failure.isRecorded) failure.mayHaveExecuted = true;
     throw failure;

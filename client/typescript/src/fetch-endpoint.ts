@@ -7,7 +7,7 @@ const UNCONNECTED = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN)$|CERT|SIGNATURE/;
 
 export class FetchEndpoint extends Endpoint {
   /** Browsers repeat even a POST if a connection that they have reused breaks. Node.js does not. */
-  protected override readonly mayResend = !globalThis.process?.versions?.node;
+  override readonly mayResend = !globalThis.process?.versions?.node;
 
   protected async request(path: string, { method, headers, body, signal }: HttpRequest): Promise<HttpResponse> {
     const controller = new AbortController();

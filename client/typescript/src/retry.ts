@@ -3,7 +3,7 @@
 import { takeCensus } from "./census.js";
 import { type AttemptOptions, type Endpoint, Failure, type HttpResponse, SERVICE } from "./endpoint.js";
 import { RefusedError, UnavailableError, UnknownOutcomeError } from "./errors.js";
-import type { Credentials } from "./token.js";
+import { bearerOf, type Credentials } from "./token.js";
 
 /** A call's last attempt expires this plus `ATTEMPT_LIFE_MS` after its first, well within the key's 2 minutes. */
 const TIMEOUT_MS_MAX = 60_000;
@@ -15,6 +15,7 @@ export const PAUSE_MS_MAX = 500;
 const LEVEL = "the endpoints belong to different services; list those of only one, or give its id";
 const NO_ANSWER = "the endpoints have not named their service in time";
 const NO_TOKEN = "the function `token` has not returned in time";
+const OTHER_USER = "the function `token` has changed the user since the call began";
 const LATE = Symbol("late");
 
 /** A call's idempotency key, and whether the caller has chosen it. */
@@ -58,6 +59,7 @@ export class Rotation {
     let [endpoint, patience, pause] = [this.#current, PATIENCE_MS_MIN, PAUSE_MS_MIN];
     let [isUncertain, corrected, untrusted, cause] = [false, false, 0, "no attempt was made"];
     let [service, failures, hasChosen, hasRenewed] = [this.#service, 0, false, false];
+    let identity = "";
     const refusals = new Map<Endpoint, string>();
     // The monotonic clock stops while the computer sleeps, and the other one can go back.
     const timeLeft = (): number => this.timeoutMs - Math.max(performance.now() - started, Date.now() - date);
@@ -84,12 +86,22 @@ export class Rotation {
       }
       if (authorization === LATE && !failures) cause = NO_TOKEN;
       if (authorization === LATE || signal?.aborted || timeLeft() <= 0) break;
+      // Each user has keys of its own, so the call would run again. Only a guest who has changed nothing may sign in.
+      const bearer = bearerOf(authorization);
+      if (key && (identity || isUncertain) && bearer.identity !== identity) {
+        if (isUncertain) throw new UnknownOutcomeError(key.text, OTHER_USER);
+        throw new RefusedError("unauthenticated", OTHER_USER);
+      }
+      identity = bearer.identity;
       const controller = new AbortController();
       const abort = (): void => controller.abort();
       const timer = setTimeout(abort, Math.min(patience, timeLeft()));
       signal?.addEventListener("abort", abort);
       service ??= this.#service;
-      const deadline = Math.floor(endpoint.clock + performance.now() + ATTEMPT_LIFE_MS);
+      const serverTime = endpoint.clock + performance.now();
+      const deadline = Math.floor(serverTime + ATTEMPT_LIFE_MS);
+      // A browser's second copy of a request can meet an expiry or a change of keys that its first has not.
+      const mayPassOnce = endpoint.mayResend && endpoint.clock > 0 && bearer.expiresMs > serverTime;
       const headers = {
         ...(key && { "Idempotency-Key": key.text, "Lockstep-Deadline": String(deadline) }),
         ...(authorization && { Authorization: authorization }),
@@ -106,6 +118,7 @@ export class Rotation {
       }
       if (failure.isRecorded) throw failure.toMachineError(key?.isOwn);
       isUncertain ||= key !== undefined && failure.mayHaveExecuted;
+      isUncertain ||= key !== undefined && mayPassOnce && failure.code === "unauthenticated";
       cause = `${endpoint.url}: ${failure.message}`;
       if (failure.code === "unauthenticated" && this.credentials?.refuse(authorization) && !hasRenewed) {
         hasRenewed = true;

@@ -176,8 +176,8 @@ function notify({ onResult, onError }: Subscription, fields: Record<string, unkn
 }
 
 function errorOf(failure: Failure): Error {
-  // These codes do not come from the machine, and a query gets status 403 or 503 for them.
-  if (["permission_denied", "not_authorized"].includes(failure.code)) {
+  // These codes do not come from the machine, and a query gets status 401, 403 or 503 for them.
+  if (["unauthenticated", "permission_denied", "not_authorized"].includes(failure.code)) {
     return new RefusedError(failure.code, failure.message);
   }
   return ["busy", "no_code"].includes(failure.code) ? new UnavailableError(failure.message) : failure.toMachineError();

@@ -1,5 +1,7 @@
 /** The bearer token of a user, and its renewal. */
 
+import { toText } from "./bytes.js";
+
 /**
  * A token, or a function that returns the current one, and nothing for a guest. The client asks it before each attempt.
  * If it returns a token that the service has refused, the client asks again with `renew`.
@@ -41,4 +43,23 @@ function headerOf(token: MaybeToken): string | undefined {
     throw new TypeError("a token must be a string of visible ASCII characters");
   }
   return `Bearer ${token.trim()}`;
+}
+
+/** What a header says of itself. Only the service checks it. */
+export interface Bearer {
+  /** Stands for the issuer and the subject. It is empty for a guest, and for a token that is no JWT. */
+  identity: string;
+  expiresMs: number;
+}
+
+export function bearerOf(header: string | undefined): Bearer {
+  let claims: { iss?: unknown; sub?: unknown; exp?: unknown } = {};
+  try {
+    const payload = atob((header?.split(".")[1] ?? "").replaceAll("-", "+").replaceAll("_", "/"));
+    claims = { ...JSON.parse(toText(Uint8Array.from(payload, (it) => it.charCodeAt(0)))) };
+  } catch {
+    // The header names no user.
+  }
+  const identity = claims.sub === undefined ? "" : JSON.stringify([claims.iss, claims.sub]);
+  return { identity, expiresMs: 1000 * Number(claims.exp ?? 0) };
 }

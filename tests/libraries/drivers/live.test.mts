@@ -11,7 +11,8 @@ import { Client as BrowserClient, type MachineError } from "lockstep-client/brow
 
 const failure = (code: string, fields = {}) => ({ code, message: "m", may_have_executed: false, ...fields });
 const REJECTION = failure("rejected", { status: 409, detail: '{"seat":18446744073709551616}' });
-const jwt = (sub: string, exp = 4e9) => `h.${Buffer.from(JSON.stringify({ iss: "i", sub, exp })).toString("base64url")}.s`;
+const jwt = (sub: string, exp = 4e9) =>
+  `h.${Buffer.from(JSON.stringify({ iss: "i", sub, exp })).toString("base64url")}.s`;
 
 /** A request that waits for the test's response. */
 class Exchange {
