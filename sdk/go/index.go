@@ -2,13 +2,15 @@ package lockstep
 
 // This file declares and searches indexes.
 
+import "time"
+
 // An Index orders the JSON objects under a prefix by some of their fields.
 type Index struct {
 	_ struct{}
 
 	Prefix string `json:"prefix"`
 	// Fields has names in the JSON. The first decides the order, and the others break ties. "address.city" names a
-	// nested field.
+	// nested field. Index a time as a number, such as its UnixMilli: the JSON of a [time.Time] does not sort by time.
 	Fields []string `json:"fields"`
 	// Unique makes a write fail if another record has the same values. Records with a missing or null one may repeat.
 	Unique bool `json:"unique"`
@@ -55,6 +57,12 @@ type IndexHost interface {
 
 // SearchJSON returns a page of the records in one of [Application.Indexes]. It panics if one does not fit the type.
 func SearchJSON[T any](c *Context, index string, search Search) Page[T] {
+	for _, bound := range [...]any{search.GT, search.GTE, search.LT, search.LTE} {
+		switch bound.(type) {
+		case time.Time, *time.Time:
+			panic("the JSON of a time.Time does not sort by time; index and search a number, such as its UnixMilli")
+		}
+	}
 	entries, cursor := c.live().(IndexHost).Search(index, encode(search, forMessage))
 	page := Page[T]{Items: make([]T, len(entries)), Keys: make([]string, len(entries)), Cursor: cursor}
 	for position, entry := range entries {
