@@ -1,10 +1,12 @@
 //! Tests with clients and peers that try to exhaust a replica's memory, connections and CPU time. The replica must keep
 //! serving a well-behaved client in bounded memory, and must release connections, streams and files afterwards.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use h2::SendStream;
 use h2::client::SendRequest;
 use lockstep_types::Outcome;
@@ -14,6 +16,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::admin::metric;
@@ -22,12 +25,14 @@ use crate::http2::{
     CONTINUATION, Call, DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, RESET, SETTINGS, begin, connect, frame,
     framed, headers, idle_connections,
 };
-use crate::service::{Service, TIMEOUT, eventually};
+use crate::service::{Replica, Service, TIMEOUT, eventually};
 use crate::serving::{Stream, request};
 
 /// The memory limit of the replica: 128 MiB for unread responses, 128 MiB for requests, and 64 MiB for the
 /// rest.
 const MEMORY_MAX: u64 = 320 << 20;
+/// The same for an attack that also fills the pools of calls (96 MiB) and of pending requests (32 MiB).
+const MEMORY_MAX_OF_ALL_POOLS: u64 = MEMORY_MAX + (128 << 20);
 /// The connection limit of each port.
 const CONNECTIONS: usize = 200;
 /// The factor by which an attack may slow the median write. The attackers compete for the same CPUs.
@@ -131,8 +136,18 @@ async fn blocked_frames(streams: Vec<Stream>) -> Vec<Stream> {
         // The replica may have ended the stream.
         let _ = stream.frames.send(v1::ClientFrame { requests }).await;
     }
-    sleep(Duration::from_secs(1)).await;
     streams
+}
+
+/// Waits until the memory of clients has passed its peak, because the replica has ended the streams that stall.
+async fn peak_has_passed(replica: &Replica) {
+    let highest = Cell::new(0.0_f64);
+    eventually("the replica takes its memory back", || async {
+        let held = metric(replica, "lockstep_client_memory_bytes").await;
+        highest.set(held.max(highest.get()));
+        (highest.get() > 200e6 && held < 0.75 * highest.get()).then_some(())
+    })
+    .await;
 }
 
 /// Starts messages of 8 MB and never finishes them.
@@ -182,11 +197,12 @@ async fn replica_serves_in_bounded_memory_under_attack() {
     let (baseline, ()) = bystander.writes_during(sleep(Duration::from_secs(1))).await;
     let files = metric(replica, "process_open_fds").await;
     let mut results = Vec::new();
+    let memory_max = Cell::new(MEMORY_MAX);
     let mut check = |attack: &str, took: Latency| {
         results.push(format!("{attack}: {took}, memory peak {} MiB", replica.memory_peak() >> 20));
         assert!(took.median <= SLOWER * baseline.median.max(QUICK), "baseline {baseline}; {results:#?}");
         assert!(took.longest <= STALL, "a write took {:?}; {results:#?}", took.longest);
-        assert!(replica.memory_peak() <= MEMORY_MAX, "{results:#?}");
+        assert!(replica.memory_peak() <= memory_max.get(), "{results:#?}");
     };
 
     // These connections send part of the preface. The end of the test checks that they time out.
@@ -231,7 +247,10 @@ async fn replica_serves_in_bounded_memory_under_attack() {
     for _ in 0..60 {
         streams.push(Stream::open(replica).await);
     }
-    let (took, streams) = bystander.writes_during(blocked_frames(streams)).await;
+    memory_max.set(MEMORY_MAX_OF_ALL_POOLS);
+    let (end, ended) = oneshot::channel();
+    let attack = bystander.writes_during(async { tokio::join!(blocked_frames(streams), ended).0 });
+    let ((took, streams), _) = tokio::join!(attack, peak_has_passed(replica).map(|()| end.send(())));
     check("blocked frames", took);
     drop(streams);
 
