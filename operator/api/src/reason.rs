@@ -279,6 +279,8 @@ reasons! {
             => "Check the issuer's `url` and `caConfigMap`, and the network from the operator's pod.",
         IssuerKeysStale: "The operator cannot fetch an issuer's keys. The last ones stay in use."
             => "Fix the cause in the message before the provider [changes its key](../operations/web.md#rotate-keys).",
+        WebPortUnsupported = 166: "A replica runs a release before 0.1.3, which ignores `spec.web`."
+            => "Set `spec.image` to a newer release, or remove it.",
     }
     "Normal states" {
         AllReplicasReady = 90: "All voters are ready and their pods are up to date.",

@@ -24,7 +24,7 @@ use crate::cluster::namespace::{Cluster, Namespaced};
 use crate::conditions::{Draft, Report, WEB_CONFIGURED};
 use crate::model::drift;
 use crate::model::object::{Object, Ownership, annotation};
-use crate::model::observed::Observed;
+use crate::model::observed::{Details, Observed};
 use crate::model::problem::Problem;
 use follower::{Follower, Pace};
 use provider::Source;
@@ -37,6 +37,8 @@ const SOON: Duration = Duration::from_secs(1);
 /// The pod annotation with the hash of the file. The kubelet refreshes a pod's volumes when its annotations change, and
 /// otherwise only every 60 to 90 seconds.
 const FILE_HASH: &str = "lockstep.dev/web-hash";
+/// These start with the port's environment variables and ignore them.
+const RELEASES_WITHOUT_PORT: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
 
 /// What the operator remembers about the web port of one service.
 #[derive(Debug, Default)]
@@ -56,7 +58,7 @@ pub enum Progress {
     /// The spec has the field.
     Wanted {
         issuers: Vec<IssuerStatus>,
-        /// What the file lacks.
+        /// What the file and the pods lack.
         gaps: Vec<Problem>,
         /// Why an object is not in place.
         failure: Option<Problem>,
@@ -89,7 +91,7 @@ impl Report for Progress {
                 // An issuer's outage is not one of the service, so only the objects count for Ready.
                 problems.extend(failure.clone());
                 let mut all: Vec<&Problem> = failure.iter().chain(gaps).collect();
-                all.sort_by_key(|it| (it.reason == Reason::IssuerKeysStale, it.reason == Reason::FetchingKeys));
+                all.sort_by_key(|it| (it.reason.remedy().is_none(), it.reason == Reason::IssuerKeysStale));
                 let Some((first, others)) = all.split_first() else {
                     let message = format!("ConfigMap {} has the current settings and keys", service.web_name());
                     return list.push(WEB_CONFIGURED, true, Reason::KeysCurrent, &message);
@@ -122,8 +124,9 @@ impl Web {
         };
         self.follow(cluster, spec);
         Some(match self.write_file(cluster, observed, spec).await {
-            Ok(plan::Plan { issuers, problems, .. }) => {
+            Ok(plan::Plan { issuers, mut problems, .. }) => {
                 let failure = if service.has_web_port() { write_service(cluster).await.err() } else { None };
+                problems.extend(missing_port(observed).filter(|_| service.has_web_port()));
                 Progress::Wanted { issuers, gaps: problems, failure, is_withheld: false }
             }
             Err(failure) => Progress::Wanted {
@@ -192,6 +195,22 @@ impl Web {
         }
         Ok(found.is_none() || !is_mounted)
     }
+}
+
+/// Names a pod that does not serve the port. The Service selects it all the same.
+fn missing_port(observed: &Observed) -> Option<Problem> {
+    let Details { pods, reports, .. } = &observed.details;
+    let too_old = pods.iter().find_map(|(ordinal, pod)| {
+        let release = &reports.get(ordinal)?.status.version;
+        let message = format!("{} runs release {release}, which has no web port", pod.name_any());
+        RELEASES_WITHOUT_PORT
+            .contains(&release.as_str())
+            .then_some(Problem { reason: Reason::WebPortUnsupported, message })
+    });
+    too_old.or_else(|| {
+        let pod = pods.values().find(|pod| !pod.spec.as_ref().is_some_and(build::web::is_mounted))?;
+        Some(Problem { reason: Reason::Rolling, message: format!("{} gets the web port in a rollout", pod.name_any()) })
+    })
 }
 
 fn is_in_template(observed: &Observed) -> bool {

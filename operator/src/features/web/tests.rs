@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use lockstep_api::resource::Status;
-use lockstep_types::FaultModel;
+use lockstep_client::{ReplicaStatus, StatusReport};
+use lockstep_types::{FaultModel, ReplicaId};
 use lockstep_users::{Settings, TestIssuer, Verifier};
 use serde_json::Value;
 
@@ -243,6 +244,24 @@ async fn objects_are_written_once_and_repaired() {
     world.put(SERVICE, service);
     world.step().await;
     assert_eq!(world.writes.len(), 2);
+}
+
+#[tokio::test]
+async fn port_is_configured_once_every_pod_serves_it() {
+    let mut world = World::new("");
+    world.add_pod();
+    let pod = world.observed.details.pods.get_mut(&0).unwrap();
+    pod.spec = build::pod_template(&wasm_service("")).spec;
+    assert!(world.until_reason(Reason::Rolling).await.contains("kv-0"));
+    world.add_pod();
+    for (release, expected) in [("0.1.2", Reason::WebPortUnsupported), (env!("CARGO_PKG_VERSION"), Reason::KeysCurrent)]
+    {
+        let status =
+            ReplicaStatus { version: release.into(), ..ReplicaStatus::unborn(ReplicaId::from_bytes([2; 16]), 1) };
+        world.observed.details.reports.insert(0, StatusReport::new(status, None));
+        world.step().await;
+        assert_eq!(world.reason(WEB_CONFIGURED), Some(expected));
+    }
 }
 
 #[tokio::test]
