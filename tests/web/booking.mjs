@@ -115,7 +115,7 @@ export default async function booking(harness, { faultModel, replicas, host }) {
       "MachineError rejected 409 seat A1 is taken",
       "RefusedError permission_denied",
       "RefusedError unauthenticated",
-      "RefusedError permission_denied",
+      "RefusedError unauthenticated",
     ]);
   });
 
