@@ -1,6 +1,5 @@
 //! Finds the differences between two executions of a call, and names their likely cause.
 
-use bytes::Bytes;
 use lockstep_machine::Store;
 use lockstep_types::FailureCode;
 
@@ -111,11 +110,11 @@ pub(crate) fn keys<'a>(expected: &'a Store, actual: &'a Store) -> impl Iterator<
     let mut entries = [expected, actual].map(|store| store.iter().peekable());
     std::iter::from_fn(move || {
         loop {
-            let key = entries.iter_mut().filter_map(|entries| Some(entries.peek()?.0)).min()?;
+            let key = entries.iter_mut().filter_map(|entries| Some(&*entries.peek()?.0)).min()?.to_vec();
             let values = entries.each_mut().map(|entries| entries.next_if(|entry| entry.0 == key).map(|entry| entry.1));
             if values[0] != values[1] {
                 let [expected, actual] = values.map(|value| Value::of_key(value.map(|it| it.to_bytes()).as_ref()));
-                return Some(Mismatch::new(Subject::Key(Bytes::copy_from_slice(key)), expected, actual));
+                return Some(Mismatch::new(Subject::Key(key.into()), expected, actual));
             }
         }
     })

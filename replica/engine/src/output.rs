@@ -52,9 +52,9 @@ pub struct Output {
     pub installed: Option<SnapshotRef>,
     /// The height to which the state was reset for a rebuild.
     pub rebuilt: Option<Height>,
-    /// The blocks that were executed, in order. The simulator checks them. An inline machine executed them after
-    /// `installed` or `rebuilt`. A background task executed them before, because the state is not replaced under a
-    /// task.
+    /// The number of blocks in `applied` that were executed before `installed` or `rebuilt`.
+    pub applied_before_load: usize,
+    /// The blocks that were executed, in order. The simulator checks them.
     pub applied: Vec<AppliedBlock>,
     /// Files that were found damaged, during startup or since. The engine repairs them, and the host only reports them.
     pub damage: Vec<Damage>,
@@ -210,11 +210,13 @@ impl Outbox {
     /// Reports that a peer's snapshot replaced the state. This supersedes a rebuild since the last poll.
     pub fn report_installed(&mut self, snapshot: SnapshotRef) {
         (self.output.installed, self.output.rebuilt) = (Some(snapshot), None);
+        self.output.applied_before_load = self.output.applied.len();
     }
 
     /// Reports that the state was reset to `height`. This supersedes an installation since the last poll.
     pub fn report_rebuilt(&mut self, height: Height) {
         (self.output.installed, self.output.rebuilt) = (None, Some(height));
+        self.output.applied_before_load = self.output.applied.len();
     }
 
     /// Returns everything that has accumulated and empties the outbox.

@@ -90,6 +90,6 @@ fn list_obsolete(view: View<'_>, event: &StoredEvent<'_>, obsolete: &mut Vec<Vec
     }
     if event.meta.is_delete() {
         obsolete.push(event.meta.position.key(EVENT).to_vec());
-        obsolete.extend((view.newest(event.key) == Some(event.meta)).then(|| layout::key_entry(event.key)));
+        obsolete.extend((view.newest(event.key()) == Some(event.meta)).then(|| layout::key_entry(event.key())));
     }
 }

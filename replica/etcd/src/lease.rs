@@ -125,7 +125,7 @@ pub(crate) fn revoke(revision: &mut Revision<'_>, id: i64) -> Result<(), Failure
     change_count(revision.transaction, -1)?;
     revision.transaction.cancel_timer(name.to_vec())?;
     let view = revision.view();
-    let keys: Vec<_> = view.attached(id).filter_map(|key| Some((key.to_vec(), view.newest(key)?))).collect();
+    let keys: Vec<_> = view.attached(id).filter_map(|key| Some((key.to_vec(), view.newest(&key)?))).collect();
     keys.iter().try_for_each(|(key, current)| revision.delete(key, current))
 }
 

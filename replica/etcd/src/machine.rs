@@ -1,6 +1,7 @@
 //! Connects the etcd machine to Lockstep's executor.
 
 use bytes::Bytes;
+use lockstep_machine::machine::TimerNames;
 use lockstep_machine::{Code, Context, Inputs, Instance, StateMachine, Store, Transaction, Unavailable};
 use lockstep_types::limits::LARGE_REQUEST_BYTES_MAX;
 use lockstep_types::{Failure, FeatureLevel, planted};
@@ -43,7 +44,7 @@ impl StateMachine for Etcd {
         true
     }
 
-    fn is_slow(&self, requests: Inputs<'_, '_>, timers: Inputs<'_, '_>, store: &Store) -> bool {
+    fn is_slow(&self, requests: Inputs<'_, '_>, timers: TimerNames<'_, '_>, store: &Store) -> bool {
         crate::weight::is_slow(requests, timers, View::Live(store))
     }
 

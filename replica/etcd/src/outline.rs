@@ -42,7 +42,7 @@ impl Keys {
         match self {
             Keys::Range { fields, positions, .. } => {
                 let event = view.event(positions[index]).ok_or(Error::Compacted)?;
-                load(view, fields, event.key, &event.meta, &mut Budget { entries: 0, bytes: usize::MAX }).map(Some)
+                load(view, fields, event.key(), &event.meta, &mut Budget { entries: 0, bytes: usize::MAX }).map(Some)
             }
             Keys::Replaced { first, .. } => {
                 let event = view.event(Position { index: first.index + index as u32, ..*first });

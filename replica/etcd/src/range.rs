@@ -1,6 +1,7 @@
 //! Answers a range request: it counts the keys, and then filters, sorts and limits them.
 
 use bytes::Bytes;
+use lockstep_machine::Key;
 
 use crate::layout::{Head, Meta, Position};
 use crate::pb::range_request::{SortOrder, SortTarget};
@@ -88,7 +89,7 @@ pub(crate) fn locate_before(
 
 /// The keys of a response in their order.
 struct Selection<'a> {
-    keys: Vec<(&'a [u8], Meta)>,
+    keys: Vec<(Key<'a>, Meta)>,
     more: bool,
     count: i64,
 }
@@ -173,7 +174,7 @@ fn passes_filters(request: &pb::RangeRequest, meta: &Meta) -> bool {
 }
 
 /// Sorts keys that are in key order. Equal ones stay in key order.
-fn sort(view: View<'_>, request: &pb::RangeRequest, keys: &mut [(&[u8], Meta)]) {
+fn sort(view: View<'_>, request: &pb::RangeRequest, keys: &mut [(Key<'_>, Meta)]) {
     // Reversing before and after an ascending sort gives a descending sort that is stable.
     let descends = request.sort_order() == SortOrder::Descend;
     if descends {

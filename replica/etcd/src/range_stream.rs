@@ -75,11 +75,11 @@ impl RangeStream {
             let (key, meta) = found?;
             if count < limit && !request.count_only {
                 if free - memory.bytes >= self.chunk_bytes {
-                    let request = pb::RangeRequest { key: Bytes::copy_from_slice(key), ..request.clone() };
+                    let request = pb::RangeRequest { key: Bytes::copy_from_slice(&key), ..request.clone() };
                     rest = Some(RangeStream { request, newest: Some(newest), count, ..*self });
                     break;
                 }
-                kvs.push(load(view, request, key, &meta, &mut memory)?);
+                kvs.push(load(view, request, &key, &meta, &mut memory)?);
             }
             count += 1;
         }

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use lockstep_machine::{FrozenStore, Store, Value};
+use lockstep_machine::{FrozenStore, Key, Store, Stored};
 
 use crate::layout::{self, ATTACHED, EVENT, HEAD, Head, INLINE_BYTES, KEY, LEASE, Lease, Meta, OVERFLOW, Position};
 use crate::{Error, pb};
@@ -61,29 +61,39 @@ impl Budget {
 }
 
 /// An event in the history.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct StoredEvent<'a> {
     /// The position and the key's metadata.
     pub meta: Meta,
-    /// The key.
-    pub key: &'a [u8],
-    inline_value: &'a [u8],
-    entry: &'a Value,
+    entry: Stored<'a>,
+    /// The offsets in the entry of the key and of the value's first part, which ends it.
+    key_start: usize,
+    value_start: usize,
 }
 
 impl<'a> StoredEvent<'a> {
-    fn decode(entry: &'a Value) -> Option<Self> {
-        let (meta, key, inline_value) = layout::decode_event(entry)?;
-        Some(StoredEvent { meta, key, inline_value, entry })
+    fn decode(entry: Stored<'a>) -> Option<Self> {
+        let (meta, key, inline_value) = layout::decode_event(&entry)?;
+        let value_start = entry.len() - inline_value.len();
+        Some(StoredEvent { meta, key_start: value_start - key.len(), value_start, entry })
+    }
+
+    /// Returns the key.
+    pub fn key(&self) -> &[u8] {
+        &self.entry[self.key_start..self.value_start]
+    }
+
+    fn inline_value(&self) -> &[u8] {
+        &self.entry[self.value_start..]
     }
 
     /// Returns whether the value may continue in another entry.
     pub(crate) fn may_overflow(&self) -> bool {
-        self.inline_value.len() == INLINE_BYTES
+        self.inline_value().len() == INLINE_BYTES
     }
 }
 
-pub(crate) type Entries<'a> = Box<dyn Iterator<Item = (&'a [u8], &'a Value)> + 'a>;
+pub(crate) type Entries<'a> = Box<dyn Iterator<Item = (Key<'a>, Stored<'a>)> + 'a>;
 
 /// The state of the etcd machine at one height.
 #[derive(Clone, Copy, Debug)]
@@ -97,7 +107,7 @@ pub enum View<'a> {
 impl<'a> View<'a> {
     /// Returns the revisions of the store.
     pub fn head(self) -> Head {
-        self.get(&[HEAD]).and_then(|head| Head::decode(head)).unwrap_or_default()
+        self.get(&[HEAD]).and_then(|head| Head::decode(&head)).unwrap_or_default()
     }
 
     /// Iterates over the events from a position on. They are complete if it is at least [`Head::retained`].
@@ -109,10 +119,10 @@ impl<'a> View<'a> {
     pub fn key_value(self, event: &StoredEvent<'_>) -> pb::KeyValue {
         let overflow = event.may_overflow().then(|| self.get(&event.meta.position.key(OVERFLOW))).flatten();
         let value = match overflow {
-            Some(rest) => [event.inline_value, rest].concat().into(),
-            None => event.entry.slice_ref(event.inline_value),
+            Some(rest) => [event.inline_value(), &rest].concat().into(),
+            None => event.entry.slice_ref(event.inline_value()),
         };
-        pb::KeyValue { value, ..without_value(event.entry.slice_ref(event.key), &event.meta) }
+        pb::KeyValue { value, ..without_value(event.entry.slice_ref(event.key()), &event.meta) }
     }
 
     /// Returns what an event's key held before the event's revision, which is a watch's `prev_kv`.
@@ -140,13 +150,13 @@ impl<'a> View<'a> {
         range: KeyRange<'a>,
         before: Position,
         budget: &'b mut Budget,
-    ) -> impl Iterator<Item = Result<(&'a [u8], Meta), Error>> + use<'a, 'b> {
+    ) -> impl Iterator<Item = Result<(Key<'a>, Meta), Error>> + use<'a, 'b> {
         let (single, several) = match range.end {
-            [] => (self.get(&layout::key_entry(range.key)).map(|entry| (range.key, entry)), None),
+            [] => (self.get(&layout::key_entry(range.key)).map(|entry| (range.key.into(), entry)), None),
             [0] => (None, Some(self.scan(&layout::key_entry(range.key), &[KEY + 1]))),
             end => (None, Some(self.scan(&layout::key_entry(range.key), &layout::key_entry(end)))),
         };
-        let entries = single.into_iter().chain(several.into_iter().flatten().map(|(key, entry)| (&key[1..], entry)));
+        let entries = single.into_iter().chain(several.into_iter().flatten().map(|(key, entry)| (key.skip(1), entry)));
         entries.filter_map(move |(key, entry)| {
             let newest = Meta::read(&mut &**entry)?;
             let meta = budget.examine().and_then(|()| self.resolve(newest, before, budget));
@@ -156,7 +166,7 @@ impl<'a> View<'a> {
 
     /// Returns a lease.
     pub fn lease(self, id: i64) -> Option<Lease> {
-        Lease::decode(self.get(&layout::lease_entry(LEASE, id))?)
+        Lease::decode(&self.get(&layout::lease_entry(LEASE, id))?)
     }
 
     /// Returns the number of leases.
@@ -170,14 +180,14 @@ impl<'a> View<'a> {
     }
 
     /// Iterates over the keys of a lease in key order.
-    pub fn attached(self, id: i64) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    pub fn attached(self, id: i64) -> impl Iterator<Item = Key<'a>> + use<'a> {
         self.attached_from(id, &[])
     }
 
     /// The same from a key on.
-    pub fn attached_from(self, id: i64, first: &[u8]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    pub fn attached_from(self, id: i64, first: &[u8]) -> impl Iterator<Item = Key<'a>> + use<'a> {
         let prefix = layout::lease_entry(ATTACHED, id);
-        self.scan(&layout::attachment(id, first), &[ATTACHED + 1]).map_while(move |(key, _)| key.strip_prefix(&prefix))
+        self.scan(&layout::attachment(id, first), &[ATTACHED + 1]).map_while(move |(key, _)| key.without(&prefix))
     }
 
     /// Returns the metadata of a key's newest event, which may be a delete.
@@ -201,7 +211,7 @@ impl<'a> View<'a> {
         Ok(Some(meta).filter(|meta| !meta.is_delete()))
     }
 
-    pub(crate) fn get(self, key: &[u8]) -> Option<&'a Value> {
+    pub(crate) fn get(self, key: &[u8]) -> Option<Stored<'a>> {
         match self {
             View::Live(store) => store.get(key),
             View::Frozen(store) => store.get(key),

@@ -4,6 +4,7 @@
 //! a lease that ends, and values that a put keeps. This module counts them, and stops as soon as there are too many.
 
 use lockstep_machine::Inputs;
+use lockstep_machine::machine::TimerNames;
 
 use crate::auth::Change;
 use crate::limits::TXN_DEPTH_MAX;
@@ -26,10 +27,10 @@ const DELETE: u32 = 3;
 const DELETE_FIELDS: [u32; 2] = [1, 2];
 const COMPARE_FIELDS: [u32; 2] = [3, 64];
 
-pub(crate) fn is_slow(mut requests: Inputs<'_, '_>, timers: Inputs<'_, '_>, view: View<'_>) -> bool {
+pub(crate) fn is_slow(mut requests: Inputs<'_, '_>, timers: TimerNames<'_, '_>, view: View<'_>) -> bool {
     let mut count = Count { view, left: Budget { entries: INLINE_KEYS_MAX, bytes: 0 } };
     (&mut requests).try_for_each(|request| count.request(Guard::split(request).1)).is_none()
-        || timers.filter_map(lease::of_timer).try_for_each(|id| count.lease(id)).is_none()
+        || timers.filter_map(|name| lease::of_timer(&name)).try_for_each(|id| count.lease(id)).is_none()
 }
 
 /// Each method returns `None` once there are too many keys.

@@ -132,7 +132,7 @@ impl Export {
                 && let Some((kind, (key, value))) = records.next()
             {
                 buffer.extend_from_slice(&[kind]);
-                for field in [key, value] {
+                for field in [&*key, &**value] {
                     buffer.extend_from_slice(&(field.len() as u32).to_le_bytes());
                     buffer.extend_from_slice(field);
                 }

@@ -83,8 +83,11 @@ pub use kind::MachineKind;
 pub use machine::{Code, Context, Inputs, Instance, MachineError, STACK_BYTES, StateMachine, Unavailable, by_name};
 pub use sandbox::Sandbox;
 pub use schedule::{SCHEDULE_STEPS, Timetable};
-pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, RestoreError, Restoring};
-pub use store::{FrozenStore, Store, Value, first_difference};
+pub use snapshot::{CHUNK_BYTES_MAX, ChunkSizes, Chunks, Frozen, Rebase, RestoreError, Restoring};
+pub use store::{
+    COMPACTION_LEVELS, Compacted, Compaction, FileId, Files, FrozenStore, Key, ReadFault, Replacement, Retired, Store,
+    Stored, Value, Volume, VolumeNews, VolumeSizes, first_difference, try_reading,
+};
 pub use system::{
     BACKFILLS_MAX, CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Retention,
     TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX,

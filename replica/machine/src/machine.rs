@@ -13,7 +13,7 @@ use thiserror::Error;
 use crate::faults::KeyValueWithFaults;
 use crate::key_value::KeyValue;
 use crate::kind::MachineKind;
-use crate::store::Store;
+use crate::store::{Key, ReadFault, Store};
 use crate::system::Retention;
 use crate::transaction::Transaction;
 
@@ -79,7 +79,7 @@ pub trait StateMachine: Debug + Send + Sync {
 
     /// Returns whether a block with these requests and due timers is too much work to [run inline](Self::runs_inline).
     /// The result is an estimate, and affects no outcome.
-    fn is_slow(&self, _requests: Inputs<'_, '_>, _timers: Inputs<'_, '_>, _store: &Store) -> bool {
+    fn is_slow(&self, _requests: Inputs<'_, '_>, _timers: TimerNames<'_, '_>, _store: &Store) -> bool {
         false
     }
 
@@ -119,6 +119,8 @@ pub trait StateMachine: Debug + Send + Sync {
 
 /// The bodies of requests, or the names of timers.
 pub type Inputs<'i, 'a> = &'i mut dyn Iterator<Item = &'a [u8]>;
+/// The names of the timers that a block would fire.
+pub type TimerNames<'i, 'a> = &'i mut dyn Iterator<Item = Key<'a>>;
 
 /// A key and its value.
 pub type Entry<'a> = (&'a [u8], &'a [u8]);
@@ -280,6 +282,12 @@ impl Debug for Code {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
 pub struct Unavailable(pub String);
+
+impl From<ReadFault> for Unavailable {
+    fn from(fault: ReadFault) -> Self {
+        Unavailable(format!("a part of the state cannot be read: {fault}"))
+    }
+}
 
 /// The reason why a state machine is not available.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -16,7 +16,8 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 /// The features that can be removed from a plan, in the order in which shrinking tries them. The names are the values
 /// of `--without`.
-pub const SIMPLIFICATIONS: [Simplification; 54] = [
+pub const SIMPLIFICATIONS: [Simplification; 55] = [
+    ("spilling", |plan| plan.spills = false),
     ("machines", |plan| plan.machine = None),
     ("slow-tasks", |plan| plan.machine.iter_mut().for_each(|machine| machine.slow_tasks = 0)),
     ("compiling", |plan| plan.machine.iter_mut().for_each(|machine| machine.compile = 0)),

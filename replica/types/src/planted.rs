@@ -107,6 +107,9 @@ pub const BUGS: &[Bug] = &[
         .directed("compaction_waits_for_durable_base_record"),
     bug("manifest-first", "a snapshot's manifest is written before its chunks", "ALICE 2014"),
     bug("forgetful-heard", "a rolled-back replica is not rejected", "KAFKA-14077, counterexample restored-volume"),
+    // A state that has spilled.
+    bug("page-unchecked", "a page of the state is used without verifying its checksum", "Ganesan et al., 2017"),
+    bug("base-replaces-later-run", "a snapshot replaces a run that has later writes", "rule: layers"),
     // Divergence.
     bug("difference-ignored", "a replica that differs from a quorum keeps running", "cockroach#114421"),
     bug("doubted-state-read", "reads are served from a suspect state", "counterexample wiped-replica"),

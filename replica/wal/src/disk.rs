@@ -34,6 +34,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Fills `buf` from `offset`. Fails with [`io::ErrorKind::UnexpectedEof`] if the file is too short.
     fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
+    /// Like [`Disk::read_at`], for one of thousands of files, which must not stay open.
+    fn read_once(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.read_at(name, offset, buf)
+    }
+
     /// Like [`Disk::read_at`], but replaces permanently unreadable blocks with filler bytes, so that a caller that
     /// verifies checksums treats them as corrupt. Returns true if there was such a block.
     fn read_lossy(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<bool> {

@@ -208,6 +208,10 @@ impl Disk for FileDisk {
         self.file(name)?.read_exact_at(buf, offset)
     }
 
+    fn read_once(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        File::open(self.path(name))?.read_exact_at(buf, offset)
+    }
+
     // An outage of less than half a minute, such as a storage path failover, must not count as corruption.
     fn is_bad_block(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
         let mut last_bad_block = self.last_bad_block.lock().unwrap_or_else(PoisonError::into_inner);

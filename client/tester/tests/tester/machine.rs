@@ -40,7 +40,7 @@ impl Running {
     }
 
     fn total(&self, store: &Store) -> u64 {
-        store.get(self.total_key()).map_or(0, |total| String::from_utf8_lossy(total).parse().expect("a number"))
+        store.get(self.total_key()).map_or(0, |total| String::from_utf8_lossy(&total).parse().expect("a number"))
     }
 
     fn add(&self, amount: u64, transaction: &mut Transaction) -> Result<Bytes, Failure> {

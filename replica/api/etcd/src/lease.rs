@@ -97,7 +97,7 @@ impl Call {
                 budget.examine()?;
                 for key in view.attached(id) {
                     budget.examine().and_then(|()| budget.hold(size_of::<Bytes>() + key.len()))?;
-                    keys.push(Bytes::copy_from_slice(key));
+                    keys.push(Bytes::copy_from_slice(&key));
                 }
             }
             Ok(keys)
@@ -123,7 +123,8 @@ impl Call {
             // Each step skips the keys that the same permission covers, so the size of the lease does not matter.
             let mut from = Some(Bytes::new());
             while let Some(start) = from {
-                let next = move |view: View<'_>| view.attached_from(id, &start).next().map(Bytes::copy_from_slice);
+                let next =
+                    move |view: View<'_>| view.attached_from(id, &start).next().map(|key| Bytes::copy_from_slice(&key));
                 let Some(key) = self.api.inspect(move |state| next(View::Live(state.store()))).await? else { break };
                 from = self.permit(|rights| rights.check_attached_from(&key)).await?;
             }

@@ -56,6 +56,14 @@ impl Divergence {
         Action::Fence { discard: None }
     }
 
+    /// Handles the loss of the state to a file that cannot be read, in the way that a restart would.
+    pub fn on_state_lost(&mut self, now: Moment, log_base: Height, why: String) -> Action {
+        match self.halt {
+            Some(Halt::Disputed(Dispute { fenced: true, .. })) => Action::Fence { discard: self.start_rebuild() },
+            _ => self.start_without_state(now, log_base, why),
+        }
+    }
+
     /// Moves a halt to its next stage if that is due.
     #[must_use]
     pub fn advance(
@@ -147,13 +155,18 @@ impl Divergence {
         }
     }
 
-    /// On a replica without a state, tries to load one of the unreadable snapshots again, because the disk error may
-    /// have been transient. A fetch in progress takes precedence.
+    /// Returns whether the replica has no state, and can start again from the genesis.
+    pub fn may_start_over(&self) -> bool {
+        matches!(self.halt, Some(Halt::NoState(NoState { log_base: Height::ZERO, .. })))
+    }
+
+    /// On a replica without a state, tries to load one of its snapshots, because the disk error may have been
+    /// transient or elsewhere. A fetch in progress takes precedence.
     pub fn retry_load(&mut self, now: Moment, snapshots: &Snapshots, out: &mut Outbox) {
         if let Some(Halt::NoState(halt)) = &mut self.halt
             && halt.load_at.is_some_and(|at| now >= at)
             && !snapshots.is_fetching()
-            && let Some(manifest) = snapshots.catalog().next_unreadable(halt.log_base, halt.last_loaded)
+            && let Some(manifest) = snapshots.catalog().next_to_load(halt.log_base, halt.last_loaded)
         {
             (halt.load_at, halt.last_loaded) = (None, Some(manifest.block.height));
             out.start_job(load_job(manifest, snapshots));

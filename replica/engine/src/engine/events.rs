@@ -214,8 +214,9 @@ impl<D: Disk> Engine<D> {
         match done {
             // Taking a snapshot.
             JobDone::ChunkWritten(write) => self.snapshots.on_chunk_written(write),
-            JobDone::Taken(snapshot) => {
+            JobDone::Taken(snapshot, bases) => {
                 if self.snapshots.on_taken(snapshot) {
+                    self.spill.on_snapshot_taken(bases);
                     self.announce_snapshots(now, Audience::All);
                 }
             }
@@ -240,6 +241,20 @@ impl<D: Disk> Engine<D> {
             JobDone::Discarded => {}
             JobDone::Loaded(manifest, loaded) => self.on_snapshot_loaded(now, &manifest, loaded),
             JobDone::BaseStored(snapshot, stored) => self.on_base_stored(now, snapshot, stored),
+
+            // Moving the state to the disk.
+            JobDone::Compacted(level, Ok(compacted)) => {
+                self.spill.on_compacted(level, compacted, self.execution.executor(), out);
+            }
+            JobDone::Compacted(level, Err(error)) => {
+                self.snapshots.record_error(&error);
+                self.spill.on_compaction_failed(now, level);
+            }
+            JobDone::PacksRemoved(packs, result) => {
+                if self.record_failure(result) {
+                    self.spill.on_removal_failed(now, packs);
+                }
+            }
 
             // Checking, repairing and removing files.
             JobDone::Checked(target, checked) => {

@@ -72,7 +72,7 @@ impl<D: Disk> Engine<D> {
     }
 
     fn has_blocks_to_apply(&self) -> bool {
-        self.apply_limit() > self.execution.applied()
+        self.apply_limit() > self.execution.applied() && !self.spill.holds_blocks(self.execution.summary())
     }
 
     fn has_reads_to_answer(&self) -> bool {
@@ -165,7 +165,10 @@ impl<D: Disk> Engine<D> {
 
     /// Handles the end of a task, and then whatever had to wait for it.
     pub(super) fn on_executed(&mut self, now: Moment, done: TaskDone) {
-        let blocks = self.execution.finish(now, done);
+        let blocks = self.execution.finish(now, done).unwrap_or_else(|fault| {
+            self.give_up_state(now, &fault.into());
+            Vec::new()
+        });
         if self.execution.is_busy() {
             return;
         }

@@ -53,6 +53,7 @@ use crate::rollback::{BootReport, PeerRecords, Rollback, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::snapshots::Snapshots;
 use crate::space::Space;
+use crate::spill::Spill;
 use crate::symptoms::Observer;
 
 pub use backup::CommittedBlocks;
@@ -68,6 +69,7 @@ pub struct Engine<D: Disk> {
     writer: Option<Writer<D>>,
 
     execution: Execution,
+    spill: Spill,
     snapshots: Snapshots,
     divergence: Divergence,
     scrubber: Scrubber,
@@ -131,6 +133,8 @@ impl<D: Disk> Engine<D> {
         }
 
         // 3. Digests from peers are evaluated before anything is applied, because applying a block sends replies.
+        //    A state that has lost a file is given up before that.
+        self.poll_spill(now);
         self.poll_divergence(now);
 
         // 4. Blocks are applied, and reads that waited for them are answered.
@@ -156,7 +160,7 @@ impl<D: Disk> Engine<D> {
         let mut output = self.outbox.take();
         self.flush_log(now, &mut output);
         self.links.route(now, &mut output.send);
-        output.wake_at = if more_to_execute { now } else { self.deadline() };
+        output.wake_at = if more_to_execute || self.has_spill_work() { now } else { self.deadline() };
         Ok(output)
     }
 
@@ -266,15 +270,16 @@ impl<D: Disk> Engine<D> {
 
     /// The time of the earliest timer.
     fn deadline(&mut self) -> Moment {
-        // The end of a running task causes a poll, and the divergence component waits for it.
-        let divergence = if self.execution.is_busy() { NEVER } else { self.divergence.deadline() };
+        // The end of a running task causes a poll, and these components wait for it.
+        let of_state =
+            if self.execution.is_busy() { NEVER } else { self.divergence.deadline().min(self.spill.deadline()) };
         let of_model = match self.split() {
             (Model::Crash(crash), cx) => crash.deadline(&cx),
             (Model::Byzantine(byzantine), _) => byzantine.deadline(),
         };
         of_model
             .min(self.snapshots.deadline())
-            .min(divergence)
+            .min(of_state)
             .min(self.execution.deadline())
             .min(self.scrubber.deadline())
             .min(self.links.deadline())

@@ -7,6 +7,7 @@ use lockstep_proof::Signer;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 
 use crate::snapshots::SnapshotOptions;
+use crate::spill::SpillOptions;
 
 /// The configuration of an engine.
 #[derive(Clone, Debug)]
@@ -24,6 +25,8 @@ pub struct EngineOptions {
     pub batch_limits: BatchLimits,
     /// The sizes of snapshot chunks. They must be the same on all replicas.
     pub chunks: ChunkSizes,
+    /// The memory of the state.
+    pub spill: SpillOptions,
     /// Microseconds between two digest messages to a peer.
     pub digest_interval: u64,
     /// Microseconds between two scrubbing passes.
@@ -48,6 +51,7 @@ impl Default for EngineOptions {
             snapshots: SnapshotOptions::default(),
             batch_limits: BatchLimits::default(),
             chunks: ChunkSizes::default(),
+            spill: SpillOptions::within(None),
             digest_interval: 200_000,
             scrub_pause: 3_600_000_000,
             announces_commits: false,

@@ -39,9 +39,10 @@ use crate::requests::Requests;
 use crate::rollback::{BootReport, PeerRecords, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::sealed;
-use crate::snapshot_files::{MachineSpec, SnapshotError};
+use crate::snapshot_files::{MachineSpec, SnapshotError, packs};
 use crate::snapshots::Snapshots;
 use crate::space::Space;
+use crate::spill::Spill;
 use crate::symptoms::Observer;
 
 /// Snapshots leave this fraction of a segment free for the small files that the log depends on. They may use the rest
@@ -116,9 +117,11 @@ impl<D: Disk> Engine<D> {
         };
 
         let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
-        let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks };
         let fence = Fence::load(&*disk)?;
         let reserve = options.wal.segment_bytes / SMALL_FILES_DIVISOR;
+        let (volume, old_packs) = packs::open(&disk, options.spill.sizes, reserve)?;
+        let spill = Some((Arc::clone(&volume), options.spill.resident_bytes));
+        let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
         let mut snapshots = Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
         let open = |snapshots: &mut _| open_log(&disk, identity, genesis, options.wal, fence.is_some(), snapshots);
         let (state, OpenedLog { mut log, recovered, peer_records, is_recovering, damage }) =
@@ -176,6 +179,7 @@ impl<D: Disk> Engine<D> {
             observer: Observer::new(now, election_timeout),
             space: Space::new(options.wal.segment_bytes, execution.summary()),
             execution,
+            spill: Spill::new(volume, options.spill, old_packs),
             clock: Clock::default(),
             links: Links::new(options.consensus),
             features: Features::default(),

@@ -1,13 +1,13 @@
 //! Carries out what the snapshot and divergence components request from each other, from consensus and from the
 //! executor.
 //!
-//! The state is replaced in three situations, all of which are handled here: a peer's snapshot is installed, a suspect
-//! state is rebuilt, or a local snapshot that was unreadable at startup becomes readable.
+//! The state is replaced in four situations, all of which are handled here: a peer's snapshot is installed, a suspect
+//! state is rebuilt, a file of a state that has spilled fails, or a replica without a state can read a local snapshot.
 
 use std::sync::Arc;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::Executor;
+use lockstep_machine::{Executor, VolumeNews};
 use lockstep_wal::Disk;
 
 use super::Engine;
@@ -89,6 +89,51 @@ impl<D: Disk> Engine<D> {
                 Model::Byzantine(byzantine) => byzantine.request_snapshot(),
                 Model::Crash(crash) => crash.requests.queue_snapshot_command(),
             }
+        }
+    }
+
+    /// Acts on what has happened to the files of the state, and runs the due work of the spill component.
+    #[inline]
+    pub(super) fn poll_spill(&mut self, now: Moment) {
+        if self.execution.is_busy() {
+            return;
+        }
+        if let Some(news) = self.spill.volume().take_news() {
+            self.on_volume_news(now, news);
+        }
+        let is_disk_tight = self.snapshots.is_disk_tight();
+        self.execution.rearrange(|executor| self.spill.poll(now, executor, is_disk_tight, &mut self.outbox));
+    }
+
+    /// Returns whether the current poll has itself caused news.
+    pub(super) fn has_spill_work(&self) -> bool {
+        self.spill.volume().has_news() && !self.execution.is_busy()
+    }
+
+    fn on_volume_news(&mut self, now: Moment, VolumeNews { released, faults }: VolumeNews) {
+        self.spill.on_released(&released);
+        self.snapshots.on_released(&released);
+        for fault in faults {
+            // The reader may have had an older copy of the state.
+            let is_needed = self.execution.executor().is_some_and(|executor| executor.reads_from(fault.file));
+            let error = fault.into();
+            self.snapshots.record_damage(&error);
+            if is_needed {
+                self.give_up_state(now, &error);
+            }
+        }
+    }
+
+    /// Continues without a state, as after a start without a readable snapshot. The replica then fetches the chunks that
+    /// are damaged, if any, and replays its log.
+    pub(super) fn give_up_state(&mut self, now: Moment, cause: &SnapshotError) {
+        self.execution.replace(now, self.snapshots.spec().initial_state());
+        let action = self.divergence.on_state_lost(now, self.model.log_base(), cause.to_string());
+        self.perform(now, Some(action));
+        self.outbox.report_rebuilt(self.execution.applied());
+        if self.divergence.may_start_over() {
+            self.step_applied(now);
+            self.restart_comparison(now);
         }
     }
 

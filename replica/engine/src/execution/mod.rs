@@ -3,7 +3,8 @@
 //! While a task runs, the engine keeps replicating, voting and serving snapshots. It knows the state only through a
 //! [`Summary`] from before the task. Everything that judges or replaces the state waits until the task is done. The
 //! other components therefore see the same sequences of events as if the task had run on the consensus thread, which is
-//! what a [built-in machine](lockstep_machine::StateMachine::runs_inline) does for all but its slowest blocks.
+//! what a [built-in machine](lockstep_machine::StateMachine::runs_inline) does for all but its slowest blocks,
+//! as long as its state is in memory.
 //!
 //! Reads are further tasks, each on a frozen copy of the state, so neither blocks nor other reads wait for them.
 //! They start and are answered between two tasks of blocks, when the engine can judge the state.
@@ -22,7 +23,7 @@ mod task;
 use std::collections::VecDeque;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::{Executor, MachineView, Stats, Tables, Unavailable};
+use lockstep_machine::{Executor, MachineView, ReadFault, Stats, Tables, Unavailable, try_reading};
 use lockstep_types::{Block, Digest, FeatureLevel, Height, ImportState, LogTime, MachineStatus, Quota, planted};
 
 pub use reading::OVERLAP_BYTES_MIN;
@@ -80,21 +81,28 @@ pub(crate) struct Summary {
     pub instance_memory_bytes: u64,
     /// Microseconds of the service clock until the next timer is due.
     pub next_timer: Option<u64>,
+    pub has_spilled: bool,
+    pub recent_bytes: u64,
 }
 
 impl Summary {
     fn of(executor: &Executor) -> Self {
+        // After a fault, the engine replaces the state before these matter.
+        let read = try_reading(|| (executor.tables(), executor.wanted_level(), executor.next_timer()));
+        let (tables, wanted_level, next_timer) = read.unwrap_or_default();
         Summary {
             applied: executor.applied(),
             digest: executor.digest(),
             stats: executor.stats(),
-            tables: executor.tables(),
+            tables,
             level: executor.feature_level(),
-            wanted_level: executor.wanted_level(),
+            wanted_level,
             quota: executor.quota(),
             import: executor.import_state(),
             instance_memory_bytes: executor.instance_memory_bytes(),
-            next_timer: executor.next_timer(),
+            next_timer,
+            has_spilled: executor.has_spilled(),
+            recent_bytes: executor.recent_bytes(),
         }
     }
 }
@@ -142,13 +150,14 @@ impl Execution {
         self.executor.is_none()
     }
 
+    /// Returns whether the consensus thread answers reads, which must not wait for the disk there.
     pub fn is_inline_machine(&self) -> bool {
-        self.is_inline_machine
+        self.is_inline_machine && !self.summary.has_spilled
     }
 
     /// Returns whether the next block runs on the consensus thread.
     pub fn runs_inline(&self) -> bool {
-        self.is_inline_machine && !self.has_slow_block
+        self.is_inline_machine() && !self.has_slow_block
     }
 
     /// Returns whether the threads and the memory allow another task of reads.
@@ -198,7 +207,7 @@ impl Execution {
 
     fn overlapping_reads(&self) -> usize {
         let Summary { stats, instance_memory_bytes, .. } = self.summary;
-        // Writing or installing a snapshot can double the state.
+        // Writing or installing a snapshot can double the state. One that has spilled leaves the memory to the caches.
         let held_bytes = 2 * stats.state_bytes + stats.key_bytes + stats.reply_bytes;
         self.memory_bytes.map_or(usize::MAX, |bytes| reading::tasks_max(bytes, held_bytes, instance_memory_bytes))
     }
@@ -240,13 +249,25 @@ impl Execution {
     }
 
     /// Records the end of a task, and returns the blocks that it has executed.
-    pub fn finish(&mut self, now: Moment, TaskDone { results, obstacle }: TaskDone) -> Vec<ExecutedBlock> {
+    ///
+    /// # Errors
+    /// The task has lost the state, which the caller must [replace](Self::replace) at once.
+    pub fn finish(
+        &mut self,
+        now: Moment,
+        TaskDone { results, obstacle }: TaskDone,
+    ) -> Result<Vec<ExecutedBlock>, ReadFault> {
         let (stall, is_slow) = match obstacle {
             Some(Obstacle::Unavailable(reason)) => (Some(Stall { reason, retry_at: now.plus(STALL_RETRY) }), false),
             Some(Obstacle::SlowBlock) => (None, true),
             None => (None, false),
+            Some(Obstacle::Unreadable(fault)) => {
+                let Results::Blocks(executor, _) = results else { unreachable!("reads change nothing") };
+                self.executor = Some(executor);
+                return Err(fault);
+            }
         };
-        match results {
+        Ok(match results {
             Results::Reads(batch) => {
                 // Reads need only the active code, so their success does not end a stall on the code of a later block.
                 self.stall = stall.or(self.stall.take());
@@ -267,7 +288,7 @@ impl Execution {
                 assert!(self.executor.replace(executor).is_none(), "a task finished twice");
                 blocks
             }
-        }
+        })
     }
 
     /// Returns the results of a task of reads, if any are due.
@@ -279,6 +300,18 @@ impl Execution {
             self.readings.remove(position);
         }
         Some(answers)
+    }
+
+    /// Lets `change` rearrange the layers of the state, unless a task has it. `change` returns whether it has.
+    #[inline]
+    pub fn rearrange(&mut self, change: impl FnOnce(&mut Executor) -> bool) {
+        if let Some(executor) = &mut self.executor
+            && change(executor)
+        {
+            (self.summary.has_spilled, self.summary.recent_bytes) = (executor.has_spilled(), executor.recent_bytes());
+            // The host's view would keep the old layers in memory and on the disk.
+            (self.published, self.is_dirty) = (None, true);
+        }
     }
 
     /// Replaces the state with that of a snapshot or of the genesis.
@@ -331,5 +364,6 @@ impl Execution {
 
 /// Returns a stall if the active code is unavailable. Asking also makes the machine start to compile it.
 fn check_code(now: Moment, executor: &Executor) -> Option<Stall> {
-    executor.reader().err().map(|reason| Stall { reason, retry_at: now.plus(STALL_RETRY) })
+    let reader = try_reading(|| executor.reader()).unwrap_or_else(|fault| Err(fault.into()));
+    reader.err().map(|reason| Stall { reason, retry_at: now.plus(STALL_RETRY) })
 }

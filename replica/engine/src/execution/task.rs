@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_machine::reads::Changed;
-use lockstep_machine::{Applied, Executor, Frozen, QueryState, Store, Unavailable};
+use lockstep_machine::{Applied, Executor, Frozen, QueryState, ReadFault, Store, Unavailable, try_reading};
 use lockstep_proof::{Body, Replies};
 use lockstep_types::{Block, Caller, Digest, LogTime, Outcome, block};
 
@@ -47,6 +47,8 @@ pub(super) enum Results {
 pub(super) enum Obstacle {
     Unavailable(Unavailable),
     SlowBlock,
+    /// A file has failed in the middle of a block, so the executor is of no use.
+    Unreadable(ReadFault),
 }
 
 /// A block, and what the engine needs to know about the state right after it.
@@ -70,11 +72,13 @@ impl Task {
         match self.0 {
             Work::Blocks { mut executor, blocks, is_inline } => {
                 let mut executed = Vec::with_capacity(blocks.len());
-                let obstacle = apply(&mut executor, blocks, is_inline, &mut executed).err();
+                let applied = try_reading(|| apply(&mut executor, blocks, is_inline, &mut executed));
+                let obstacle = applied.map_or_else(|fault| Some(Obstacle::Unreadable(fault)), Result::err);
                 TaskDone { results: Results::Blocks(executor, executed), obstacle }
             }
             Work::Reads { state, reads, time } => {
-                let obstacle = answer(*state, time, &reads).err().map(Obstacle::Unavailable);
+                let answered = try_reading(|| answer(*state, time, &reads)).unwrap_or_else(|fault| Err(fault.into()));
+                let obstacle = answered.err().map(Obstacle::Unavailable);
                 TaskDone { results: Results::Reads(reads), obstacle }
             }
         }
@@ -131,10 +135,17 @@ fn answer(state: QueryState, time: LogTime, reads: &Batch) -> Result<(), Unavail
             Operation::ReadAs(read) | Operation::Trace(read) => &read.0,
             _ => &Caller::ANONYMOUS,
         });
-        let result = match &read {
+        let result = try_reading(|| match &read {
             Operation::Inspect(inspection) => reader.inspect(inspection),
             Operation::Trace(read) => Ok(reader.trace(&read.1).encode()),
             read => read.query().map_or(Ok(Bytes::new()), |query| reader.query(query)),
+        });
+        let result = match result {
+            Ok(result) => result,
+            Err(fault) => {
+                reads.lock().waiting.push_front((token, read));
+                return Err(fault.into());
+            }
         };
         let answer = match result {
             Ok(reply) => {

@@ -14,11 +14,11 @@ mod scrub;
 mod sweep;
 mod write;
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
-use lockstep_machine::Executor;
+use lockstep_machine::{Compacted, Compaction, Executor, Replacement, try_reading};
 use lockstep_types::{Digest, Slot};
 use lockstep_wal::{Disk, WalId};
 use thiserror::Error;
@@ -29,7 +29,8 @@ use crate::log::reservation::{self, Rounds};
 use crate::parallel::join;
 use crate::snapshot_files::manifest::{Chunk, Manifest, Snapshot};
 use crate::snapshot_files::{
-    Loading, MachineSpec, SnapshotError, disk_remedy, load, read_chunk, with_context, write_chunks, write_manifest,
+    Loading, MachineSpec, SnapshotError, disk_remedy, load, packs, read_chunk, with_context, write_chunks,
+    write_manifest,
 };
 
 pub use repair::{ChunkRepair, RepairOutcome};
@@ -63,8 +64,12 @@ pub enum Job {
     /// Loads the rest of a fetched snapshot whose chunks are all on the disk. If it is valid, removes a fence that it
     /// supersedes and writes the manifest.
     Install(Box<Loading>),
-    /// Frees what a failed fetch has loaded, which takes seconds for a large state.
-    Discard(Box<Loading>),
+    /// Frees memory, such as what a failed fetch has loaded, which takes seconds for a large state.
+    Discard(Box<dyn Garbage>),
+    /// Performs one step of a compaction of this level.
+    Compact(usize, Box<Compaction>),
+    /// Removes the packs that no state reads any longer.
+    RemovePacks(Vec<u64>),
     /// Loads a local snapshot to rebuild or restore the state.
     Load(Box<Manifest>, Box<MachineSpec>),
     /// Writes a manifest that serves only as the log base.
@@ -90,13 +95,18 @@ pub enum Job {
     ReserveRounds(Rounds),
 }
 
+/// A value that is only there to be dropped.
+pub trait Garbage: fmt::Debug + Send {}
+
+impl<T: fmt::Debug + Send> Garbage for T {}
+
 /// The result of a [`Job`].
 #[derive(Debug)]
 pub enum JobDone {
     /// One chunk of a snapshot has been processed, and there is more to write.
     ChunkWritten(Box<SnapshotWrite>),
-    /// A snapshot is completely on the disk.
-    Taken(Arc<Snapshot>),
+    /// A snapshot is completely on the disk. A state that has spilled can read from it in place of its older layers.
+    Taken(Arc<Snapshot>, Vec<Replacement>),
     /// Writing a snapshot failed. A sweep removes the chunks that were already written.
     NotTaken(SnapshotError),
     /// The result of reading a chunk for a peer.
@@ -114,8 +124,12 @@ pub enum JobDone {
     Installed(Arc<Snapshot>, Box<Executor>),
     /// A fetched snapshot could not be installed.
     NotInstalled(SnapshotError),
-    /// The memory of a failed fetch is free.
+    /// The memory is free.
     Discarded,
+    /// The result of a step of the compaction of this level.
+    Compacted(usize, Result<Compacted, FileError>),
+    /// The result of removing these packs.
+    PacksRemoved(Vec<u64>, Result<(), FileError>),
     /// The result of loading a local snapshot.
     Loaded(Box<Manifest>, Result<Box<Executor>, SnapshotError>),
     /// The result of writing a manifest as the log base.
@@ -167,6 +181,14 @@ impl Job {
             }
             Job::Install(loading) => install(disk, *loading).unwrap_or_else(JobDone::NotInstalled),
             Job::Discard(_) => JobDone::Discarded,
+            Job::Compact(level, compaction) => {
+                let compacted = try_reading(|| compaction.step()).unwrap_or_else(|fault| Err(io::Error::other(fault)));
+                JobDone::Compacted(level, compacted.map_err(failed_to("write", "a run of the state")))
+            }
+            Job::RemovePacks(packs) => {
+                let removed = packs::remove(disk, &packs).map_err(failed_to("remove", "old runs of the state"));
+                JobDone::PacksRemoved(packs, removed)
+            }
             Job::Load(manifest, spec) => {
                 let loaded = load(disk, &manifest, &spec).map(Box::new);
                 JobDone::Loaded(manifest, loaded)

@@ -1,11 +1,11 @@
-//! Repairs damaged chunks from the state in memory, one chunk per job.
+//! Repairs damaged chunks from the state, one chunk per job.
 //!
 //! Chunks are content-addressed. If the part of the state that a chunk covers has not changed since the snapshot,
 //! encoding the current state produces the same chunk again.
 
 use std::collections::BTreeSet;
 
-use lockstep_machine::Chunks;
+use lockstep_machine::{Chunks, try_reading};
 use lockstep_types::Digest;
 use lockstep_wal::Disk;
 
@@ -50,7 +50,7 @@ impl ChunkRepair {
             }
             return JobDone::Repairing(self);
         }
-        let Some(bytes) = self.state.as_mut().and_then(Iterator::next) else {
+        let Ok(Some(bytes)) = try_reading(|| self.state.as_mut()?.next()) else {
             return JobDone::Repaired(self.outcome);
         };
         let digest = Chunk::of(&bytes).digest;

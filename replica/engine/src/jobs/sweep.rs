@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use lockstep_machine::{FileId, Volume};
 use lockstep_types::Digest;
 use lockstep_wal::Disk;
 
@@ -41,6 +42,8 @@ pub struct Retained {
     pub loose: BTreeSet<Digest>,
     /// Whether to keep all of `loose`.
     pub keep_loose: bool,
+    /// The chunks that a state reads from this volume are kept.
+    pub volume: Option<Arc<Volume>>,
 }
 
 /// The result of one step of a sweep.
@@ -79,12 +82,15 @@ impl Sweep {
 }
 
 fn scan(disk: &impl Disk, retained: Retained) -> Result<Swept, SnapshotError> {
-    let Retained { manifests, snapshots, fetching, witness, mut loose, keep_loose } = retained;
+    let Retained { manifests, snapshots, fetching, witness, mut loose, keep_loose, volume } = retained;
     let fetching: BTreeSet<Digest> =
         fetching.iter().flat_map(|manifest| &manifest.chunks).map(|chunk| chunk.digest).collect();
     loose.retain(|chunk| keep_loose || fetching.contains(chunk) || witness == Some(*chunk));
     let is_retained = |chunk: Digest| {
-        loose.contains(&chunk) || fetching.contains(&chunk) || snapshots.iter().any(|snapshot| snapshot.has(chunk))
+        loose.contains(&chunk)
+            || fetching.contains(&chunk)
+            || snapshots.iter().any(|snapshot| snapshot.has(chunk))
+            || volume.as_ref().is_some_and(|volume| volume.is_in_use(FileId::Chunk(chunk)))
     };
 
     let listed = with_context("list", "the data directory", disk.list())?;
@@ -139,6 +145,7 @@ mod tests {
             witness: None,
             loose: [2, 5].iter().map(|index| Digest::of(&part(*index))).collect(),
             keep_loose: false,
+            volume: None,
         };
         let mut step = Sweep::Scan(keep);
         let mut jobs = 0;

@@ -77,7 +77,12 @@ fn spec() -> MachineSpec {
         reply_bytes_max: Genesis::REPLY_BYTES_MAX,
         snapshot_bytes: Genesis::SNAPSHOT_BYTES,
     };
-    MachineSpec { machine: by_name(&genesis.machine).unwrap(), chunk_sizes: ChunkSizes::default(), genesis }
+    MachineSpec {
+        machine: by_name(&genesis.machine).unwrap(),
+        chunk_sizes: ChunkSizes::default(),
+        genesis,
+        spill: None,
+    }
 }
 
 #[test]
@@ -94,7 +99,7 @@ fn snapshot_write_respects_the_log_reserve() {
             done = Job::Write(write).run(&disk);
         }
         match (done, taken) {
-            (JobDone::Taken(_), true) => {}
+            (JobDone::Taken(..), true) => {}
             (JobDone::NotTaken(SnapshotError::NoSpace { free: left, reserve: 1_000, .. }), false) => {
                 assert_eq!((left, disk.list().unwrap().len()), (free, 0));
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::Chunks;
+use lockstep_machine::{Chunks, Rebase, try_reading};
 use lockstep_types::{BlockRef, Digest};
 use lockstep_wal::Disk;
 
@@ -23,6 +23,8 @@ pub struct SnapshotWrite {
     manifest: Manifest,
     /// The remaining chunks of the frozen state.
     chunks: Chunks,
+    /// The indexes of the chunks so far, if the state has spilled.
+    rebase: Option<Rebase>,
     /// Snapshots on the disk whose chunks can be reused.
     existing: Vec<Arc<Snapshot>>,
     /// The chunks of `existing` that cannot be reused.
@@ -43,7 +45,17 @@ impl SnapshotWrite {
         damaged: BTreeSet<Digest>,
         reserve: u64,
     ) -> Self {
-        SnapshotWrite { manifest, chunks, existing, damaged, written: BTreeSet::new(), group: Vec::new(), reserve }
+        let rebase = chunks.rebase();
+        SnapshotWrite {
+            manifest,
+            chunks,
+            rebase,
+            existing,
+            damaged,
+            written: BTreeSet::new(),
+            group: Vec::new(),
+            reserve,
+        }
     }
 
     /// The last block that the snapshot covers.
@@ -58,11 +70,14 @@ impl SnapshotWrite {
 
     /// Processes the next chunk. If none is left, writes the last group and then the manifest.
     pub(super) fn step(mut self: Box<Self>, disk: &impl Disk) -> JobDone {
-        let result = match self.chunks.next() {
-            Some(bytes) => self.add_chunk(disk, bytes).map(|()| JobDone::ChunkWritten(self)),
-            None => write_chunks(disk, &self.group, self.reserve)
+        let result = match try_reading(|| self.chunks.next()) {
+            Ok(Some(bytes)) => self.add_chunk(disk, bytes).map(|()| JobDone::ChunkWritten(self)),
+            Ok(None) => write_chunks(disk, &self.group, self.reserve)
                 .and_then(|()| write_manifest(disk, self.manifest.file(), &self.manifest))
-                .map(|()| JobDone::Taken(Snapshot::new(self.manifest))),
+                .map(|()| {
+                    JobDone::Taken(Snapshot::new(self.manifest), self.rebase.map_or_else(Vec::new, Rebase::finish))
+                }),
+            Err(fault) => Err(fault.into()),
         };
         result.unwrap_or_else(JobDone::NotTaken)
     }
@@ -73,6 +88,7 @@ impl SnapshotWrite {
         }
         let chunk = Chunk::of(&bytes);
         self.manifest.chunks.push(chunk);
+        self.rebase.iter_mut().for_each(|rebase| rebase.add(chunk.digest, &bytes));
         planted::manifest_first(disk, &self.manifest);
 
         let exists = self.existing.iter().any(|snapshot| snapshot.has(chunk.digest));

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica, Timing};
 use lockstep_consensus::{Moment, Serve};
-use lockstep_machine::Executor;
+use lockstep_machine::{Executor, try_reading};
 use lockstep_proof::{EpochChange, Frame, ProofError, Replies, Verified};
 use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Slot};
 use lockstep_wal::Disk;
@@ -64,7 +64,8 @@ impl Byzantine {
         match notice {
             Notice::Durable(seq) => bft.on_durable(now, seq),
             Notice::Applied { height, .. } => {
-                cx.execution.executor().into_iter().for_each(|state| self.read_state(state));
+                // After a fault, the engine replaces the state and reports that one.
+                let _ = try_reading(|| cx.execution.executor().map(|state| self.read_state(state)));
                 self.consensus.replica.on_applied(height);
             }
             Notice::Offer(offer) => self.consensus.offer = offer,
@@ -92,8 +93,9 @@ impl Byzantine {
         self.capacity = bft.config().member(bft.me()).and_then(|me| state.capacity_report(me));
         bft.on_level(state.feature_level());
         let sequence = state.admin_sequence();
-        if std::mem::replace(&mut self.admin_sequence, sequence) != sequence {
+        if self.admin_sequence != sequence {
             bft.set_client_keys(state.client_keys().collect());
+            self.admin_sequence = sequence;
         }
     }
 

@@ -161,7 +161,8 @@ impl<D: Disk> Salvage<D> {
     /// # Errors
     /// A file cannot be read, the machine is unavailable, or the state differs from the one that a quorum reported.
     pub fn replay(&self, machine: Arc<dyn StateMachine>) -> Result<Executor, SalvageError> {
-        let spec = MachineSpec { genesis: self.genesis.clone(), machine, chunk_sizes: ChunkSizes::default() };
+        let spec =
+            MachineSpec { genesis: self.genesis.clone(), machine, chunk_sizes: ChunkSizes::default(), spill: None };
         let mut state = match &self.start {
             Some(manifest) => load(&*self.disk, manifest, &spec).map_err(SalvageError::of)?,
             None => spec.initial_state(),

@@ -2,11 +2,12 @@
 
 use std::io;
 
-use lockstep_machine::{MachineError, RestoreError};
+use lockstep_machine::{MachineError, ReadFault, RestoreError};
 use lockstep_types::{Digest, SnapshotRef};
 use thiserror::Error;
 
 use super::manifest::chunk_digest;
+use super::packs;
 use crate::damage::Damage;
 
 /// The reason why a snapshot cannot be written, read or loaded. A running replica continues without that snapshot.
@@ -51,6 +52,14 @@ pub enum SnapshotError {
     Damaged {
         /// The file.
         file: String,
+    },
+    /// A part of a state that has spilled cannot be read.
+    #[error("failed to read the state from {file}: {why}")]
+    Unreadable {
+        /// The chunk or the pack.
+        file: String,
+        /// The disk's error, or the place of a wrong checksum.
+        why: String,
     },
     /// A manifest that the inventory lists does not exist.
     #[error("{file} is missing; a new snapshot is requested to replace it")]
@@ -100,6 +109,12 @@ pub enum SnapshotError {
 
 const DIGEST_MISMATCH: &str = "its contents do not match its digest";
 
+impl From<ReadFault> for SnapshotError {
+    fn from(ReadFault { file, reason }: ReadFault) -> Self {
+        SnapshotError::Unreadable { file: packs::file_name(file), why: reason }
+    }
+}
+
 impl SnapshotError {
     /// Returns whether the snapshot's data is at fault, as opposed to the disk or this release.
     pub(crate) fn is_corruption(&self) -> bool {
@@ -109,6 +124,7 @@ impl SnapshotError {
             | SnapshotError::StateMismatch { .. }
             | SnapshotError::Manifest { .. } => true,
             SnapshotError::Disk { .. }
+            | SnapshotError::Unreadable { .. }
             | SnapshotError::Missing { .. }
             | SnapshotError::NoSpace { .. }
             | SnapshotError::TooLarge { .. }
@@ -128,7 +144,9 @@ impl SnapshotError {
             SnapshotError::Damaged { file } => Some(Damage::new(file, DIGEST_MISMATCH)),
             SnapshotError::Disk { file, source, .. } => Some(Damage::unreadable(file, source)),
             SnapshotError::Missing { file } => Some(Damage::missing(file)),
-            SnapshotError::Manifest { file, why } => Some(Damage::new(file, why)),
+            SnapshotError::Manifest { file, why } | SnapshotError::Unreadable { file, why } => {
+                Some(Damage::new(file, why))
+            }
             SnapshotError::TooLarge { .. }
             | SnapshotError::NoSpace { .. }
             | SnapshotError::Newer { .. }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockstep_machine::{Executor, RestoreError, Restoring};
+use lockstep_machine::{Executor, RestoreError, Restoring, try_reading};
 use lockstep_wal::Disk;
 
 use super::manifest::{Chunk, Manifest};
@@ -20,6 +20,11 @@ pub struct Loading {
 impl Loading {
     pub(crate) fn new(manifest: Arc<Manifest>, spec: &MachineSpec) -> Self {
         let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
+        let bytes = manifest.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum();
+        let restoring = match &spec.spill {
+            Some((volume, resident_bytes)) => restoring.spilling(volume, *resident_bytes, bytes),
+            None => restoring,
+        };
         Loading { manifest, restoring, loaded: 0 }
     }
 
@@ -47,7 +52,7 @@ impl Loading {
     pub(crate) fn finish(mut self, disk: &impl Disk) -> Result<Executor, SnapshotError> {
         self.advance(disk, usize::MAX)?;
         let Loading { manifest, restoring, .. } = self;
-        let executor = restoring.finish().map_err(|error| restore_error(&manifest, error))?;
+        let executor = try_reading(|| restoring.finish())?.map_err(|error| restore_error(&manifest, error))?;
         if executor.applied() != manifest.block.height || executor.digest() != manifest.digest {
             return Err(SnapshotError::StateMismatch { snapshot: manifest.reference() });
         }

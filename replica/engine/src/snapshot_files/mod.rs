@@ -9,11 +9,12 @@ mod error;
 pub mod inventory;
 mod loading;
 pub mod manifest;
+pub mod packs;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_machine::{ChunkSizes, Executor, StateMachine};
+use lockstep_machine::{ChunkSizes, Executor, StateMachine, Volume};
 use lockstep_types::{Digest, Genesis, planted};
 use lockstep_wal::{Disk, remove_quarantined};
 
@@ -32,6 +33,8 @@ pub struct MachineSpec {
     pub machine: Arc<dyn StateMachine>,
     /// The sizes of snapshot chunks.
     pub chunk_sizes: ChunkSizes,
+    /// The volume of the snapshots, and the memory beyond which a state that is loaded stays in its chunks.
+    pub spill: Option<(Arc<Volume>, u64)>,
 }
 
 impl MachineSpec {

@@ -68,6 +68,10 @@ impl Condition {
         if self == Condition::ManifestOnly { self } else { Condition::Suspect }
     }
 
+    fn may_load(self) -> bool {
+        matches!(self, Condition::Complete | Condition::Unreadable)
+    }
+
     /// The file name of a manifest in this condition.
     pub fn file_name(self, manifest: &Manifest) -> String {
         if self == Condition::ManifestOnly { manifest.base_file() } else { manifest.file() }
@@ -183,11 +187,11 @@ impl Catalog {
         self.entries.iter().rfind(confirms).map_or(Height::ZERO, Entry::height)
     }
 
-    /// The next unreadable snapshot to retry, among those that the log continues from. Retries cycle from new to old,
-    /// and `last` is the previous one. The first retry prefers an agreed snapshot, because that one can also be offered
-    /// to peers.
-    pub fn next_unreadable(&self, log_base: Height, last: Option<Height>) -> Option<&Manifest> {
-        let is_candidate = |entry: &&Entry| entry.condition == Condition::Unreadable && entry.height() >= log_base;
+    /// The next snapshot that a replica without a state should try, among those that the log continues from. Attempts
+    /// cycle from new to old, and `last` is the previous one. The first prefers an agreed snapshot, because that one can
+    /// also be offered to peers.
+    pub fn next_to_load(&self, log_base: Height, last: Option<Height>) -> Option<&Manifest> {
+        let is_candidate = |entry: &&Entry| entry.condition.may_load() && entry.height() >= log_base;
         let candidates = || self.entries.iter().filter(is_candidate);
         let preferred = candidates().rfind(|entry| last.map_or(entry.agreed, |last| entry.height() < last));
         preferred.or_else(|| candidates().next_back()).map(|entry| &entry.snapshot.manifest)
@@ -323,10 +327,9 @@ impl Catalog {
         }
     }
 
-    /// Marks an unreadable snapshot and its chunks as intact. Returns false if there is no such snapshot.
+    /// Marks a snapshot that has loaded, and its chunks, as intact. Returns false if there is no such snapshot.
     pub(super) fn mark_readable(&mut self, manifest: &Manifest) -> bool {
-        let matches =
-            |entry: &&mut Entry| entry.condition == Condition::Unreadable && entry.snapshot.manifest == *manifest;
+        let matches = |entry: &&mut Entry| entry.condition.may_load() && entry.snapshot.manifest == *manifest;
         let Some(entry) = self.entries.iter_mut().find(matches) else { return false };
         entry.condition = Condition::Complete;
         self.damaged.retain(|chunk| !entry.snapshot.has(*chunk));
@@ -428,6 +431,7 @@ impl Catalog {
             witness: self.stand_in.filter(|height| self.has_height(*height)).and_then(|_| self.orphan()),
             loose: std::mem::take(&mut self.loose),
             keep_loose,
+            volume: None,
         }
     }
 }

@@ -53,6 +53,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use lockstep_consensus::Moment;
+use lockstep_machine::FileId;
 use lockstep_types::{Genesis, Height, Slot, SnapshotRef, planted};
 
 pub(crate) use startup::read_all_manifests;
@@ -196,6 +197,10 @@ impl Snapshots {
         &self.spec
     }
 
+    pub fn is_disk_tight(&self) -> bool {
+        self.catalog.is_disk_tight()
+    }
+
     pub fn is_fetching(&self) -> bool {
         self.fetcher.transfer().is_some()
     }
@@ -278,6 +283,13 @@ impl Snapshots {
         let is_new = error.damaged_chunk().is_none_or(|chunk| self.catalog.mark_chunk_damaged(chunk));
         self.unreported.extend(error.damage().filter(|_| is_new));
         self.record_error(error);
+    }
+
+    /// Removes the chunks that only a state was still reading.
+    pub fn on_released(&mut self, files: &[FileId]) {
+        if files.iter().any(|file| matches!(file, FileId::Chunk(chunk) if !self.catalog.uses_chunk(*chunk))) {
+            self.sweeper.request();
+        }
     }
 
     /// Records that a local snapshot cannot be loaded.

@@ -168,6 +168,7 @@ impl Snapshots {
         }
         let mut retained = self.catalog.start_sweep(fetching.flatten().cloned(), self.sweeper.keeps_loose());
         retained.snapshots.extend(self.pins.iter().map(|pin| Arc::clone(&pin.snapshot)));
+        retained.volume = self.spec.spill.as_ref().map(|(volume, _)| Arc::clone(volume));
         self.sweeper.start();
         out.start_job(Job::Sweep(Sweep::Scan(retained)));
     }

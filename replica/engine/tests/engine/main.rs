@@ -34,6 +34,7 @@ mod snapshot_corruption;
 mod snapshot_disk_full;
 mod snapshot_restart;
 mod snapshots;
+mod spill;
 mod symptoms;
 mod timers;
 mod unreadable_snapshots;

@@ -142,12 +142,12 @@ impl Accounts {
 impl<'a> View<'a> {
     /// Returns the state of authentication.
     pub fn auth(self) -> Settings {
-        self.get(&[AUTH]).and_then(|settings| Settings::decode(settings)).unwrap_or_default()
+        self.get(&[AUTH]).and_then(|settings| Settings::decode(&settings)).unwrap_or_default()
     }
 
     /// Returns a user.
     pub fn user(self, name: &[u8]) -> Option<StoredUser> {
-        StoredUser::decode(self.get(&entry(USER, name))?)
+        StoredUser::decode(&self.get(&entry(USER, name))?)
     }
 
     /// Returns a role.
@@ -157,7 +157,7 @@ impl<'a> View<'a> {
 
     /// Iterates over the users in the order of their names.
     pub fn users(self) -> impl Iterator<Item = StoredUser> + use<'a> {
-        self.scan(&[USER], &[USER + 1]).filter_map(|(_, user)| StoredUser::decode(user))
+        self.scan(&[USER], &[USER + 1]).filter_map(|(_, user)| StoredUser::decode(&user))
     }
 
     /// Iterates over the roles in the order of their names.

@@ -73,7 +73,7 @@ impl Token {
 impl View<'_> {
     /// Returns the token with a digest. It may have expired, or be older than its user's password.
     pub fn token(self, digest: &[u8]) -> Option<Token> {
-        Token::decode(self.get(&entry(TOKEN, digest))?)
+        Token::decode(&self.get(&entry(TOKEN, digest))?)
     }
 }
 
@@ -87,7 +87,7 @@ pub(super) fn add(context: &Context, login: &Login, transaction: &mut Transactio
     let own = entry(TOKEN, digest);
     let neighbours = view.scan(&own, &[TOKEN + 1]).chain(view.scan(&[TOKEN], &own)).take(SAMPLE);
     let mut sample: Vec<(u64, Vec<u8>)> =
-        neighbours.filter_map(|(key, token)| Some((Token::decode(token)?.expires_ms, key.to_vec()))).collect();
+        neighbours.filter_map(|(key, token)| Some((Token::decode(&token)?.expires_ms, key.to_vec()))).collect();
     sample.sort();
     let expired = sample.partition_point(|(expires_ms, _)| *expires_ms <= now);
     sample.truncate(expired.max((settings.tokens >= TOKENS_MAX).into()));

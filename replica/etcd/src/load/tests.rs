@@ -75,7 +75,7 @@ fn history_starts_at_the_revision_once_its_deletes_are_known() {
     assert_eq!(oldest(&with_deletes(&[&"k".repeat(KEY_BYTES_MAX + 1)])), REVISION + 1);
     let mut sandbox = with_deletes(&["gone"]);
     let events = |sandbox: &Sandbox| {
-        Vec::from_iter(view(sandbox).events(Position::default()).map(|it| (it.key.to_vec(), it.meta.is_delete())))
+        Vec::from_iter(view(sandbox).events(Position::default()).map(|it| (it.key().to_vec(), it.meta.is_delete())))
     };
     assert_eq!(oldest(&sandbox), REVISION);
     assert_eq!(events(&sandbox), [(b"gone".to_vec(), true), (b"d".to_vec(), false)]);

@@ -80,7 +80,7 @@ impl Read {
             }
             current = revision;
             budget.examine().map_err(|_| ReadError::TooLarge)?;
-            if self.selector.wants(event.key, event.meta.is_delete()) {
+            if self.selector.wants(event.key(), event.meta.is_delete()) {
                 let prev_kv = self.selector.wants_previous(revision);
                 let record = Record::load(view, &event, prev_kv);
                 let encoded = record.encoded(prev_kv);

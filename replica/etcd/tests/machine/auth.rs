@@ -157,7 +157,7 @@ fn loaded_accounts_are_equal_and_need_the_latest_level() {
     loader.accounts(accounts.clone()).unwrap();
     let loaded = loader.finish().unwrap();
     assert_eq!(View::Live(loaded.store()).accounts(), accounts);
-    let levels: Vec<_> = loaded.store().iter().map(|(key, _)| Etcd.level_of(key) == FeatureLevel::CLOCKS).collect();
+    let levels: Vec<_> = loaded.store().iter().map(|(key, _)| Etcd.level_of(&key) == FeatureLevel::CLOCKS).collect();
     assert_eq!(levels, [false, true, true, true], "the head, the role, the settings and the user");
 
     accounts.users.clear();

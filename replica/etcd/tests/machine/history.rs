@@ -44,7 +44,7 @@ proptest! {
             }
             for event in service.view().events(head.retained) {
                 let before = &model[event.meta.position.revision as usize - 2];
-                prop_assert_eq!(service.view().previous(&event), before.get(&event.key[0]).cloned());
+                prop_assert_eq!(service.view().previous(&event), before.get(&event.key()[0]).cloned());
             }
         }
 

@@ -23,8 +23,9 @@ fn lease_expires_after_its_last_renewal_and_deletes_its_keys_in_one_revision() {
     assert_eq!(service.all(0).unwrap().len(), 3);
 
     service.0.advance(500);
-    let events = service.view().events(Position::first(6)).map(|event| (event.meta.position.revision, event.key));
-    assert_eq!(events.collect::<Vec<_>>(), [(6, &b"a"[..]), (6, b"c")]);
+    let events =
+        service.view().events(Position::first(6)).map(|event| (event.meta.position.revision, event.key().to_vec()));
+    assert_eq!(events.collect::<Vec<_>>(), [(6, b"a".to_vec()), (6, b"c".to_vec())]);
     assert_eq!(service.call(Request::KeepAlive { id: 7 }).unwrap().results, [0]);
     assert_eq!(service.run(put("a", "", 7)), Err(Error::LeaseNotFound));
 }

@@ -151,6 +151,6 @@ proptest! {
             let _ = (service.0.query(&bytes), service.0.call(bytes));
         }
         service.0.advance(1000);
-        prop_assert!(service.0.executor().store().iter().all(|(key, value)| Etcd.check(key, value).is_ok()));
+        prop_assert!(service.0.executor().store().iter().all(|(key, value)| Etcd.check(&key, &value).is_ok()));
     }
 }

@@ -113,7 +113,7 @@ impl Run<'_> {
         for _ in 0..BATCH_KEYS {
             let start = progress.last.as_deref().map_or(Bound::Included(&*progress.prefix), Bound::Excluded);
             let next = self.transaction.store().range(start, Bound::Unbounded).next();
-            let next = next.filter(|(key, _)| key.starts_with(&progress.prefix)).map(|(_, value)| value.clone());
+            let next = next.filter(|(key, _)| key.starts_with(&progress.prefix)).map(|(_, value)| value.into_owned());
             let converted = self.call(self.state_bytes(), |instance, context, transaction| {
                 let entry = next.as_ref().map(|value| (value.key(), &**value));
                 instance.backfill(context, name, entry, transaction).map(|()| Bytes::new())

@@ -13,6 +13,7 @@ mod reader;
 pub(crate) mod repair;
 mod run;
 mod signed;
+mod spill;
 mod tables;
 #[cfg(test)]
 mod tests;

@@ -114,7 +114,7 @@ impl Run<'_> {
         let view = self.system.view(import_state(self.system, self.context.sequence));
         match inquiry {
             Inquiry::Inspect(inspection) => view.inspect(inspection, self.transaction.store()),
-            Inquiry::Gateways => Ok(self.system.gateways().flatten().copied().collect()),
+            Inquiry::Gateways => Ok(self.system.gateways().flat_map(|key| key.to_vec()).collect()),
             Inquiry::Sequence => Ok(self.context.sequence.to_be_bytes().to_vec().into()),
             inquiry => view.inquire(inquiry),
         }

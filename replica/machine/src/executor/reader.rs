@@ -10,7 +10,7 @@ use super::{Executor, bounded};
 use crate::machine::{Code, Context, Instance, StateMachine, Unavailable};
 use crate::openings::Kind;
 use crate::reads::{Recorder, Traced};
-use crate::store::Store;
+use crate::store::{ReadFault, Store, try_reading};
 use crate::system::MachineView;
 
 /// What queries need of the state. Any thread can read it while execution continues.
@@ -18,7 +18,7 @@ use crate::system::MachineView;
 pub struct QueryState {
     machine: Arc<dyn StateMachine>,
     /// The active code, or the reason why every query fails.
-    code: Result<Option<Code>, FailureCode>,
+    code: Result<Result<Option<Code>, FailureCode>, ReadFault>,
     context: Context,
     store: Store,
     /// The rest of the state of a user's machine.
@@ -40,7 +40,7 @@ impl QueryState {
     /// # Errors
     /// This replica cannot run the code now.
     pub fn reader(self) -> Result<StateReader, Unavailable> {
-        let instance = match self.code {
+        let instance = match self.code? {
             Ok(code) => Ok(self.machine.instantiate(code.as_ref())?),
             Err(reason) => Err(reason),
         };
@@ -57,11 +57,11 @@ impl QueryState {
 impl Executor {
     /// Captures the state at [`Executor::applied`] without copying it. Writes are slower until it is dropped.
     pub fn query_state(&self) -> QueryState {
-        let code = match self.system.active_code() {
+        let code = try_reading(|| match self.system.active_code() {
             _ if self.system.is_importing() => Err(FailureCode::Busy),
             None if self.machine.runs_code() => Err(FailureCode::NoCode),
             code => Ok(code),
-        };
+        });
         let view = self.machine.runs_code().then(|| Box::new(self.view()));
         let mut store = self.store.share();
         store.indexes = self.system.share_indexes();

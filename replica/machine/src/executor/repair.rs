@@ -82,8 +82,8 @@ impl Run<'_> {
 pub(crate) fn apply(repair: &Repair, transaction: &mut Transaction) -> Result<Bytes, Failure> {
     let count = match repair {
         Repair::Write(key, guard, value) => {
-            let current = transaction.store().get(key).map(|value| &**value);
-            if *guard != Guard::Always && *guard != Guard::expecting(current) {
+            let current = transaction.store().get(key);
+            if *guard != Guard::Always && *guard != Guard::expecting(current.as_deref().map(|value| &**value)) {
                 return Err(Failure::rejected(Guard::FAILED));
             }
             match value {

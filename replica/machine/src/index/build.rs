@@ -7,7 +7,7 @@ use lockstep_types::Failure;
 
 use super::catalog::{Index, State};
 use super::{Indexes, cannot_index, search_steps};
-use crate::store::Store;
+use crate::store::{Key, Store};
 
 /// The most records or entries in a batch.
 const BATCH_KEYS: usize = 1024;
@@ -49,7 +49,7 @@ impl Indexes {
             (index.state, result) = self.add_batch(index, last, records);
         } else {
             let start = index.start();
-            let entries: Vec<_> = self.tables.under(&start).take(BATCH_KEYS).map(|(_, it)| it.clone()).collect();
+            let entries: Vec<_> = self.tables.under(&start).take(BATCH_KEYS).map(|(_, it)| it.into_owned()).collect();
             entries.iter().for_each(|entry| self.remove(entry.key()));
             if entries.len() < BATCH_KEYS {
                 catalog.remove(position);
@@ -61,19 +61,19 @@ impl Indexes {
 
     fn add_batch(&mut self, index: &Index, last: Option<Bytes>, records: &Store) -> (State, Result<(), Refusal>) {
         let start = last.as_deref().map_or(Bound::Included(index.definition.prefix.as_bytes()), Bound::Excluded);
-        let covered = records.range(start, Bound::Unbounded).map_while(|(key, it)| Some((key, index.suffix(key)?, it)));
-        let (mut done, steps_max) = (last.as_deref(), self.steps + BATCH_STEPS);
-        for (count, (key, suffix, record)) in covered.enumerate() {
-            let paused = || State::Building(done.map(Bytes::copy_from_slice));
+        let (mut done, steps_max) = (last.as_deref().map(Key::from), self.steps + BATCH_STEPS);
+        for (count, (key, record)) in records.range(start, Bound::Unbounded).enumerate() {
+            let Some(suffix) = index.suffix(&key) else { break };
+            let paused = || State::Building(done.as_deref().map(Bytes::copy_from_slice));
             if count == BATCH_KEYS || self.steps >= steps_max {
                 return (paused(), Ok(()));
             }
-            self.steps += search_steps(index, record);
-            let head = index.head(record).map_err(|problem| cannot_index(index, &problem));
+            self.steps += search_steps(index, &record);
+            let head = index.head(&record).map_err(|problem| cannot_index(index, &problem));
             match head.and_then(|head| head.map(|head| self.admit(index, &head, suffix)).transpose()) {
                 Ok(Some((entry, head_bytes))) => self.add(&entry, head_bytes),
                 Ok(None) => {}
-                Err(failure) => return (paused(), Err((Bytes::copy_from_slice(key), failure))),
+                Err(failure) => return (paused(), Err((Bytes::copy_from_slice(&key), failure))),
             }
             done = Some(key);
         }

@@ -125,7 +125,7 @@ impl Indexes {
         let (mut changes, mut current) = (Changes::default(), None);
         for index in self.catalog.iter() {
             let Some(suffix) = index.suffix(key) else { continue };
-            let current = *current.get_or_insert_with(|| records.get(key).map(|value| &**value));
+            let current = current.get_or_insert_with(|| records.get(key)).as_deref().map(|value| &**value);
             self.steps += [current, value].into_iter().flatten().map(|it| search_steps(index, it)).sum::<u64>();
             // A build may not have reached a record that it will refuse.
             let old = current.and_then(|current| index.head(current).ok().flatten());

@@ -9,7 +9,7 @@ use lockstep_types::outbox::NAME_BYTES_MAX;
 use super::catalog::{Index, State};
 use super::json::Json;
 use super::{order, still_building, suffix_of};
-use crate::store::{Store, Value};
+use crate::store::{Key, Store, Stored};
 use crate::transaction::misuse;
 
 const SEARCH_BYTES_MAX: usize = 64 << 10;
@@ -23,8 +23,8 @@ const CANNOT_SEARCH: &str = "cannot search the index";
 /// A page of records.
 #[derive(Debug, Default)]
 pub struct Found<'a> {
-    /// The keys and values, in the order of the search.
-    pub records: Vec<(&'a [u8], &'a Value)>,
+    /// The records, in the order of the search.
+    pub records: Vec<Stored<'a>>,
     /// The cursor for the next page, unless this one is the last. It is the last entry in hexadecimal.
     pub cursor: Option<String>,
 }
@@ -78,8 +78,8 @@ impl Store {
         };
         // The entry after the page decides whether there is a cursor.
         match next {
-            Some(next) if is_reverse => self.note_entries(next, &end),
-            Some(next) => self.note_entries(&start, &[next, &[0]].concat()),
+            Some(next) if is_reverse => self.note_entries(&next, &end),
+            Some(next) => self.note_entries(&start, &[&*next, &[0]].concat()),
             None => self.note_entries(&start, &end),
         }
         Ok(found)
@@ -89,10 +89,10 @@ impl Store {
     fn page<'e>(
         &self,
         index: &Index,
-        entries: impl Iterator<Item = (&'e [u8], &'e Value)>,
+        entries: impl Iterator<Item = (Key<'e>, Stored<'e>)>,
         limit: usize,
-    ) -> (Found<'_>, Option<&'e [u8]>) {
-        let (mut found, mut bytes, mut last) = (Found::default(), 0, &[][..]);
+    ) -> (Found<'_>, Option<Key<'e>>) {
+        let (mut found, mut bytes, mut last) = (Found::default(), 0, Key::from(&[][..]));
         let (mut key, prefix_bytes) = (index.definition.prefix.clone().into_bytes(), index.definition.prefix.len());
         for (count, (entry, value)) in entries.enumerate() {
             if count == limit || bytes > PAGE_BYTES {
@@ -102,11 +102,11 @@ impl Store {
                 return (found, Some(entry));
             }
             key.truncate(prefix_bytes);
-            key.extend(suffix_of(entry, value).unwrap_or_default());
+            key.extend(suffix_of(&entry, &value).unwrap_or_default());
             self.note_key(&key);
             if let Some(record) = self.get(&key) {
-                found.records.push((record.key(), record));
                 bytes += key.len() + record.len();
+                found.records.push(record);
             }
             last = entry;
         }

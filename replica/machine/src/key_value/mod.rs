@@ -96,7 +96,7 @@ fn query(request: &[u8], store: &Store) -> Bytes {
     let reply = match KvRequest::decode(request) {
         Ok(KvRequest::Get { key }) => match store.get(key) {
             // A reply that owns the value would cost a second copy.
-            Some(stored) => return KvReply::encode_found(version(stored), &stored[VERSION_BYTES..]),
+            Some(stored) => return KvReply::encode_found(version(&stored), &stored[VERSION_BYTES..]),
             None => KvReply::Missing,
         },
         Ok(KvRequest::Scan(scan)) => scan::scan(&scan, store, &mut budget),
@@ -132,8 +132,8 @@ fn execute(request: KvRequest<&[u8]>, store: &mut Store, budget: &mut ReplyBudge
             false => KvReply::Missing,
         },
         KvRequest::CompareAndSet { key, expected, value } => match store.get(key) {
-            current if holds(&expected, current) => KvReply::Written { version: put(key, value, store) },
-            current => bounded(KvReply::Mismatch { current: current.map(versioned) }, budget),
+            current if holds(&expected, current.as_deref()) => KvReply::Written { version: put(key, value, store) },
+            current => bounded(KvReply::Mismatch { current: current.as_deref().map(versioned) }, budget),
         },
         KvRequest::Scan(scan) => scan::scan(&scan, store, budget),
         KvRequest::Transaction(transaction) => transaction::execute(&transaction, store, budget),
@@ -159,7 +159,7 @@ fn bounded(reply: KvReply, budget: &mut ReplyBudget) -> KvReply {
 }
 
 fn get(key: &[u8], store: &Store) -> KvReply {
-    store.get(key).map_or(KvReply::Missing, |stored| KvReply::Found(versioned(stored)))
+    store.get(key).map_or(KvReply::Missing, |stored| KvReply::Found(versioned(&stored)))
 }
 
 /// Writes a key and returns its new version.

@@ -21,19 +21,19 @@ pub(super) fn scan(scan: &Scan<&[u8]>, store: &Store, budget: &mut ReplyBudget) 
     let mut bytes = 0;
     for (key, stored) in store.range(Bound::Included(scan.start), end) {
         let found = if scan.keys_only {
-            Versioned { value: Bytes::new(), version: version(stored) }
+            Versioned { value: Bytes::new(), version: version(&stored) }
         } else {
-            versioned(stored)
+            versioned(&stored)
         };
         let entry = ENTRY_BYTES + key.len() + found.value.len();
         let full = page.entries.len() >= scan.limit as usize
             || (bytes + entry > REPLY_ENTRIES_BYTES_MAX && !page.entries.is_empty());
         if full || !budget.take(entry) {
-            page.next = Some(Bytes::copy_from_slice(key));
+            page.next = Some(Bytes::copy_from_slice(&key));
             break;
         }
         bytes += entry;
-        page.entries.push(Entry { key: Bytes::copy_from_slice(key), found });
+        page.entries.push(Entry { key: Bytes::copy_from_slice(&key), found });
     }
     match page.entries.is_empty() && page.next.is_some() {
         true => KvReply::Omitted,

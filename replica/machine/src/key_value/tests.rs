@@ -141,7 +141,7 @@ fn query_reads_and_never_writes() {
 }
 
 fn versioned_at(store: &Store, key: &'static str) -> Option<Versioned> {
-    store.get(key.as_bytes()).map(super::versioned)
+    store.get(key.as_bytes()).as_deref().map(super::versioned)
 }
 
 fn entry(key: &'static str, value: &'static str, version: u64) -> Entry {

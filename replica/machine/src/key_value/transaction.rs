@@ -32,7 +32,7 @@ pub(super) fn query(transaction: &Transaction<&[u8]>, store: &Store, budget: &mu
         Err(refusal) => return refusal,
     };
     let get = |operation: &KvOperation<&[u8]>| match operation {
-        KvOperation::Get { key } => Some(OperationReply::Get { found: store.get(key).map(versioned) }),
+        KvOperation::Get { key } => Some(OperationReply::Get { found: store.get(key).as_deref().map(versioned) }),
         KvOperation::Put { .. } | KvOperation::Delete { .. } => None,
     };
     KvReply::Transaction(TransactionReply { held, replies: operations.iter().filter_map(get).collect() })
@@ -44,7 +44,7 @@ fn branch<'a, 'b>(
     store: &Store,
     budget: &mut ReplyBudget,
 ) -> Result<Branch<'a, 'b>, KvReply> {
-    let held = transaction.compares.iter().all(|compare| holds(&compare.expected, store.get(compare.key)));
+    let held = transaction.compares.iter().all(|compare| holds(&compare.expected, store.get(compare.key).as_deref()));
     let operations = if held { &transaction.then } else { &transaction.otherwise };
     let bytes = bytes_read(operations, store);
     if bytes > REPLY_ENTRIES_BYTES_MAX {
@@ -80,7 +80,7 @@ fn bytes_read(operations: &[KvOperation<&[u8]>], store: &Store) -> usize {
 fn run_operation(operation: &KvOperation<&[u8]>, store: &mut Store) -> OperationReply {
     match operation {
         KvOperation::Put { key, value } => OperationReply::Put { version: put(key, value, store) },
-        KvOperation::Get { key } => OperationReply::Get { found: store.get(key).map(versioned) },
+        KvOperation::Get { key } => OperationReply::Get { found: store.get(key).as_deref().map(versioned) },
         KvOperation::Delete { key } => OperationReply::Delete { deleted: store.delete(key) },
     }
 }

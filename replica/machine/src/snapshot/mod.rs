@@ -21,6 +21,7 @@
 //!
 //! Chunk boundaries are content-defined (see `chunker`), so consecutive snapshots of a large store share most chunks.
 
+mod base;
 mod chunker;
 mod error;
 mod head;
@@ -28,12 +29,14 @@ mod restore;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use lockstep_types::codec::Writer;
 use lockstep_types::{Digest, Height, SessionId};
 
+pub use base::Rebase;
 use chunker::Chunker;
 pub use chunker::{CHUNK_BYTES_MAX, ChunkSizes};
 pub use error::{Fault, RestoreError};
@@ -42,7 +45,7 @@ pub use restore::Restoring;
 
 use crate::executor::REPLY_BYTES_MAX;
 use crate::sessions::{Answer, Session, Sessions};
-use crate::store::{FrozenStore, Store};
+use crate::store::{FrozenStore, Scan, Store, Stored, Value};
 
 /// The newest version of the chunk format.
 const FORMAT: u16 = 6;
@@ -101,7 +104,7 @@ impl Frozen {
 
     /// Returns the chunks of the snapshot, which are encoded lazily. There is always at least the head chunk.
     pub fn chunks(&self, sizes: ChunkSizes) -> Chunks {
-        Chunks { frozen: self.clone(), cursor: Cursor::Head, sizes }
+        Chunks { frozen: self.clone(), cursor: Cursor::Head, scan: None, sizes }
     }
 }
 
@@ -113,6 +116,8 @@ impl Frozen {
 pub struct Chunks {
     frozen: Frozen,
     cursor: Cursor,
+    /// In a store that has spilled, the entries after that of the cursor. A new search would read every layer again.
+    scan: Option<Box<Scan>>,
     sizes: ChunkSizes,
 }
 
@@ -125,10 +130,10 @@ enum Cursor {
         session: SessionId,
         record: usize,
     },
-    /// In the entries of this kind, after this key or at the first key.
+    /// In the entries of this kind, at this one or at the first.
     Entries {
         kind: u8,
-        after: Option<Vec<u8>>,
+        next: Option<Value>,
     },
     End,
 }
@@ -141,7 +146,7 @@ impl Iterator for Chunks {
             let chunk = match self.cursor.clone() {
                 Cursor::Head => self.head(),
                 Cursor::Sessions { session, record } => self.sessions(session, record),
-                Cursor::Entries { kind, after } => self.entries(kind, after),
+                Cursor::Entries { kind, next } => self.entries(kind, next),
                 Cursor::End => return None,
             };
             // A section without records consists of its kind alone, and is skipped.
@@ -177,35 +182,46 @@ impl Chunks {
             }
             chunker.end_entry(&session_name(id));
         }
-        self.cursor = Cursor::Entries { kind: STORE, after: None };
+        self.cursor = Cursor::Entries { kind: STORE, next: None };
         out.finish()
     }
 
-    fn entries(&mut self, kind: u8, after: Option<Vec<u8>>) -> Vec<u8> {
-        let (store, next) = match kind {
-            STORE => (&self.frozen.store, Cursor::Entries { kind: SYSTEM, after: None }),
+    fn entries(&mut self, kind: u8, first: Option<Value>) -> Vec<u8> {
+        let (store, section) = match kind {
+            STORE => (&self.frozen.store, Cursor::Entries { kind: SYSTEM, next: None }),
             _ => (&self.frozen.system, Cursor::End),
         };
         let expected = store.encoded_bytes().min((self.sizes.cut + self.sizes.cut / 4) as u64);
         let mut out = Writer::with_capacity(1 + expected as usize);
         out.u8(kind);
-        let mut chunker = Chunker::new(self.sizes);
-        let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut last = None;
-        for (key, value) in store.range(start, Bound::Unbounded) {
-            let bytes = value.record().len();
-            if chunker.is_full(bytes) {
-                self.cursor = Cursor::Entries { kind, after: last.map(<[u8]>::to_vec) };
-                return out.finish();
-            }
-            chunker.add(bytes);
-            out.raw(value.record());
-            chunker.end_entry(key);
-            last = Some(key);
+        if first.is_none() {
+            self.scan = store.scan();
         }
-        self.cursor = next;
+        let next = match &mut self.scan {
+            Some(scan) => fill(&mut out, self.sizes, first.into_iter().chain(scan).map(Cow::Owned)),
+            None => {
+                let start = first.as_ref().map_or(Bound::Unbounded, |first| Bound::Included(first.key()));
+                fill(&mut out, self.sizes, store.range(start, Bound::Unbounded).map(|(_, entry)| entry))
+            }
+        };
+        self.cursor = if next.is_some() { Cursor::Entries { kind, next } } else { section };
         out.finish()
     }
+}
+
+/// Writes the entries that fit into a chunk, and returns the first one that does not.
+fn fill<'a>(out: &mut Writer, sizes: ChunkSizes, entries: impl Iterator<Item = Stored<'a>>) -> Option<Value> {
+    let mut chunker = Chunker::new(sizes);
+    for entry in entries {
+        let bytes = entry.record().len();
+        if chunker.is_full(bytes) {
+            return Some(entry.into_owned());
+        }
+        chunker.add(bytes);
+        out.raw(entry.record());
+        chunker.end_entry(entry.key());
+    }
+    None
 }
 
 /// Returns the size of a session's record. Record 0 is the session itself, and the others are its answers.

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lockstep_types::codec::Reader;
 use lockstep_types::limits::SESSION_WINDOW;
-use lockstep_types::{Failure, Genesis, Height, SessionId, planted};
+use lockstep_types::quota::ENTRY_OVERHEAD;
+use lockstep_types::{Digest, Failure, Genesis, Height, SessionId, planted};
 
+use super::base::Bases;
 use super::chunker::{CHUNK_BYTES_MAX, ChunkSizes, Chunker};
 use super::error::{Fault, RestoreError};
 use super::{CANCELLED, COUNT_MAX, FAILED, HEAD, Head, Origin, REPLIED, SESSIONS, STORE, SYSTEM, session_name};
 use crate::executor::{Executor, REPLY_BYTES_MAX};
 use crate::machine::{MachineError, StateMachine, by_name};
 use crate::sessions::{Answer, Position, Reply, Session, Sessions};
-use crate::store::{Store, Value};
+use crate::store::{Store, Value, Volume};
 use crate::system::{Registers, System};
 
 /// A restore in progress. It takes the chunks of one snapshot in order and does not retain them. After one error, every
@@ -36,7 +38,14 @@ pub struct Restoring {
     partial: Option<Partial>,
     store: Store,
     system: System,
+    /// The number of entries so far in those two.
+    keys: u64,
+    system_keys: u64,
     last_key: Option<Vec<u8>>,
+    /// Until the head has arrived: the place of the chunks, and the memory that their contents would leave of the limit.
+    spill: Option<(Arc<Volume>, Option<u64>)>,
+    /// Set if the entries stay in their chunks.
+    bases: Option<Bases>,
 }
 
 #[derive(Debug)]
@@ -71,8 +80,19 @@ impl Restoring {
             last_session: SessionId::default(),
             partial: None,
             store: Store::default(),
+            keys: 0,
+            system_keys: 0,
             last_key: None,
+            spill: None,
+            bases: None,
         }
+    }
+
+    /// Leaves the entries in their chunks if they would take more than `resident_bytes` of memory. Those chunks have
+    /// `snapshot_bytes` in total, and must be on the volume before the restore finishes.
+    #[must_use]
+    pub fn spilling(self, volume: &Arc<Volume>, resident_bytes: u64, snapshot_bytes: u64) -> Self {
+        Restoring { spill: Some((Arc::clone(volume), resident_bytes.checked_sub(snapshot_bytes))), ..self }
     }
 
     /// Adds the next chunk.
@@ -83,11 +103,14 @@ impl Restoring {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        self.read_chunk(chunk).map_err(|fault| {
+        self.read_chunk(&chunk).map_err(|fault| {
             let error = RestoreError { chunk: self.chunks, fault };
             self.error = Some(error.clone());
             error
         })?;
+        if let Some(bases) = &mut self.bases {
+            bases.add(Digest::of(&chunk), &chunk);
+        }
         self.chunks += 1;
         Ok(())
     }
@@ -96,7 +119,7 @@ impl Restoring {
     ///
     /// # Errors
     /// Chunks are missing, or one was rejected.
-    pub fn finish(self) -> Result<Executor, RestoreError> {
+    pub fn finish(mut self) -> Result<Executor, RestoreError> {
         if let Some(error) = self.error {
             return Err(error);
         }
@@ -105,20 +128,23 @@ impl Restoring {
             fault: Fault::Missing { what, found, expected },
         };
         let head = self.head.ok_or_else(|| missing("heads", 0, 1))?;
-        let [sessions, keys] = [self.sessions.len() as u64, self.store.len() as u64];
+        let [sessions, keys] = [self.sessions.len() as u64, self.keys];
         if sessions != head.sessions {
             return Err(missing("sessions", sessions, head.sessions));
         }
         if keys != head.keys {
             return Err(missing("keys", keys, head.keys));
         }
-        if self.system.store.len() as u64 != head.system_keys {
-            return Err(missing("system keys", self.system.store.len() as u64, head.system_keys));
+        if self.system_keys != head.system_keys {
+            return Err(missing("system keys", self.system_keys, head.system_keys));
+        }
+        if let Some(bases) = self.bases {
+            [self.store, self.system.store] = bases.into_stores();
         }
         Ok(Executor::from_parts(self.machine, head, self.sessions, self.store, self.system))
     }
 
-    fn read_chunk(&mut self, chunk: Bytes) -> Result<(), Fault> {
+    fn read_chunk(&mut self, chunk: &Bytes) -> Result<(), Fault> {
         if chunk.len() > CHUNK_BYTES_MAX {
             return Err(Fault::TooLarge { bytes: chunk.len() });
         }
@@ -134,6 +160,9 @@ impl Restoring {
                 if planted!("quota-not-restored") {
                     self.system.registers.quota.explicit = None;
                 }
+                let overhead = (head.keys + head.system_keys).saturating_mul(ENTRY_OVERHEAD - Value::RECORD_OVERHEAD);
+                let spill = self.spill.take().filter(|(_, left)| left.is_none_or(|left| left < overhead));
+                self.bases = spill.map(|(volume, _)| Bases::new(&volume));
                 self.head = Some(head);
                 self.kind = HEAD;
                 return Ok(());
@@ -220,12 +249,15 @@ impl Restoring {
         rest: &[u8],
         expected: u64,
     ) -> Result<&'a [u8], Fault> {
-        if self.store.len() as u64 == expected {
+        if self.keys == expected {
             return Err(Fault::More { what: "keys", expected });
         }
         let (key, entry) = self.entry(reader, rest, Store::VALUE_BYTES_MAX)?;
         self.machine.check(key, &entry).map_err(|reason| Fault::Entry { reason })?;
-        self.store.restore(entry);
+        self.keys += 1;
+        if self.bases.is_none() {
+            self.store.restore(entry);
+        }
         Ok(key)
     }
 
@@ -236,11 +268,15 @@ impl Restoring {
         rest: &[u8],
         expected: u64,
     ) -> Result<&'a [u8], Fault> {
-        if self.system.store.len() as u64 == expected {
+        if self.system_keys == expected {
             return Err(Fault::More { what: "system keys", expected });
         }
         let (key, entry) = self.entry(reader, rest, CHUNK_BYTES_MAX)?;
-        self.system.restore(entry).map_err(|reason| Fault::Entry { reason })?;
+        self.system.admit(key, &entry.to_bytes()).map_err(|reason| Fault::Entry { reason })?;
+        self.system_keys += 1;
+        if self.bases.is_none() {
+            self.system.store.restore(entry);
+        }
         Ok(key)
     }
 

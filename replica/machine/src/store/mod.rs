@@ -1,9 +1,37 @@
 //! The ordered map that holds a state machine's state, and the write set of a block.
+//!
+//! A store is a tree in memory until it *spills*. It then becomes a log-structured merge tree: the tree keeps only the
+//! recent writes, older ones lie in sorted *runs* on the disk, and the bottom layer is the newest snapshot. Nothing that
+//! a machine can observe depends on the layers, so each replica arranges its own.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `entries`, `tree` | The map, and its part in memory |
+//! | `layers`, `compaction` | The parts below that, and how they are replaced |
+//! | `table` | The form of a layer on the disk |
+//! | `merge`, `gaps` | Scans over several layers |
+//! | `volume`, `cache` | The files, and reads that fail |
+//!
+//! An embedded database would be a second copy beside the snapshots, which must be loaded after each transfer and
+//! compacted on its own. Here, the snapshot that the log needs anyway is the only compaction of the whole state. The
+//! libraries also fall short in detecting corruption: redb does not verify its reads, and lsm-tree accepts a block of
+//! another table and cannot run on the simulator's disk.
 
+mod cache;
+mod compaction;
+mod entries;
+mod gaps;
+mod layers;
+mod merge;
+#[cfg(test)]
+mod spill_tests;
+mod table;
 mod tree;
 mod value;
+mod volume;
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::codec::{ByteString, Reader};
@@ -11,9 +39,17 @@ use lockstep_types::kv::KEY_BYTES_MAX;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 
-use tree::{PREFETCH_BATCH, Place, Tree};
-pub use value::Value;
+pub use compaction::{Compacted, Compaction};
+use entries::Entries;
+pub(crate) use entries::Scan;
+pub(crate) use layers::Target;
+pub use layers::{COMPACTION_LEVELS, Replacement, Retired};
+use table::Table;
+pub(crate) use table::TableBuilder;
+use tree::PREFETCH_BATCH;
+pub use value::{Key, Stored, Value};
 use value::{append_bytes, append_with};
+pub use volume::{FileId, Files, ReadFault, Volume, VolumeNews, VolumeSizes, try_reading};
 
 use crate::index::Indexes;
 use crate::reads::Recorder;
@@ -26,7 +62,7 @@ use crate::reads::Recorder;
 /// Keys and values own their memory, and are limited to [`Store::KEY_BYTES_MAX`] and [`Store::VALUE_BYTES_MAX`].
 #[derive(Clone, Debug, Default)]
 pub struct Store {
-    entries: Tree,
+    entries: Entries,
     /// The writes since [`Store::begin`]. A put is encoded as 1, key, value and a delete as 2, key, with the byte
     /// strings of [`lockstep_types::codec`]. One reusable buffer hashes several times faster than thousands of small
     /// writes would.
@@ -41,7 +77,7 @@ pub struct Store {
 
 /// The entries of a [`Store`] at one moment. A clone takes constant time.
 #[derive(Clone, Debug, Default)]
-pub struct FrozenStore(Tree);
+pub struct FrozenStore(Entries);
 
 impl FrozenStore {
     /// Returns the number of keys.
@@ -55,8 +91,9 @@ impl FrozenStore {
     }
 
     /// Returns the value of `key`.
-    pub fn get(&self, key: &[u8]) -> Option<&Value> {
-        self.0.find(key).1
+    #[inline]
+    pub fn get(&self, key: &[u8]) -> Option<Stored<'_>> {
+        self.0.get(key)
     }
 
     /// Iterates over the entries from `start` to `end` in key order.
@@ -64,8 +101,18 @@ impl FrozenStore {
         &'a self,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Value)> + use<'a> {
-        self.0.range(start, end).map(|entry| (entry.key(), entry))
+    ) -> impl Iterator<Item = (Key<'a>, Stored<'a>)> + use<'a> {
+        self.0.range(start, end).map(Key::with)
+    }
+
+    /// Returns an iterator over all entries that does not borrow the store, if it has spilled.
+    pub(crate) fn scan(&self) -> Option<Box<Scan>> {
+        self.0.scan(Vec::new(), None, false)
+    }
+
+    /// Returns the layers that a snapshot of these entries replaces, if the store has spilled.
+    pub(crate) fn target_of_base(&self) -> Option<(&Arc<Volume>, Target)> {
+        self.0.layers().map(|layers| (&layers.volume, layers.target_of_base()))
     }
 }
 
@@ -105,25 +152,24 @@ impl Store {
 
     #[inline]
     fn write<R>(&mut self, key: &[u8], write: impl FnOnce(Option<&Value>, &mut Vec<u8>) -> R) -> R {
-        let (offset, (place, current)) = (self.writes.len(), self.entries.find(key));
-        self.writes.push(PUT);
-        append_bytes(&mut self.writes, key);
-        let result = append_with(&mut self.writes, |out| write(current, out));
-        self.undo.push((offset, self.entries.set(&place, Value::from_record(&self.writes[offset + 1..]))));
-        result
+        let (offset, mut result) = (self.writes.len(), None);
+        let replaced = self.entries.update(key, |current| {
+            self.writes.push(PUT);
+            append_bytes(&mut self.writes, key);
+            result = Some(append_with(&mut self.writes, |out| write(current, out)));
+            Value::from_record(&self.writes[offset + 1..])
+        });
+        self.undo.push((offset, replaced));
+        result.expect("an update calls its function")
     }
 
     /// Removes `key` and returns whether it existed. Removing a missing key does not count as a write.
     pub fn delete(&mut self, key: &[u8]) -> bool {
-        let Some(removed) = self.entries.remove(&self.place(key)) else { return false };
+        let Some(removed) = self.entries.remove(key) else { return false };
         self.undo.push((self.writes.len(), Some(removed)));
         self.writes.push(DELETE);
         append_bytes(&mut self.writes, key);
         true
-    }
-
-    fn place(&self, key: &[u8]) -> Place {
-        self.entries.find(key).0
     }
 
     /// Makes the writes so far final.
@@ -135,10 +181,9 @@ impl Store {
     pub(crate) fn roll_back(&mut self) {
         while let Some((offset, replaced)) = self.undo.pop() {
             let key = Reader::new(&self.writes[offset + 1..]).bytes("key").expect("a write starts with its key");
-            let place = self.place(key);
             match replaced {
-                Some(value) => self.entries.set(&place, value),
-                None => self.entries.remove(&place),
+                Some(value) => self.entries.update(key, |_| value),
+                None => self.entries.remove(key),
             };
             self.writes.truncate(offset);
         }
@@ -159,12 +204,13 @@ impl Store {
     }
 
     /// Returns the value of `key`.
-    pub fn get(&self, key: &[u8]) -> Option<&Value> {
-        self.entries.find(key).1
+    #[inline]
+    pub fn get(&self, key: &[u8]) -> Option<Stored<'_>> {
+        self.entries.get(key)
     }
 
     /// Iterates over all entries in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Value)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Key<'_>, Stored<'_>)> {
         self.range(Bound::Unbounded, Bound::Unbounded)
     }
 
@@ -173,13 +219,16 @@ impl Store {
         &'a self,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Value)> + use<'a> {
-        self.entries.range(start, end).map(|entry| (entry.key(), entry))
+    ) -> impl Iterator<Item = (Key<'a>, Stored<'a>)> + use<'a> {
+        self.entries.range(start, end).map(Key::with)
     }
 
     /// Iterates over the entries whose keys start with `prefix`, in key order.
-    pub(crate) fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Value)> {
-        self.range(Bound::Included(prefix), Bound::Unbounded).take_while(move |(key, _)| key.starts_with(prefix))
+    pub(crate) fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (Key<'a>, Stored<'a>)> {
+        // In memory, the end would cost a second search. On the disk, it spares the tables and tombstones beyond it.
+        let end = self.has_spilled().then(|| end_of_prefix(prefix)).flatten();
+        let entries = self.range(Bound::Included(prefix), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+        entries.take_while(move |(key, _)| key.starts_with(prefix))
     }
 
     /// Iterates over the entries below `end` and down to `start`, from the highest key.
@@ -187,8 +236,8 @@ impl Store {
         &'a self,
         start: &'a [u8],
         end: Option<&[u8]>,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Value)> + use<'a> {
-        self.entries.below(end).map(|entry| (entry.key(), entry)).take_while(move |(key, _)| *key >= start)
+    ) -> impl Iterator<Item = (Key<'a>, Stored<'a>)> + use<'a> {
+        self.entries.range_back(start, end).map(Key::with).take_while(move |(key, _)| **key >= *start)
     }
 
     /// Returns the number of keys.
@@ -225,7 +274,7 @@ impl Store {
 
     /// Inserts an entry from a snapshot, without recording a write. Its key must be greater than all others.
     pub(crate) fn restore(&mut self, entry: Value) {
-        self.entries.set(&self.entries.end(), entry);
+        self.entries.push(entry);
     }
 
     /// Clears the write set at the start of a block.
@@ -246,6 +295,50 @@ impl Store {
         let mut writes = Reader::new(&*self.writes);
         std::iter::from_fn(move || next_write(&mut writes)).map(|(key, _)| key)
     }
+}
+
+// See `executor::spill` for these.
+impl Store {
+    pub(crate) fn on_base(volume: &Arc<Volume>, base: Table) -> Self {
+        Store { entries: Entries::on_base(volume, base), ..Store::default() }
+    }
+
+    #[inline]
+    pub(crate) fn has_spilled(&self) -> bool {
+        self.entries.layers().is_some()
+    }
+
+    pub(crate) fn recent_bytes(&self) -> u64 {
+        self.entries.recent_bytes()
+    }
+
+    pub(crate) fn seal(&mut self, volume: &Arc<Volume>) {
+        self.entries.seal(volume);
+    }
+
+    pub(crate) fn compaction(&self, level: usize) -> Option<Box<Compaction>> {
+        Compaction::due(self.entries.layers()?, level)
+    }
+
+    pub(crate) fn awaits(&self, compaction: &Compaction) -> bool {
+        self.entries.layers().is_some_and(|layers| layers.has(&compaction.target))
+    }
+
+    pub(crate) fn replace_layers(&mut self, replacement: &Replacement, retired: &mut Retired) {
+        if let Some(layers) = self.entries.layers_mut().filter(|layers| layers.has(&replacement.target)) {
+            layers.replace(replacement, retired);
+        }
+    }
+
+    pub(crate) fn reads_from(&self, file: FileId) -> bool {
+        self.entries.layers().is_some_and(|layers| layers.reads_from(file))
+    }
+}
+
+/// Returns the lowest key above all that start with `prefix`, if there is one.
+fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
 /// The capacity that the write set keeps between blocks. A migration can grow it to many times that.
@@ -350,8 +443,8 @@ mod tests {
         for key in [&b"b"[..], b"", b"ab", b"a"] {
             store.put(key, key);
         }
-        let keys: Vec<&[u8]> = store.iter().map(|(key, _)| key).collect();
-        assert_eq!((keys, store.len()), (vec![&b""[..], b"a", b"ab", b"b"], 4));
+        assert_eq!(Vec::from_iter(store.iter().map(|(key, _)| key)), [&b""[..], b"a", b"ab", b"b"]);
+        assert_eq!(store.len(), 4);
     }
 
     #[test]
@@ -360,7 +453,8 @@ mod tests {
         for number in 0..1000u32 {
             store.put(&number.to_be_bytes(), &[0]);
         }
-        let before: Vec<(Vec<u8>, Value)> = store.iter().map(|(key, value)| (key.to_vec(), value.clone())).collect();
+        let before: Vec<(Vec<u8>, Value)> =
+            store.iter().map(|(key, value)| (key.to_vec(), value.into_owned())).collect();
         let mut clone = store.clone();
         for number in 0..1000u32 {
             match number % 3 {
@@ -369,9 +463,9 @@ mod tests {
                 _ => store.put(&(number + 5000).to_be_bytes(), &[2]),
             }
         }
-        assert!(clone.iter().eq(before.iter().map(|(key, value)| (&**key, value))));
+        assert!(clone.iter().map(|(key, value)| (key.to_vec(), value.into_owned())).eq(before));
         clone.put(&2u32.to_be_bytes(), &[3]);
-        assert_eq!(store.get(&2u32.to_be_bytes()).unwrap(), &[0]);
+        assert_eq!(*store.get(&2u32.to_be_bytes()).unwrap(), [0]);
     }
 
     #[test]

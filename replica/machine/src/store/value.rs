@@ -1,5 +1,6 @@
 //! A stored value, which shares one allocation with its key.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::ops::Deref;
 
@@ -8,6 +9,8 @@ use triomphe::ThinArc;
 
 /// The size of the length in front of a key or a value.
 const LENGTH_BYTES: usize = size_of::<u32>();
+/// The length of the value in a *tombstone*, which is the record of a deleted key.
+const DELETED: [u8; LENGTH_BYTES] = u32::MAX.to_le_bytes();
 /// The size up to which copying is cheaper than sharing, which also needs an allocation.
 const COPIED_BYTES_MAX: usize = 1024;
 /// The size of a CPU cache line.
@@ -38,6 +41,15 @@ impl Value {
         Value::from_record(&record)
     }
 
+    pub(super) fn tombstone(key: &[u8]) -> Self {
+        Value::from_record(&[&(key.len() as u32).to_le_bytes(), key, &DELETED].concat())
+    }
+
+    #[inline]
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.record()[LENGTH_BYTES + self.key_bytes()..].starts_with(&DELETED)
+    }
+
     /// Returns the bytes in a form that outlives the store.
     pub fn to_bytes(&self) -> Bytes {
         self.slice_ref(self)
@@ -59,9 +71,10 @@ impl Value {
         &self.0.slice
     }
 
+    /// Returns the key under which the value is stored.
     #[inline]
-    pub(crate) fn key(&self) -> &[u8] {
-        &self.record()[LENGTH_BYTES..][..self.key_bytes()]
+    pub fn key(&self) -> &[u8] {
+        record_key(self.record())
     }
 
     /// Reads only the pointer, which lies in a node.
@@ -85,7 +98,7 @@ impl Value {
 
     #[inline]
     fn key_bytes(&self) -> usize {
-        u32::from_le_bytes(*self.record().first_chunk().expect("a record starts with a length")) as usize
+        length(self.record())
     }
 }
 
@@ -116,6 +129,109 @@ impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "b\"{}\"", self.escape_ascii())
     }
+}
+
+/// A value that has been read from a store. It is borrowed unless it comes from the disk.
+pub type Stored<'a> = Cow<'a, Value>;
+
+/// A key that has been read from a store, or its end. It dereferences to its bytes.
+#[derive(Clone)]
+pub struct Key<'a>(KeySource<'a>);
+
+#[derive(Clone)]
+enum KeySource<'a> {
+    Borrowed(&'a [u8]),
+    /// An entry, and the bytes of its key that are skipped.
+    Owned(Value, usize),
+}
+
+impl<'a> Key<'a> {
+    /// Returns an entry as its key and its value.
+    #[inline]
+    pub(super) fn with(entry: Stored<'a>) -> (Self, Stored<'a>) {
+        let source = match &entry {
+            Cow::Borrowed(entry) => KeySource::Borrowed(entry.key()),
+            Cow::Owned(entry) => KeySource::Owned(entry.clone(), 0),
+        };
+        (Key(source), entry)
+    }
+
+    /// Returns the key without its first bytes, of which it must have enough.
+    #[inline]
+    #[must_use]
+    pub fn skip(self, bytes: usize) -> Self {
+        Key(match self.0 {
+            KeySource::Borrowed(key) => KeySource::Borrowed(&key[bytes..]),
+            KeySource::Owned(entry, skipped) => KeySource::Owned(entry, skipped + bytes),
+        })
+    }
+
+    /// Returns the key without a prefix, if it has that.
+    #[inline]
+    pub fn without(self, prefix: &[u8]) -> Option<Self> {
+        self.starts_with(prefix).then(|| self.skip(prefix.len()))
+    }
+}
+
+impl<'a> From<&'a [u8]> for Key<'a> {
+    #[inline]
+    fn from(key: &'a [u8]) -> Self {
+        Key(KeySource::Borrowed(key))
+    }
+}
+
+impl Deref for Key<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match &self.0 {
+            KeySource::Borrowed(key) => key,
+            KeySource::Owned(entry, skipped) => &entry.key()[*skipped..],
+        }
+    }
+}
+
+impl AsRef<[u8]> for Key<'_> {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl<T: AsRef<[u8]> + ?Sized> PartialEq<T> for Key<'_> {
+    fn eq(&self, other: &T) -> bool {
+        **self == *other.as_ref()
+    }
+}
+
+impl fmt::Debug for Key<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "b\"{}\"", self.escape_ascii())
+    }
+}
+
+/// Returns the lowest key above this one.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+#[inline]
+pub(super) fn record_key(record: &[u8]) -> &[u8] {
+    &record[LENGTH_BYTES..][..length(record)]
+}
+
+/// Splits a well-formed sequence of records and tombstones.
+pub(super) fn records(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let key_end = LENGTH_BYTES + (!rest.is_empty()).then(|| length(rest))?;
+        let value_bytes = if rest[key_end..].starts_with(&DELETED) { 0 } else { length(&rest[key_end..]) };
+        rest.split_off(..key_end + LENGTH_BYTES + value_bytes)
+    })
+}
+
+#[inline]
+fn length(bytes: &[u8]) -> usize {
+    u32::from_le_bytes(*bytes.first_chunk().expect("a byte string starts with its length")) as usize
 }
 
 /// Appends a byte string in the encoding of [`lockstep_types::codec`].

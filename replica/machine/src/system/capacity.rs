@@ -19,7 +19,7 @@ impl System {
 
     /// Returns a member's last report and its sequence number.
     pub fn capacity_report(&self, replica: ReplicaId) -> Option<(u64, Capacity)> {
-        decode_report(self.store.get(&key(REPORTS, &[replica.as_bytes()]))?)
+        decode_report(&self.store.get(&key(REPORTS, &[replica.as_bytes()]))?)
     }
 
     /// Stores a member's report, unless it has a later one. Returns false if the replica is not a member.

@@ -6,6 +6,7 @@ use lockstep_proof::PublicKey;
 use lockstep_types::FailureCode;
 
 use super::{System, key, split_number};
+use crate::store::Key;
 
 pub(super) const KEYS: u8 = b'a';
 pub(super) const COUNTERS: u8 = b'b';
@@ -57,7 +58,7 @@ impl System {
         self.store.get(&key(GATEWAYS, &[&client.0])).is_some()
     }
 
-    pub fn gateways(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn gateways(&self) -> impl Iterator<Item = Key<'_>> {
         self.under(&[GATEWAYS]).map(|(client, _)| client)
     }
 
@@ -70,7 +71,7 @@ impl System {
     }
 
     fn counters(&self) -> (u64, u32) {
-        self.store.get(&[COUNTERS]).and_then(|value| decode_counters(value)).unwrap_or_default()
+        self.store.get(&[COUNTERS]).and_then(|value| decode_counters(&value)).unwrap_or_default()
     }
 
     fn set_counters(&mut self, sequence: u64, last_key: u32) {

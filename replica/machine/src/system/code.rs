@@ -4,6 +4,7 @@
 //! meaning of the log does not depend on the version of a compiler.
 
 use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use lockstep_types::{
@@ -14,13 +15,16 @@ use super::idempotency::is_result;
 use super::{System, key};
 use crate::machine::Code;
 use crate::openings::Openings;
-use crate::store::{FrozenStore, Value};
+use crate::store::{FrozenStore, Key, Stored};
 
 pub(super) const CHUNKS: u8 = b'c';
 pub(super) const DESCRIPTION: u8 = b'g';
 
 /// The bytes of a failed migration's detail that are kept for status reports.
 const FAILURE_DETAIL_BYTES: usize = 1024;
+
+/// The active code of a store that has spilled, which each block needs. Its id fixes its contents, so clones share it.
+pub(super) type Loaded = Arc<Mutex<Option<Code>>>;
 
 impl System {
     /// Returns the code with this id, if the service holds all of it.
@@ -30,7 +34,15 @@ impl System {
 
     pub fn active_code(&self) -> Option<Code> {
         let deployment = &self.registers.deployment;
-        self.code(deployment.active?.id, deployment.limits)
+        let (id, limits) = (deployment.active?.id, deployment.limits);
+        if !self.store.has_spilled() || self.is_importing() {
+            return self.code(id, limits);
+        }
+        let mut loaded = self.loaded_code.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.as_ref().is_none_or(|code| code.id != id) {
+            *loaded = self.code(id, limits);
+        }
+        loaded.clone().map(|code| Code { limits, ..code })
     }
 
     /// Stores a chunk. The first chunk of an upload replaces the staged code.
@@ -132,7 +144,7 @@ pub(super) fn check(key: &[u8]) -> Result<(), &'static str> {
     if key.len() == size_of::<CodeId>() + size_of::<u32>() { Ok(()) } else { Err("malformed chunk of code") }
 }
 
-fn chunks(store: &FrozenStore, id: CodeId) -> impl Iterator<Item = (&[u8], &Value)> {
+fn chunks(store: &FrozenStore, id: CodeId) -> impl Iterator<Item = (Key<'_>, Stored<'_>)> {
     store.range(Bound::Included(&chunk_key(id, 0)), Bound::Included(&chunk_key(id, u32::MAX)))
 }
 

@@ -32,9 +32,9 @@ impl System {
     /// Drops the oldest events until the history fits its limit.
     pub fn compact_events(&mut self) {
         while self.totals.event_bytes > self.retention.event_bytes
-            && let Some((sequence, value)) = self.first(EVENTS)
+            && let Some((sequence, value)) = self.first::<EVENTS>()
         {
-            let (oldest, bytes) = (key(EVENTS, &[sequence]), event_bytes(value));
+            let (oldest, bytes) = (key(EVENTS, &[&sequence]), event_bytes(&value));
             self.totals.events -= 1;
             self.totals.event_bytes -= bytes;
             self.store.delete(&oldest);

@@ -107,7 +107,7 @@ impl System {
 
     /// Returns the microseconds until the oldest key reaches the minimum age, or since then if negative.
     pub fn oldest_key_due(&self) -> Option<i64> {
-        let (since, _) = split_number(self.first(BY_AGE)?.1)?;
+        let (since, _) = split_number(&self.first::<BY_AGE>()?.1)?;
         since.saturating_add(self.retention.key_age_min).checked_signed_diff(self.registers.clock)
     }
 
@@ -140,14 +140,14 @@ impl System {
 
     /// Removes the oldest key and returns true, if it has reached this age.
     fn forget_oldest_key(&mut self, age: u64) -> bool {
-        let Some((number, value)) = self.first(BY_AGE) else { return false };
-        let Some((since, name)) = split_number(value) else { return false };
+        let Some((number, value)) = self.first::<BY_AGE>() else { return false };
+        let Some((since, name)) = split_number(&value) else { return false };
         if self.registers.clock.saturating_sub(since) < if planted!("young-key-forgotten") { age / 2 } else { age } {
             return false;
         }
-        let (by_age, by_key) = (key(BY_AGE, &[number]), key(BY_KEY, &[name]));
+        let (by_age, by_key) = (key(BY_AGE, &[&number]), key(BY_KEY, &[name]));
         if let Some(value) = self.store.get(&by_key) {
-            self.totals.key_bytes -= key_bytes(name, value);
+            self.totals.key_bytes -= key_bytes(name, &value);
             self.totals.keys -= 1;
         }
         self.count_holding(by_age.get(1 + size_of::<u64>()..).unwrap_or_default(), -1);

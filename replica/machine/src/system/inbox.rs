@@ -69,7 +69,7 @@ impl System {
 
     /// Returns the size of the result that this arrival's will replace.
     pub fn replaced_bytes(&self, arrival: &Arrival) -> u64 {
-        self.store.get(&arrival.entry).map_or(0, |value| entry_bytes(value))
+        self.store.get(&arrival.entry).map_or(0, |value| entry_bytes(&value))
     }
 
     pub fn remember_arrival(&mut self, arrival: &Arrival, request: Digest, outcome: &Outcome, time: LogTime) {
@@ -98,7 +98,7 @@ impl System {
     }
 
     fn put_result(&mut self, stream: Stream, key: &[u8], value: &[u8]) {
-        self.count_result(stream, entry_bytes(value), self.store.get(key).map_or(0, |old| entry_bytes(old)));
+        self.count_result(stream, entry_bytes(value), self.store.get(key).map_or(0, |old| entry_bytes(&old)));
         self.store.put_unbounded(key, value);
     }
 

@@ -14,7 +14,7 @@ use super::deliveries::{DELIVERIES, Delivery};
 use super::jobs::{BACKFILLS, Job, Progress};
 use super::outbox::{MESSAGES, Outbox, Record, STATES, TICKETS, numbered};
 use super::{MachineView, System, code, inbox, key, retries, split_number, timers};
-use crate::store::Value;
+use crate::store::Stored;
 
 /// The size at which a page is full. The largest message with its answer then still fits into a reply.
 pub(super) const PAGE_BYTES: u64 = 384 << 10;
@@ -89,7 +89,7 @@ impl MachineView {
         status.is_paused = self.is_paused();
         if !self.import.is_running() {
             let backfills = self.store.range(Bound::Included(&[BACKFILLS]), Bound::Excluded(&[BACKFILLS + 1]));
-            status.backfills = backfills.take(most).filter_map(|(key, _)| self.backfill(key)).collect();
+            status.backfills = backfills.take(most).filter_map(|(key, _)| self.backfill(&key)).collect();
             status.backlogs =
                 self.outbox.backlogs.iter().take(most).map(|(name, sums)| self.backlog(name, sums)).collect();
             status.senders =
@@ -109,7 +109,7 @@ impl MachineView {
         self.page(std::iter::from_fn(|| {
             loop {
                 let (destination, mut tickets) = turns.pop_front()?;
-                if let Some((id, _)) = tickets.next().and_then(|id| split_number(id)) {
+                if let Some(id) = tickets.next().and_then(|id| Some(split_number(&id)?.0)) {
                     turns.push_back((destination, tickets));
                     return Some((destination, id));
                 }
@@ -181,7 +181,7 @@ impl MachineView {
     }
 
     /// Iterates over a destination's entries in a table whose numbers are above `after`.
-    fn entries(&self, table: u8, destination: &str, after: u64) -> impl Iterator<Item = &Value> + use<'_> {
+    fn entries(&self, table: u8, destination: &str, after: u64) -> impl Iterator<Item = Stored<'_>> + use<'_> {
         let (start, end) = (numbered(table, destination, after), key(table, &[destination.as_bytes(), &[1]]));
         self.store.range(Bound::Excluded(&start), Bound::Excluded(&end)).map(|(_, value)| value)
     }

@@ -12,7 +12,7 @@ use lockstep_types::{Failure, FailureCode};
 use super::inquiries::PAGE_BYTES;
 use super::{Job, MachineView, key, schedules, timers};
 use crate::index::catalog::{self, State};
-use crate::store::{Store, Value};
+use crate::store::{Key, Store, Stored};
 
 impl MachineView {
     /// Returns the encoded reply to an inspection, without checking the caller's role. `store` is the machine's store
@@ -40,31 +40,31 @@ impl MachineView {
 
     fn timers(&self, range: &Range, selection: Selection) -> Listing<Timer> {
         let found = self.named(timers::BY_NAME, range).filter_map(|(name, position)| {
-            let (deadline, failures) = timers::read_position(position, self.status.deployment.version)?;
+            let (deadline, failures) = timers::read_position(&position, self.status.deployment.version)?;
             let due_in_ms = deadline.saturating_sub(self.clock).div_ceil(1000);
             let is_selected = selection == Selection::All || failures > 0;
-            is_selected.then(|| Timer::new(Bytes::copy_from_slice(name), due_in_ms, failures))
+            is_selected.then(|| Timer::new(Bytes::copy_from_slice(&name), due_in_ms, failures))
         });
         page(found, range.limit, |timer| timer.name.len())
     }
 
     fn schedules(&self, range: &Range) -> Listing<Schedule> {
-        let found = self.named(schedules::BY_NAME, range).filter_map(|(name, it)| schedules::decode(name, it).ok());
+        let found = self.named(schedules::BY_NAME, range).filter_map(|(name, it)| schedules::decode(&name, &it).ok());
         page(found, range.limit, |it| it.name.len() + it.cron.len() + it.zone.len())
     }
 
     /// Iterates over the entries of a table whose names are in a range.
-    fn named(&self, table: u8, Range { prefix, start, .. }: &Range) -> impl Iterator<Item = (&[u8], &Value)> {
+    fn named(&self, table: u8, Range { prefix, start, .. }: &Range) -> impl Iterator<Item = (Key<'_>, Stored<'_>)> {
         let [prefix, start] = [prefix, start.max(prefix)].map(|name| key(table, &[name]));
         let found = self.store.range(Bound::Included(&start), Bound::Unbounded);
-        found.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(key, value)| (&key[1..], value))
+        found.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(key, value)| (key.skip(1), value))
     }
 
     fn indexes(&self, store: &Store) -> Listing<Index> {
         let describe = |index: &catalog::Index| {
             let catalog::Definition { name, prefix, fields, is_unique } = index.definition.clone();
             let timer = self.store.get(&key(timers::BY_NAME, &[&Job::Index(&name, index.id).timer()]));
-            let position = timer.and_then(|position| timers::read_position(position, self.status.deployment.version));
+            let position = timer.and_then(|position| timers::read_position(&position, self.status.deployment.version));
             let state = match index.state {
                 State::Building(_) if position.is_some_and(|(_, failures)| failures > 0) => IndexState::Blocked,
                 State::Building(_) => IndexState::Building,
@@ -81,7 +81,7 @@ impl MachineView {
 
 fn entries(store: &Store, Range { prefix, start, limit, .. }: &Range, value_bytes: usize) -> Listing<Entry> {
     let found = store.range(Bound::Included(start.max(prefix)), Bound::Unbounded);
-    page_of_entries(found.take_while(|(key, _)| key.starts_with(prefix)), *limit, value_bytes)
+    page_of_entries(found.take_while(|(key, _)| key.starts_with(prefix)).map(|(_, value)| value), *limit, value_bytes)
 }
 
 fn search(store: &Store, index: &str, search: &[u8], value_bytes: usize) -> Result<SearchPage, Failure> {
@@ -92,14 +92,10 @@ fn search(store: &Store, index: &str, search: &[u8], value_bytes: usize) -> Resu
     Ok(SearchPage::new(items, cursor))
 }
 
-fn page_of_entries<'a>(
-    found: impl Iterator<Item = (&'a [u8], &'a Value)>,
-    limit: u32,
-    value_bytes: usize,
-) -> Listing<Entry> {
-    let found = found.map(|(key, value)| {
+fn page_of_entries<'a>(found: impl Iterator<Item = Stored<'a>>, limit: u32, value_bytes: usize) -> Listing<Entry> {
+    let found = found.map(|value| {
         let shown = value.to_bytes().slice(..value.len().min(value_bytes));
-        Entry::new(Bytes::copy_from_slice(key), shown, value.len() as u32)
+        Entry::new(Bytes::copy_from_slice(value.key()), shown, value.len() as u32)
     });
     page(found, limit, |entry| entry.key.len() + entry.value.len())
 }

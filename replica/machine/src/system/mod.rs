@@ -62,7 +62,6 @@ mod retries;
 mod schedules;
 mod timers;
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -91,7 +90,7 @@ use crate::index;
 use crate::index::catalog::Index;
 use crate::machine::Code;
 use crate::openings::Openings;
-use crate::store::{FrozenStore, Store, Value};
+use crate::store::{FrozenStore, Key, Store, Stored};
 use crate::transaction::{CANNOT_SCHEDULE, Effects, misuse};
 
 /// How long events and idempotency keys are kept. All replicas must use the same values, in every release.
@@ -131,6 +130,7 @@ pub(crate) struct System {
     catalog: Arc<Vec<Index>>,
     /// What the stored description says about visitors.
     pub openings: Arc<Openings>,
+    loaded_code: code::Loaded,
 }
 
 /// Sums over the tables. A snapshot does not store them.
@@ -165,6 +165,7 @@ impl System {
             key_holdings: OrdMap::new(),
             catalog: Arc::default(),
             openings: Arc::default(),
+            loaded_code: Arc::default(),
         }
     }
 
@@ -222,15 +223,8 @@ impl System {
         Ok(())
     }
 
-    /// Validates and inserts an entry from a snapshot.
-    pub fn restore(&mut self, entry: Value) -> Result<(), &'static str> {
-        self.admit(entry.key(), &entry.to_bytes())?;
-        self.store.restore(entry);
-        Ok(())
-    }
-
     /// Validates a new entry, and adds it to the totals.
-    fn admit(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
+    pub fn admit(&mut self, key: &[u8], value: &Bytes) -> Result<(), &'static str> {
         match key.split_first() {
             Some((&capacity::MEMBERS, rest)) => capacity::check_members(rest, value)?,
             Some((&capacity::REPORTS, rest)) => capacity::check_report(rest, value)?,
@@ -300,8 +294,8 @@ impl System {
     }
 
     /// Iterates over the entries with a prefix, without the prefix in their keys.
-    fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Value)> {
-        self.store.under(prefix).map(|(key, value)| (&key[prefix.len()..], value))
+    fn under<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (Key<'a>, Stored<'a>)> {
+        self.store.under(prefix).map(|(key, value)| (key.skip(prefix.len()), value))
     }
 
     fn decoded<T>(&self, key: &[u8], read: impl FnOnce(&mut Reader) -> Result<T, DecodeError>) -> Option<T> {
@@ -309,9 +303,8 @@ impl System {
     }
 
     /// Returns the first entry of a table, without the table's byte in the key.
-    fn first(&self, table: u8) -> Option<(&[u8], &Value)> {
-        let (key, value) = self.store.range(Bound::Included(&[table]), Bound::Unbounded).next()?;
-        Some((key.strip_prefix(&[table])?, value))
+    fn first<const TABLE: u8>(&self) -> Option<(Key<'_>, Stored<'_>)> {
+        self.under(&[TABLE]).next()
     }
 }
 
@@ -326,6 +319,11 @@ fn key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
 /// Splits a big-endian number off the front of a key or a value.
 fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     bytes.split_first_chunk().map(|(number, rest)| (u64::from_be_bytes(*number), rest))
+}
+
+/// The same for a key from the store.
+fn split_key(key: Key<'_>) -> Option<(u64, Key<'_>)> {
+    Some((split_number(&key)?.0, key.skip(size_of::<u64>())))
 }
 
 /// The events, messages, code and status of a machine at one height. Any thread can read it while execution continues,

@@ -303,7 +303,7 @@ impl System {
     }
 
     pub(super) fn first_in_queue(&self, queue: &[u8]) -> Option<u64> {
-        split_number(self.under(queue).next()?.0).map(|(id, _)| id)
+        split_number(&self.under(queue).next()?.0).map(|(id, _)| id)
     }
 
     fn make_ready(&mut self, destination: &str, id: u64) {

@@ -39,7 +39,7 @@ impl System {
 
     pub fn session_sources(&self) -> impl Iterator<Item = (SessionId, Source)> {
         self.under(&[SOURCES]).filter_map(|(session, source)| {
-            let (height, index) = split_number(session)?;
+            let (height, index) = split_number(&session)?;
             let session = SessionId { height: Height::new(height), index: u32::from_be_bytes(index.try_into().ok()?) };
             Some((session, Source::from_bytes(*source.first_chunk()?)))
         })

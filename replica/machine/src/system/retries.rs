@@ -10,6 +10,7 @@ use lockstep_types::FeatureLevel;
 
 use super::{System, key, split_number};
 use crate::Transaction;
+use crate::store::Key;
 
 pub(super) const RETRIES: u8 = b'v';
 /// The size of an encoded [`Position`].
@@ -88,10 +89,10 @@ impl System {
     }
 
     /// Iterates over the earliest retry for each delay.
-    fn first_retries(&self) -> impl Iterator<Item = (Position, &[u8])> {
+    fn first_retries(&self) -> impl Iterator<Item = (Position, Key<'_>)> {
         let from = |start: &[u8]| {
-            let (key, _) = self.store.range(Bound::Included(start), Bound::Unbounded).next()?;
-            Position::split(key.strip_prefix(&[RETRIES])?)
+            let (key, _) = self.store.range(Bound::Included(start), Bound::Excluded(&[RETRIES + 1])).next()?;
+            Some((Position::split(&key[1..])?.0, key.skip(1 + POSITION_BYTES)))
         };
         let firsts = std::iter::successors(from(&[RETRIES]), move |(last, _)| {
             from(&key(RETRIES, &[&Position { doublings: last.doublings + 1, deadline: 0, ..*last }.encode()]))

@@ -12,8 +12,9 @@ use lockstep_types::inspect::Schedule;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{DecodeError, LogTime};
 
-use super::{System, key, split_number};
+use super::{System, key, split_key, split_number};
 use crate::schedule::{TEXT_BYTES_MAX, Timetable};
+use crate::store::Key;
 use crate::transaction::{ScheduleChange, Transaction};
 
 pub(super) const BY_NAME: u8 = b'N';
@@ -40,7 +41,7 @@ impl System {
     }
 
     pub fn find_schedule(&self, name: &[u8]) -> Option<Schedule> {
-        decode(name, self.store.get(&key(BY_NAME, &[name]))?).ok()
+        decode(name, &self.store.get(&key(BY_NAME, &[name]))?).ok()
     }
 
     /// Returns the size that the schedules would have after a call's changes.
@@ -88,9 +89,9 @@ impl System {
         }
     }
 
-    fn first_schedule(&self) -> Option<(u64, &[u8])> {
+    fn first_schedule(&self) -> Option<(u64, Key<'_>)> {
         // Most services have none, and each block asks.
-        (self.totals.schedule_bytes > 0).then(|| split_number(self.first(BY_TIME)?.0))?
+        (self.totals.schedule_bytes > 0).then(|| split_key(self.first::<BY_TIME>()?.0))?
     }
 
     pub(super) fn restore_schedule(&mut self, name: &[u8], value: &[u8]) -> Result<(), &'static str> {

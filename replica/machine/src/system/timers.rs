@@ -5,13 +5,13 @@
 //! with their monotonic clocks. The intervals do not overlap, so a timer never fires early.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use lockstep_types::quota::ENTRY_OVERHEAD;
 use lockstep_types::{Failure, FailureCode, FeatureLevel, LogTime};
 
-use super::{System, key, retries, split_number};
+use super::{System, key, retries, split_key, split_number};
 use crate::snapshot::COUNT_MAX;
+use crate::store::Key;
 
 pub(super) const BY_NAME: u8 = b't';
 pub(super) const BY_DEADLINE: u8 = b'u';
@@ -50,9 +50,8 @@ impl System {
     }
 
     /// Iterates over the names of the timers that a tick of this length would make due, apart from retries.
-    pub fn timers_due_within(&self, elapsed: u64) -> impl Iterator<Item = &[u8]> {
-        let entries = self.store.range(Bound::Included(&[BY_DEADLINE]), Bound::Unbounded);
-        let timers = entries.map_while(|(key, _)| split_number(key.strip_prefix(&[BY_DEADLINE])?));
+    pub fn timers_due_within(&self, elapsed: u64) -> impl Iterator<Item = Key<'_>> {
+        let timers = self.under(&[BY_DEADLINE]).map_while(|(key, _)| split_key(key));
         timers.map_while(move |(deadline, name)| (deadline <= self.registers.clock + elapsed).then_some(name))
     }
 
@@ -76,7 +75,7 @@ impl System {
     /// Returns how often the handler of a timer has failed in a row, if the timer is set.
     pub fn failures(&self, name: &[u8]) -> Option<u8> {
         let position = self.store.get(&key(BY_NAME, &[name]))?;
-        read_position(position, self.registers.deployment.version).map(|(_, failures)| failures)
+        read_position(&position, self.registers.deployment.version).map(|(_, failures)| failures)
     }
 
     /// Returns the size that the timers would have after a call's changes.
@@ -125,15 +124,15 @@ impl System {
 
     pub(super) fn cancel_timer(&mut self, name: &[u8]) {
         let by_name = key(BY_NAME, &[name]);
-        let Some(queued) = self.store.get(&by_name).map(|position| queue_key(position, name)) else { return };
+        let Some(queued) = self.store.get(&by_name).map(|position| queue_key(&position, name)) else { return };
         self.store.delete(&by_name);
         self.store.delete(&queued);
         self.totals.timers -= 1;
         self.totals.timer_bytes -= timer_bytes(name);
     }
 
-    fn first_timer(&self) -> Option<(u64, &[u8])> {
-        split_number(self.first(BY_DEADLINE)?.0)
+    fn first_timer(&self) -> Option<(u64, Key<'_>)> {
+        split_key(self.first::<BY_DEADLINE>()?.0)
     }
 
     pub(super) fn restore_timer(&mut self, name: &[u8], position: &[u8]) -> Result<(), &'static str> {

@@ -121,7 +121,7 @@ fn unrouted(request: &[u8]) -> &[u8] {
 fn search(store: &Store, arguments: &str) -> Result<String, Failure> {
     let (index, search) = arguments.split_once(' ').unwrap();
     let found = store.search(index, search.as_bytes())?;
-    let keys: Vec<_> = found.records.iter().map(|(key, _)| key.escape_ascii().to_string()).collect();
+    let keys: Vec<_> = found.records.iter().map(|record| record.key().escape_ascii().to_string()).collect();
     Ok(keys.join(" ") + &found.cursor.map(|cursor| format!("|{cursor}")).unwrap_or_default())
 }
 

@@ -4,7 +4,7 @@
 use lockstep_engine::AppliedBlock;
 use lockstep_etcd::View;
 use lockstep_etcd::auth::Settings;
-use lockstep_machine::Executor;
+use lockstep_machine::{Executor, try_reading};
 use lockstep_replica_ingress::live::Changes;
 use lockstep_replica_ingress::replica::Inspection;
 use lockstep_types::Height;
@@ -46,11 +46,14 @@ impl Inspector {
     pub fn serve(&mut self, state: Option<&Executor>) {
         if let Some(state) = state.filter(|state| state.applied() != *self.applied.borrow()) {
             if self.is_etcd {
-                self.etcd_auth.send_replace(View::Live(state.store()).auth());
+                // The engine is about to give the state up, and no request may be checked against older rights.
+                let Ok(auth) = try_reading(|| View::Live(state.store()).auth()) else { return self.serve(None) };
+                self.etcd_auth.send_replace(auth);
             }
             self.changes.observe(state.applied());
             self.applied.send_replace(state.applied());
         }
-        self.waiting.drain(..).for_each(|inspection| inspection(state));
+        // A fault drops the inspection, which its caller sees as a replica that is unavailable.
+        self.waiting.drain(..).for_each(|inspection| _ = try_reading(|| inspection(state)));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use lockstep_consensus::Moment;
 use lockstep_engine::AppliedBlock;
-use lockstep_machine::{FailedTimer, MachineView};
+use lockstep_machine::{FailedTimer, MachineView, try_reading};
 use lockstep_types::control::Inquiry;
 use lockstep_types::{Height, MachineStatus};
 use lockstep_wire::TimerFailure;
@@ -81,8 +81,11 @@ impl MachineMonitor {
     pub fn publish(&self, view: MachineView) {
         let status = view.status().clone();
         let code = |view: &MachineView| (view.status().deployment.active, view.import());
-        if status.deployment.active.is_some() && self.views.borrow().as_ref().map(code) != Some(code(&view)) {
-            let description = view.inquire(&Inquiry::Description).inspect_err(|error| {
+        if status.deployment.active.is_some()
+            && self.views.borrow().as_ref().map(code) != Some(code(&view))
+            && let Ok(description) = try_reading(|| view.inquire(&Inquiry::Description))
+        {
+            let description = description.inspect_err(|error| {
                 tracing::warn!(%error, "the code failed to describe its routes, so none is open to users or guests");
             });
             self.metrics.routes.describe(&description.unwrap_or_default());

@@ -363,6 +363,7 @@ impl<D: Disk> Core<D> {
             faults,
             installed,
             rebuilt,
+            applied_before_load: _,
             applied,
             damage,
             rejected,

@@ -43,7 +43,7 @@ impl World {
         self.poll(host)
     }
 
-    fn start_engine(&self, host: usize) -> Result<Engine<SimDisk>, StartError> {
+    fn start_engine(&mut self, host: usize) -> Result<Engine<SimDisk>, StartError> {
         let (host, plan) = (&self.hosts[host], &self.plan);
         let identity = Identity::start(&*host.disk, [0; 16])?;
         // A faulty replica may execute blocks that no correct one has decided yet.
@@ -55,6 +55,7 @@ impl World {
             block_bytes: plan.block_bytes,
             batch_limits: plan.portions,
             chunks: plan.chunks,
+            spill: plan.draw_spill(&mut self.random),
             digest_interval: plan.compare,
             scrub_pause: 6 * SECOND,
             announces_commits: false,

@@ -62,6 +62,9 @@ impl fmt::Display for Plan {
             .iter()
             .filter_map(|(name, mean)| mean.map(|mean| (name, mean)))
             .try_for_each(|(name, mean)| write!(f, " {name} {mean}"))?;
+        if self.spills {
+            write!(f, "; states spill to the disk")?;
+        }
         if self.break_transfer > 0 {
             write!(f, "; {} % of snapshot chunks interrupt their transfer", self.break_transfer)?;
         }

@@ -5,6 +5,7 @@
 
 mod display;
 mod network;
+mod spill;
 
 use lockstep_consensus::Options;
 use lockstep_engine::{BatchLimits, SnapshotOptions};
@@ -68,6 +69,8 @@ pub struct Plan {
     pub snapshots: SnapshotOptions,
     /// The sizes of snapshot chunks.
     pub chunks: ChunkSizes,
+    /// Whether the replicas have too little memory for their states.
+    pub spills: bool,
     /// The number of blocks that are served and applied at a time.
     pub portions: BatchLimits,
     /// The interval between two messages with execution digests.
@@ -413,6 +416,8 @@ impl Plan {
                 retain_bytes: random.pick(&[0, 256 << 20]),
                 scaling_interval: 20_000,
             },
+            // A draw of its own would give every seed another run.
+            spills: Random::new(random.clone().number()).percent(35),
             chunks: random.pick(&[
                 ChunkSizes::default(),
                 ChunkSizes { cut: 1_000, max: 4_000 },

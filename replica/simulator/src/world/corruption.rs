@@ -7,6 +7,7 @@
 
 use lockstep_engine::Damage;
 use lockstep_engine::snapshot_files::manifest::chunk_digest;
+use lockstep_engine::snapshot_files::packs::pack_number;
 
 use super::*;
 
@@ -43,6 +44,9 @@ impl World {
     fn damage(&mut self, victim: usize) -> Result<(), Violation> {
         self.hosts[victim].disk_faulted = true;
         let kind = self.random.below(100);
+        if kind < CHUNK_PERCENT / 2 && self.corrupt_pack(victim) {
+            return Ok(());
+        }
         if kind < CHUNK_PERCENT && self.corrupt_chunk(victim) {
             return if self.random.percent(CHUNK_RESTART_PERCENT) { self.crash(victim, false) } else { Ok(()) };
         }
@@ -131,6 +135,23 @@ impl World {
         true
     }
 
+    /// Corrupts a run or an index of a state that has spilled. The victim can rebuild those from its own disk.
+    fn corrupt_pack(&mut self, victim: usize) -> bool {
+        if !self.plan.spills {
+            return false;
+        }
+        let disk = &self.hosts[victim].disk;
+        let files = disk.list().expect("the simulated disk lists its files");
+        let packs: Vec<&String> = files.iter().filter(|file| pack_number(file).is_some()).collect();
+        let Some(file) = (!packs.is_empty()).then(|| self.random.pick(&packs)) else { return false };
+        let corrupted = disk.corrupt_file(file, &mut self.random);
+        if corrupted {
+            self.counters.add(Kind::PackCorrupted);
+            self.trace.line(self.now, format_args!("{}: {file} is corrupted", slot(victim)));
+        }
+        corrupted
+    }
+
     /// Corrupts a random snapshot chunk of the victim. Returns false if there is no suitable chunk.
     fn corrupt_chunk(&mut self, victim: usize) -> bool {
         let disk = &self.hosts[victim].disk;
@@ -169,6 +190,7 @@ impl World {
     /// healthy disk.
     pub(super) fn check_damage(&mut self, replica: usize, found: &[Damage]) -> Result<(), Violation> {
         for damage in found {
+            self.count_if(pack_number(&damage.file).is_some(), Kind::PackUnreadable);
             self.trace.line(self.now, format_args!("{} reports a {damage}", slot(replica)));
             require!(
                 self.hosts[replica].disk_faulted,

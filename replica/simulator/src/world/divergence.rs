@@ -89,6 +89,8 @@ impl World {
         // A replica that crashed before its rebuild was durable starts fenced and rebuilds again.
         let again = fences == 0 && self.checkers.was_tainted(replica);
         let is_corrupted = self.checkers.corrupt_chunk(replica).is_some() || self.hosts[replica].disk.has_misread();
+        // Any read of a state that has spilled can meet a fault of the disk.
+        let is_corrupted = is_corrupted || (self.plan.spills && self.hosts[replica].disk_faulted);
         let unreadable = is_corrupted && matches!(found.cause, Cause::Unreadable { .. });
         require!(
             again || unreadable || self.checkers.is_tainted(replica),

@@ -1,5 +1,7 @@
 //! Passes the blocks that a replica has applied, and the states that it has loaded, to the checkers.
 
+use lockstep_engine::AppliedBlock;
+
 use super::*;
 
 impl World {
@@ -14,15 +16,10 @@ impl World {
             let is_stale = self.now <= self.hosts[replica].stale_clock.0;
             machine.on_leader_polled(self.now, progress.view, progress.head, is_stale);
         }
-        // See `Output::applied` for the order.
-        if self.runs_tasks() {
-            let decided = self.record_blocks(replica, output)?;
-            self.record_loads(replica, output);
-            Ok(decided)
-        } else {
-            self.record_loads(replica, output);
-            self.record_blocks(replica, output)
-        }
+        let (before, after) = output.applied.split_at(output.applied_before_load);
+        let decided = self.record_blocks(replica, before)?;
+        self.record_loads(replica, output);
+        Ok(self.record_blocks(replica, after)? || decided)
     }
 
     fn record_loads(&mut self, replica: usize, output: &Output) {
@@ -38,11 +35,11 @@ impl World {
         }
     }
 
-    fn record_blocks(&mut self, replica: usize, output: &Output) -> Result<bool, Violation> {
-        let Some(last) = output.applied.last() else { return Ok(false) };
+    fn record_blocks(&mut self, replica: usize, applied: &[AppliedBlock]) -> Result<bool, Violation> {
+        let Some(last) = applied.last() else { return Ok(false) };
         let config = self.config_at(last.block.height).clone();
         let decided = self.checkers.check_commit_quorum(last.block, &config)?;
-        for block in &output.applied {
+        for block in applied {
             self.trace.line(self.now, format_args!("{} applies {} {}", slot(replica), block.block, block.digest));
             self.checkers.on_apply(self.now, replica, block, &mut self.counters)?;
         }

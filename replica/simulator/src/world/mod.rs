@@ -58,7 +58,7 @@ use lockstep_engine::{
     Identity, Job, JobDone, Lane, MembershipStatus, Operation, Outgoing, Output, PeerMessage, Progress, Refusal,
     Rollback, ScrubbingCounters, SnapshotCounters, StartError, StateDoubt, Token,
 };
-use lockstep_machine::KeyValueWithFaults;
+use lockstep_machine::{KeyValueWithFaults, try_reading};
 use lockstep_session::{
     Action, Answer as ClientAnswer, AttemptId, Input, Operation as ClientOperation, Outcome, Refusal as ClientRefusal,
     RefusalKind, Target, Ticket,

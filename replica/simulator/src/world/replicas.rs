@@ -161,6 +161,8 @@ impl World {
             }
         }
         for job in jobs {
+            self.count_if(matches!(job, Job::Compact(0, _)), Kind::RunWritten);
+            self.count_if(matches!(job, Job::Compact(1.., _)), Kind::RunsMerged);
             match job {
                 Job::ReserveRounds(_) => self.run_on_log_thread(replica, job),
                 job => self.hosts[replica].jobs.push_back(job),
@@ -323,6 +325,7 @@ impl World {
             block_bytes: self.plan.block_bytes,
             batch_limits: self.plan.portions,
             chunks: self.plan.chunks,
+            spill: self.plan.draw_spill(&mut self.random),
             digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
             announces_commits: self.plan.etcd.is_some(),

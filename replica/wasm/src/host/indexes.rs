@@ -21,7 +21,7 @@ pub(super) fn search(mut guest: Guest<'_>, (index, search): (WasmStr, List)) -> 
         Ok(found) => found,
         Err(failure) => return guest.data_mut().defer(failure).map(|()| Default::default()),
     };
-    let entries: Vec<Entry> = found.records.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
+    let entries: Vec<Entry> = found.records.iter().map(|record| (record.key().to_vec(), record.to_vec())).collect();
     let cursor = found.cursor.unwrap_or_default();
     // Each record takes a lookup beside its entry.
     guest.data_mut().charge(CALL_STEPS * entries.len() as u64, cursor.len())?;

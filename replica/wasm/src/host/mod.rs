@@ -11,7 +11,7 @@ mod text;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lockstep_machine::{Outgoing, Store, Transaction};
+use lockstep_machine::{Key, Outgoing, Store, Stored, Transaction};
 use lockstep_types::outbox::{HEADERS_MAX, HttpRequest};
 use lockstep_types::{Caller, Failure, FailureCode};
 use wasmtime::component::{Linker, WasmList, WasmStr};
@@ -330,7 +330,7 @@ fn abort(guest: Guest<'_>, (message,): (List,)) -> Result<()> {
 }
 
 /// Copies the entries that one scan returns, and tells whether a limit has ended it.
-fn page<'a>(range: impl Iterator<Item = (&'a [u8], &'a lockstep_machine::Value)>, limit: u32) -> (Vec<Entry>, bool) {
+fn page<'a>(range: impl Iterator<Item = (Key<'a>, Stored<'a>)>, limit: u32) -> (Vec<Entry>, bool) {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     for (key, value) in range.take(limit as usize) {
         entries.push((key.to_vec(), value.to_vec()));

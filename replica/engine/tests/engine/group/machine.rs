@@ -5,6 +5,7 @@ use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
 use lockstep_engine::{EngineOptions, Operation, Task};
+use lockstep_machine::machine::TimerNames;
 use lockstep_machine::{
     Code, Context, Inputs, Instance, KeyValue, KeyValueWithFaults, StateMachine, Store, Transaction, Unavailable,
 };
@@ -67,7 +68,7 @@ impl StateMachine for Inline {
         true
     }
 
-    fn is_slow(&self, requests: Inputs<'_, '_>, _: Inputs<'_, '_>, _: &Store) -> bool {
+    fn is_slow(&self, requests: Inputs<'_, '_>, _: TimerNames<'_, '_>, _: &Store) -> bool {
         requests.filter(|request| *request == SLOW).count() > 0
     }
 }

@@ -28,7 +28,7 @@ use triomphe::Arc;
 
 use super::Value;
 use node::{CAPACITY, Fences, MERGE_BELOW, Node, Split};
-use range::{Below, Range};
+pub(super) use range::{Below, Range};
 
 /// The number of keys to prefetch together. It is about the number of loads that a CPU can have in flight, and their
 /// data fits in the L1 cache.

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use lockstep_engine::AppliedBlock;
 use lockstep_etcd::auth::Change;
 use lockstep_etcd::{Budget, Error, Guard, Receipt, Request, View, pb};
+use lockstep_machine::Key;
 use lockstep_types::{Command, FeatureLevel, Height, Outcome, SessionId, block};
 
 pub(crate) use model::EtcdModel;
@@ -170,9 +171,9 @@ impl EtcdChecker {
     /// Checks the state after the last committed block, which has this height.
     pub(crate) fn check_state(&self, view: View<'_>, height: Height) -> Result<(), Violation> {
         let model = &self.model;
-        let found: Vec<(i64, Vec<&[u8]>)> = view.leases().map(|id| (id, view.attached(id).collect())).collect();
-        let attached = |id: &i64| (*id, model.attached(*id).map(|key| &**key).collect());
-        let expected: Vec<(i64, Vec<&[u8]>)> = model.leases.keys().map(attached).collect();
+        let found: Vec<(i64, Vec<Key<'_>>)> = view.leases().map(|id| (id, view.attached(id).collect())).collect();
+        let attached = |id: &i64| (*id, model.attached(*id).map(|key| Key::from(&**key)).collect());
+        let expected: Vec<(i64, Vec<Key<'_>>)> = model.leases.keys().map(attached).collect();
         require!(found == expected, "leases match the model", "block {height} leaves {found:?}, not {expected:?}");
 
         let (found, expected) = (&model.users.found_in(view), &model.users);

@@ -60,7 +60,7 @@ impl World {
         let tickets = &self.old_worker(worker).tickets;
         let cursors =
             DESTINATIONS.map(|name| Cursor::new(name, tickets.get(name).copied().unwrap_or(0), PAGE_MESSAGES));
-        let page = self.hosts[replica].runtime.view.fetch(&cursors);
+        let Ok(page) = try_reading(|| self.hosts[replica].runtime.view.fetch(&cursors)) else { return };
         if page.generation > self.workload.workers[worker].generation {
             self.workload.workers[worker].generation = page.generation;
             *self.old_worker(worker) = OldWorker::default();

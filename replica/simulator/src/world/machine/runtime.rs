@@ -54,11 +54,6 @@ impl World {
         LogTime::from_millis(1_800_000_000_000 + self.now / 1_000)
     }
 
-    /// Returns whether tasks run in the background.
-    pub(in crate::world) fn runs_tasks(&self) -> bool {
-        self.plan.machine.is_some_and(|plan| plan.runs_code)
-    }
-
     /// Returns whether the reads in a replica's current output were answered by a background task, before the state
     /// became suspect.
     pub(in crate::world) fn trusts_task(&self, replica: usize) -> bool {
@@ -73,22 +68,25 @@ impl World {
         output: &mut Output,
     ) -> Result<(), Violation> {
         if self.plan.machine.is_none() {
-            return Ok(());
+            return self.start_tasks(replica, output);
         }
         output.applied.iter().try_for_each(|applied| self.check_level(applied.block.height, applied.block.view))?;
         self.check_calm(progress.view)?;
         self.count_machine(replica, output);
         if let Some(view) = output.view.take() {
             if self.machine_plan().has_applications && !self.hosts[replica].is_halted() {
-                self.checkers
-                    .machine
-                    .iter_mut()
-                    .try_for_each(|checker| checker.check_outbox(&view, progress.applied))?;
+                self.checkers.machine.iter_mut().try_for_each(|checker| {
+                    try_reading(|| checker.check_outbox(&view, progress.applied)).unwrap_or(Ok(()))
+                })?;
             }
             self.hosts[replica].runtime.view = *view;
             self.notify_watchers(replica)?;
         }
         self.check_view(replica, progress.applied)?;
+        self.start_tasks(replica, output)
+    }
+
+    fn start_tasks(&mut self, replica: usize, output: &mut Output) -> Result<(), Violation> {
         self.hosts[replica].runtime.trusts_task = false;
         output.task.take().into_iter().try_for_each(|task| self.start_task(replica, BLOCKS, task))?;
         output.reads.drain(..).try_for_each(|task| self.start_task(replica, READS, task))
@@ -104,7 +102,7 @@ impl World {
         let stalled_leader =
             output.send.iter().any(hands_over) && matches!(&host.state, State::Up { engine, .. } if is_stalled(engine));
         self.count_if(stalled_leader, Kind::HandOverStalled);
-        self.count_if(output.rebuilt.is_some() && self.runs_tasks(), Kind::RebuiltWithCode);
+        self.count_if(output.rebuilt.is_some() && self.machine_plan().runs_code, Kind::RebuiltWithCode);
     }
 
     /// Checks that the host's view matches the applied state, unless that state is suspect.
@@ -127,13 +125,15 @@ impl World {
         *running += 1;
         let threads = if kind == BLOCKS { 1 } else { EngineOptions::default().read_threads };
         require!(*running <= threads, "queues are bounded", "{} starts more tasks than it has threads", slot(replica));
-        let plan = self.machine_plan();
-        let mut duration = self.random.between(plan.task.0, plan.task.1);
-        if self.phase == Phase::Chaos && self.random.percent(plan.slow_tasks) {
+        // The built-in machine has tasks only once its state has spilled, and they take as long as the disk.
+        let ((low, high), slow_tasks) =
+            self.plan.machine.map_or((self.plan.disk, 0), |plan| (plan.task, plan.slow_tasks));
+        let mut duration = self.random.between(low, high);
+        if self.phase == Phase::Chaos && self.random.percent(slow_tasks) {
             duration += self.random.below(3 * self.plan.consensus.election) + self.outlast_partition(replica);
         }
         let outlasts_election = duration > self.plan.consensus.election && self.hosts[replica].role == RoleName::Leader;
-        self.count_if(outlasts_election && plan.is_calm, Kind::SlowTaskOnLeader);
+        self.count_if(outlasts_election && self.plan.machine.is_some_and(|plan| plan.is_calm), Kind::SlowTaskOnLeader);
         let process = self.hosts[replica].process;
         self.schedule(duration, WorkloadEvent::Executed { replica, process, kind, task: Box::new(task) });
         Ok(())

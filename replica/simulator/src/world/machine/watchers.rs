@@ -48,13 +48,17 @@ impl World {
             if follows != Some((replica, process)) {
                 continue;
             }
-            if view.events_after(after).is_none() {
+            // After a fault, the watcher continues from the next view.
+            let events_after = |after| try_reading(|| view.events_after(after).map(Vec::from_iter));
+            let Ok(mut events) = events_after(after) else { continue };
+            if events.is_none() {
                 let compacted = view.status().compacted_event;
                 require!(after < compacted, "events have no gap or duplicate", "the events after {after} are withheld");
                 self.counters.add(Kind::WatchCompacted);
-                after = compacted;
+                let Ok(rest) = events_after(compacted) else { continue };
+                (after, events) = (compacted, rest);
             }
-            for event in view.events_after(after).into_iter().flatten() {
+            for event in events.into_iter().flatten() {
                 self.machine_checker().check_event(after, &event)?;
                 self.counters.add(Kind::EventWatched);
                 after += 1;

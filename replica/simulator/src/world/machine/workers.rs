@@ -307,7 +307,8 @@ impl World {
     fn take_page(&mut self, worker: usize, replica: usize, fetches: Vec<(usize, Fetch)>) {
         let cursor =
             |(index, fetch): &(usize, Fetch)| Cursor::new(DESTINATIONS[*index], fetch.after, fetch.limit as u32);
-        let page = self.hosts[replica].runtime.view.fetch(&Vec::from_iter(fetches.iter().map(cursor)));
+        let cursors = Vec::from_iter(fetches.iter().map(cursor));
+        let Ok(page) = try_reading(|| self.hosts[replica].runtime.view.fetch(&cursors)) else { return };
         let (now, Worker { queues, generation, .. }) = (self.worker_time(), &mut self.workload.workers[worker]);
         if std::mem::replace(generation, page.generation) != page.generation {
             return queues.iter_mut().for_each(|queue| queue.rescan(now));

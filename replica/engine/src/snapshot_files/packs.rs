@@ -1,0 +1,74 @@
+//! Lets a state that has spilled read its chunks and packs from the data directory.
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+use lockstep_machine::{FileId, Files, Volume, VolumeSizes};
+use lockstep_wal::Disk;
+
+use super::manifest::chunk_file;
+use super::{SnapshotError, with_context};
+
+const PACK_PREFIX: &str = "state-";
+
+/// Returns the name of a file in the data directory.
+pub fn file_name(file: FileId) -> String {
+    match file {
+        FileId::Chunk(digest) => chunk_file(digest),
+        FileId::Pack(number) => format!("{PACK_PREFIX}{number:020}"),
+    }
+}
+
+/// Returns the number of the pack that has this file name.
+pub fn pack_number(file: &str) -> Option<u64> {
+    file.strip_prefix(PACK_PREFIX)?.parse().ok().filter(|number| file_name(FileId::Pack(*number)) == file)
+}
+
+/// Returns the volume of a data directory, and the packs that are there already. New ones leave `reserve` bytes free.
+pub(crate) fn open(
+    disk: &Arc<impl Disk>,
+    sizes: VolumeSizes,
+    reserve: u64,
+) -> Result<(Arc<Volume>, Vec<u64>), SnapshotError> {
+    let files = with_context("list", "the data directory", disk.list())?;
+    let packs: Vec<u64> = files.iter().filter_map(|file| pack_number(file)).collect();
+    let first = packs.iter().max().map_or(0, |last| last + 1);
+    Ok((Volume::new(Box::new(DataFiles { disk: Arc::clone(disk), reserve }), sizes, first), packs))
+}
+
+/// Removes packs. One whose write has failed may not exist.
+pub(crate) fn remove(disk: &impl Disk, packs: &[u64]) -> io::Result<()> {
+    let files: Vec<String> = packs.iter().map(|pack| file_name(FileId::Pack(*pack))).collect();
+    disk.remove_all(&files).or_else(|_| {
+        let left: Vec<String> = disk.list()?.into_iter().filter(|file| files.contains(file)).collect();
+        disk.remove_all(&left)
+    })
+}
+
+struct DataFiles<D> {
+    disk: Arc<D>,
+    reserve: u64,
+}
+
+impl<D: Disk> Files for DataFiles<D> {
+    fn read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.disk.read_once(&file_name(file), offset, buffer)
+    }
+
+    fn drop_cache(&self, file: FileId) -> io::Result<()> {
+        self.disk.drop_cache(&file_name(file))
+    }
+
+    fn write(&self, pack: u64, contents: &[u8]) -> io::Result<()> {
+        if self.disk.free()? < self.reserve + contents.len() as u64 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.disk.replace(&file_name(FileId::Pack(pack)), contents)
+    }
+}
+
+impl<D> fmt::Debug for DataFiles<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DataFiles").field("reserve", &self.reserve).finish_non_exhaustive()
+    }
+}

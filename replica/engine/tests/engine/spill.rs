@@ -1,0 +1,139 @@
+//! Tests of states that do not fit in memory.
+
+use std::fs;
+
+use lockstep_engine::snapshot_files::manifest::chunk_file;
+use lockstep_engine::snapshot_files::packs::pack_number;
+use lockstep_engine::{Answer, EngineOptions, Operation, SpillOptions};
+use lockstep_machine::{ChunkSizes, VolumeSizes};
+use lockstep_types::kv::{KvReply, KvRequest};
+
+use crate::group::Group;
+use crate::group::volume::Condition;
+
+const KEYS: usize = 100;
+
+fn is_pack(file: &str) -> bool {
+    pack_number(file).is_some()
+}
+
+/// Starts replicas that keep a few entries in memory and cache nothing. The value of key `n` has `100 + n` bytes.
+fn filled(replicas: u32) -> Group {
+    let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0 };
+    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes };
+    let chunks = ChunkSizes { cut: 1024, max: 4096 };
+    let mut group = Group::start_with(replicas, EngineOptions { spill, chunks, ..EngineOptions::default() });
+    fill(&mut group);
+    group
+}
+
+fn fill(group: &mut Group) {
+    let leader = group.leader().expect("there is a leader");
+    (0..KEYS).for_each(|number| group.put(leader, format!("key {number}"), 100 + number));
+    group.until_quiescent();
+}
+
+/// Reads every key at a replica, and returns the number of refusals. Any reply must be right.
+fn read_all(group: &mut Group, replica: u32) -> usize {
+    let mut refusals = 0;
+    for number in 0..KEYS {
+        let read = Operation::Read(KvRequest::Get { key: format!("key {number}").into() }.encode());
+        let reply = loop {
+            match group.ask(replica, read.clone()) {
+                Answer::Read(reply) => break KvReply::decode(reply).unwrap(),
+                answer => assert!(matches!(answer, Answer::Refused(_)) && refusals < 1000, "{answer:?}"),
+            }
+            refusals += 1;
+            group.run_for_ms(20);
+        };
+        assert!(matches!(&reply, KvReply::Found(found) if found.value == vec![b'x'; 100 + number]), "{reply:?}");
+    }
+    refusals
+}
+
+fn flip_bits(group: &Group, replica: u32, file: &str) {
+    let path = group.folder(replica).join(file);
+    fs::write(&path, Vec::from_iter(fs::read(&path).unwrap().iter().map(|byte| byte ^ 1))).unwrap();
+}
+
+#[test]
+fn files_are_bounded_and_a_restart_needs_none_of_the_packs() {
+    let mut group = filled(3);
+    let follower = group.follower();
+    (0..2).for_each(|_| fill(&mut group));
+    assert_eq!(read_all(&mut group, follower), 0);
+    let before = group.files(follower, is_pack);
+    assert!((1..25).contains(&before.len()), "{before:?}");
+
+    group.down(follower);
+    before.iter().for_each(|file| flip_bits(&group, follower, file));
+    group.up(follower);
+    read_all(&mut group, follower);
+    group.until("the old packs are gone", |group| !group.files(follower, is_pack).iter().any(|it| before.contains(it)));
+    assert_eq!(group.reported(follower), [""; 0]);
+}
+
+#[test]
+fn replica_fetches_only_the_chunk_that_it_cannot_read() {
+    let mut group = filled(3);
+    let follower = group.follower();
+    let served = |group: &Group| (1..=3).map(|it| group.status(it).snapshots.counters.served).sum::<u64>();
+    // Further writes leave the first keys in the base alone.
+    let leader = group.leader().expect("there is a leader");
+    (0..80).for_each(|_| group.put(leader, "last".into(), 256));
+    group.until_quiescent();
+    let (before, manifest) = (served(&group), group.manifests(follower).pop().expect("a snapshot"));
+    assert!(manifest.chunks.len() > 4);
+    let file = chunk_file(manifest.chunks[1].digest);
+    flip_bits(&group, follower, &file);
+
+    assert!(read_all(&mut group, follower) > 0);
+    assert_eq!((group.reported(follower), served(&group) - before), (vec![file.clone()], 1));
+    assert_eq!(
+        fs::read(group.folder(follower).join(&file)).unwrap(),
+        fs::read(group.folder(leader).join(&file)).unwrap()
+    );
+}
+
+#[test]
+fn single_voter_rebuilds_lost_packs_from_its_snapshot_and_its_log() {
+    let mut group = filled(1);
+    group.files(1, is_pack).iter().for_each(|file| fs::remove_file(group.folder(1).join(file)).unwrap());
+    assert!(read_all(&mut group, 1) > 0);
+    assert!(group.reported(1).iter().any(|file| is_pack(file)));
+    fill(&mut group);
+}
+
+#[test]
+fn write_that_meets_a_damaged_pack_has_the_same_result_everywhere() {
+    let mut group = filled(3);
+    let follower = group.follower();
+    group.files(follower, is_pack).iter().for_each(|file| flip_bits(&group, follower, file));
+    fill(&mut group);
+    group.until_equal();
+    let status = group.status(follower);
+    assert!(group.reported(follower).iter().any(|file| is_pack(file)));
+    assert_eq!(status.divergences.fences + status.divergence_counters.halts, 0);
+}
+
+#[test]
+fn writes_continue_while_the_disk_refuses_packs() {
+    let mut group = filled(3);
+    (1..=3).for_each(|replica| group.set_disk(replica, Condition::FailsOn(is_pack)));
+    fill(&mut group);
+    let follower = group.follower();
+    assert_eq!(read_all(&mut group, follower), 0);
+}
+
+#[test]
+fn snapshot_of_a_peer_stays_on_the_disk() {
+    let mut group = filled(3);
+    let laggard = group.follower();
+    group.down(laggard);
+    (0..1_000).for_each(|_| group.turn());
+    (0..2).for_each(|_| fill(&mut group));
+    group.up(laggard);
+    read_all(&mut group, laggard);
+    assert_eq!(group.status(laggard).snapshots.counters.installed, 1);
+    assert!(group.running(laggard).engine.state().expect("no task runs").has_spilled());
+}

@@ -1,0 +1,250 @@
+//! Compares a store that spills with one that stays in memory, and lets its files fail.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use lockstep_types::Digest;
+use proptest::prelude::*;
+
+use super::*;
+
+#[derive(Clone, Debug, Default)]
+struct Memory {
+    files: Arc<Mutex<BTreeMap<FileId, Vec<u8>>>>,
+    reads: Arc<AtomicUsize>,
+}
+
+impl Files for Memory {
+    fn read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.reads.fetch_add(1, Relaxed);
+        let files = self.files.lock().unwrap();
+        let bytes = files.get(&file).and_then(|contents| contents.get(offset as usize..)?.get(..buffer.len()));
+        bytes.map(|bytes| buffer.copy_from_slice(bytes)).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn drop_cache(&self, _: FileId) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn write(&self, pack: u64, contents: &[u8]) -> io::Result<()> {
+        assert!(self.files.lock().unwrap().insert(FileId::Pack(pack), contents.to_vec()).is_none());
+        Ok(())
+    }
+}
+
+/// A store with tiny files, which are removed as soon as they are released.
+struct Spilling {
+    store: Store,
+    memory: Memory,
+    volume: Arc<Volume>,
+    /// The tables that are written but not applied, by their levels. The last is a base.
+    finished: [Option<Replacement>; COMPACTION_LEVELS + 1],
+}
+
+impl Spilling {
+    fn new(cache: usize) -> Self {
+        let (memory, sizes) = (Memory::default(), VolumeSizes { page: 48, part: 200, pack: 500, cache });
+        let volume = Volume::new(Box::new(memory.clone()), sizes, 0);
+        Spilling { store: Store::default(), memory, volume, finished: Default::default() }
+    }
+
+    fn write_table(&mut self, level: usize) {
+        let table = if level == COMPACTION_LEVELS { self.base() } else { self.run(level) };
+        self.finished[level] = self.finished[level].take().or(table);
+    }
+
+    fn run(&self, level: usize) -> Option<Replacement> {
+        let mut compaction = self.store.compaction(level)?;
+        loop {
+            match compaction.step().unwrap() {
+                Compacted::Partly(rest) => compaction = rest,
+                Compacted::Wholly(run) => return Some(run),
+            }
+        }
+    }
+
+    fn base(&self) -> Option<Replacement> {
+        let (frozen, mut builder) = (self.store.freeze(), TableBuilder::new(&self.volume));
+        for entries in Vec::from_iter(frozen.scan()?).chunks(11) {
+            let chunk = [vec![0], entries.iter().flat_map(|entry| entry.record()).copied().collect()].concat();
+            builder.add_chunk(Digest::of(&chunk), &chunk);
+            self.memory.files.lock().unwrap().insert(FileId::Chunk(Digest::of(&chunk)), chunk);
+        }
+        Some(Replacement::new(frozen.target_of_base()?.1, builder.finish_base()))
+    }
+
+    fn apply_table(&mut self, level: usize) {
+        if let Some(table) = self.finished[level].take() {
+            self.store.replace_layers(&table, &mut Retired::default());
+        }
+        for file in self.volume.take_news().into_iter().flat_map(|news| news.released) {
+            if !self.volume.is_in_use(file) {
+                self.memory.files.lock().unwrap().remove(&file);
+            }
+        }
+    }
+
+    fn flush(&mut self) {
+        self.store.commit();
+        self.store.seal(&self.volume);
+        for level in 0..COMPACTION_LEVELS {
+            self.write_table(level);
+            self.apply_table(level);
+        }
+    }
+
+    fn rebase(&mut self) {
+        self.flush();
+        self.write_table(COMPACTION_LEVELS);
+        self.apply_table(COMPACTION_LEVELS);
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Put(u16, u8),
+    Delete(u16, u8),
+    RollBack,
+    Freeze,
+    Seal,
+    Flush,
+    Write(usize),
+    Apply(usize),
+}
+
+/// Returns keys of several lengths, of which some are prefixes of others. The first is empty.
+fn key(number: u16) -> Vec<u8> {
+    if number == 0 {
+        Vec::new()
+    } else {
+        [&[number.div_ceil(4) as u8][..], &[0, 0xff, 0][..number as usize % 4]].concat()
+    }
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let level = || prop::sample::select(&[0, 1, 2, COMPACTION_LEVELS][..]);
+    prop_oneof![
+        6 => (0..300_u16, 1..60_u8).prop_map(|(first, count)| Step::Put(first, count)),
+        4 => (0..300_u16, 1..90_u8).prop_map(|(first, count)| Step::Delete(first, count)),
+        1 => Just(Step::RollBack),
+        1 => Just(Step::Freeze),
+        1 => Just(Step::Seal),
+        8 => Just(Step::Flush),
+        2 => level().prop_map(Step::Write),
+        2 => level().prop_map(Step::Apply),
+    ]
+}
+
+fn listed<'a>(entries: impl Iterator<Item = (Key<'a>, Stored<'a>)>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    entries.map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
+}
+
+fn compare(actual: &Store, expected: &Store, [low, high]: [&[u8]; 2]) {
+    assert_eq!((actual.len(), actual.bytes(), actual.writes()), (expected.len(), expected.bytes(), expected.writes()));
+    assert_eq!([actual.get(low), actual.get(high)], [expected.get(low), expected.get(high)]);
+    for (start, end) in [(Included(low), Excluded(high)), (Excluded(low), Included(high)), (Unbounded, Unbounded)] {
+        assert_eq!(listed(actual.range(start, end)), listed(expected.range(start, end)));
+    }
+    for end in [Some(high), None] {
+        assert_eq!(listed(actual.range_back(low, end)), listed(expected.range_back(low, end)));
+    }
+    assert_eq!(listed(actual.under(low)), listed(expected.under(low)));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn layers_change_no_result(
+        steps in prop::collection::vec((step(), 0..300_u16, 0..300_u16), 0..150),
+        cache in prop::sample::select(&[0, 2000, 1 << 20][..]),
+    ) {
+        let (mut actual, mut expected, mut frozen) = (Spilling::new(cache), Store::default(), Vec::new());
+        for (index, (step, low, high)) in steps.into_iter().enumerate() {
+            for store in [&mut actual.store, &mut expected] {
+                let keys = |first, count| (first..first + u16::from(count)).map(key);
+                match step {
+                    Step::Put(first, count) => keys(first, count).for_each(|key| store.put(&key, &vec![7; index % 50])),
+                    Step::Delete(first, count) => keys(first, count).for_each(|key| _ = store.delete(&key)),
+                    Step::RollBack => store.roll_back(),
+                    _ => store.commit(),
+                }
+            }
+            match step {
+                Step::Freeze => frozen.push((actual.store.freeze(), listed(expected.iter()))),
+                Step::Seal => actual.store.seal(&actual.volume),
+                Step::Flush => actual.flush(),
+                Step::Write(level) => actual.write_table(level),
+                Step::Apply(level) => actual.apply_table(level),
+                Step::Put(..) | Step::Delete(..) | Step::RollBack => {}
+            }
+            compare(&actual.store, &expected, [&key(low), &key(high)]);
+        }
+        assert!((0..400).map(key).all(|key| actual.store.get(&key) == expected.get(&key)));
+        for (frozen, expected) in frozen {
+            assert_eq!(listed(frozen.range(Unbounded, Unbounded)), expected);
+        }
+    }
+}
+
+/// Returns a store that has a base and a run.
+fn filled(keys: u16) -> Spilling {
+    let mut spilling = Spilling::new(0);
+    (0..keys).for_each(|number| spilling.store.put(&number.to_be_bytes(), b"old"));
+    spilling.rebase();
+    (0..keys).step_by(3).for_each(|number| spilling.store.put(&number.to_be_bytes(), b"new"));
+    spilling.flush();
+    spilling
+}
+
+#[test]
+fn no_flipped_bit_and_no_misplaced_file_becomes_a_result() {
+    let Spilling { store, memory, volume, .. } = filled(40);
+    let read = || (listed(store.iter()), Vec::from_iter((0..40_u16).map(|it| store.get(&it.to_be_bytes()))));
+    let (expected, intact) = (read(), memory.files.lock().unwrap().clone());
+    for (file, contents) in &intact {
+        // No reader needs the kind of a chunk.
+        let flipped = (usize::from(matches!(file, FileId::Chunk(_)))..contents.len()).map(|position| {
+            let mut contents = contents.clone();
+            contents[position] ^= 1 << (position % 8);
+            contents
+        });
+        for damaged in flipped.chain(intact.values().filter(|other| *other != contents).cloned()).chain([Vec::new()]) {
+            memory.files.lock().unwrap().insert(*file, damaged);
+            assert_eq!(try_reading(read).unwrap_err().file, *file);
+            assert_eq!(volume.take_news().unwrap().faults[0].file, *file);
+        }
+        memory.files.lock().unwrap().insert(*file, contents.clone());
+    }
+    assert_eq!(read(), expected);
+}
+
+#[test]
+fn front_of_a_queue_is_found_without_its_tombstones() {
+    let mut spilling = filled(6000);
+    for number in 0..5000_u16 {
+        assert!(spilling.store.delete(&number.to_be_bytes()));
+        if number % 1000 == 0 {
+            spilling.flush();
+        }
+    }
+    spilling.memory.reads.store(0, Relaxed);
+    assert_eq!(spilling.store.iter().next().unwrap().0, 5000_u16.to_be_bytes());
+    assert!(spilling.store.range_back(&[], Some(&5000_u16.to_be_bytes())).next().is_none());
+    // The deleted entries fill more than 450 chunks.
+    assert!(spilling.memory.reads.load(Relaxed) < 150, "{:?}", spilling.memory.reads);
+}
+
+#[test]
+fn snapshot_releases_the_runs_once_no_copy_reads_them() {
+    let mut spilling = filled(300);
+    let (before, frozen) =
+        (Vec::from_iter(spilling.memory.files.lock().unwrap().keys().copied()), spilling.store.freeze());
+    spilling.rebase();
+    assert!(before.iter().all(|file| spilling.volume.is_in_use(*file) && !spilling.store.reads_from(*file)));
+    drop(frozen);
+    assert!(!before.iter().any(|file| spilling.volume.is_in_use(*file)));
+}
