@@ -127,7 +127,7 @@ bench-network: ## compares Lockstep with etcd on links with a delay and a rate; 
 bench-neighbours: ## measures small writes beside a slow download, heavy queries and failing timers
 	@tests/bench/neighbours
 
-bench-scaling: ## varies keys, value size, clients and replicas, and measures restarts and a catch-up (40 minutes)
+bench-scaling: ## varies keys, value size, clients and replicas, and measures restarts, a catch-up and a memory limit (an hour)
 	@QUICK=$(QUICK) tests/bench/scaling
 
 bench-machines: ## compares machines with PostgreSQL, and measures indexes, subscriptions and delivery; option: PARTS="ledger application guests delivery go-client"

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use lockstep_client::SnapshotReader;
 use lockstep_engine::snapshot_files::manifest::Manifest;
-use lockstep_machine::{ChunkSizes, Executor, Restoring, StateMachine};
+use lockstep_machine::{Executor, StateMachine};
 use lockstep_types::{BlockRef, Genesis, Height, LogTime};
 
-use crate::load::{Loader, execute};
+use crate::load::{Loader, execute, restoring};
 use crate::snapshot::{self, Wanted};
 use crate::tail::{Next, Position, Tail};
-use crate::{BackupError, Loaded, Plan, Progress, Store, Survey};
+use crate::{BackupError, Loaded, Plan, Progress, Store, Survey, scratch};
 
 /// Gets the first state and the one after each block, with the time of that block.
 pub type Visitor<'a> = &'a mut dyn FnMut(&Executor, LogTime) -> ControlFlow<()>;
@@ -84,7 +84,10 @@ async fn replay_retained(
     }
     let mut loaded = match snapshot {
         Some((manifest, reader)) => read_snapshot(genesis, &manifest, reader, machine, progress).await?,
-        None => Loaded { state: Executor::with_machine(genesis, machine), time: LogTime::default() },
+        None => Loaded {
+            state: Executor::with_machine(genesis, machine).with_scratch(&scratch()),
+            time: LogTime::default(),
+        },
     };
     if visit(&loaded.state, loaded.time).is_break() {
         return Ok(loaded);
@@ -124,7 +127,7 @@ async fn read_snapshot(
     progress: &Progress,
 ) -> Result<Loaded, BackupError> {
     let failed = |cause: String| BackupError::Unavailable(format!("failed to read the snapshot: {cause}"));
-    let (mut restoring, mut done) = (Restoring::with_machine(genesis, machine, ChunkSizes::default()), 0);
+    let (mut restoring, mut done) = (restoring(genesis, machine, manifest), 0);
     let mut chunks = pin!(reader.chunks(manifest.chunks.iter().map(|chunk| chunk.digest).collect()));
     while let Some((_, chunk)) = chunks.try_next().await.map_err(|error| failed(error.to_string()))? {
         restoring.chunk(chunk).map_err(|error| failed(error.to_string()))?;

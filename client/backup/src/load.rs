@@ -1,4 +1,4 @@
-//! Rebuilds a state in memory from a backup and from archived blocks, and verifies backups that way.
+//! Rebuilds a state from a backup and from archived blocks, and verifies backups that way.
 //!
 //! `backup verify` marks a corrupt chunk and does not delete it. The fault may lie in the read, and deleting would then
 //! damage good backups.
@@ -25,7 +25,7 @@ use crate::history::Visitor;
 use crate::segment::{Segment, SegmentName};
 use crate::store::CONCURRENCY;
 use crate::upload::mark;
-use crate::{Backup, BackupError, Plan, Progress, Store};
+use crate::{Backup, BackupError, Plan, Progress, Store, scratch};
 
 /// A state that was rebuilt from a store.
 #[non_exhaustive]
@@ -92,13 +92,17 @@ impl Loader<'_> {
     }
 }
 
+pub(crate) fn restoring(genesis: &Genesis, machine: Arc<dyn StateMachine>, manifest: &Manifest) -> Restoring {
+    Restoring::with_machine(genesis, machine, ChunkSizes::default()).with_scratch(&scratch(), manifest.bytes())
+}
+
 async fn read_snapshot(loader: Loader<'_>, machine: Arc<dyn StateMachine>) -> Result<Executor, BackupError> {
     let Loader { store, plan: Plan { backup, .. }, progress, marks_damage } = loader;
     let invalid = |error: RestoreError| match error.newer_version() {
         Some((found, known)) => BackupError::Newer { object: format!("backup {}", backup.name), found, known },
         None => damaged(backup, error.to_string()),
     };
-    let mut restoring = Restoring::with_machine(&backup.genesis, machine, ChunkSizes::default());
+    let mut restoring = restoring(&backup.genesis, machine, &backup.manifest);
     let (folder, listed) = (store.folder(backup.service(), CHUNKS), &backup.manifest.chunks);
     let get = |digest: Digest| {
         let folder = folder.clone();

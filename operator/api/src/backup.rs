@@ -129,7 +129,7 @@ pub struct BackupStatus {
     /// True if the store's volume had little space left after the upload.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub store_nearly_full: bool,
-    /// True once a Job has restored the backup in memory and obtained the same digest.
+    /// True once a Job has rebuilt the backup's state and obtained the same digest.
     #[serde(default)]
     pub verified: bool,
     /// The verification of the archive since the previous backup. Absent if the service has no archive in this store.

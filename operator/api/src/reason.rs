@@ -108,7 +108,7 @@ reasons! {
             => "Follow the message. `why` shows the figures.",
         TimersFailing: "A timer handler of the state machine fails."
             => "Run `why` for the error, and upgrade the code.",
-        MemoryLimitTooLow: "The pods' memory limit is below their state, or what one call of the code may use."
+        MemoryLimitTooLow: "The pods' memory limit is too low for their state, or for what one call of the code may use."
             => "Raise that limit, or lower the code's.",
         CorruptionRepaired: "A replica found corrupt files within the last hour, and repairs them by itself."
             => "[Check the disk](runbooks.md#lockstepfiledamaged).",

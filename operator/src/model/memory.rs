@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use lockstep_api::quantity::Amount;
 use lockstep_client::Usage;
+use lockstep_types::quota::STATE_PER_MEMORY_BYTE;
 
 use crate::model::object::REPLICA_CONTAINER;
 use crate::model::observed::Observed;
@@ -33,7 +34,9 @@ pub fn shortage(service: &Service, observed: &Observed) -> Option<String> {
 pub fn lowered_too_far(service: &Service, observed: &Observed) -> Option<String> {
     let is_lower = |new: &u64| observed.details.pods.values().any(|pod| limit_of(pod).is_none_or(|old| old > *new));
     let limit = specified(service).filter(is_lower)?;
-    let outgrows = |usage: Option<Usage>| usage.is_some_and(|usage| usage.state_bytes > limit);
+    // Releases before 0.1.3 hold the whole state in memory.
+    let factor = |usage: &Usage| if usage.on_disk.is_some() { STATE_PER_MEMORY_BYTE } else { 1 };
+    let outgrows = |usage: Option<Usage>| usage.is_some_and(|usage| usage.state_bytes / factor(&usage) > limit);
     let is_outgrown = match &observed.byzantine {
         Some(facts) => outgrows(facts.usage),
         None => observed.details.reports.values().any(|report| outgrows(report.usage)),

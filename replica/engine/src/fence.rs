@@ -83,8 +83,9 @@ impl Fence {
         sealed::store(disk, FILE, out.finish())
     }
 
-    /// Removes the fence file, if it exists.
+    /// Removes the fence file, if it exists, and first any checkpoint of the state that it has rejected.
     pub(crate) fn remove(disk: &impl Disk) -> io::Result<()> {
+        crate::spill::checkpoint::remove(disk)?;
         sealed::remove(disk, FILE)
     }
 

@@ -97,6 +97,7 @@ pub use scrubbing::ScrubbingCounters;
 pub use snapshot_files::SnapshotError;
 pub use snapshots::{BackupRefusal, SnapshotCounters, SnapshotOptions, SnapshotPin, SnapshotStatus, scaled_interval};
 pub use space::{DiskLevel, ReplicaCapacity, Resources, SpaceReport, Usage};
-pub use spill::SpillOptions;
+pub use spill::SpillStatus;
+pub use spill::checkpoint::FILE as CHECKPOINT_FILE;
 pub use status::{ByzantineStatus, MemberStatus, MembershipStatus, Progress, Status};
 pub use symptoms::Symptoms;

@@ -12,6 +12,7 @@ use crate::links::LinkStatus;
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
 use crate::space::Usage;
+use crate::spill::SpillStatus;
 use crate::symptoms::Symptoms;
 
 /// The status of a replica at one moment. The heights satisfy `applied <= committed <= head`.
@@ -63,6 +64,8 @@ pub struct Status {
     pub machine: lockstep_machine::Stats,
     /// The quota, and the space on this replica's volume.
     pub usage: Usage,
+    /// The memory and the files of the state.
+    pub spill: SpillStatus,
     /// Signs that the service makes no progress, or that its tables fill up.
     pub symptoms: Symptoms,
     /// The feature level at `applied`.

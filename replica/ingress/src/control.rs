@@ -33,7 +33,8 @@ impl Call<'_> {
         self.ingress.check_accepting(None).map_err(CallError::Refused)?;
         self.access.check_all_keys(Role::Read)?;
         let view = self.ingress.current_view(self.timeout).await.map_err(CallError::Refused)?;
-        view.inquire(&Inquiry::Description).map_err(CallError::Failed)
+        let description = self.ingress.reading(|| view.inquire(&Inquiry::Description));
+        description.map_err(CallError::Refused)?.map_err(CallError::Failed)
     }
 
     /// Executes an encoded control request or inquiry. It is not held back by a restore, which needs the destinations
@@ -52,9 +53,10 @@ impl Call<'_> {
                 return self.inspect(inspection).await;
             }
             let read = || {
-                let reply = view.inquire(&inquiry);
-                let bytes = reply.as_ref().map_or(0, Bytes::len);
-                ready(Ok((reply, bytes)))
+                ready(self.ingress.reading(|| view.inquire(&inquiry)).map_err(status).map(|reply| {
+                    let bytes = reply.as_ref().map_or(0, Bytes::len);
+                    (reply, bytes)
+                }))
             };
             return self.account.read_in_turn(read).await;
         }
@@ -70,7 +72,7 @@ impl Call<'_> {
             };
             // Only a sender shows that the service already has the feature level for this request.
             let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
-            if view.outbox_status().senders.is_empty() {
+            if self.ingress.reading(|| view.outbox_status()).map_err(status)?.senders.is_empty() {
                 return authorize(&view, &caller, needed).map(|()| Ok(Bytes::from_static(&[0])));
             }
         }

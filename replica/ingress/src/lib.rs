@@ -56,7 +56,7 @@ use bytes::Bytes;
 use futures::TryFutureExt;
 use lockstep_consensus::Moment;
 use lockstep_machine::operation::{Answer, Operation, Refusal as EngineRefusal, SessionState};
-use lockstep_machine::{Executor, MachineKind, MachineView};
+use lockstep_machine::{Executor, MachineKind, MachineView, try_reading};
 use lockstep_replica_net::budget::{Account, Budget, Charge, Exhausted, Pool};
 use lockstep_replica_net::client_limits::ClientLimits;
 use lockstep_replica_net::connection_limit::ConnectionLimit;
@@ -178,13 +178,14 @@ impl Ingress {
         stage.reached(self.stage.clone())
     }
 
-    /// Runs `read` on the core thread. Returns `None` if the replica has no state that it trusts.
+    /// Runs `read` on the core thread, or in another one if the state is on the disk. Returns `None` if the replica has
+    /// no state that it trusts and can read.
     pub async fn inspect<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Executor) -> T + Send + 'static,
     ) -> Result<Option<T>, CoreStopped> {
         let (reply, answer) = oneshot::channel();
-        self.replica.inspect(Box::new(|state| drop(reply.send(state.map(read)))));
+        self.replica.inspect(Box::new(|state| drop(reply.send(state.and_then(|it| try_reading(|| read(it)).ok())))));
         answer.await.map_err(|_| CoreStopped)
     }
 
@@ -266,6 +267,11 @@ impl Ingress {
         let running = self.barrier(timeout).await?;
         // The engine publishes a view before it answers a barrier, unless its state is suspect.
         running.published.view().ok_or_else(|| self.explain(EngineRefusal::Fenced))
+    }
+
+    /// Runs code that reads a view. If a file of the state fails, the client must ask another replica.
+    fn reading<T>(&self, read: impl FnOnce() -> T) -> Result<T, Refusal> {
+        try_reading(read).map_err(|_| self.explain(EngineRefusal::Rebuilding))
     }
 
     /// Looks up a session. If this replica lags, it first waits until it has applied everything that is committed, so

@@ -12,6 +12,7 @@ use lockstep_consensus::{RoleName, Standing};
 use lockstep_machine::operation::SessionState;
 use lockstep_machine::{Executor, MachineKind, MachineView};
 use lockstep_proof::{Ed25519, History};
+use lockstep_types::outbox::OutboxStatus;
 use lockstep_types::{FeatureLevel, Genesis, Height, ReplicaId, SessionId, Slot, View};
 use lockstep_wire::v1::submit_response::Hint;
 use lockstep_wire::{Leader, StatusReport, Usage, v1};
@@ -208,6 +209,11 @@ impl Published {
         // The borrow keeps a rebuild from starting or ending in between.
         let summary = self.summary.borrow();
         if summary.is_rebuilding { None } else { self.views.borrow().clone() }
+    }
+
+    /// Returns the status of the outbox in that view, if it can be read.
+    pub fn outbox_status(&self) -> Option<OutboxStatus> {
+        self.view().and_then(|view| lockstep_machine::try_reading(|| view.outbox_status()).ok())
     }
 }
 

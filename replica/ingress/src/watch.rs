@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use lockstep_machine::{MachineView, Transaction};
+use lockstep_machine::{MachineView, Transaction, try_reading};
 use lockstep_replica_net::budget::{Account, Charge, Exhausted, Pool};
 use lockstep_replica_net::client_limits::WATCH_STREAM_BYTES;
 use lockstep_tls::Role;
@@ -36,6 +36,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest interval between two batches. Proxies close streams that are silent for longer.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+const UNREADABLE: WatchError = WatchError::Unavailable("cannot read a file of its state");
 
 /// The next part of a stream. It may have no events.
 #[derive(Debug, PartialEq, Eq)]
@@ -152,7 +154,9 @@ impl Watch {
         let (newest, compacted) = (view.status().last_event, view.status().compacted_event);
         watch.position = match after.unwrap_or(newest) {
             after if after > newest => return Err(WatchError::BeyondNewest { after, newest }),
-            after if view.events_after(after).is_none() => return Err(WatchError::Compacted { after, compacted }),
+            after if try_reading(|| view.events_after(after).is_none()).map_err(|_| UNREADABLE)? => {
+                return Err(WatchError::Compacted { after, compacted });
+            }
             after => after,
         };
         Ok(watch)
@@ -216,7 +220,8 @@ fn read(
     let view = views.borrow_and_update().clone();
     let Some(view) = view else { return Ok((Batch { events: Vec::new(), position: after }, 0)) };
     let compacted = view.status().compacted_event;
-    let batch = take_batch(view.events_after(after).ok_or(WatchError::Compacted { after, compacted })?, after, prefix);
+    let batch = try_reading(|| view.events_after(after).map(|events| take_batch(events, after, prefix)));
+    let batch = batch.map_err(|_| UNREADABLE)?.ok_or(WatchError::Compacted { after, compacted })?;
     let bytes = batch.events.iter().map(|event| event.topic.len() + event.payload.len()).sum();
     Ok((batch, bytes))
 }

@@ -72,8 +72,8 @@ mod testing;
 pub mod transaction;
 
 pub use executor::{
-    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Executor, FailedTimer, QueryState, REPLY_BYTES_MAX,
-    STEPS_PER_LOG_BYTE, StateReader, Stats, Tables,
+    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer, INTERVAL_PERCENT, QueryState,
+    REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions, StateReader, Stats, Tables,
 };
 pub use export::Export;
 pub use faults::KeyValueWithFaults;

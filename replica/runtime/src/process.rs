@@ -245,8 +245,6 @@ impl Process {
         let (consensus, signer) = (self.args.consensus(), self.key.get().map(|key| Arc::clone(key) as Arc<dyn Signer>));
         // etcd's clients wait for the state of the replica that they are connected to.
         let announces_commits = kind == MachineKind::Etcd;
-        // etcd's front end reads on the core thread and between blocks, so its state must stay in memory.
-        let memory_limit = lockstep_wasm::memory_limit().filter(|_| kind != MachineKind::Etcd);
         let options = EngineOptions {
             consensus,
             wal,
@@ -254,7 +252,7 @@ impl Process {
             machine,
             signer,
             announces_commits,
-            spill: lockstep_engine::SpillOptions::within(memory_limit),
+            spill: lockstep_machine::SpillOptions::within(lockstep_wasm::memory_limit()),
             read_threads: crate::task_runner::read_threads(),
             ..EngineOptions::default()
         };

@@ -96,6 +96,8 @@ kinds! {
         PackUnreadable "packs that a state could not read",
         RunWritten "steps that wrote a run of a state",
         RunsMerged "steps that merged runs",
+        CheckpointWritten "checkpoints written",
+        CheckpointOpened "starts from a checkpoint",
         PackCorrupted "packs of a state corrupted",
         StartFailed "starts failed by a disk error",
         Slow "large messages on slow links",

@@ -29,6 +29,7 @@
 //! | [`snapshots`] | Taking, serving and installing snapshots |
 //! | [`backup`] | Reading snapshots and blocks for backups |
 //! | [`quota`] | The state quota, and volumes that fill up |
+//! | [`large_state`] | A state that is larger than the memory limit |
 //! | [`divergence`] | A replica whose state differs from the others' |
 //! | [`stages`] | Every API against a replica in each stage of its life |
 //! | [`startup`] | Startup failures and their messages |
@@ -64,6 +65,7 @@ mod http;
 mod http2;
 mod idempotency;
 mod isolation;
+mod large_state;
 mod limits;
 mod long_history;
 mod members;

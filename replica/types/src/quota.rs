@@ -7,6 +7,10 @@ use crate::codec::{ByteString, DecodeError, Reader, Writer};
 /// The size that each key counts for in addition to its content. It is about the memory that the store needs for it.
 pub const ENTRY_OVERHEAD: u64 = 192;
 
+/// The factor by which a state may exceed a replica's memory limit. The lists of its files stay in memory, and most
+/// lookups should find their filters there.
+pub const STATE_PER_MEMORY_BYTE: u64 = 32;
+
 /// What the voters' memory and disks can hold, as the leader has logged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Capacity {

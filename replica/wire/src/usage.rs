@@ -22,6 +22,8 @@ pub struct Usage {
     pub disk_low: bool,
     /// The memory that the replica's process may use, if it is known. Release 0.1.2 and older do not report it.
     pub memory_bytes: Option<u64>,
+    /// Whether the state has outgrown that memory, or `None` from a release that holds all of it there.
+    pub on_disk: Option<bool>,
 }
 
 impl Usage {
@@ -50,6 +52,7 @@ impl From<Usage> for v1::Usage {
             disk_total_bytes: usage.disk_total_bytes,
             disk_low: usage.disk_low,
             memory_bytes: usage.memory_bytes,
+            on_disk: usage.on_disk,
         }
     }
 }
@@ -65,6 +68,7 @@ impl From<v1::Usage> for Usage {
             disk_total_bytes: usage.disk_total_bytes,
             disk_low: usage.disk_low,
             memory_bytes: usage.memory_bytes,
+            on_disk: usage.on_disk,
         }
     }
 }

@@ -101,7 +101,7 @@ pub(crate) struct Results {
 pub(crate) fn run(options: &Options, replica: &Path, rig: &Rig<'_>) -> Result<Results, BenchError> {
     let value_bytes = usize::from(options.value_bytes);
     let keys = (options.mebibytes << 20) / ((KEY_BYTES + value_bytes) as u64 + KEY_OVERHEAD);
-    let shape = Shape { keys, value_bytes, replicas: 3 };
+    let shape = Shape { keys, value_bytes, replicas: 3, memory: None };
     if let Some(why) = shape.misfit(rig.folder)? {
         return Err(BenchError::Failed(format!("the state does not fit: {why}; choose a smaller one")));
     }

@@ -1,4 +1,4 @@
-//! Builds the state in memory, imports it, and reads it back.
+//! Builds the state, imports it, and reads it back.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ pub(super) struct Draft {
 
 impl Draft {
     pub fn new(revision: i64, accounts: Accounts, quota: u64) -> Result<Self, ImportError> {
-        let mut loader = Loader::new(revision)?;
+        let mut loader = Loader::new(revision)?.with_scratch(&crate::scratch());
         let (users, roles, auth_enabled) = (accounts.users.len(), accounts.roles.len(), accounts.enabled);
         loader.accounts(accounts)?;
         Ok(Draft { loader, revision, quota, fingerprints: Vec::new(), users, roles, auth_enabled })
@@ -44,7 +44,7 @@ impl Draft {
     }
 
     /// Adds the next of `total` keys. The service would refuse a state above its quota too, but only after all of it
-    /// had been in memory here.
+    /// had been read.
     pub fn key(&mut self, kv: pb::KeyValue, total: u64, progress: &Progress) -> Result<(), ImportError> {
         self.fingerprints.push(fingerprint(&kv));
         self.loader.key(kv)?;

@@ -164,7 +164,8 @@ pub(crate) fn describe(usage: &Usage) -> String {
         return format!("state {state}, no quota until every member has connected with a release that supports one");
     };
     let origin = if usage.quota_automatic { "automatic" } else { "explicit" };
-    format!("state {state} of {} ({percent}%, {origin} quota)", size(quota))
+    let place = if usage.on_disk == Some(true) { ", read from the volume" } else { "" };
+    format!("state {state} of {} ({percent}%, {origin} quota){place}", size(quota))
 }
 
 /// Describes a quota that is clearly above the capacity of a replica.
@@ -212,6 +213,7 @@ pub(crate) fn usage_value(usage: Usage) -> Value {
         "diskFreeBytes": usage.disk_free_bytes,
         "diskTotalBytes": usage.disk_total_bytes,
         "diskLow": usage.disk_low,
+        "onDisk": usage.on_disk.unwrap_or(false),
     })
 }
 

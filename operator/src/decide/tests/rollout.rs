@@ -25,18 +25,21 @@ fn followers_go_first_and_the_leader_after_a_transfer() {
 }
 
 #[test]
-fn memory_limit_is_not_lowered_below_the_state() {
-    let decision = |wanted: &str| {
+fn memory_limit_is_not_lowered_below_what_the_state_needs() {
+    let decision = |(wanted, state_mib, on_disk): (&str, u64, Option<bool>)| {
         let yaml = include_str!("../../../../examples/kv.yaml").replace("replicas: 3", "replicas: 1");
         let service = with_genesis(service(&format!("{yaml}  pod: {{resources: {{limits: {{memory: {wanted}}}}}}}")));
         let mut cluster = cluster(&service, &[(Leader, O)]);
         let mut report = lockstep_client::StatusReport::new(lockstep_client::ReplicaStatus::unborn(id(0), 1), None);
-        report.usage.get_or_insert_default().state_bytes = 300 << 20;
+        let usage = report.usage.get_or_insert_default();
+        (usage.state_bytes, usage.on_disk) = (state_mib << 20, on_disk);
         cluster.details.reports.insert(0, report);
         cluster.details.pods.insert(0, Default::default());
         summary(&run(&service, &cluster))
     };
-    assert_eq!([decision("256Mi"), decision("1Gi")], ["refuse MemoryLimitTooLow", "evict 0"]);
+    let expected = ["refuse MemoryLimitTooLow", "evict 0"];
+    assert_eq!([("256Mi", 300, None), ("1Gi", 300, None)].map(decision), expected, "release 0.1.2");
+    assert_eq!([("256Mi", 9000, Some(true)), ("256Mi", 8000, Some(false))].map(decision), expected);
 }
 
 #[test]

@@ -32,6 +32,9 @@ pub fn template(service: &Service, task: &Task<'_>) -> PodTemplateSpec {
     if task.calls_replicas() {
         add_admin(&mut pod, service);
     }
+    if task.holds_state() {
+        pod.mount("scratch", "/var/tmp", false, json!({"emptyDir": {}}));
+    }
     pod.finish(service, labels(service))
 }
 

@@ -48,7 +48,7 @@ impl Task<'_> {
         matches!(self, Task::Create { .. } | Task::Archive { .. } | Task::Restore(_))
     }
 
-    /// Returns true if the command holds the whole state in memory.
+    /// Returns true if the command holds the whole state, in its memory or else in a temporary file.
     pub fn holds_state(&self) -> bool {
         matches!(self, Task::Verify { .. } | Task::Replay { .. } | Task::Restore(_))
     }

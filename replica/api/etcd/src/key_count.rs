@@ -1,11 +1,17 @@
 //! Counts the keys for the metrics. The store does not keep their number, so a scrape scans a frozen copy.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use lockstep_etcd::{Budget, KeyRange, Position, View};
+use lockstep_machine::try_reading;
 use lockstep_replica_ingress::Ingress;
 use lockstep_replica_net::threads::blocking;
 use tokio::sync::Mutex;
+
+/// A scan that takes longer is not repeated for a multiple of the excess, so that scrapes do not keep the disk busy.
+const QUICK_SCAN: Duration = Duration::from_secs(1);
+const PAUSE_FACTOR: u32 = 100;
 
 /// The last count. Only one scan runs at a time, however many scrapes there are.
 #[derive(Default)]
@@ -16,6 +22,8 @@ struct Counted {
     /// The store's revision and entries. An import adds entries at one revision.
     version: (i64, usize),
     keys: u64,
+    /// The time until which the count serves for later versions too.
+    kept_until: Instant,
 }
 
 impl KeyCount {
@@ -27,13 +35,16 @@ impl KeyCount {
         let count = move || {
             let view = View::Frozen(&store);
             let version = (view.head().revision, store.entries());
-            let keys = last.filter(|last| last.version == version).map(|last| last.keys).unwrap_or_else(|| {
-                let (all, mut budget) = (KeyRange { key: &[0], end: &[0] }, Budget { entries: u64::MAX, bytes: 0 });
-                view.keys(all, Position::after(version.0), &mut budget).count() as u64
-            });
-            *last = Some(Counted { version, keys });
+            let started = Instant::now();
+            if let Some(last) = last.filter(|last| last.version == version || started < last.kept_until) {
+                return last.keys;
+            }
+            let (all, mut budget) = (KeyRange { key: &[0], end: &[0] }, Budget { entries: u64::MAX, bytes: 0 });
+            let keys = view.keys(all, Position::after(version.0), &mut budget).count() as u64;
+            let kept_until = Instant::now() + started.elapsed().saturating_sub(QUICK_SCAN) * PAUSE_FACTOR;
+            *last = Some(Counted { version, keys, kept_until });
             keys
         };
-        Some(blocking(count).await)
+        blocking(move || try_reading(count).ok()).await
     }
 }

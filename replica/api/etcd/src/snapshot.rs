@@ -71,7 +71,7 @@ impl Call {
             .await?;
         // The users may have changed while the call waited.
         self.permit(|rights| rights.require_root()).await?;
-        let header = self.api.header(View::Frozen(&*still_pinned(&store)?).head().revision);
+        let header = self.api.header(self.scan(Some(still_pinned(&store)?), |view, _| view.head().revision).await?);
         let download = Download { call: self, store, steps, header, export: Export::default() };
         Ok(stream::try_unfold(download, Download::next_message).boxed())
     }

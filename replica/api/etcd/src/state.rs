@@ -2,12 +2,13 @@
 //!
 //! A small read runs on the core thread, between two blocks. A large one runs in another thread on a frozen copy of the
 //! store. Copies are made only on demand, because a write to a shared part of the store must first duplicate that part.
+//! A state that has outgrown the memory is always read in other threads.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use lockstep_etcd::{Budget, Error, Head, View};
-use lockstep_machine::{Executor, FrozenStore};
+use lockstep_machine::{Executor, FrozenStore, try_reading};
 use lockstep_replica_ingress::replica::Overview;
 use lockstep_replica_net::budget::SCANS_MAX;
 use lockstep_replica_net::threads::blocking;
@@ -61,7 +62,7 @@ impl EtcdApi {
         let _permit = self.readers.inline.acquire().await;
         self.running()?;
         let result = self.ingress.inspect(read).await.map_err(|_| Error::Stopped)?;
-        result.ok_or_else(|| Status::unavailable("lockstep: this replica is rebuilding its state; try another replica"))
+        result.ok_or_else(rebuilding)
     }
 
     pub(super) async fn freeze(&self) -> Result<Arc<FrozenStore>, Status> {
@@ -87,6 +88,10 @@ impl EtcdApi {
         }
         timeout(within, applied.clone().wait_for(|applied| *applied >= height)).await.is_ok_and(|seen| seen.is_ok())
     }
+}
+
+fn rebuilding() -> Status {
+    Status::unavailable("lockstep: this replica is rebuilding its state; try another replica")
 }
 
 /// A read of the state. It is repeated if its response has to wait for memory.
@@ -150,12 +155,12 @@ impl Call {
         };
         let entries = ENTRIES_MIN + PASSES_MAX * store.entries() as u64;
         let bytes = self.api.ingress.limits.response_bytes_max();
-        Ok(blocking(move || {
+        blocking(move || {
             // The thread keeps the permits even if the call is cancelled.
             let _permits = (turn, permit);
-            read(View::Frozen(&store), &mut Budget { entries, bytes })
+            try_reading(|| read(View::Frozen(&store), &mut Budget { entries, bytes })).map_err(|_| rebuilding())
         })
-        .await)
+        .await
     }
 
     /// Waits until this replica has applied everything that was committed before the call.

@@ -250,6 +250,10 @@ impl<D: Disk> Engine<D> {
                 self.snapshots.record_error(&error);
                 self.spill.on_compaction_failed(now, level);
             }
+            JobDone::CheckpointUpdated(result) => {
+                let written = result.inspect_err(|error| self.snapshots.record_error(error)).ok();
+                self.spill.checkpoints.on_changed(now, written, out);
+            }
             JobDone::PacksRemoved(packs, result) => {
                 if self.record_failure(result) {
                     self.spill.on_removal_failed(now, packs);

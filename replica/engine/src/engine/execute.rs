@@ -143,7 +143,7 @@ impl<D: Disk> Engine<D> {
             let (state, health) = (self.execution.executor(), self.divergence.health());
             self.snapshots.start_repair(now, state, health, self.model.log_base(), &mut self.outbox);
         }
-        let task = self.execution.start_blocks(blocks);
+        let task = self.execution.start_blocks(now, blocks);
         if self.execution.runs_inline() {
             self.on_executed(now, task.run())
         } else {

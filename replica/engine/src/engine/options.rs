@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use lockstep_machine::{ChunkSizes, StateMachine};
+use lockstep_machine::{ChunkSizes, SpillOptions, StateMachine};
 use lockstep_proof::Signer;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 
 use crate::snapshots::SnapshotOptions;
-use crate::spill::SpillOptions;
+
+/// A restart repeats about this much execution, and what has followed while the checkpoint was being written.
+const CHECKPOINT_INTERVAL: u64 = 2_000_000;
 
 /// The configuration of an engine.
 #[derive(Clone, Debug)]
@@ -27,6 +29,8 @@ pub struct EngineOptions {
     pub chunks: ChunkSizes,
     /// The memory of the state.
     pub spill: SpillOptions,
+    /// Microseconds of execution after which a state that has spilled gets a new checkpoint.
+    pub checkpoint_interval: u64,
     /// Microseconds between two digest messages to a peer.
     pub digest_interval: u64,
     /// Microseconds between two scrubbing passes.
@@ -52,6 +56,7 @@ impl Default for EngineOptions {
             batch_limits: BatchLimits::default(),
             chunks: ChunkSizes::default(),
             spill: SpillOptions::within(None),
+            checkpoint_interval: CHECKPOINT_INTERVAL,
             digest_interval: 200_000,
             scrub_pause: 3_600_000_000,
             announces_commits: false,

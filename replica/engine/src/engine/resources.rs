@@ -48,6 +48,7 @@ impl<D: Disk> Engine<D> {
             queued_bytes: self.log.queued_bytes() as u64,
             agreed,
             snapshot_bytes: self.execution.summary().stats.snapshot_bytes,
+            run_bytes: self.execution.summary().run_bytes,
             last_attempt: self.snapshots.last_attempt(),
             is_writing_snapshot: self.snapshots.is_writing(),
         }

@@ -1,6 +1,8 @@
 //! Starts an engine from the data directory.
 //!
-//! Startup loads the newest readable snapshot while it opens the log, and gives the recovered chain to consensus.
+//! Startup opens the checkpoint of a state that has spilled, or else loads the newest readable snapshot while it opens
+//! the log. It gives the recovered chain to consensus.
+//!
 //! Most damage does not stop it. A damaged log starts log recovery, and a replica without a usable snapshot starts
 //! fenced and fetches the state from its peers.
 //!
@@ -8,11 +10,11 @@
 //! fallback to the older snapshot and the Byzantine notes all come from that part. The log is about as large as the
 //! snapshot and cheaper to read, so verifying it on a second thread adds little to the start.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use lockstep_consensus::{Moment, Recovered};
-use lockstep_machine::{MachineError, by_name};
+use lockstep_machine::{Executor, MachineError, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::{BlockRef, FaultModel, Genesis, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
@@ -39,10 +41,11 @@ use crate::requests::Requests;
 use crate::rollback::{BootReport, PeerRecords, RollbackDetector};
 use crate::scrubbing::Scrubber;
 use crate::sealed;
-use crate::snapshot_files::{MachineSpec, SnapshotError, packs};
+use crate::snapshot_files::{MachineSpec, SnapshotError, packs, with_context};
 use crate::snapshots::Snapshots;
 use crate::space::Space;
 use crate::spill::Spill;
+use crate::spill::checkpoint::{self, Checkpoints};
 use crate::symptoms::Observer;
 
 /// Snapshots leave this fraction of a segment free for the small files that the log depends on. They may use the rest
@@ -119,13 +122,28 @@ impl<D: Disk> Engine<D> {
         let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
         let fence = Fence::load(&*disk)?;
         let reserve = options.wal.segment_bytes / SMALL_FILES_DIVISOR;
-        let (volume, old_packs) = packs::open(&disk, options.spill.sizes, reserve)?;
+        let files = BTreeSet::from_iter(with_context("list", "the data directory", disk.list())?);
+        let (volume, packs) = packs::open(&disk, &files, options.spill.sizes, reserve);
         let spill = Some((Arc::clone(&volume), options.spill.resident_bytes));
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
+        let (checkpoint, lost_checkpoint) = match checkpoint::open(&*disk, &files, &spec, &volume, options.spill) {
+            Ok(opened) => (opened.filter(|_| fence.is_none()), None),
+            Err(damage) => (None, Some(damage)),
+        };
         let mut snapshots = Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
         let open = |snapshots: &mut _| open_log(&disk, identity, genesis, options.wal, fence.is_some(), snapshots);
-        let (state, OpenedLog { mut log, recovered, peer_records, is_recovering, damage }) =
-            snapshots.load_beside(&*disk, open)?;
+        let (has_checkpoint, mut resumed) = (checkpoint.is_some(), None);
+        let resume = |log: &mut OpenedLog<D>| {
+            // Only committed blocks are applied.
+            resumed = checkpoint.filter(|(block, _)| log.recovered.committed(*block)).map(|(_, state)| state);
+            resumed.is_some()
+        };
+        let (loaded, OpenedLog { mut log, recovered, peer_records, is_recovering, mut damage }) =
+            snapshots.load_beside(&*disk, open, has_checkpoint, resume)?;
+        damage.extend(lost_checkpoint);
+        let has_file = files.contains(checkpoint::FILE);
+        let checkpoints = Checkpoints::new(options.checkpoint_interval, options.chunks, has_file, resumed.as_ref());
+        let (loaded_height, state) = (loaded.as_ref().map(Executor::applied), loaded.or(resumed));
 
         // A state is usable only if the log still holds every block above it.
         let base = recovered.chain().base();
@@ -164,9 +182,11 @@ impl<D: Disk> Engine<D> {
 
         let mut outbox = Outbox::new(model.config().epoch());
         outbox.report_damage(damage);
-        snapshots.start_verification(executor.applied(), &mut outbox);
+        snapshots.start_verification(loaded_height, &mut outbox);
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
         let execution = Execution::new(now, executor, options.read_threads);
+        let skipped = log.block_sizes(snapshots.newest_block().height, execution.applied());
+        snapshots.on_blocks_skipped(skipped, execution.summary());
         let mut engine = Engine {
             snapshots,
             divergence,
@@ -179,7 +199,7 @@ impl<D: Disk> Engine<D> {
             observer: Observer::new(now, election_timeout),
             space: Space::new(options.wal.segment_bytes, execution.summary()),
             execution,
-            spill: Spill::new(volume, options.spill, old_packs),
+            spill: Spill::new(volume, options.spill, packs, checkpoints),
             clock: Clock::default(),
             links: Links::new(options.consensus),
             features: Features::default(),

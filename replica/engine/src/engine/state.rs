@@ -18,6 +18,7 @@ use crate::model::{Model, Notice};
 use crate::snapshot_files::SnapshotError;
 use crate::snapshot_files::manifest::{Manifest, Snapshot};
 use crate::snapshots::Audience;
+use crate::spill::Situation;
 
 impl<D: Disk> Engine<D> {
     /// Runs the due work of the snapshot component.
@@ -69,7 +70,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn wants_snapshots(&self, now: Moment) -> bool {
         // In the crash model, the space report carries this wish.
         let needs_space = self.is_byzantine() && self.space.wants_snapshot();
-        let is_overdue = self.snapshots.is_overdue(self.execution.summary().stats.snapshot_bytes);
+        let is_overdue = self.snapshots.is_overdue(self.execution.summary());
         !self.divergence.is_halted()
             && (needs_space || is_overdue || self.scrubber.wants_snapshots(now, &self.log, &self.snapshots))
     }
@@ -101,8 +102,9 @@ impl<D: Disk> Engine<D> {
         if let Some(news) = self.spill.volume().take_news() {
             self.on_volume_news(now, news);
         }
-        let is_disk_tight = self.snapshots.is_disk_tight();
-        self.execution.rearrange(|executor| self.spill.poll(now, executor, is_disk_tight, &mut self.outbox));
+        let (is_disk_tight, is_halted) = (self.snapshots.is_disk_tight(), self.divergence.is_halted());
+        let situation = Situation { consensus: &self.model, is_disk_tight, is_halted, busy: self.execution.busy() };
+        self.execution.rearrange(|executor| self.spill.poll(now, executor, &situation, &mut self.outbox));
     }
 
     /// Returns whether the current poll has itself caused news.

@@ -61,6 +61,7 @@ impl<D: Disk> Engine<D> {
             machine: self.execution.summary().stats,
             symptoms,
             usage: self.usage(),
+            spill: self.spill.status(self.execution.summary()),
             feature_level: self.execution.summary().level,
             stall: self.execution.stall().map(ToString::to_string),
             is_rebuilding: self.is_rebuilding(),
@@ -148,6 +149,11 @@ impl<D: Disk> Engine<D> {
     /// Returns the unsynced batch that startup truncated from the end of the log, if there was one.
     pub fn torn_tail(&self) -> Option<TornTail> {
         self.log.torn_tail()
+    }
+
+    /// Returns whether startup has taken the state from a checkpoint.
+    pub fn has_resumed(&self) -> bool {
+        self.spill.checkpoints.was_opened
     }
 
     /// Returns whether this replica still lacks blocks that it acknowledged before its log was damaged.

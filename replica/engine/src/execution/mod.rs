@@ -65,6 +65,8 @@ pub(crate) struct Execution {
     is_dirty: bool,
     /// Job results that wait for the running task, in order.
     held_jobs: VecDeque<JobDone>,
+    /// The start of the last task of blocks, and the microseconds that those before it have taken.
+    busy: (Moment, u64),
 }
 
 /// The state as of the end of the last task.
@@ -83,6 +85,7 @@ pub(crate) struct Summary {
     pub next_timer: Option<u64>,
     pub has_spilled: bool,
     pub recent_bytes: u64,
+    pub run_bytes: u64,
 }
 
 impl Summary {
@@ -103,6 +106,7 @@ impl Summary {
             next_timer,
             has_spilled: executor.has_spilled(),
             recent_bytes: executor.recent_bytes(),
+            run_bytes: executor.run_bytes(),
         }
     }
 }
@@ -130,6 +134,7 @@ impl Execution {
             published: None,
             is_dirty: true,
             held_jobs: VecDeque::new(),
+            busy: (now, 0),
         }
     }
 
@@ -148,6 +153,11 @@ impl Execution {
 
     pub fn is_busy(&self) -> bool {
         self.executor.is_none()
+    }
+
+    /// Returns the microseconds for which tasks have executed blocks.
+    pub fn busy(&self) -> u64 {
+        self.busy.1
     }
 
     /// Returns whether the consensus thread answers reads, which must not wait for the disk there.
@@ -206,10 +216,11 @@ impl Execution {
     }
 
     fn overlapping_reads(&self) -> usize {
-        let Summary { stats, instance_memory_bytes, .. } = self.summary;
-        // Writing or installing a snapshot can double the state. One that has spilled leaves the memory to the caches.
-        let held_bytes = 2 * stats.state_bytes + stats.key_bytes + stats.reply_bytes;
-        self.memory_bytes.map_or(usize::MAX, |bytes| reading::tasks_max(bytes, held_bytes, instance_memory_bytes))
+        let Summary { stats, instance_memory_bytes, has_spilled, .. } = self.summary;
+        let Some(memory) = self.memory_bytes else { return usize::MAX };
+        // Writing or installing a snapshot can double a state in memory. Another one takes a third with its caches.
+        let state_bytes = if has_spilled { memory / 3 } else { 2 * stats.state_bytes + stats.key_bytes };
+        reading::tasks_max(memory, state_bytes + stats.reply_bytes, instance_memory_bytes)
     }
 
     pub fn deadline(&self) -> Moment {
@@ -233,8 +244,8 @@ impl Execution {
     }
 
     /// Hands the executor to a task.
-    pub fn start_blocks(&mut self, blocks: Vec<Block>) -> Task {
-        self.reads_next = true;
+    pub fn start_blocks(&mut self, now: Moment, blocks: Vec<Block>) -> Task {
+        (self.reads_next, self.busy.0) = (true, now);
         let executor = self.executor.take().expect("only one task of blocks runs at a time");
         Task(Work::Blocks { executor, blocks, is_inline: self.runs_inline() })
     }
@@ -278,6 +289,7 @@ impl Execution {
                 if self.is_rebuilding() {
                     executor.forget_missed_level();
                 }
+                self.busy.1 += now.since(self.busy.0);
                 let was_importing = self.summary.import.is_running();
                 (self.summary, self.is_dirty) = (Summary::of(&executor), true);
                 (self.stall, self.has_slow_block) = (stall, is_slow);
@@ -309,6 +321,7 @@ impl Execution {
             && change(executor)
         {
             (self.summary.has_spilled, self.summary.recent_bytes) = (executor.has_spilled(), executor.recent_bytes());
+            self.summary.run_bytes = executor.run_bytes();
             // The host's view would keep the old layers in memory and on the disk.
             (self.published, self.is_dirty) = (None, true);
         }

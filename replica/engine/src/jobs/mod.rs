@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use lockstep_machine::{Compacted, Compaction, Executor, Replacement, try_reading};
+use lockstep_machine::{Checkpoint, Compacted, Compaction, Executor, Replacement, try_reading};
 use lockstep_types::{Digest, Slot};
 use lockstep_wal::{Disk, WalId};
 use thiserror::Error;
@@ -32,7 +32,9 @@ use crate::snapshot_files::{
     Loading, MachineSpec, SnapshotError, disk_remedy, load, packs, read_chunk, with_context, write_chunks,
     write_manifest,
 };
+use crate::spill::checkpoint;
 
+pub use crate::spill::checkpoint::CheckpointWrite;
 pub use repair::{ChunkRepair, RepairOutcome};
 pub use scrub::{Check, CheckFailure, CheckTarget, Checked};
 pub use sweep::{Retained, Sweep, Swept};
@@ -70,6 +72,8 @@ pub enum Job {
     Compact(usize, Box<Compaction>),
     /// Removes the packs that no state reads any longer.
     RemovePacks(Vec<u64>),
+    /// Writes the checkpoint, or removes it if `None`.
+    UpdateCheckpoint(Option<Box<CheckpointWrite>>),
     /// Loads a local snapshot to rebuild or restore the state.
     Load(Box<Manifest>, Box<MachineSpec>),
     /// Writes a manifest that serves only as the log base.
@@ -130,6 +134,8 @@ pub enum JobDone {
     Compacted(usize, Result<Compacted, FileError>),
     /// The result of removing these packs.
     PacksRemoved(Vec<u64>, Result<(), FileError>),
+    /// The result of writing or removing the checkpoint, with the one that is now on the disk.
+    CheckpointUpdated(Result<Option<Checkpoint>, FileError>),
     /// The result of loading a local snapshot.
     Loaded(Box<Manifest>, Result<Box<Executor>, SnapshotError>),
     /// The result of writing a manifest as the log base.
@@ -189,6 +195,10 @@ impl Job {
                 let removed = packs::remove(disk, &packs).map_err(failed_to("remove", "old runs of the state"));
                 JobDone::PacksRemoved(packs, removed)
             }
+            Job::UpdateCheckpoint(write) => JobDone::CheckpointUpdated(match write {
+                Some(write) => write.run(disk).map_err(failed_to("write", checkpoint::FILE)),
+                None => checkpoint::remove(disk).map(|()| None).map_err(failed_to("remove", checkpoint::FILE)),
+            }),
             Job::Load(manifest, spec) => {
                 let loaded = load(disk, &manifest, &spec).map(Box::new);
                 JobDone::Loaded(manifest, loaded)

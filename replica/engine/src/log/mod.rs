@@ -64,6 +64,7 @@ use certified::Certified;
 pub use error::{LogError, ReadError};
 use metadata::BatchMetadata;
 use records::{Queued, commands, record_round};
+pub(crate) use records::{encode_reference, read_reference};
 use recovery::RecoveryTarget;
 use reservation::{RoundReserver, Rounds};
 
@@ -546,6 +547,13 @@ impl<D: Disk> Log<D> {
     /// in a batch yet.
     pub fn segment_of(&self, height: Height) -> Option<u64> {
         self.locations.get(self.index(height))?.as_ref().map(|location| location.segment())
+    }
+
+    /// Returns the size of each block in a range of heights above the base.
+    pub(crate) fn block_sizes(&self, after: Height, last: Height) -> impl Iterator<Item = usize> {
+        let locations =
+            self.locations.iter().take(last.above(self.base) as usize).skip(after.above(self.base) as usize);
+        locations.flatten().map(|location| location.bytes() as usize)
     }
 
     /// Returns the total size of the segments from the first remaining block to the last.

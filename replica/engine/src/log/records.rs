@@ -76,12 +76,12 @@ fn encode_view(view: View) -> Bytes {
     out.finish().into()
 }
 
-fn encode_reference(block: BlockRef) -> Bytes {
+pub(crate) fn encode_reference(block: BlockRef) -> Bytes {
     let mut out = Writer::default();
     out.view(block.view).height(block.height).raw(block.hash.as_bytes());
     out.finish().into()
 }
 
-pub(super) fn read_reference(reader: &mut Reader) -> Result<BlockRef, DecodeError> {
+pub(crate) fn read_reference(reader: &mut Reader) -> Result<BlockRef, DecodeError> {
     Ok(BlockRef { view: reader.view("base")?, height: reader.height("base")?, hash: reader.digest("base")? })
 }

@@ -10,7 +10,7 @@ mod open;
 use std::sync::Arc;
 
 use lockstep_consensus::Chain;
-use lockstep_machine::{ChunkSizes, Executor, StateMachine};
+use lockstep_machine::{ChunkSizes, Executor, Scratch, StateMachine};
 use lockstep_proof::History;
 use lockstep_types::{BlockRef, Configuration, FaultModel, Genesis, Height, LogTime, ReplicaId, SnapshotRef, block};
 use lockstep_wal::Disk;
@@ -21,7 +21,7 @@ use crate::identity::Identity;
 use crate::log::Log;
 use crate::log::recovery::RecoveryTarget;
 use crate::snapshot_files::manifest::Manifest;
-use crate::snapshot_files::{MachineSpec, load, read_chunk};
+use crate::snapshot_files::{Loading, MachineSpec, read_chunk};
 use crate::snapshots::read_all_manifests;
 
 /// The reason why a directory yields no state.
@@ -156,16 +156,18 @@ impl<D: Disk> Salvage<D> {
     }
 
     /// Loads the snapshot and executes every later block. The machine must compile code when it is asked for it, and
-    /// the thread must have the stack that the machine requires.
+    /// the thread must have the stack that the machine requires. Without `scratch`, the state stays in memory.
     ///
     /// # Errors
     /// A file cannot be read, the machine is unavailable, or the state differs from the one that a quorum reported.
-    pub fn replay(&self, machine: Arc<dyn StateMachine>) -> Result<Executor, SalvageError> {
+    pub fn replay(&self, machine: Arc<dyn StateMachine>, scratch: Option<&Scratch>) -> Result<Executor, SalvageError> {
         let spec =
             MachineSpec { genesis: self.genesis.clone(), machine, chunk_sizes: ChunkSizes::default(), spill: None };
         let mut state = match &self.start {
-            Some(manifest) => load(&*self.disk, manifest, &spec).map_err(SalvageError::of)?,
-            None => spec.initial_state(),
+            Some(manifest) => {
+                Loading::with_scratch(manifest, &spec, scratch).finish(&*self.disk).map_err(SalvageError::of)?
+            }
+            None => scratch.into_iter().fold(spec.initial_state(), Executor::with_scratch),
         };
         let mut parent = self.start.as_ref().map_or(BlockRef::GENESIS, |manifest| manifest.block).hash;
         while let Some(log) = self.log.as_ref().filter(|_| state.applied() < self.head().height) {

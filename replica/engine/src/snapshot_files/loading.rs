@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lockstep_machine::{Executor, RestoreError, Restoring, try_reading};
+use lockstep_machine::{Executor, RestoreError, Restoring, Scratch, try_reading};
 use lockstep_wal::Disk;
 
 use super::manifest::{Chunk, Manifest};
@@ -20,12 +20,18 @@ pub struct Loading {
 impl Loading {
     pub(crate) fn new(manifest: Arc<Manifest>, spec: &MachineSpec) -> Self {
         let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
-        let bytes = manifest.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum();
         let restoring = match &spec.spill {
-            Some((volume, resident_bytes)) => restoring.spilling(volume, *resident_bytes, bytes),
+            Some((volume, resident_bytes)) => restoring.spilling(volume, *resident_bytes, manifest.bytes()),
             None => restoring,
         };
         Loading { manifest, restoring, loaded: 0 }
+    }
+
+    /// Starts to load a snapshot from a directory that must not be written to.
+    pub(crate) fn with_scratch(manifest: &Manifest, spec: &MachineSpec, scratch: Option<&Scratch>) -> Self {
+        let loading = Loading::new(Arc::new(manifest.clone()), spec);
+        let Some(scratch) = scratch else { return loading };
+        Loading { restoring: loading.restoring.with_scratch(scratch, manifest.bytes()), ..loading }
     }
 
     pub(crate) fn manifest(&self) -> &Arc<Manifest> {

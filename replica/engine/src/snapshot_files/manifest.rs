@@ -117,6 +117,11 @@ impl Manifest {
         }
     }
 
+    /// Returns the total size of the chunks.
+    pub fn bytes(&self) -> u64 {
+        self.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum()
+    }
+
     /// Returns the identifier of the snapshot.
     pub fn reference(&self) -> SnapshotRef {
         SnapshotRef { block: self.block, manifest: Digest::of(&self.encode()) }

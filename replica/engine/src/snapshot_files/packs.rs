@@ -1,13 +1,13 @@
 //! Lets a state that has spilled read its chunks and packs from the data directory.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
 use std::{fmt, io};
 
 use lockstep_machine::{FileId, Files, Volume, VolumeSizes};
 use lockstep_wal::Disk;
 
 use super::manifest::chunk_file;
-use super::{SnapshotError, with_context};
 
 const PACK_PREFIX: &str = "state-";
 
@@ -24,16 +24,16 @@ pub fn pack_number(file: &str) -> Option<u64> {
     file.strip_prefix(PACK_PREFIX)?.parse().ok().filter(|number| file_name(FileId::Pack(*number)) == file)
 }
 
-/// Returns the volume of a data directory, and the packs that are there already. New ones leave `reserve` bytes free.
+/// Returns the volume of a data directory with these files, and its packs. New ones leave `reserve` bytes free.
 pub(crate) fn open(
     disk: &Arc<impl Disk>,
+    files: &BTreeSet<String>,
     sizes: VolumeSizes,
     reserve: u64,
-) -> Result<(Arc<Volume>, Vec<u64>), SnapshotError> {
-    let files = with_context("list", "the data directory", disk.list())?;
+) -> (Arc<Volume>, Vec<u64>) {
     let packs: Vec<u64> = files.iter().filter_map(|file| pack_number(file)).collect();
     let first = packs.iter().max().map_or(0, |last| last + 1);
-    Ok((Volume::new(Box::new(DataFiles { disk: Arc::clone(disk), reserve }), sizes, first), packs))
+    (Volume::new(Box::new(DataFiles { disk: Arc::downgrade(disk), reserve }), sizes, first), packs)
 }
 
 /// Removes packs. One whose write has failed may not exist.
@@ -46,24 +46,31 @@ pub(crate) fn remove(disk: &impl Disk, packs: &[u64]) -> io::Result<()> {
 }
 
 struct DataFiles<D> {
-    disk: Arc<D>,
+    /// A copy of the state can outlive its engine, and must not keep the directory locked.
+    disk: Weak<D>,
     reserve: u64,
+}
+
+impl<D> DataFiles<D> {
+    fn disk(&self) -> io::Result<Arc<D>> {
+        self.disk.upgrade().ok_or_else(|| io::Error::other("the replica has stopped"))
+    }
 }
 
 impl<D: Disk> Files for DataFiles<D> {
     fn read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.disk.read_once(&file_name(file), offset, buffer)
+        self.disk()?.read_once(&file_name(file), offset, buffer)
     }
 
     fn drop_cache(&self, file: FileId) -> io::Result<()> {
-        self.disk.drop_cache(&file_name(file))
+        self.disk()?.drop_cache(&file_name(file))
     }
 
     fn write(&self, pack: u64, contents: &[u8]) -> io::Result<()> {
-        if self.disk.free()? < self.reserve + contents.len() as u64 {
+        if self.disk()?.free()? < self.reserve + contents.len() as u64 {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.disk.replace(&file_name(FileId::Pack(pack)), contents)
+        self.disk()?.replace(&file_name(FileId::Pack(pack)), contents)
     }
 }
 

@@ -10,6 +10,7 @@ use lockstep_types::{BlockHeader, BlockRef, Digest, Height, Slot, SnapshotRef, p
 use super::pace::Progress;
 use super::transfer::Transfer;
 use super::{KEPT_MAX, Snapshots, StateHealth};
+use crate::execution::Summary;
 use crate::jobs::{Job, RepairOutcome, SnapshotWrite, Sweep, Swept};
 use crate::message::PeerMessage;
 use crate::output::Outbox;
@@ -24,15 +25,20 @@ impl Snapshots {
         self.writer.on_block(body_bytes);
     }
 
-    /// Returns true if the leader must log a snapshot command now, for a state of this size.
-    pub fn take_due(&mut self, snapshot_bytes: u64) -> bool {
+    /// Counts the blocks between the newest snapshot and a checkpoint, which this process does not execute.
+    pub fn on_blocks_skipped(&mut self, sizes: impl Iterator<Item = usize>, state: &Summary) {
+        self.schedule.skip(sizes, state.stats.snapshot_bytes);
+    }
+
+    /// Returns true if the leader must log a snapshot command now.
+    pub fn take_due(&mut self, state: &Summary) -> bool {
         // Waiting for agreement lets a quorum finish the previous snapshot, so that none of them skips this one.
-        !self.writer.is_busy() && !self.catalog.awaits_agreement() && self.schedule.take_due(snapshot_bytes)
+        !self.writer.is_busy() && !self.catalog.awaits_agreement() && self.schedule.take_due(state.into())
     }
 
     /// Returns whether that command should have been applied by now.
-    pub fn is_overdue(&self, snapshot_bytes: u64) -> bool {
-        self.schedule.is_overdue(snapshot_bytes)
+    pub fn is_overdue(&self, state: &Summary) -> bool {
+        self.schedule.is_overdue(state.into())
     }
 
     /// Returns whether a snapshot would be due by now if extra ones had not restarted the interval.
@@ -83,7 +89,7 @@ impl Snapshots {
         let (existing, damaged) = (self.catalog.with_chunks().cloned().collect(), self.catalog.damaged_chunks());
         let write =
             SnapshotWrite::new(manifest, state.chunks(self.spec.chunk_sizes), existing, damaged.clone(), self.reserve);
-        let interval = self.schedule.stretch(self.spec.genesis.snapshot_bytes);
+        let interval = self.schedule.stretch(state.interval());
         let progress = Progress { written: 0, total: state.encoded_bytes(), logged: 0, interval, is_urgent: false };
         self.writer.prepare(write, progress, damaged.clone());
     }

@@ -11,11 +11,10 @@
 //! leave them out of step after an upgrade. The default value of `everyBytes` selects this, because the API server
 //! stores a default as if the user had written it.
 
-use lockstep_machine::STEPS_PER_LOG_BYTE;
+use lockstep_machine::{INTERVAL_PERCENT, STEPS_PER_LOG_BYTE};
 
-/// The log between two snapshots, in percent of the state's size. More would lengthen restarts, and less would raise
-/// the disk writes.
-const INTERVAL_PERCENT: u64 = 70;
+use crate::execution::Summary;
+
 /// A state is large if this percentage of it exceeds the base interval. Replicas of different releases must ignore the
 /// same points, so the value cannot change.
 const LARGE_PERCENT: u64 = 150;
@@ -34,6 +33,20 @@ pub fn scaled_interval(snapshot_bytes: u64, disk_bytes: u64) -> u64 {
 fn fitting_share(percent: u64, snapshot_bytes: u64, disk_bytes: u64) -> u64 {
     let fitting = disk_bytes.saturating_sub(SNAPSHOTS_ON_DISK * snapshot_bytes) / INTERVALS_ON_DISK;
     (snapshot_bytes * percent / 100).min(fitting)
+}
+
+/// The sizes of a state that decide on its next snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizes {
+    snapshot_bytes: u64,
+    /// The size of its runs, if it has spilled.
+    run_bytes: Option<u64>,
+}
+
+impl From<&Summary> for Sizes {
+    fn from(state: &Summary) -> Self {
+        Sizes { snapshot_bytes: state.stats.snapshot_bytes, run_bytes: state.has_spilled.then_some(state.run_bytes) }
+    }
 }
 
 /// The progress toward the next snapshot.
@@ -82,6 +95,13 @@ impl Schedule {
         self.progress.steps = self.progress.steps.saturating_add(steps);
     }
 
+    /// Counts blocks of these sizes, and the periodic points among them, of which none has led to a snapshot here.
+    pub fn skip(&mut self, sizes: impl Iterator<Item = usize>, snapshot_bytes: u64) {
+        sizes.for_each(|bytes| self.on_block(bytes, 0, false));
+        self.snapshot_bytes = snapshot_bytes;
+        self.progress.ignored_points = self.base.map_or(0, |base| self.since_regular / base.max(1));
+    }
+
     /// Returns whether a snapshot point counts. Replicas that took different points would never agree on a snapshot, so
     /// the answer must not depend on a replica's own resources.
     pub fn on_point(&mut self, is_requested: bool, snapshot_bytes: u64) -> bool {
@@ -124,22 +144,26 @@ impl Schedule {
 
     /// Returns true once in each interval, when the leader should log a snapshot command. An interval is never shorter
     /// than that of the periodic points.
-    pub fn take_due(&mut self, snapshot_bytes: u64) -> bool {
+    pub fn take_due(&mut self, state: Sizes) -> bool {
         let Progress { ignored_points, is_requested, .. } = self.progress;
-        let is_due = !is_requested && ignored_points > 0 && self.has_passed(100, snapshot_bytes);
+        let is_due = !is_requested && ignored_points > 0 && self.has_passed(100, state);
         self.progress.is_requested |= is_due;
         is_due
     }
 
     /// Returns whether the leader's command is missing. It may have been lost in a change of leader.
-    pub fn is_overdue(&self, snapshot_bytes: u64) -> bool {
-        self.progress.ignored_points > 1 && self.has_passed(150, snapshot_bytes)
+    pub fn is_overdue(&self, state: Sizes) -> bool {
+        self.progress.ignored_points > 1 && self.has_passed(150, state)
     }
 
-    fn has_passed(&self, percent: u64, snapshot_bytes: u64) -> bool {
-        // The machine's work keeps the base interval, which bounds the time that a restart spends in it.
-        self.progress.log_bytes >= scaled_interval(snapshot_bytes, self.disk_bytes) * percent / 100
-            || self.base.is_some_and(|base| self.progress.steps / STEPS_PER_LOG_BYTE >= base * percent / 100)
+    fn has_passed(&self, percent: u64, Sizes { snapshot_bytes, run_bytes }: Sizes) -> bool {
+        let interval = scaled_interval(snapshot_bytes, self.disk_bytes);
+        // In memory, the machine's work keeps the base interval, which bounds the time that a restart spends in it. On
+        // the disk, checkpoints bound that.
+        let work = self.base.map_or(u64::MAX, |base| if run_bytes.is_some() { base.max(interval) } else { base });
+        // Small requests can write much more than they add to the log.
+        self.progress.log_bytes.max(run_bytes.unwrap_or(0)) >= interval * percent / 100
+            || self.progress.steps / STEPS_PER_LOG_BYTE >= work.saturating_mul(percent) / 100
     }
 }
 
@@ -157,10 +181,18 @@ mod tests {
         disk_mib: u64,
         steps_per_mib: u64,
         has_older_member: bool,
+        /// The runs that each MiB of log adds, if the state has spilled.
+        runs_per_mib: Option<u64>,
     }
 
-    const LARGE: Case =
-        Case { base: Some(64 * MIB), state_mib: 1000, disk_mib: 1 << 20, steps_per_mib: 0, has_older_member: false };
+    const LARGE: Case = Case {
+        base: Some(64 * MIB),
+        state_mib: 1000,
+        disk_mib: 1 << 20,
+        steps_per_mib: 0,
+        has_older_member: false,
+        runs_per_mib: None,
+    };
 
     /// Returns the MiB of log at which a snapshot is due, and from which it is overdue.
     fn thresholds(case: Case) -> (Vec<u64>, Option<u64>) {
@@ -171,8 +203,9 @@ mod tests {
             if mib % 64 == 0 {
                 schedule.on_point(false, case.state_mib * MIB);
             }
-            due.extend(schedule.take_due(case.state_mib * MIB).then_some(mib));
-            overdue = overdue.or(schedule.is_overdue(case.state_mib * MIB).then_some(mib));
+            let state = Sizes { snapshot_bytes: case.state_mib * MIB, run_bytes: case.runs_per_mib.map(|it| it * mib) };
+            due.extend(schedule.take_due(state).then_some(mib));
+            overdue = overdue.or(schedule.is_overdue(state).then_some(mib));
         }
         (due, overdue)
     }
@@ -217,5 +250,23 @@ mod tests {
     #[test]
     fn work_of_the_machine_keeps_the_base_interval() {
         assert_eq!(thresholds(Case { steps_per_mib: MIB * STEPS_PER_LOG_BYTE, ..LARGE }).0, [64]);
+    }
+
+    #[test]
+    fn state_on_the_disk_counts_its_runs_and_stretches_for_work_too() {
+        assert_eq!(thresholds(Case { runs_per_mib: Some(7 * MIB), ..LARGE }), (vec![100], Some(150)));
+        let busy = Case { runs_per_mib: Some(0), steps_per_mib: 2 * MIB * STEPS_PER_LOG_BYTE, ..LARGE };
+        assert_eq!(thresholds(busy), (vec![350], Some(525)));
+    }
+
+    #[test]
+    fn restart_from_a_checkpoint_continues_the_interval() {
+        let state = Sizes { snapshot_bytes: 1000 * MIB, run_bytes: Some(0) };
+        let is_due_after = |mib| {
+            let mut schedule = Schedule::new(LARGE.base);
+            schedule.skip(std::iter::repeat_n(MIB as usize, mib), state.snapshot_bytes);
+            (schedule.take_due(state), schedule.is_overdue(state))
+        };
+        assert_eq!([600, 700, 1100].map(is_due_after), [(false, false), (true, false), (true, true)]);
     }
 }

@@ -126,17 +126,24 @@ impl Snapshots {
     /// Returns the state of the newest snapshot that loads, and marks the newer ones as unreadable. `open_log` runs
     /// meanwhile, and may [drop](Self::drop_newest) snapshots.
     ///
+    /// With `has_checkpoint`, the log is opened first, and no snapshot is loaded if `is_superseded` holds for it.
+    ///
     /// # Errors
     /// `open_log` fails, or a newer release wrote a snapshot. If its first chunk shows that, `open_log` does not run.
     pub fn load_beside<L, E: From<SnapshotError>>(
         &mut self,
         disk: &impl Disk,
         open_log: impl FnOnce(&mut Self) -> Result<L, E>,
+        has_checkpoint: bool,
+        is_superseded: impl FnOnce(&mut L) -> bool,
     ) -> Result<(Option<Executor>, L), E> {
         let finish = |loading: Loading| (Arc::clone(loading.manifest()), loading.finish(disk));
         let mut candidates = self.start_loading(disk)?.into_iter().map(finish);
-        let (newest, log) = join(disk, || candidates.next(), || open_log(self));
-        let log = log?;
+        let (newest, log) = join(disk, || if has_checkpoint { None } else { candidates.next() }, || open_log(self));
+        let mut log = log?;
+        if is_superseded(&mut log) {
+            return Ok((None, log));
+        }
         for (manifest, loaded) in newest.into_iter().chain(candidates) {
             match loaded {
                 Ok(executor) if self.catalog.has_height(manifest.block.height) => return Ok((Some(executor), log)),
@@ -216,9 +223,9 @@ impl Snapshots {
         self.last_error.clone().unwrap_or_else(|| "the log was compacted while the replica was fenced".to_owned())
     }
 
-    /// Starts to verify the chunks that startup did not read. `loaded` is the height of the loaded state.
-    pub fn start_verification(&self, loaded: Height, out: &mut Outbox) {
-        let loaded = self.catalog.with_chunks().find(|snapshot| snapshot.height() == loaded);
+    /// Starts to verify the chunks that startup did not read. `loaded` is the height of a snapshot that it has read.
+    pub fn start_verification(&self, loaded: Option<Height>, out: &mut Outbox) {
+        let loaded = self.catalog.with_chunks().find(|snapshot| Some(snapshot.height()) == loaded);
         let was_read =
             |chunk| self.catalog.damaged_chunks().contains(&chunk) || loaded.is_some_and(|loaded| loaded.has(chunk));
         let all = self.catalog.with_chunks().flat_map(|snapshot| &snapshot.manifest.chunks);

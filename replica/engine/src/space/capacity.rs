@@ -1,9 +1,9 @@
-//! Derives the automatic quota from the memory and the disks of the voters.
+//! Derives the automatic quota from the volumes of the voters.
 //!
 //! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
 //! enforce is no risk, and applying it would restrict services that work today.
 
-use lockstep_types::{Capacity, CodeLimits, FeatureLevel};
+use lockstep_types::{Capacity, FeatureLevel, quota::STATE_PER_MEMORY_BYTE};
 
 use super::Resources;
 use crate::execution::Summary;
@@ -32,17 +32,13 @@ pub struct ReplicaCapacity {
 }
 
 impl ReplicaCapacity {
-    /// The state gets a third of the memory. Writing or installing a snapshot can double it, and the rest is for the
-    /// tables and the clients. It also gets a third of the volume, which holds two snapshots while a third is written.
-    pub(super) fn of(resources: &Resources, segment_bytes: u64, instance_memory_bytes: u64) -> Self {
-        let third = |total: u64, fixed: u64| (total.saturating_sub(fixed) / 3).max(total / 16);
+    /// The state gets a third of the volume. That leaves room for the next snapshot, and for the log and the runs
+    /// until then.
+    pub(super) fn of(resources: &Resources, segment_bytes: u64) -> Self {
         let memory = resources.memory_bytes.unwrap_or(u64::MAX);
         let disk = if resources.disk_total_bytes == 0 { u64::MAX } else { resources.disk_total_bytes };
-        // The largest call of a user's machine must also fit beside a full state.
-        let call_bytes = if instance_memory_bytes > 0 { CodeLimits::call_bytes(instance_memory_bytes) } else { 0 };
-        let state_bytes = third(memory, CodeLimits::PROCESS_BYTES + instance_memory_bytes)
-            .min(memory.saturating_sub(CodeLimits::PROCESS_BYTES + call_bytes).max(memory / 16))
-            .min(third(disk, LOG_SEGMENTS * segment_bytes));
+        let third = (disk.saturating_sub(LOG_SEGMENTS * segment_bytes) / 3).max(disk / 16);
+        let state_bytes = third.min(memory.saturating_mul(STATE_PER_MEMORY_BYTE));
         ReplicaCapacity {
             state_bytes: (state_bytes / MIB * MIB).clamp(MIB, STATE_BYTES_MAX),
             table_bytes: ((memory / 8).min(disk / 12) / MIB * MIB).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
@@ -107,29 +103,28 @@ mod tests {
     use super::*;
     use crate::snapshot_files::manifest::CHUNKS_MAX;
 
-    fn in_mib(memory: Option<u64>, disk: u64, segment: u64, instance: u64) -> (u64, u64) {
+    fn in_mib(memory: Option<u64>, disk: u64, segment: u64) -> (u64, u64) {
         let resources = Resources {
             memory_bytes: memory.map(|mib| mib * MIB),
             disk_total_bytes: disk * MIB,
             ..Resources::default()
         };
-        let capacity = ReplicaCapacity::of(&resources, segment * MIB, instance * MIB);
+        let capacity = ReplicaCapacity::of(&resources, segment * MIB);
         (capacity.state_bytes / MIB, capacity.table_bytes / MIB)
     }
 
     #[test]
     fn smaller_resource_decides() {
-        assert_eq!(in_mib(None, 1024, 64, 0), (256, 85));
-        assert_eq!(in_mib(Some(256), 1024, 64, 0), (74, 32));
-        assert_eq!(in_mib(Some(512), 10_240, 64, 64), (138, 64));
-        assert_eq!(in_mib(Some(256), 10_240, 64, 64), (32, 32));
-        assert_eq!(in_mib(Some(4096), 100, 8, 0), (22, 8));
-        assert_eq!(in_mib(Some(64), 1024, 64, 1024), (4, 8), "the guest's limit exceeds the memory");
+        assert_eq!(in_mib(None, 1024, 64), (256, 85));
+        assert_eq!(in_mib(Some(256), 1024, 64), (256, 32));
+        assert_eq!(in_mib(Some(512), 30_976, 64), (10_240, 64));
+        assert_eq!(in_mib(Some(4096), 100, 8), (22, 8));
+        assert_eq!(in_mib(Some(64), 30_976, 64), (2048, 8));
     }
 
     #[test]
     fn capacity_of_a_large_machine_fits_in_a_snapshot() {
-        let (state_mib, _) = in_mib(Some(256 << 10), 1 << 20, 64, 0);
+        let (state_mib, _) = in_mib(Some(256 << 10), 1 << 20, 64);
         let snapshot_bytes = CHUNKS_MAX * ChunkSizes::default().cut;
         assert!((snapshot_bytes / 2..snapshot_bytes).contains(&((state_mib * MIB) as usize)), "{state_mib} MiB");
     }

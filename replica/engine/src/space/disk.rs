@@ -45,6 +45,8 @@ pub(crate) struct Storage {
     pub agreed: Height,
     /// The size that a snapshot of the current state would have.
     pub snapshot_bytes: u64,
+    /// The size of the runs of a state that has spilled, which a snapshot frees too.
+    pub run_bytes: u64,
     /// The height and the size of the last snapshot that this process started to write.
     pub last_attempt: (Height, u64),
     pub is_writing_snapshot: bool,
@@ -156,7 +158,8 @@ impl DiskBudget {
             (self.stored_bytes, self.retry_pause) = (attempt_bytes, RETRY_PAUSE);
         }
         let has_shrunk = |before: u64| storage.snapshot_bytes + (before / 8).max(SHRINKAGE_MIN) <= before;
-        let frees_space = storage.has_uncovered_segment || has_shrunk(self.stored_bytes);
+        let frees_space =
+            storage.has_uncovered_segment || storage.run_bytes >= self.segment_bytes || has_shrunk(self.stored_bytes);
         frees_space && (has_succeeded || has_shrunk(attempt_bytes) || now >= self.retry_at)
     }
 }
@@ -174,6 +177,7 @@ mod tests {
             queued_bytes: 0,
             agreed: Height::ZERO,
             snapshot_bytes: 0,
+            run_bytes: 0,
             last_attempt: (Height::ZERO, 0),
             is_writing_snapshot: false,
         };

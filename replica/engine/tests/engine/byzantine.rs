@@ -347,17 +347,18 @@ fn automatic_quota_ignores_the_smallest_and_the_largest_voter() {
     let mut group = start();
     let mut session = group.open_session(1, ADMIN);
     let measure = |group: &mut Group, number: u32, mib: u64, expected: u64| {
-        let resources = Resources { memory_bytes: Some(mib << 20), disk_free_bytes: u64::MAX, ..Resources::default() };
+        let resources =
+            Resources { memory_bytes: Some((mib << 20) / 32), disk_free_bytes: u64::MAX, ..Resources::default() };
         run(group, 1_100);
         group.deliver(number, Event::Measured(resources));
         run(group, 50);
         let usage = group.status(2).usage;
         assert_eq!(usage.quota_bytes.filter(|_| usage.is_quota_logged), Some(expected << 20).filter(|_| expected > 0));
     };
-    measure(&mut group, 1, 332, 0);
+    measure(&mut group, 1, 100, 0);
     measure(&mut group, 4, 1, 0);
-    measure(&mut group, 2, 632, 100);
-    measure(&mut group, 3, 632, 100);
+    measure(&mut group, 2, 200, 100);
+    measure(&mut group, 3, 200, 100);
     measure(&mut group, 4, 1 << 20, 200);
     // A replica's key authorizes nothing else.
     assert_eq!(failure(group.signed(1, 4, session.next(put()))), FailureCode::NotAuthorized);

@@ -14,10 +14,10 @@ use crate::group::{Group, machine, slot};
 const MIB: u64 = 1 << 20;
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// A host with a capacity of 1 MiB.
-const SMALL: Resources = Resources { memory_bytes: Some(16 * MIB), ..LARGE };
+const SMALL: Resources = Resources { memory_bytes: Some(MIB / 32), ..LARGE };
 /// A host with a capacity of 10 MiB.
 const LARGE: Resources = Resources {
-    memory_bytes: Some(62 * MIB),
+    memory_bytes: Some(10 * MIB / 32),
     disk_total_bytes: 1 << 30,
     disk_free_bytes: 1 << 30,
     active_segment: u64::MAX,

@@ -19,7 +19,7 @@ fn open(group: &mut Group, number: u32) -> Result<Salvage<FileDisk>, SalvageErro
 
 /// Replays a directory with the machine of this replica.
 fn replay(group: &Group, salvage: &Salvage<FileDisk>, number: u32) -> Result<Executor, SalvageError> {
-    salvage.replay(Arc::clone(&group.hosts[&slot(number)].machine))
+    salvage.replay(Arc::clone(&group.hosts[&slot(number)].machine), None)
 }
 
 /// Retires a replica, and changes its identity on the way.

@@ -4,8 +4,8 @@ use std::fs;
 
 use lockstep_engine::snapshot_files::manifest::chunk_file;
 use lockstep_engine::snapshot_files::packs::pack_number;
-use lockstep_engine::{Answer, EngineOptions, Operation, SpillOptions};
-use lockstep_machine::{ChunkSizes, VolumeSizes};
+use lockstep_engine::{Answer, CHECKPOINT_FILE, EngineOptions, Operation};
+use lockstep_machine::{ChunkSizes, SpillOptions, VolumeSizes};
 use lockstep_types::kv::{KvReply, KvRequest};
 
 use crate::group::Group;
@@ -20,7 +20,7 @@ fn is_pack(file: &str) -> bool {
 /// Starts replicas that keep a few entries in memory and cache nothing. The value of key `n` has `100 + n` bytes.
 fn filled(replicas: u32) -> Group {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0 };
-    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes };
+    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None };
     let chunks = ChunkSizes { cut: 1024, max: 4096 };
     let mut group = Group::start_with(replicas, EngineOptions { spill, chunks, ..EngineOptions::default() });
     fill(&mut group);
@@ -67,6 +67,7 @@ fn files_are_bounded_and_a_restart_needs_none_of_the_packs() {
 
     group.down(follower);
     before.iter().for_each(|file| flip_bits(&group, follower, file));
+    fs::remove_file(group.folder(follower).join(CHECKPOINT_FILE)).unwrap();
     group.up(follower);
     read_all(&mut group, follower);
     group.until("the old packs are gone", |group| !group.files(follower, is_pack).iter().any(|it| before.contains(it)));
@@ -113,7 +114,7 @@ fn write_that_meets_a_damaged_pack_has_the_same_result_everywhere() {
     group.until_equal();
     let status = group.status(follower);
     assert!(group.reported(follower).iter().any(|file| is_pack(file)));
-    assert_eq!(status.divergences.fences + status.divergence_counters.halts, 0);
+    assert_eq!(status.divergences.fences + status.divergences.halts, 0);
 }
 
 #[test]
@@ -136,4 +137,43 @@ fn snapshot_of_a_peer_stays_on_the_disk() {
     read_all(&mut group, laggard);
     assert_eq!(group.status(laggard).snapshots.counters.installed, 1);
     assert!(group.running(laggard).engine.state().expect("no task runs").has_spilled());
+}
+
+/// Restarts a follower after `meanwhile` has changed its files, and returns whether it has used its checkpoint.
+fn resumes_after(meanwhile: impl FnOnce(&Group, u32)) -> (bool, Vec<String>) {
+    let mut group = filled(3);
+    let follower = group.follower();
+    let before = group.status(follower).applied;
+    group.down(follower);
+    meanwhile(&group, follower);
+    group.up(follower);
+    let has_resumed = group.running(follower).engine.has_resumed();
+    assert!(!has_resumed || before.above(group.status(follower).applied) <= 4);
+    read_all(&mut group, follower);
+    fill(&mut group);
+    group.until_equal();
+    (has_resumed, group.reported(follower))
+}
+
+#[test]
+fn restart_continues_from_the_checkpoint() {
+    assert_eq!(resumes_after(|_, _| {}), (true, vec![]));
+}
+
+#[test]
+fn restart_does_without_a_checkpoint_that_is_damaged_or_lacks_a_file() {
+    let damaged = resumes_after(|group, replica| flip_bits(group, replica, CHECKPOINT_FILE));
+    assert_eq!(damaged, (false, vec![CHECKPOINT_FILE.to_owned()]));
+    let remove_packs = |group: &Group, replica| {
+        group.files(replica, is_pack).iter().for_each(|it| fs::remove_file(group.folder(replica).join(it)).unwrap());
+    };
+    assert_eq!(resumes_after(remove_packs), (false, vec![]));
+}
+
+#[test]
+fn checkpoint_with_damaged_packs_is_given_up() {
+    let (_, reported) = resumes_after(|group, replica| {
+        group.files(replica, is_pack).iter().for_each(|file| flip_bits(group, replica, file));
+    });
+    assert!(reported.iter().any(|file| is_pack(file)), "{reported:?}");
 }

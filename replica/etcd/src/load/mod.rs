@@ -99,6 +99,12 @@ impl Loader {
         })
     }
 
+    /// Lets the state move to `scratch` when it outgrows the memory.
+    #[must_use]
+    pub fn with_scratch(self, scratch: &lockstep_machine::Scratch) -> Self {
+        Loader { executor: self.executor.with_scratch(scratch), ..self }
+    }
+
     /// Adds a lease with its granted TTL and the whole seconds that remain of it. It lasts at least the minimum TTL.
     ///
     /// # Errors

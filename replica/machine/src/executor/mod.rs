@@ -2,6 +2,7 @@
 
 mod answers;
 mod callers;
+mod checkpoint;
 mod control;
 mod digest;
 mod filter;
@@ -32,9 +33,11 @@ use lockstep_types::{
 };
 
 use callers::Callers;
+pub use checkpoint::Checkpoint;
 use filter::{Batch, command_indices, merge_outcomes};
 pub use reader::{QueryState, StateReader};
 use run::{Activation, Instances, Run, Tally, Work};
+pub use spill::{Scratch, SpillOptions};
 pub use tables::Tables;
 
 use crate::machine::{Context, Instance, MachineError, StateMachine, Unavailable, by_name};
@@ -54,6 +57,9 @@ pub const BLOCK_OUTPUT_BYTES_MAX: usize = 32 << 20;
 /// The steps that count as one byte of log in the snapshot interval. With the default interval, a restart therefore
 /// repeats at most about a minute of work for each snapshot that it goes back.
 pub const STEPS_PER_LOG_BYTE: u64 = 128;
+/// The log between two snapshots of a large state, in percent of its size. More would lengthen a replay, and less would
+/// raise the disk writes.
+pub const INTERVAL_PERCENT: u64 = 70;
 /// The maximum number of timers that fire in one block.
 pub const TIMERS_PER_BLOCK: usize = 1024;
 
@@ -75,6 +81,7 @@ pub struct Executor {
     counters: Counters,
     /// The highest feature level that a call in this process has missed. It is not part of the replicated state.
     missed_level: FeatureLevel,
+    scratch: Option<Box<Scratch>>,
 }
 
 /// Totals since the genesis.
@@ -178,6 +185,7 @@ impl Executor {
             since_point: 0,
             counters: Counters::default(),
             missed_level: FeatureLevel::BASE,
+            scratch: None,
         }
     }
 
@@ -213,6 +221,7 @@ impl Executor {
             since_point,
             counters,
             missed_level: FeatureLevel::BASE,
+            scratch: None,
         }
     }
 
@@ -229,7 +238,7 @@ impl Executor {
             registers: self.system.registers.clone(),
             system_keys: self.system.store.len() as u64,
         };
-        Frozen::new(head, self.sessions.clone(), self.store.freeze(), self.system.store.freeze())
+        Frozen::new(head, self.sessions.clone(), self.stores().map(Store::freeze), self.snapshot_interval())
     }
 
     /// Like [`Executor::try_apply`], for a machine that is always available.
@@ -254,6 +263,9 @@ impl Executor {
         commands: &[impl AsRef<[u8]>],
     ) -> Result<Applied, Unavailable> {
         assert!(header.height == self.applied.next(), "block {} applied after {}", header.height, self.applied);
+        if self.scratch.is_some() {
+            self.spill_to_scratch();
+        }
         if let Some((admin, first)) = self.origin.byzantine.clone() {
             return self.apply_signed(admin, &first, header, hash, commands);
         }
@@ -401,11 +413,28 @@ impl Executor {
     /// point.
     fn count_toward_snapshot(&mut self, commands: &[impl AsRef<[u8]>], outcomes: &[Outcome], steps: u64) -> bool {
         let body = 4 + commands.iter().map(|command| 4 + command.as_ref().len()).sum::<usize>();
-        let sum = self.since_point.saturating_add((HEADER_BYTES_MAX + body) as u64 + steps / STEPS_PER_LOG_BYTE);
+        let interval = self.snapshot_interval();
+        // A restart repeats the steps, so they fill a longer interval as soon as they would the shortest.
+        let stretch = if interval > self.origin.snapshot_bytes { interval / self.origin.snapshot_bytes } else { 1 };
+        let work = steps / STEPS_PER_LOG_BYTE * stretch;
+        let sum = self.since_point.saturating_add((HEADER_BYTES_MAX + body) as u64 + work);
         let requested = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
-        let is_point = requested || sum >= self.origin.snapshot_bytes;
+        let is_point = requested || sum >= interval;
         self.since_point = if is_point { 0 } else { sum };
         is_point
+    }
+
+    /// Returns the bytes of blocks between two snapshot points.
+    ///
+    /// A snapshot costs as much as the whole state, so the interval must grow with it. In the crash model the leader
+    /// decides that. A Byzantine leader cannot be relied on, so there it follows from the replicated state.
+    #[inline]
+    fn snapshot_interval(&self) -> u64 {
+        let base = self.origin.snapshot_bytes;
+        if !self.origin.stretches_interval(self.system.level()) {
+            return base;
+        }
+        base.max(self.stores().iter().map(|store| store.encoded_bytes()).sum::<u64>() / 100 * INTERVAL_PERCENT)
     }
 
     /// Returns the state machine.
@@ -439,7 +468,7 @@ impl Executor {
 
     /// Returns a copy that takes unsigned commands and runs them on `machine`, for a [`Sandbox`](crate::Sandbox).
     pub(crate) fn fork(&self, machine: Arc<dyn StateMachine>) -> Self {
-        Executor { machine, origin: Origin { byzantine: None, ..self.origin.clone() }, ..self.clone() }
+        Executor { machine, origin: Origin { byzantine: None, ..self.origin.clone() }, scratch: None, ..self.clone() }
     }
 
     /// Returns the microseconds from the last block until the next timer or schedule is due, if any is set.

@@ -14,19 +14,22 @@ use crate::store::{Replacement, Store, TableBuilder, Target, Volume};
 pub(super) struct Bases {
     volume: Arc<Volume>,
     builders: [TableBuilder; 2],
+    /// Whether the volume lacks the chunks, so that the packs need their records too.
+    copies: bool,
 }
 
 impl Bases {
-    pub fn new(volume: &Arc<Volume>) -> Self {
-        Bases { volume: Arc::clone(volume), builders: [(); 2].map(|()| TableBuilder::new(volume)) }
+    pub fn new(volume: &Arc<Volume>, copies: bool) -> Self {
+        Bases { volume: Arc::clone(volume), builders: [(); 2].map(|()| TableBuilder::new(volume)), copies }
     }
 
     pub fn add(&mut self, digest: Digest, chunk: &[u8]) {
-        match chunk[0] {
-            STORE => self.builders[0].add_chunk(digest, chunk),
-            SYSTEM => self.builders[1].add_chunk(digest, chunk),
-            _ => {}
-        }
+        let builder = match chunk[0] {
+            STORE => &mut self.builders[0],
+            SYSTEM => &mut self.builders[1],
+            _ => return,
+        };
+        builder.add_chunk(Some(digest).filter(|_| !self.copies), chunk);
     }
 
     pub fn into_stores(self) -> [Store; 2] {
@@ -46,7 +49,7 @@ impl Chunks {
     pub fn rebase(&self) -> Option<Rebase> {
         let ((volume, store), (_, system)) =
             (self.frozen.store.target_of_base()?, self.frozen.system.target_of_base()?);
-        Some(Rebase { bases: Bases::new(volume), targets: [store, system] })
+        Some(Rebase { bases: Bases::new(volume, false), targets: [store, system] })
     }
 }
 

@@ -51,6 +51,14 @@ impl From<&Genesis> for Origin {
     }
 }
 
+impl Origin {
+    /// Returns whether the interval between the snapshot points grows with the state.
+    #[inline]
+    pub fn stretches_interval(&self, level: FeatureLevel) -> bool {
+        self.byzantine.is_some() && level >= FeatureLevel::DEADLINES && self.snapshot_bytes == Genesis::SNAPSHOT_BYTES
+    }
+}
+
 impl Head {
     pub fn encode(&self, out: &mut Writer) {
         let Head { origin, applied, digest, since_point, counters, sessions, keys, registers, system_keys } = self;
@@ -109,7 +117,10 @@ impl Head {
             },
             system_keys: if format > 1 { count(&mut reader, "system key count")? } else { 0 },
         };
-        if head.since_point > 0 && head.since_point >= expected.snapshot_bytes {
+        if head.since_point > 0
+            && head.since_point >= expected.snapshot_bytes
+            && !expected.stretches_interval(head.registers.level)
+        {
             return Err(Fault::OutOfRange { what: "bytes since the last snapshot point" });
         }
         if head.sessions > u64::from(expected.sessions_max) {

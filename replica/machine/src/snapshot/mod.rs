@@ -80,11 +80,22 @@ pub struct Frozen {
     sessions: Sessions,
     store: FrozenStore,
     system: FrozenStore,
+    interval: u64,
 }
 
 impl Frozen {
-    pub(crate) fn new(head: Head, sessions: Sessions, store: FrozenStore, system: FrozenStore) -> Self {
-        Frozen { head, sessions, store, system }
+    pub(crate) fn new(head: Head, sessions: Sessions, [store, system]: [FrozenStore; 2], interval: u64) -> Self {
+        Frozen { head, sessions, store, system, interval }
+    }
+
+    /// Returns the bytes of blocks until the next periodic snapshot point, if the state keeps its size.
+    pub fn interval(&self) -> u64 {
+        self.interval
+    }
+
+    /// Returns the chunks of the head and of the sessions.
+    pub(crate) fn first_chunks(self, sizes: ChunkSizes) -> Chunks {
+        Frozen { store: FrozenStore::default(), system: FrozenStore::default(), ..self }.chunks(sizes)
     }
 
     /// Returns the height of the state.

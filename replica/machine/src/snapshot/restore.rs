@@ -13,7 +13,7 @@ use super::base::Bases;
 use super::chunker::{CHUNK_BYTES_MAX, ChunkSizes, Chunker};
 use super::error::{Fault, RestoreError};
 use super::{CANCELLED, COUNT_MAX, FAILED, HEAD, Head, Origin, REPLIED, SESSIONS, STORE, SYSTEM, session_name};
-use crate::executor::{Executor, REPLY_BYTES_MAX};
+use crate::executor::{Executor, REPLY_BYTES_MAX, Scratch};
 use crate::machine::{MachineError, StateMachine, by_name};
 use crate::sessions::{Answer, Position, Reply, Session, Sessions};
 use crate::store::{Store, Value, Volume};
@@ -44,7 +44,8 @@ pub struct Restoring {
     last_key: Option<Vec<u8>>,
     /// Until the head has arrived: the place of the chunks, and the memory that their contents would leave of the limit.
     spill: Option<(Arc<Volume>, Option<u64>)>,
-    /// Set if the entries stay in their chunks.
+    scratch: Option<Scratch>,
+    /// Set if the entries stay on the disk.
     bases: Option<Bases>,
 }
 
@@ -84,6 +85,7 @@ impl Restoring {
             system_keys: 0,
             last_key: None,
             spill: None,
+            scratch: None,
             bases: None,
         }
     }
@@ -93,6 +95,14 @@ impl Restoring {
     #[must_use]
     pub fn spilling(self, volume: &Arc<Volume>, resident_bytes: u64, snapshot_bytes: u64) -> Self {
         Restoring { spill: Some((Arc::clone(volume), resident_bytes.checked_sub(snapshot_bytes))), ..self }
+    }
+
+    /// Copies the entries to `scratch` if they do not fit in memory, and lets the executor use it too. The chunks have
+    /// `snapshot_bytes` in total.
+    #[must_use]
+    pub fn with_scratch(self, scratch: &Scratch, snapshot_bytes: u64) -> Self {
+        let restoring = self.spilling(&scratch.volume, scratch.options.resident_bytes, snapshot_bytes);
+        Restoring { scratch: Some(scratch.clone()), ..restoring }
     }
 
     /// Adds the next chunk.
@@ -141,7 +151,18 @@ impl Restoring {
         if let Some(bases) = self.bases {
             [self.store, self.system.store] = bases.into_stores();
         }
-        Ok(Executor::from_parts(self.machine, head, self.sessions, self.store, self.system))
+        let executor = Executor::from_parts(self.machine, head, self.sessions, self.store, self.system);
+        Ok(self.scratch.iter().fold(executor, Executor::with_scratch))
+    }
+
+    /// Returns the executor of a checkpoint, after the chunks of its head and its sessions. `rest` has what follows
+    /// them.
+    pub(crate) fn finish_checkpoint(mut self, rest: &mut Reader, volume: &Arc<Volume>) -> Result<Executor, Fault> {
+        let head = self.head.ok_or(Fault::Missing { what: "heads", found: 0, expected: 1 })?;
+        let store = Store::read_layout(rest, volume)?;
+        self.system.store = Store::read_layout(rest, volume)?;
+        self.system.read_sums(rest)?;
+        Ok(Executor::from_parts(self.machine, head, self.sessions, store, self.system))
     }
 
     fn read_chunk(&mut self, chunk: &Bytes) -> Result<(), Fault> {
@@ -162,7 +183,7 @@ impl Restoring {
                 }
                 let overhead = (head.keys + head.system_keys).saturating_mul(ENTRY_OVERHEAD - Value::RECORD_OVERHEAD);
                 let spill = self.spill.take().filter(|(_, left)| left.is_none_or(|left| left < overhead));
-                self.bases = spill.map(|(volume, _)| Bases::new(&volume));
+                self.bases = spill.map(|(volume, _)| Bases::new(&volume, self.scratch.is_some()));
                 self.head = Some(head);
                 self.kind = HEAD;
                 return Ok(());

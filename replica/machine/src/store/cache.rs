@@ -10,11 +10,11 @@ use super::volume::lock;
 /// The memory that a block needs in addition to its contents.
 const OVERHEAD: usize = 96;
 
-/// The serial number of a file, and an offset in it.
-type Address = (u64, u32);
+/// The serial number of a file, an offset in it, and a size. A checkpoint can have other pages of the same chunk.
+type Address = (u64, u32, u32);
 
+#[derive(Default)]
 pub(super) struct Cache {
-    bytes_max: usize,
     contents: Mutex<Contents>,
 }
 
@@ -24,11 +24,13 @@ struct Contents {
     blocks: HashMap<Address, (Arc<[u8]>, bool)>,
     queue: VecDeque<Address>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl Cache {
-    pub fn new(bytes_max: usize) -> Self {
-        Cache { bytes_max, contents: Mutex::default() }
+    /// Sets the size, which takes effect with the next block.
+    pub fn resize(&self, bytes_max: usize) {
+        lock(&self.contents).bytes_max = bytes_max;
     }
 
     /// Returns a block. Other threads can use the cache while `load` runs.
@@ -38,12 +40,12 @@ impl Cache {
             return Arc::clone(block);
         }
         let block = load();
-        let Contents { blocks, queue, bytes } = &mut *lock(&self.contents);
+        let Contents { blocks, queue, bytes, bytes_max } = &mut *lock(&self.contents);
         if blocks.insert(address, (Arc::clone(&block), false)).is_none() {
             queue.push_back(address);
             *bytes += OVERHEAD + block.len();
         }
-        while *bytes > self.bytes_max {
+        while *bytes > *bytes_max {
             let oldest = queue.pop_front().expect("only blocks have a size");
             let (block, is_used) = blocks.get_mut(&oldest).expect("the queue lists the blocks");
             if std::mem::take(is_used) {
@@ -63,9 +65,10 @@ mod tests {
 
     #[test]
     fn block_in_use_outlasts_those_that_were_read_once() {
-        let (cache, mut loaded) = (Cache::new(3 * (OVERHEAD + 1)), Vec::new());
+        let (cache, mut loaded) = (Cache::default(), Vec::new());
+        cache.resize(3 * (OVERHEAD + 1));
         for offset in [0, 1, 2, 0, 3, 0, 4, 0, 5, 0, 1] {
-            cache.get_or_load((7, offset), || {
+            cache.get_or_load((7, offset, 1), || {
                 loaded.push(offset);
                 Arc::new([0])
             });

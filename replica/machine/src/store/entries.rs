@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
 
+use lockstep_types::DecodeError;
+use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::quota::ENTRY_OVERHEAD;
 
 use super::gaps::Gaps;
@@ -56,6 +58,18 @@ impl Entries {
             recent: Tree::default(),
             spilled: Some(Spilled::new(Layers::new(volume, Some(base)), len, record_bytes)),
         }
+    }
+
+    pub fn write_layout(&self, out: &mut Writer) -> Option<()> {
+        let Spilled { layers, gaps, len, record_bytes } = self.spilled.as_deref().filter(|_| self.recent.len() == 0)?;
+        gaps.write(out.u64(*len as u64).u64(*record_bytes));
+        layers.write(out)
+    }
+
+    pub fn read_layout(reader: &mut Reader, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
+        let (len, record_bytes) = (reader.u64("entries")? as usize, reader.u64("size of the entries")?);
+        let (gaps, layers) = (Gaps::read(reader)?, Layers::read(reader, volume)?.into());
+        Ok(Entries { recent: Tree::default(), spilled: Some(Box::new(Spilled { layers, gaps, len, record_bytes })) })
     }
 
     #[inline]

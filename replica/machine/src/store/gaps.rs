@@ -8,6 +8,8 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use lockstep_types::DecodeError;
+use lockstep_types::codec::{Reader, Writer};
 
 use super::value::successor;
 
@@ -43,6 +45,15 @@ impl Gaps {
         self.0.remove(&start);
         self.insert(start, key.into());
         self.insert(successor(key).into(), end);
+    }
+
+    pub fn write(&self, out: &mut Writer) {
+        out.list(&Vec::from_iter(&self.0), |(start, end), out| out.bytes(start).bytes(end));
+    }
+
+    pub fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let key = |reader: &mut Reader| reader.bytes("end of a gap").map(|key| Key::from(&*key));
+        Ok(Gaps(reader.list(GAPS_MAX, "gaps", |reader| Ok((key(reader)?, key(reader)?)))?.into_iter().collect()))
     }
 
     fn insert(&mut self, start: Key, end: Key) {

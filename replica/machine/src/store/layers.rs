@@ -8,7 +8,8 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use lockstep_types::planted;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::{DecodeError, planted};
 
 use super::table::{KeyHash, Table};
 use super::tree::Tree;
@@ -27,7 +28,7 @@ pub const COMPACTION_LEVELS: usize = 6;
 pub(super) struct Layers {
     pub volume: Arc<Volume>,
     /// Tells this store from the others on the volume, including one that it has replaced.
-    lineage: u64,
+    pub lineage: u64,
     /// The generation of the recent writes.
     generation: u64,
     /// Newest first.
@@ -80,6 +81,35 @@ impl Layers {
         let base = base.map(|table| Layer { generation: BASE, level: None, content: Content::Table(table.into()) });
         let (volume, lineage) = (Arc::clone(volume), volume.next_number());
         Layers { volume, lineage, generation: BASE + 1, layers: Vec::from_iter(base) }
+    }
+
+    /// Appends the layers from the bottom, or returns `None` if one of them is not on the disk.
+    pub fn write(&self, out: &mut Writer) -> Option<()> {
+        out.u64(self.layers.len() as u64);
+        self.layers.iter().rev().try_for_each(|layer| {
+            let Content::Table(table) = &layer.content else { return None };
+            table.write(out.option(layer.level, |level, out| out.u8(level as u8)))
+        })
+    }
+
+    pub fn read(reader: &mut Reader, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
+        let mut layers = Layers::new(volume, None);
+        for _ in 0..reader.u64("layers")? {
+            let level = reader.option(|reader| reader.u8("level"))?.map(usize::from);
+            let generation = if level.is_some() { layers.generation } else { BASE };
+            let content = Content::Table(Table::read(reader, volume)?.into());
+            layers.layers.insert(0, Layer { generation, level, content });
+            layers.generation = generation + 1;
+        }
+        Ok(layers)
+    }
+
+    pub fn run_bytes(&self) -> u64 {
+        let bytes = |layer: &Layer| match &layer.content {
+            Content::Table(table) if layer.level.is_some() => table.record_bytes,
+            _ => 0,
+        };
+        self.layers.iter().map(bytes).sum()
     }
 
     pub fn contents(&self) -> impl Iterator<Item = &Content> {

@@ -34,7 +34,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lockstep_types::codec::{ByteString, Reader};
+use lockstep_types::DecodeError;
+use lockstep_types::codec::{ByteString, Reader, Writer};
 use lockstep_types::kv::KEY_BYTES_MAX;
 use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::quota::ENTRY_OVERHEAD;
@@ -42,6 +43,7 @@ use lockstep_types::quota::ENTRY_OVERHEAD;
 pub use compaction::{Compacted, Compaction};
 use entries::Entries;
 pub(crate) use entries::Scan;
+use layers::Layers;
 pub(crate) use layers::Target;
 pub use layers::{COMPACTION_LEVELS, Replacement, Retired};
 use table::Table;
@@ -310,6 +312,23 @@ impl Store {
 
     pub(crate) fn recent_bytes(&self) -> u64 {
         self.entries.recent_bytes()
+    }
+
+    pub(crate) fn run_bytes(&self) -> u64 {
+        self.entries.layers().map_or(0, Layers::run_bytes)
+    }
+
+    pub(crate) fn lineage(&self) -> Option<u64> {
+        self.entries.layers().map(|layers| layers.lineage)
+    }
+
+    /// Appends the place of all entries on the volume, or returns `None` if some are only in memory.
+    pub(crate) fn write_layout(&self, out: &mut Writer) -> Option<()> {
+        self.entries.write_layout(out)
+    }
+
+    pub(crate) fn read_layout(reader: &mut Reader, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
+        Ok(Store { entries: Entries::read_layout(reader, volume)?, ..Store::default() })
     }
 
     pub(crate) fn seal(&mut self, volume: &Arc<Volume>) {

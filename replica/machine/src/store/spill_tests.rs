@@ -70,7 +70,7 @@ impl Spilling {
         let (frozen, mut builder) = (self.store.freeze(), TableBuilder::new(&self.volume));
         for entries in Vec::from_iter(frozen.scan()?).chunks(11) {
             let chunk = [vec![0], entries.iter().flat_map(|entry| entry.record()).copied().collect()].concat();
-            builder.add_chunk(Digest::of(&chunk), &chunk);
+            builder.add_chunk(Some(Digest::of(&chunk)), &chunk);
             self.memory.files.lock().unwrap().insert(FileId::Chunk(Digest::of(&chunk)), chunk);
         }
         Some(Replacement::new(frozen.target_of_base()?.1, builder.finish_base()))
@@ -247,4 +247,13 @@ fn snapshot_releases_the_runs_once_no_copy_reads_them() {
     assert!(before.iter().all(|file| spilling.volume.is_in_use(*file) && !spilling.store.reads_from(*file)));
     drop(frozen);
     assert!(!before.iter().any(|file| spilling.volume.is_in_use(*file)));
+}
+
+#[test]
+fn cached_page_does_not_stand_in_for_a_longer_one() {
+    let file = Spilling::new(1000).volume.open(FileId::Pack(0));
+    file.write(b"page").unwrap();
+    for contents in [&b"pa"[..], b"page"] {
+        assert_eq!(*file.page(volume::Block::of(0, contents)), *contents);
+    }
 }

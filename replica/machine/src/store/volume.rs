@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::{fmt, io};
 
-use lockstep_types::{Digest, planted};
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::{DecodeError, Digest, planted};
 use thiserror::Error;
 
 use super::cache::Cache;
@@ -24,6 +25,22 @@ pub enum FileId {
     Pack(u64),
 }
 
+impl FileId {
+    pub(super) fn write(self, out: &mut Writer) -> &mut Writer {
+        match self {
+            FileId::Chunk(digest) => out.u8(0).raw(digest.as_bytes()),
+            FileId::Pack(number) => out.u8(1).u64(number),
+        }
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        match reader.flag("kind of a file")? {
+            false => reader.digest("chunk").map(FileId::Chunk),
+            true => reader.u64("pack").map(FileId::Pack),
+        }
+    }
+}
+
 /// The place of the files.
 pub trait Files: fmt::Debug + Send + Sync {
     /// Fills a buffer from a file.
@@ -34,6 +51,9 @@ pub trait Files: fmt::Debug + Send + Sync {
 
     /// Creates a pack.
     fn write(&self, pack: u64, contents: &[u8]) -> io::Result<()>;
+
+    /// Notes that no store uses a pack any longer. It must not block. [`Volume::take_news`] reports the same.
+    fn release(&self, _pack: u64) {}
 }
 
 /// The sizes with which a replica lays out and caches its files. No result depends on them.
@@ -93,21 +113,41 @@ pub struct Volume {
     open: Mutex<BTreeMap<FileId, Weak<File>>>,
     news: Mutex<VolumeNews>,
     has_news: AtomicBool,
+    reads: AtomicU64,
 }
 
 impl Volume {
     /// Returns a volume whose packs get numbers from `first_pack` on.
     pub fn new(files: Box<dyn Files>, sizes: VolumeSizes, first_pack: u64) -> Arc<Self> {
-        Arc::new(Volume {
+        let volume = Volume {
             files,
             sizes,
-            indexes: Cache::new(sizes.cache / 4 * 3),
-            pages: Cache::new(sizes.cache / 4),
+            indexes: Cache::default(),
+            pages: Cache::default(),
             next_number: first_pack.into(),
             open: Mutex::default(),
             news: Mutex::default(),
             has_news: false.into(),
-        })
+            reads: 0.into(),
+        };
+        volume.resize_cache(sizes.cache);
+        Arc::new(volume)
+    }
+
+    /// Sets the memory for filters, indexes and pages.
+    pub fn resize_cache(&self, bytes: usize) {
+        self.indexes.resize(bytes / 4 * 3);
+        self.pages.resize(bytes / 4);
+    }
+
+    /// Returns the number of reads that the caches could not serve.
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
+    }
+
+    /// Returns the files for which [`Self::is_in_use`] holds.
+    pub fn files_in_use(&self) -> Vec<FileId> {
+        lock(&self.open).keys().copied().collect()
     }
 
     /// Returns whether any store reads from a file or is about to. That includes frozen copies.
@@ -194,13 +234,17 @@ impl File {
         self.unwritten.set(contents).expect("a pack is written once");
     }
 
+    pub fn is_written(&self) -> bool {
+        self.unwritten.get().is_none()
+    }
+
     /// Reads a filter or an index.
     pub fn index(&self, block: Block) -> Arc<[u8]> {
-        self.volume.indexes.get_or_load((self.serial, block.offset), || self.read(&[block]))
+        self.volume.indexes.get_or_load((self.serial, block.offset, block.bytes), || self.read(&[block]))
     }
 
     pub fn page(&self, block: Block) -> Arc<[u8]> {
-        self.volume.pages.get_or_load((self.serial, block.offset), || self.read(&[block]))
+        self.volume.pages.get_or_load((self.serial, block.offset, block.bytes), || self.read(&[block]))
     }
 
     /// Reads consecutive blocks at once, past the caches.
@@ -208,6 +252,7 @@ impl File {
         let bytes = blocks.iter().map(|block| block.bytes as usize).sum();
         let mut contents: Arc<[u8]> = std::iter::repeat_n(0, bytes).collect();
         let buffer = Arc::get_mut(&mut contents).expect("the buffer is new");
+        self.volume.reads.fetch_add(1, Ordering::Relaxed);
         // The first failure may be transient, or lie in the page cache.
         let read = self.read_verified(blocks, buffer).or_else(|_| {
             let _ = self.volume.files.drop_cache(self.id);
@@ -246,7 +291,10 @@ impl Drop for File {
         // Another thread may have opened the file again.
         if open.get(&self.id).is_some_and(|file| file.strong_count() == 0) {
             open.remove(&self.id);
-            if self.unwritten.get().is_none() {
+            if let FileId::Pack(number) = self.id {
+                self.volume.files.release(number);
+            }
+            if self.is_written() {
                 self.volume.report(|news| news.released.push(self.id));
             }
         }

@@ -60,6 +60,7 @@ mod owners;
 mod registers;
 mod retries;
 mod schedules;
+mod sums;
 mod timers;
 
 use std::sync::Arc;

@@ -34,6 +34,7 @@ fn check_state(frozen: &Fixtures, state: &Executor) {
 }
 
 fn check_snapshot(frozen: &Fixtures, state: &Executor, restore: impl Fn(Vec<Bytes>) -> Executor) {
+    crate::spill::check_on_disk(state);
     let summary = |executor: &Executor| (executor.machine_status(), executor.digest());
     frozen.check(
         "snapshot",

@@ -25,6 +25,7 @@ mod script;
 mod shares;
 mod signed;
 mod signed_levels;
+mod spill;
 mod timers;
 mod traces;
 mod visitors;

@@ -1,6 +1,8 @@
 //! Lets other threads read the applied state without a read index, and tells them its height, what has changed,
 //! and whether etcd's clients must log in.
 
+use std::sync::Arc;
+
 use lockstep_engine::AppliedBlock;
 use lockstep_etcd::View;
 use lockstep_etcd::auth::Settings;
@@ -8,6 +10,7 @@ use lockstep_machine::{Executor, try_reading};
 use lockstep_replica_ingress::live::Changes;
 use lockstep_replica_ingress::replica::Inspection;
 use lockstep_types::Height;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// The reads that wait for the end of a poll, which compares the digests of new blocks with those of the peers.
@@ -17,6 +20,7 @@ pub(crate) struct Inspector {
     etcd_auth: watch::Sender<Settings>,
     pub(super) changes: Changes,
     is_etcd: bool,
+    runtime: Handle,
 }
 
 impl Inspector {
@@ -27,6 +31,7 @@ impl Inspector {
             etcd_auth: Default::default(),
             changes: Changes::default(),
             is_etcd,
+            runtime: Handle::current(),
         }
     }
 
@@ -53,7 +58,14 @@ impl Inspector {
             self.changes.observe(state.applied());
             self.applied.send_replace(state.applied());
         }
-        // A fault drops the inspection, which its caller sees as a replica that is unavailable.
-        self.waiting.drain(..).for_each(|inspection| _ = try_reading(|| inspection(state)));
+        // The core thread must not wait for the disk.
+        let Some(copy) = state.filter(|state| !self.waiting.is_empty() && state.has_spilled()).cloned() else {
+            return self.waiting.drain(..).for_each(|inspection| inspection(state));
+        };
+        let copy = Arc::new(copy);
+        for inspection in self.waiting.drain(..) {
+            let copy = Arc::clone(&copy);
+            self.runtime.spawn_blocking(move || inspection(Some(&copy)));
+        }
     }
 }

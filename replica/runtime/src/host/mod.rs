@@ -178,8 +178,8 @@ impl Replica for Host {
         if let Ok(Some(volume)) = timeout(SAMPLE_TIMEOUT, blocking(move || Volume::of(&dir))).await {
             self.process.metrics.observe_volume(volume);
         }
-        if let Some(view) = self.process.running().and_then(|running| running.core.published.view()) {
-            self.process.metrics.outbox.observe(&view.outbox_status());
+        if let Some(status) = self.process.running().and_then(|running| running.core.published.outbox_status()) {
+            self.process.metrics.outbox.observe(&status);
         }
     }
 

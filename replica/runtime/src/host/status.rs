@@ -152,8 +152,7 @@ async fn status_of(process: &Process, running: &Running, base: ReplicaStatus, sh
     report.usage = usage;
     report.byzantine = byzantine;
     report.timer_failure = running.core.timer_failure.get();
-    report.outbox =
-        running.core.published.view().map(|view| view.outbox_status()).filter(|it| *it != Default::default());
+    report.outbox = running.core.published.outbox_status().filter(|it| *it != Default::default());
     report.machine = running.core.published.view().map(|view| view.status().clone());
     report
 }
@@ -200,6 +199,7 @@ fn usage(status: &engine::Status) -> Usage {
     usage.quota_bytes = status.usage.quota_bytes;
     usage.quota_automatic = status.usage.quota_automatic;
     usage.capacity_bytes = status.usage.capacity_bytes;
+    usage.on_disk = Some(status.spill.has_spilled);
     usage.disk_low = status.usage.disk_low;
     usage.memory_bytes = status.usage.resources.and_then(|it| it.memory_bytes).or_else(lockstep_wasm::memory_limit);
     if let Some(resources) = status.usage.resources.filter(|resources| resources.disk_total_bytes > 0) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lockstep_machine::Code;
+use lockstep_machine::{Code, try_reading};
 use lockstep_replica_ingress::admin::Readiness;
 use lockstep_types::{CodeId, CodeLimits, ReplicaId, Slot};
 use lockstep_wasm::Preparation;
@@ -32,7 +32,7 @@ pub(crate) fn active_limits(running: &Running) -> Option<CodeLimits> {
 pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) -> Readiness {
     // Code is named by its hash, so a state that is being rebuilt has the right one too.
     let view = running.core.published.views.borrow().clone();
-    let code = view.and_then(|view| view.code(id));
+    let code = view.and_then(|view| try_reading(|| view.code(id)).ok()?);
     let (Some(machine), Some(code)) = (&running.wasm, code) else { return Readiness::NotStored };
     // A service that already runs this risk must still be able to deploy a fix.
     let is_riskier = active_limits(running).is_none_or(|active| limits.memory_bytes > active.memory_bytes);

@@ -18,7 +18,9 @@ pub(super) struct Trimmer {
 impl Trimmer {
     pub fn is_due(&mut self, status: &Status) -> bool {
         let counters = &status.snapshots.counters;
-        self.observe(status.machine.state_bytes, counters.taken + counters.skipped)
+        // A state on the disk frees its recent writes all the time, and uses that memory again.
+        let state_bytes = if status.spill.has_spilled { 0 } else { status.machine.state_bytes };
+        self.observe(state_bytes, counters.taken + counters.skipped)
     }
 
     fn observe(&mut self, state_bytes: u64, snapshots: u64) -> bool {

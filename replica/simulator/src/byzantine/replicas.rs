@@ -30,6 +30,7 @@ impl World {
         self.trace.line(self.now, format_args!("{name} starts at height {}", progress.head));
         self.count_if(engine.torn_tail().is_some(), Kind::TornTail);
         self.count_if(progress.applied > Height::ZERO, Kind::SnapshotRestart);
+        self.count_if(engine.has_resumed(), Kind::CheckpointOpened);
         self.hosts[host].running = Some(Box::new(Process {
             writer: engine.take_writer(),
             engine,
@@ -56,6 +57,7 @@ impl World {
             batch_limits: plan.portions,
             chunks: plan.chunks,
             spill: plan.draw_spill(&mut self.random),
+            checkpoint_interval: 100_000,
             digest_interval: plan.compare,
             scrub_pause: 6 * SECOND,
             announces_commits: false,

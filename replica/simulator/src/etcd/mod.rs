@@ -50,8 +50,6 @@ impl EtcdPlan {
 impl Plan {
     /// Converts a short plan for [`Scenario::Etcd`]. The faults last longer, so that leases expire meanwhile.
     pub(crate) fn into_etcd(mut self, random: &mut Random) -> Self {
-        // Its front end reads on the consensus thread, so a replica keeps its state in memory.
-        self.spills = false;
         let bulk = if random.percent(10) { 40 } else { 0 };
         self.scenario = Scenario::Etcd;
         self.chaos = random.between(4, 10) * SECOND;

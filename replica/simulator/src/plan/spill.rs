@@ -1,7 +1,6 @@
 //! The memory of the replicas' states.
 
-use lockstep_engine::SpillOptions;
-use lockstep_machine::VolumeSizes;
+use lockstep_machine::{SpillOptions, VolumeSizes};
 
 use super::Plan;
 use crate::random::Random;
@@ -22,6 +21,7 @@ impl Plan {
                 pack: random.pick(&[512, 4096, 65_536]),
                 cache: random.pick(&[0, 2000, 100_000]),
             },
+            memory_bytes: None,
         }
     }
 }

@@ -5,9 +5,9 @@
 //! counterexample "vote-after-log-loss"). A running replica must detect a corrupted snapshot chunk and repair or remove
 //! it.
 
-use lockstep_engine::Damage;
 use lockstep_engine::snapshot_files::manifest::chunk_digest;
 use lockstep_engine::snapshot_files::packs::pack_number;
+use lockstep_engine::{CHECKPOINT_FILE, Damage};
 
 use super::*;
 
@@ -135,14 +135,15 @@ impl World {
         true
     }
 
-    /// Corrupts a run or an index of a state that has spilled. The victim can rebuild those from its own disk.
+    /// Corrupts a run, an index or the checkpoint of a state that has spilled. The victim can rebuild those from its own disk.
     fn corrupt_pack(&mut self, victim: usize) -> bool {
         if !self.plan.spills {
             return false;
         }
         let disk = &self.hosts[victim].disk;
         let files = disk.list().expect("the simulated disk lists its files");
-        let packs: Vec<&String> = files.iter().filter(|file| pack_number(file).is_some()).collect();
+        let packs: Vec<&String> =
+            files.iter().filter(|file| pack_number(file).is_some() || *file == CHECKPOINT_FILE).collect();
         let Some(file) = (!packs.is_empty()).then(|| self.random.pick(&packs)) else { return false };
         let corrupted = disk.corrupt_file(file, &mut self.random);
         if corrupted {

@@ -163,6 +163,7 @@ impl World {
         for job in jobs {
             self.count_if(matches!(job, Job::Compact(0, _)), Kind::RunWritten);
             self.count_if(matches!(job, Job::Compact(1.., _)), Kind::RunsMerged);
+            self.count_if(matches!(job, Job::UpdateCheckpoint(Some(_))), Kind::CheckpointWritten);
             match job {
                 Job::ReserveRounds(_) => self.run_on_log_thread(replica, job),
                 job => self.hosts[replica].jobs.push_back(job),
@@ -326,6 +327,7 @@ impl World {
             batch_limits: self.plan.portions,
             chunks: self.plan.chunks,
             spill: self.plan.draw_spill(&mut self.random),
+            checkpoint_interval: self.plan.second / 10,
             digest_interval: self.plan.compare,
             scrub_pause: 6 * self.plan.second,
             announces_commits: self.plan.etcd.is_some(),
@@ -356,12 +358,13 @@ impl World {
         host.acknowledged = false;
         host.handshakes.clear();
         let (known, _, _) = engine.epochs();
-        let writer = Box::new(engine.take_writer());
+        let (writer, has_resumed) = (Box::new(engine.take_writer()), engine.has_resumed());
         host.role = RoleName::Follower;
         host.view = View::ZERO;
         host.state = State::Up { engine, writer };
         self.trace.line(self.now, format_args!("{} is up", slot(replica)));
         self.count_start(replica, known);
+        self.count_if(has_resumed, Kind::CheckpointOpened);
         self.poll(replica)
     }
 

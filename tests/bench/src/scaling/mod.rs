@@ -1,5 +1,7 @@
-//! Measures how Lockstep scales with keys, value size, clients and replicas, and how it recovers a large state.
+//! Measures how Lockstep scales with keys, value size, clients and replicas, how it recovers a large state, and how it
+//! serves one that is larger than its memory.
 
+mod limited;
 mod recovery;
 mod results;
 mod service;
@@ -71,6 +73,15 @@ pub(crate) struct Options {
     #[arg(value_parser = value_parser!(u64).range(KEYS_MIN..=KEYS_MAX))]
     recovery_keys: u64,
 
+    /// The numbers of keys of the part memory, whose values have 1 KiB
+    #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "500000,5200000")]
+    #[arg(value_parser = value_parser!(u64).range(KEYS_MIN..=KEYS_MAX))]
+    limited_keys: Vec<u64>,
+
+    /// The memory limit of each member in the part memory, which needs the right to create cgroups
+    #[arg(long, value_name = "MIB", default_value_t = 512, value_parser = value_parser!(u64).range(64..=1 << 20))]
+    memory: u64,
+
     /// Skip etcd above this number of keys
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000)]
     etcd_keys_max: u64,
@@ -89,6 +100,7 @@ enum Part {
     Replicas,
     Restart,
     CatchUp,
+    Memory,
 }
 
 impl Options {
@@ -107,9 +119,9 @@ pub(crate) fn measure(options: &Options, replica: &Path, rig: &Rig<'_>) -> Resul
     }
     let (time, base_keys, recovery_keys) =
         (Duration::from_secs_f64(options.seconds), options.base_keys, options.recovery_keys);
-    let results = Results { base_keys, recovery_keys, ..Results::default() };
+    let results = Results { base_keys, recovery_keys, memory_mib: options.memory, ..Results::default() };
     let mut bench = Bench { options, rig, time, results };
-    let base = Shape { keys: base_keys, value_bytes: VALUE_BYTES, replicas: 3 };
+    let base = Shape { keys: base_keys, value_bytes: VALUE_BYTES, replicas: 3, memory: None };
     let keys = options.keys.iter().map(|&keys| (Part::Keys, keys, Shape { keys, ..base }));
     let values = options.values.iter().map(|&it| (Part::Values, it.into(), Shape { value_bytes: it.into(), ..base }));
     let replicas =
@@ -127,6 +139,10 @@ pub(crate) fn measure(options: &Options, replica: &Path, rig: &Rig<'_>) -> Resul
     }
     if programs[0].0 == Contender::Lockstep && (options.has(Part::Restart) || options.has(Part::CatchUp)) {
         bench.attempt(Contender::Lockstep, replica, Shape { keys: recovery_keys, ..base }, Bench::recover)?;
+    }
+    for &keys in options.limited_keys.iter().filter(|_| options.has(Part::Memory)) {
+        let shape = Shape { keys, value_bytes: limited::VALUE_BYTES, memory: Some(options.memory << 20), ..base };
+        programs.iter().try_for_each(|&(contender, program)| bench.limited(contender, program, shape))?;
     }
     Ok(Results { repeated: rig.repeated.take(), ..bench.results })
 }
@@ -147,7 +163,7 @@ impl Bench<'_> {
         shape: Shape,
         measure: impl FnOnce(&mut Self, &mut Service) -> Result<(), BenchError>,
     ) -> Result<(), BenchError> {
-        let Shape { keys, value_bytes, replicas } = shape;
+        let Shape { keys, value_bytes, replicas, .. } = shape;
         let (name, keys_max) = (contender.name(), self.options.etcd_keys_max);
         let what =
             format!("{name} with {} keys, values of {value_bytes} bytes and {replicas} members", grouped(keys as f64));
@@ -194,6 +210,21 @@ impl Bench<'_> {
             self.record(Part::Clients, level.requests() as u64, contender, service, overwrites)?;
         }
         Ok(())
+    }
+
+    fn limited(&mut self, contender: Contender, program: &Path, shape: Shape) -> Result<(), BenchError> {
+        match limited::Cgroups::new(self.rig.folder, program, self.options.memory) {
+            Ok(cgroups) => self.attempt(contender, &cgroups.program, shape, |bench, service| {
+                // The caches need time to settle.
+                let limited = limited::measure(bench.rig, contender, service, 4 * bench.time)?;
+                bench.results.limited.push(limited);
+                Ok(())
+            }),
+            Err(error) => {
+                self.results.skipped.push(format!("{} under a memory limit: no cgroup: {error}", contender.name()));
+                Ok(())
+            }
+        }
     }
 
     fn recover(&mut self, service: &mut Service) -> Result<(), BenchError> {

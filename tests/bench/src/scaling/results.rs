@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::Part;
+use super::limited::{self, Limited};
 use super::recovery::{CatchUp, Restart, STEADY_RATE};
 use super::service::Overwrites;
 use crate::BenchError;
@@ -84,6 +85,8 @@ pub(crate) struct Results {
     pub(super) points: Vec<Point>,
     pub(super) restarts: Vec<Restart>,
     pub(super) catch_up: Option<CatchUp>,
+    pub(super) memory_mib: u64,
+    pub(super) limited: Vec<Limited>,
     /// The services that were not measured, each with the reason.
     pub(super) skipped: Vec<String>,
     pub(crate) failed: Vec<String>,
@@ -129,6 +132,7 @@ impl Results {
         let before = format!("p99; max of {} puts/s before, ms", grouped(STEADY_RATE.into()));
         let head = ["catch-up, MiB", "seconds", "MiB/s", "disk, MiB/s", &before, "during it, ms"];
         section(&mut out, &head, catch_up.collect());
+        limited::table(&mut out, &self.limited, self.memory_mib);
         Ok(out)
     }
 
@@ -160,6 +164,7 @@ impl Results {
             let what = "catch-up: p99 of writes against that before".to_owned();
             goal(what, Target::AtMost(P99_GROWTH_MAX), it.during.p99_millis / it.before.p99_millis);
         }
+        limited::goals(&self.limited, goal);
         goals
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Shape {
     pub(crate) keys: u64,
     pub(crate) value_bytes: usize,
     pub(crate) replicas: u8,
+    /// The memory limit of each replica, if it has one.
+    pub(crate) memory: Option<u64>,
 }
 
 impl Shape {
@@ -48,9 +50,10 @@ impl Shape {
     }
 
     fn misfit_in(self, memory: u64, space: u64) -> Option<String> {
-        // The disk holds three snapshots, the log of up to three cycles and spare segments.
-        let each_on_disk = 6 * self.bytes() + (512 << 20);
-        let each_in_memory = (self.bytes() + self.keys * KEY_OVERHEAD) * 5 / 4;
+        // The disk holds three snapshots, the log of up to three cycles and spare segments. A run under a memory limit
+        // overwrites too little for that.
+        let each_on_disk = if self.memory.is_some() { 4 } else { 6 } * self.bytes() + (512 << 20);
+        let each_in_memory = self.memory.unwrap_or((self.bytes() + self.keys * KEY_OVERHEAD) * 5 / 4);
         [("memory", each_in_memory, memory), ("disk space", each_on_disk, space)].into_iter().find_map(
             |(what, each, free)| {
                 let [needed, free] = [each * u64::from(self.replicas), free].map(|it| it as f64 / f64::from(1 << 30));
@@ -103,6 +106,15 @@ impl Service {
         let memory_per_key = system.memory()?.resident.saturating_sub(empty) as f64 / shape.keys as f64;
         rig.read_back(&mut system, api, &values, shape.keys, true)?;
         Ok(Service { system, shape, memory_per_key, api, values })
+    }
+
+    /// Reads random keys with 1,024 requests in flight.
+    pub(super) fn read(&mut self, rig: &Rig<'_>, span: Span<'_>) -> Result<Sample, BenchError> {
+        let api = if self.api.is_etcd() { Api::EtcdRange } else { Api::StreamRead };
+        rig.sample(&mut self.system, None, |leader, at_edge| {
+            let (load, source) = (leader.load(api, CONCURRENCY_LEVELS[0]), Source::random(rig.seed(), self.shape.keys));
+            generator::run(&load, span, &self.values, source, rig.interrupted, at_edge)
+        })
     }
 
     /// Overwrites random keys for a fixed time.
@@ -205,7 +217,7 @@ mod tests {
 
     #[test]
     fn misfit_names_the_scarce_resource() {
-        let shape = Shape { keys: 10_000_000, value_bytes: 256, replicas: 3 };
+        let shape = Shape { keys: 10_000_000, value_bytes: 256, replicas: 3, memory: None };
         assert_eq!(shape.misfit_in(20 << 30, 60 << 30), None);
         assert!(shape.misfit_in(8 << 30, 60 << 30).is_some_and(|why| why.contains("memory, and 8.0 GiB are free")));
         assert!(shape.misfit_in(20 << 30, 30 << 30).is_some_and(|why| why.contains("disk space")));

@@ -39,7 +39,7 @@ Examples:
     /// List the backups in a store, and the ranges of heights and times that can be restored.
     #[command(after_help = "Example:\n  lockstep backup list --store backups")]
     List(ListArgs),
-    /// Restore a backup in memory, and compare it with the digest on which the replicas agreed.
+    /// Rebuild the state of a backup, and compare it with the digest on which the replicas agreed.
     ///
     /// This needs no service, but as much memory as a replica.
     #[command(after_help = "\

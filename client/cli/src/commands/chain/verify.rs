@@ -43,7 +43,7 @@ pub struct VerifyArgs {
     to: Option<u64>,
     #[command(flatten)]
     genesis: GenesisFile,
-    /// Also execute the blocks from the genesis, and print the execution digest. The state is kept in memory.
+    /// Also execute the blocks from the genesis, and print the execution digest.
     #[arg(long)]
     replay: bool,
 }
@@ -168,7 +168,8 @@ impl Progress {
 }
 
 fn executor_for(genesis: &Genesis) -> Result<Executor, String> {
-    Ok(Executor::with_machine(genesis, lockstep_backup::machine_of(genesis).map_err(|error| error.to_string())?))
+    let machine = lockstep_backup::machine_of(genesis).map_err(|error| error.to_string())?;
+    Ok(Executor::with_machine(genesis, machine).with_scratch(&lockstep_backup::scratch()))
 }
 
 fn execute(executor: &mut Executor, block: &Block) -> Result<(), String> {

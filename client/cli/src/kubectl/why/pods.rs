@@ -128,7 +128,7 @@ fn check_container(
     let logs = format!("{kubectl} logs {name} -c {} -n {namespace} --previous", container.name);
     Some(match log_error {
         _ if out_of_memory => {
-            let next = "raise the memory limit in spec.pod.resources; the whole state must fit in memory";
+            let next = "raise the memory limit in spec.pod.resources";
             problem(Reason::Crashes, message, next)
                 .with_command(format!("{kubectl} edit replicatedservice {service} -n {namespace}"))
         }

@@ -88,7 +88,8 @@ fn store_with_released_fields_gives_the_released_pod() {
     );
     let arguments =
         json!(["backup", "verify", "n", "--expect=d", "--store=s3://b/team/kv", "--report=/dev/termination-log"]);
-    assert_eq!((&verify["spec"]["containers"][0]["args"], &verify["spec"]["volumes"]), (&arguments, &Value::Null));
+    let scratch = json!([{"name": "scratch", "emptyDir": {}}]);
+    assert_eq!((&verify["spec"]["containers"][0]["args"], &verify["spec"]["volumes"]), (&arguments, &scratch));
 }
 
 #[test]

@@ -31,7 +31,7 @@ impl Crash {
         if self.last_raise.0 != self.consensus.view() {
             self.last_raise = (self.consensus.view(), head);
         }
-        if cx.snapshots.take_due(cx.execution.summary().stats.snapshot_bytes) {
+        if cx.snapshots.take_due(cx.execution.summary()) {
             self.requests.queue_snapshot_command();
         }
         while (self.requests.has_queued_commands() || self.is_tick_due(now, cx) || cx.space.has_news())

@@ -25,9 +25,13 @@ impl TableBuilder {
         TableBuilder { volume: Arc::clone(volume), table: Table::default(), pack: None, contents: Vec::new() }
     }
 
-    /// Adds the records of a valid chunk, which follow the byte for its kind.
-    pub fn add_chunk(&mut self, digest: Digest, chunk: &[u8]) {
-        self.add_part(self.volume.open(FileId::Chunk(digest)), 1, &chunk[1..]);
+    /// Adds the records of a valid chunk, which follow the byte for its kind. They are copied unless the volume has the
+    /// chunk as a `file`.
+    pub fn add_chunk(&mut self, file: Option<Digest>, chunk: &[u8]) {
+        match file {
+            Some(digest) => self.add_part(self.volume.open(FileId::Chunk(digest)), 1, &chunk[1..]),
+            None => self.add_records(&chunk[1..]),
+        }
         if self.is_pack_full() {
             self.end_pack_of_indexes();
         }

@@ -14,10 +14,12 @@ use std::sync::Arc;
 pub(crate) use build::TableBuilder;
 pub(super) use cursor::TableCursor;
 pub(super) use filter::KeyHash;
+use lockstep_types::DecodeError;
+use lockstep_types::codec::{Reader, Writer};
 use pages::Pages;
 
 use super::value::{Value, record_key, records};
-use super::volume::{Block, File, FileId};
+use super::volume::{Block, File, FileId, Volume};
 
 #[derive(Debug, Default)]
 pub(crate) struct Table {
@@ -61,6 +63,33 @@ impl Table {
 
     pub(super) fn reads_from(&self, file: FileId) -> bool {
         self.parts.iter().any(|part| part.records.id == file || part.pack.id == file)
+    }
+
+    /// Appends the list of parts, or returns `None` if a pack is only in memory.
+    pub(super) fn write(&self, out: &mut Writer) -> Option<()> {
+        let Table { parts, last_key, records, record_bytes } = self;
+        out.bytes(last_key).u64(*records as u64).u64(*record_bytes);
+        out.list(parts, |Part { lower, records, pack, filter, pages }, out| {
+            pack.id.write(records.id.write(out.bytes(lower)));
+            [filter, pages].iter().fold(out, |out, block| out.u32(block.offset).u32(block.bytes).u32(block.checksum))
+        });
+        parts.iter().all(|part| part.pack.is_written()).then_some(())
+    }
+
+    pub(super) fn read(reader: &mut Reader, volume: &Arc<Volume>) -> Result<Self, DecodeError> {
+        let file = |reader: &mut Reader| FileId::read(reader).map(|id| volume.open(id));
+        let block = |reader: &mut Reader| {
+            Ok(Block { offset: reader.u32("block")?, bytes: reader.u32("block")?, checksum: reader.u32("block")? })
+        };
+        Ok(Table {
+            last_key: reader.bytes("last key")?.to_vec(),
+            records: reader.u64("records")? as usize,
+            record_bytes: reader.u64("size of the records")?,
+            parts: reader.list(usize::MAX, "parts", |reader| {
+                let (lower, records, pack) = ((*reader.bytes("key")?).into(), file(reader)?, file(reader)?);
+                Ok(Part { lower, records, pack, filter: block(reader)?, pages: block(reader)? })
+            })?,
+        })
     }
 
     /// Returns the part to which a key belongs, unless it is below all.

@@ -44,11 +44,11 @@ impl World {
             self.hub(replica).is_reading = false;
             return;
         };
-        let Some(state) = self.readable_state(replica) else {
+        let read =
+            |view: StoreView<'_>, height| (Box::new(Page::read(view, from)), from < view.head().retained, height);
+        let Some((page, is_gap, height)) = self.inspect(replica, read) else {
             return self.after(RETRY, Event::Etcd(EtcdEvent::Follow { replica, process }));
         };
-        let (view, height) = (StoreView::Live(state.store()), state.applied());
-        let (page, is_gap) = (Box::new(Page::read(view, from)), from < view.head().retained);
         self.count_if(is_gap, Kind::HubGap);
         self.count_if(from.index > 0, Kind::PageWithinRevision);
         self.schedule_etcd(0, EtcdEvent::Append { replica, process, page, from, height });

@@ -90,7 +90,7 @@ impl World {
         if let Some(state) =
             self.readable_state(replica).filter(|state| decided && state.applied() == self.checkers.height())
         {
-            etcd.check_state(StoreView::Live(state.store()), state.applied())?;
+            try_reading(|| etcd.check_state(StoreView::Live(state.store()), state.applied())).unwrap_or(Ok(()))?;
         }
         self.count_if(output.installed.is_some() && self.has_watches(replica), Kind::InstalledWithWatches);
         if !output.applied.is_empty() || output.installed.is_some() || output.rebuilt.is_some() {
@@ -117,6 +117,12 @@ impl World {
     fn readable_state(&self, replica: usize) -> Option<&Executor> {
         let State::Up { engine, .. } = &self.hosts[replica].state else { return None };
         engine.state()
+    }
+
+    /// Reads that state, unless a file fails.
+    fn inspect<T>(&self, replica: usize, read: impl FnOnce(StoreView<'_>, Height) -> T) -> Option<T> {
+        let state = self.readable_state(replica)?;
+        try_reading(|| read(StoreView::Live(state.store()), state.applied())).ok()
     }
 
     /// Schedules an event soon. During the fault phase, the given percentage of events is much later.

@@ -152,8 +152,7 @@ impl World {
 
     fn read_head(&mut self, watcher: usize, commands: Vec<StreamCommand>) {
         let replica = self.stream(watcher).replica;
-        let Some(state) = self.readable_state(replica) else { return self.close_stream(watcher) };
-        let head = StoreView::Live(state.store()).head();
+        let Some(head) = self.inspect(replica, |view, _| view.head()) else { return self.close_stream(watcher) };
         self.stream(watcher).task = Some(Task::Execute(commands, head));
         self.wake_stream(watcher);
     }
@@ -179,14 +178,10 @@ impl World {
 
     fn collect_batch(&mut self, watcher: usize, read: &Read) {
         let Stream { replica, id: stream, .. } = *self.stream(watcher);
-        let (result, source) = match (read.in_window(), self.readable_state(replica)) {
-            (Some(batch), _) => (Ok(batch), Kind::BatchFromWindow),
-            (None, Some(state)) => {
-                let mut budget = Budget { entries: u64::MAX, bytes: usize::MAX };
-                (read.in_store(StoreView::Live(state.store()), &mut budget), Kind::BatchFromStore)
-            }
-            (None, None) => return self.close_stream(watcher),
-        };
+        let mut budget = Budget { entries: u64::MAX, bytes: usize::MAX };
+        let from_store = || self.inspect(replica, |view, _| (read.in_store(view, &mut budget), Kind::BatchFromStore));
+        let from_window = read.in_window().map(|batch| (Ok(batch), Kind::BatchFromWindow));
+        let Some((result, source)) = from_window.or_else(from_store) else { return self.close_stream(watcher) };
         match result {
             Ok(batch) => {
                 self.counters.add(source);

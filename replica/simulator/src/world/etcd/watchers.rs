@@ -116,8 +116,7 @@ impl World {
     fn reconnect_watcher(&mut self, watcher: usize) {
         self.close_stream(watcher);
         let replica = self.random.pick(&self.targets()).0 as usize;
-        let Some(state) = self.readable_state(replica) else { return };
-        let revision = StoreView::Live(state.store()).head().revision;
+        let Some(revision) = self.inspect(replica, |view, _| view.head().revision) else { return };
         self.trace.line(self.now, format_args!("w{watcher} connects to {}", slot(replica)));
         self.open_stream(watcher, replica);
         for id in Vec::from_iter(self.watchers[watcher].watches.keys().copied()) {

@@ -1,0 +1,202 @@
+//! Writes and opens the checkpoint, from which a state that has spilled restarts without reading its files.
+//!
+//! The state is copied when it is sealed. Once the sealed trees are runs and the log has the block, that copy is the
+//! next checkpoint. A seal is due after a fixed time of execution, because neither the size of the blocks nor their
+//! steps tell how long a replay would wait for the disk.
+//!
+//! Nothing depends on a checkpoint. The log is compacted only for snapshots, so a start can always do without it. It
+//! must only never bring back a state that the replica has doubted: it is removed at a halt, ignored while there is a
+//! fence, and removed before the fence is.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use lockstep_consensus::Moment;
+use lockstep_machine::{Checkpoint, ChunkSizes, Executor, Replacement, Restoring, Retired, SpillOptions, Volume};
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::{BlockRef, planted};
+use lockstep_wal::Disk;
+
+use super::{RETRY, Situation};
+use crate::consensus::ConsensusView;
+use crate::damage::Damage;
+use crate::jobs::Job;
+use crate::log::{encode_reference, read_reference};
+use crate::output::{NEVER, Outbox};
+use crate::sealed;
+use crate::snapshot_files::MachineSpec;
+use crate::snapshot_files::packs::file_name;
+
+/// The name of the file in the data directory.
+pub const FILE: &str = "checkpoint";
+
+/// A state that is wholly in its files, and its last block.
+#[derive(Debug)]
+pub struct CheckpointWrite {
+    block: BlockRef,
+    state: Box<Executor>,
+    sizes: ChunkSizes,
+}
+
+impl CheckpointWrite {
+    /// Replaces the file. Returns `None` if the disk has refused an index, so that the state cannot have a checkpoint.
+    pub(crate) fn run(self, disk: &impl Disk) -> io::Result<Option<Checkpoint>> {
+        let mut out = Writer::default();
+        if self.state.write_checkpoint(self.sizes, out.raw(&encode_reference(self.block))).is_none() {
+            return remove(disk).map(|()| None);
+        }
+        disk.replace(FILE, &sealed::seal(out.finish()))?;
+        Ok(Some(Checkpoint::of(&self.state)))
+    }
+}
+
+pub(crate) fn remove(disk: &impl Disk) -> io::Result<()> {
+    sealed::remove(disk, FILE)
+}
+
+/// Returns the state of the checkpoint and its block, if all its files are among `files` and it still does not fit in
+/// memory. The caller must check that the log has the block.
+///
+/// # Errors
+/// The file is damaged.
+pub(crate) fn open(
+    disk: &impl Disk,
+    files: &BTreeSet<String>,
+    spec: &MachineSpec,
+    volume: &Arc<Volume>,
+    options: SpillOptions,
+) -> Result<Option<(BlockRef, Executor)>, Damage> {
+    if !files.contains(FILE) {
+        return Ok(None);
+    }
+    let mut reader = Reader::new(sealed::read(disk, FILE)?.into());
+    let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
+    let opened = read_reference(&mut reader).ok().zip(Executor::open_checkpoint(restoring, reader, volume));
+    Ok(opened.filter(|(_, state)| {
+        state.entry_bytes() > options.beside(state.instance_memory_bytes()).resident_bytes
+            && volume.files_in_use().into_iter().all(|file| files.contains(&file_name(file)))
+    }))
+}
+
+/// Decides when to write and to remove the checkpoint.
+#[derive(Debug)]
+pub(crate) struct Checkpoints {
+    /// The microseconds of execution between two seals.
+    interval: u64,
+    sizes: ChunkSizes,
+    file: File,
+    /// The state as of the last seal, until it is written.
+    next: Option<Box<Executor>>,
+    /// The lineage of the state at the last seal, and the time of execution until then.
+    sealed: (Option<u64>, u64),
+    /// Whether the state has dropped files since the last checkpoint, which only that one keeps in use.
+    is_outdated: bool,
+    pub was_opened: bool,
+}
+
+#[derive(Debug)]
+enum File {
+    Absent,
+    Stored(Checkpoint),
+    /// A job is writing or removing it. The files of the one before stay in use meanwhile.
+    Changing(Option<Checkpoint>),
+    /// It may exist, and is to be removed from this time on.
+    Unwanted(Moment),
+}
+
+impl Checkpoints {
+    /// `opened` is the state, if it has come from the file.
+    pub fn new(interval: u64, sizes: ChunkSizes, exists: bool, opened: Option<&Executor>) -> Self {
+        let file = match opened {
+            Some(state) => File::Stored(Checkpoint::of(state)),
+            None if exists => File::Unwanted(Moment::default()),
+            None => File::Absent,
+        };
+        let sealed = (opened.and_then(Executor::lineage), 0);
+        Checkpoints { interval, sizes, file, next: None, sealed, is_outdated: false, was_opened: opened.is_some() }
+    }
+
+    pub fn deadline(&self) -> Moment {
+        if let File::Unwanted(at) = self.file { at } else { NEVER }
+    }
+
+    /// Returns whether the state should be sealed for the sake of a checkpoint.
+    #[inline]
+    pub(super) fn is_due(&self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) -> bool {
+        let (lineage, busy) = self.sealed;
+        state.has_spilled()
+            && !situation.is_halted
+            && self.next.is_none()
+            && (self.is_outdated || state.lineage() != lineage || situation.busy - busy >= self.interval)
+    }
+
+    pub(super) fn on_sealed(&mut self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) {
+        self.sealed = (state.lineage(), situation.busy);
+        self.next = Some(Box::new(state.clone()));
+    }
+
+    /// Takes a table that a compaction of this level has written, or else a snapshot.
+    pub(super) fn on_table(&mut self, level: Option<usize>, table: &Replacement, retired: &mut Retired) {
+        // A run has nothing that was written after the last seal, but a snapshot may.
+        if level.is_none() && !planted!("checkpoint-on-later-base") {
+            self.next = None;
+        }
+        self.next.iter_mut().for_each(|next| next.replace_layers(table, retired));
+        self.is_outdated |= level != Some(0);
+    }
+
+    /// Handles the end of a job. `written` is `None` if it has failed.
+    pub fn on_changed(&mut self, now: Moment, written: Option<Option<Checkpoint>>, out: &mut Outbox) {
+        let file = written.map_or(File::Unwanted(now.plus(RETRY)), |it| it.map_or(File::Absent, File::Stored));
+        if let File::Changing(Some(replaced)) = std::mem::replace(&mut self.file, file) {
+            out.start_job(Job::Discard(Box::new(replaced)));
+        }
+    }
+
+    #[inline]
+    pub(super) fn poll(
+        &mut self,
+        now: Moment,
+        state: &Executor,
+        situation: &Situation<'_, impl ConsensusView>,
+        out: &mut Outbox,
+    ) {
+        if self.next.is_some() || !matches!(self.file, File::Absent) {
+            self.update(now, state, situation, out);
+        }
+    }
+
+    fn update(
+        &mut self,
+        now: Moment,
+        state: &Executor,
+        situation: &Situation<'_, impl ConsensusView>,
+        out: &mut Outbox,
+    ) {
+        let Situation { consensus, is_disk_tight, is_halted, .. } = *situation;
+        let is_valid = |lineage: Option<u64>| lineage == state.lineage() && !is_halted;
+        if self.next.take_if(|next| !is_valid(next.lineage())).is_some() || is_halted {
+            self.is_outdated = true;
+        }
+        let is_ready =
+            |next: &mut Box<Executor>| next.applied() <= consensus.durable_height() && next.compaction(0).is_none();
+        let must_go = match &self.file {
+            File::Changing(_) => return,
+            File::Absent => false,
+            // The next one may need the very space that this one keeps.
+            File::Stored(stored) => !is_valid(stored.lineage) || (is_disk_tight && self.is_outdated),
+            File::Unwanted(at) => now >= *at,
+        };
+        let write = if must_go { None } else { self.next.take_if(is_ready) }.and_then(|state| {
+            let block = consensus.chain().at(state.applied())?;
+            Some(Box::new(CheckpointWrite { block, state, sizes: self.sizes }))
+        });
+        if must_go || write.is_some() {
+            self.is_outdated &= must_go;
+            let before = std::mem::replace(&mut self.file, File::Absent);
+            self.file = File::Changing(if let File::Stored(stored) = before { Some(stored) } else { None });
+            out.start_job(Job::UpdateCheckpoint(write));
+        }
+    }
+}

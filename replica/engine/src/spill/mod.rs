@@ -1,0 +1,197 @@
+//! Bounds the memory of the state by moving it to the disk (`lockstep_machine`'s module `store` has the layout).
+//!
+//! A state that fits stays in memory, and this component does nothing. Beyond that, it seals the recent writes whenever
+//! they reach their limit, and runs the compactions that follow as jobs. Each level has at most one, and their steps
+//! take turns, so a merge of gigabytes does not hold up the tree that is waiting in memory. Each seal also leads to a
+//! [`checkpoint`].
+
+pub(crate) mod checkpoint;
+
+use std::sync::Arc;
+
+use lockstep_consensus::Moment;
+use lockstep_machine::{COMPACTION_LEVELS, Compacted, Executor, FileId, Replacement, Retired, SpillOptions, Volume};
+
+use checkpoint::Checkpoints;
+
+use crate::consensus::ConsensusView;
+use crate::execution::Summary;
+use crate::jobs::Job;
+use crate::output::{NEVER, Outbox};
+
+/// Microseconds before a failed compaction or removal is tried again.
+const RETRY: u64 = 1_000_000;
+
+/// The memory and the files of a replica's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpillStatus {
+    /// The memory of the entries, apart from caches. Those of a state that has spilled are its recent writes.
+    pub resident_bytes: u64,
+    /// Whether the state has outgrown the memory.
+    pub has_spilled: bool,
+    /// The size of the runs on the disk.
+    pub run_bytes: u64,
+    /// The reads of the state's files since the start.
+    pub reads: u64,
+}
+
+/// What the rest of the engine knows that decides on the files.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation<'a, C> {
+    pub consensus: &'a C,
+    pub is_disk_tight: bool,
+    pub is_halted: bool,
+    /// The microseconds for which this process has executed blocks.
+    pub busy: u64,
+}
+
+/// The spill component.
+#[derive(Debug)]
+pub(crate) struct Spill {
+    volume: Arc<Volume>,
+    options: SpillOptions,
+    /// The memory of an instance of the code, for which `options` leave room.
+    instance_bytes: u64,
+    levels: [Level; COMPACTION_LEVELS],
+    /// The new tables that wait for the executor to return from a task, each with the level that has written it.
+    finished: Vec<(Option<usize>, Replacement)>,
+    /// The packs to remove, and from when.
+    unused: (Vec<u64>, Moment),
+    pub checkpoints: Checkpoints,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Level {
+    Idle,
+    Running,
+    PausedUntil(Moment),
+}
+
+impl Spill {
+    /// `packs` are those that an earlier process has left.
+    pub fn new(volume: Arc<Volume>, options: SpillOptions, mut packs: Vec<u64>, checkpoints: Checkpoints) -> Self {
+        // A checkpoint that was opened in vain has released its files, which are among those found at the start.
+        volume.take_news();
+        packs.retain(|pack| !volume.is_in_use(FileId::Pack(*pack)));
+        let (levels, unused) = ([Level::Idle; COMPACTION_LEVELS], (packs, Moment::default()));
+        Spill { volume, options, instance_bytes: 0, levels, finished: Vec::new(), unused, checkpoints }
+    }
+
+    pub fn volume(&self) -> &Volume {
+        &self.volume
+    }
+
+    pub fn status(&self, state: &Summary) -> SpillStatus {
+        let Summary { recent_bytes: resident_bytes, has_spilled, run_bytes, .. } = *state;
+        SpillStatus { resident_bytes, has_spilled, run_bytes, reads: self.volume.reads() }
+    }
+
+    /// Returns whether blocks must wait, because the disk is slower than their writes.
+    ///
+    /// They do not wait for a disk that refuses the runs. It is usually full, and only blocks can delete from it. The
+    /// leader refuses growth by then, and the next snapshot releases the sealed tree too.
+    #[inline]
+    pub fn holds_blocks(&self, state: &Summary) -> bool {
+        self.levels[0] == Level::Running && state.recent_bytes > self.options.recent_bytes
+    }
+
+    pub fn deadline(&self) -> Moment {
+        let pauses = self.levels.iter().filter_map(|it| if let Level::PausedUntil(at) = it { Some(*at) } else { None });
+        let removal = if self.unused.0.is_empty() { NEVER } else { self.unused.1 };
+        pauses.fold(removal.min(self.checkpoints.deadline()), Moment::min)
+    }
+
+    /// Continues a compaction, unless the state has lost its inputs. `executor` is `None` while a task has it.
+    pub fn on_compacted(&mut self, level: usize, compacted: Compacted, executor: Option<&Executor>, out: &mut Outbox) {
+        match compacted {
+            Compacted::Partly(rest) if executor.is_none_or(|it| it.awaits(&rest)) => {
+                out.start_job(Job::Compact(level, rest));
+            }
+            Compacted::Partly(rest) => {
+                self.levels[level] = Level::Idle;
+                out.start_job(Job::Discard(rest));
+            }
+            Compacted::Wholly(run) => self.finished.push((Some(level), run)),
+        }
+    }
+
+    pub fn on_compaction_failed(&mut self, now: Moment, level: usize) {
+        self.levels[level] = Level::PausedUntil(now.plus(RETRY));
+    }
+
+    /// Takes the base that a new snapshot gives a state that has spilled.
+    pub fn on_snapshot_taken(&mut self, bases: Vec<Replacement>) {
+        self.finished.extend(bases.into_iter().map(|base| (None, base)));
+    }
+
+    pub fn on_released(&mut self, files: &[FileId]) {
+        let packs = files.iter().filter_map(|file| if let FileId::Pack(pack) = file { Some(pack) } else { None });
+        self.unused.0.extend(packs);
+    }
+
+    pub fn on_removal_failed(&mut self, now: Moment, packs: Vec<u64>) {
+        self.unused.0.extend(packs);
+        self.unused.1 = now.plus(RETRY);
+    }
+
+    /// Changes the layers of the state and starts the jobs that are due. Returns whether the layers have changed.
+    pub fn poll(
+        &mut self,
+        now: Moment,
+        executor: &mut Executor,
+        situation: &Situation<'_, impl ConsensusView>,
+        out: &mut Outbox,
+    ) -> bool {
+        if !self.unused.0.is_empty() && now >= self.unused.1 {
+            out.start_job(Job::RemovePacks(std::mem::take(&mut self.unused.0)));
+        }
+        if executor.instance_memory_bytes() != self.instance_bytes {
+            self.instance_bytes = executor.instance_memory_bytes();
+            self.options = self.options.beside(self.instance_bytes);
+            self.volume.resize_cache(self.options.sizes.cache);
+        }
+        let has_new_tables = self.take_tables(executor, out);
+        for level in self.levels.iter_mut().filter(|it| matches!(it, Level::PausedUntil(at) if now >= *at)) {
+            *level = Level::Idle;
+        }
+        self.checkpoints.poll(now, executor, situation, out);
+
+        let is_full = executor.recent_bytes() > self.options.seal_bytes(executor);
+        let seals = (is_full || self.checkpoints.is_due(executor, situation))
+            && self.levels[0] == Level::Idle
+            && executor.compaction(0).is_none();
+        if seals {
+            executor.seal(&self.volume);
+            self.checkpoints.on_sealed(executor, situation);
+            self.checkpoints.poll(now, executor, situation, out);
+        }
+        if executor.has_spilled() {
+            // A merge needs space for its inputs twice, so it waits while the disk is tight.
+            self.start_compactions(executor, if situation.is_disk_tight { 1 } else { COMPACTION_LEVELS }, out);
+        }
+        has_new_tables || seals
+    }
+
+    fn take_tables(&mut self, executor: &mut Executor, out: &mut Outbox) -> bool {
+        if self.finished.is_empty() {
+            return false;
+        }
+        let mut retired = Retired::default();
+        for (level, table) in self.finished.drain(..) {
+            executor.replace_layers(&table, &mut retired);
+            self.checkpoints.on_table(level, &table, &mut retired);
+            level.into_iter().for_each(|level| self.levels[level] = Level::Idle);
+        }
+        out.start_job(Job::Discard(Box::new(retired)));
+        true
+    }
+
+    fn start_compactions(&mut self, executor: &Executor, levels: usize, out: &mut Outbox) {
+        for (number, level) in self.levels[..levels].iter_mut().enumerate().filter(|(_, it)| **it == Level::Idle) {
+            if let Some(compaction) = executor.compaction(number) {
+                *level = Level::Running;
+                out.start_job(Job::Compact(number, compaction));
+            }
+        }
+    }
+}

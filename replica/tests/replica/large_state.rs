@@ -1,0 +1,65 @@
+//! Tests a state that is larger than the replica's memory limit.
+
+use futures::{StreamExt, stream};
+use lockstep_etcd::pb;
+use lockstep_etcd::pb::kv_client::KvClient;
+use lockstep_types::Genesis;
+
+use crate::admin::metric;
+use crate::service::{Replica, Service, eventually};
+
+const LIMIT: u64 = 256 << 20;
+const KEYS: usize = 4_000;
+const VALUE_BYTES: usize = 100_000;
+
+fn value(key: usize) -> String {
+    format!("{key:08} ").repeat(VALUE_BYTES / 9)
+}
+
+/// Writes more than the limit, and reads all of it before and after a restart.
+async fn outgrow_memory(
+    machine: &str,
+    put: impl AsyncFn(&Replica, usize),
+    get: impl AsyncFn(&Replica, usize) -> Vec<u8>,
+) {
+    let mut service = Service::stopped(1);
+    service.replicas[0].ulimit = Some(format!("-d {}", LIMIT >> 10));
+    service.replicas[0].start();
+    service.bootstrap_with(|genesis| genesis.machine = machine.to_owned()).await;
+    service.leader().await;
+    stream::iter(0..KEYS).for_each_concurrent(8, |key| put(&service.replicas[0], key)).await;
+    for _ in 0..2 {
+        let replica = &service.replicas[0];
+        let check = async |key| assert!(get(replica, key).await == value(key).as_bytes(), "key {key}");
+        stream::iter(0..KEYS).for_each_concurrent(8, check).await;
+        let usage = replica.status_report().await.and_then(|report| report.usage).expect("the replica reports");
+        assert!(usage.on_disk == Some(true) && usage.state_bytes > LIMIT * 3 / 2 - (8 << 20), "{usage:?}");
+        let has_read = async || (metric(replica, "lockstep_state_file_reads_total").await > 0.0).then_some(());
+        eventually("the metrics count the reads", has_read).await;
+        service.replicas[0].kill();
+        service.replicas[0].start();
+        service.leader().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_key_value_state_outgrows_the_memory() {
+    let put = async |replica: &Replica, key: usize| _ = replica.put(&key.to_string(), &value(key)).await.unwrap();
+    let get = async |replica: &Replica, key: usize| replica.get(&key.to_string()).await.unwrap().unwrap().into_bytes();
+    outgrow_memory(Genesis::MACHINES[0], put, get).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: tests/run units-long"]
+async fn long_case_etcd_state_outgrows_the_memory() {
+    let put = async |replica: &Replica, key: usize| {
+        let request = pb::PutRequest { key: key.to_string().into(), value: value(key).into(), ..Default::default() };
+        KvClient::new(replica.channel()).put(request).await.unwrap();
+    };
+    let get = async |replica: &Replica, key: usize| {
+        let request = pb::RangeRequest { key: key.to_string().into(), ..Default::default() };
+        KvClient::new(replica.channel()).range(request).await.unwrap().into_inner().kvs[0].value.to_vec()
+    };
+    outgrow_memory(Genesis::ETCD, put, get).await;
+}
