@@ -20,7 +20,7 @@ const SLOTS_PER_SYNC: usize = 256;
 pub fn scratch() -> Scratch {
     let usual = Some(PathBuf::from("/var/tmp")).filter(|usual| env::var_os("TMPDIR").is_none() && usual.is_dir());
     let files = TemporaryFile { directory: usual.unwrap_or_else(env::temp_dir), slots: Mutex::default() };
-    Scratch::new(Box::new(files), SpillOptions::within(lockstep_wasm::memory_limit()))
+    Scratch::new(Box::new(files), SpillOptions::within(lockstep_wasm::usable_memory()))
 }
 
 #[derive(Debug)]

@@ -252,7 +252,7 @@ impl Process {
             machine,
             signer,
             announces_commits,
-            spill: lockstep_machine::SpillOptions::within(lockstep_wasm::memory_limit()),
+            spill: lockstep_machine::SpillOptions::within(lockstep_wasm::usable_memory()),
             read_threads: crate::task_runner::read_threads(),
             ..EngineOptions::default()
         };

@@ -46,8 +46,17 @@ pub(super) fn available() -> Option<u64> {
 /// Returns the memory that this process may use: the least of its cgroups' limits, its resource limits and the
 /// machine's memory. Returns `None` if none of them is known.
 pub fn memory_limit() -> Option<u64> {
-    let own = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    own.into_iter().flatten().chain(limit_under(Path::new("/"))).min()
+    address_space().chain(limit_under(Path::new("/"))).min()
+}
+
+/// Returns the part of that limit which the process can fill with data. A `ulimit` also counts the stacks and the
+/// allocator's pages that were never touched.
+pub fn usable_memory() -> Option<u64> {
+    address_space().map(|bytes| bytes / 4 * 3).chain(limit_under(Path::new("/"))).min()
+}
+
+fn address_space() -> impl Iterator<Item = u64> {
+    [Resource::Data, Resource::As].into_iter().filter_map(|resource| getrlimit(resource).current)
 }
 
 fn available_under(root: &Path) -> Option<u64> {
