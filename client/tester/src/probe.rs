@@ -106,8 +106,7 @@ impl Effects {
         let mut writes = BTreeMap::new();
         for (key, before) in transaction.written() {
             let write = || {
-                let [before, after] =
-                    [before, transaction.store().get(key).as_deref()].map(|value| Some(value?.to_bytes()));
+                let [before, after] = [before, transaction.store().get(key)].map(|value| Some(value?.to_bytes()));
                 Write { before, after }
             };
             writes.entry(Bytes::copy_from_slice(key)).or_insert_with(write);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lockstep_bft::Fault;
 use lockstep_consensus::{Envelope, Moment, Reject};
 use lockstep_machine::reads::Changed;
-use lockstep_machine::{FailedTimer, MachineView};
+use lockstep_machine::{Executor, FailedTimer, MachineView};
 use lockstep_proof::{Encoding, Receipt};
 use lockstep_types::{BlockRef, Digest, Epoch, Height, LogTime, SessionId, Slot, SnapshotRef};
 use lockstep_wal::{Compaction, Prepared};
@@ -41,6 +41,8 @@ pub struct Output {
     /// The machine's events and status, if they have changed. The view includes every block that this replica has
     /// applied. The reply to a forwarded command can arrive before its block is applied here.
     pub view: Option<Box<MachineView>>,
+    /// If `task` has the state of a built-in machine: what [`Engine::state`](crate::Engine::state) was before it.
+    pub state: Option<Option<Box<Executor>>>,
     /// Answers for clients.
     pub replies: Vec<(Token, Answer)>,
     /// Answers to frames. Together, the receipts of a frame cover all of its requests in order.
@@ -189,6 +191,10 @@ impl Outbox {
 
     pub fn read(&mut self, task: Task) {
         self.output.reads.push(task);
+    }
+
+    pub fn lend_state(&mut self, state: Option<Executor>) {
+        self.output.state = Some(state.map(Box::new));
     }
 
     pub fn publish(&mut self, view: MachineView) {

@@ -40,6 +40,11 @@ impl StateMachine for Etcd {
         layout::level_of(key)
     }
 
+    /// A delete of a range and the end of a lease write an event for each of their keys.
+    fn has_unbounded_writes(&self) -> bool {
+        true
+    }
+
     fn runs_inline(&self) -> bool {
         true
     }

@@ -71,6 +71,12 @@ pub trait StateMachine: Debug + Send + Sync {
         false
     }
 
+    /// Returns whether one call can write a large part of the state. A block's writes are in memory until it ends, so the
+    /// automatic quota of such a machine stays within the memory.
+    fn has_unbounded_writes(&self) -> bool {
+        false
+    }
+
     /// Returns whether most blocks take only a few milliseconds. The engine then executes those on the consensus
     /// thread, which saves two thread switches for each block and each batch of reads.
     fn runs_inline(&self) -> bool {

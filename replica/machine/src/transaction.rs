@@ -7,7 +7,7 @@ use lockstep_types::{Failure, FailureCode};
 
 use crate::index::{CANNOT_DECLARE, Indexes};
 use crate::schedule::Timetable;
-use crate::store::{Store, Value};
+use crate::store::{Store, Stored};
 
 /// The access that a call has to the replicated state. Reads see the call's own writes.
 ///
@@ -267,7 +267,7 @@ impl Transaction {
     }
 
     /// Iterates over the call's writes so far, in order. Each item is a key and the value that the write replaced.
-    pub fn written(&self) -> impl Iterator<Item = (&[u8], Option<&Value>)> {
+    pub fn written(&self) -> impl Iterator<Item = (&[u8], Option<Stored<'_>>)> {
         self.store.uncommitted()
     }
 

@@ -4,9 +4,10 @@ use futures::{StreamExt, stream};
 use lockstep_etcd::pb;
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_types::Genesis;
+use lockstep_wire::v1::SetQuotaRequest;
 
 use crate::admin::metric;
-use crate::service::{Replica, Service, eventually};
+use crate::service::{Replica, Service, TOKEN, eventually, with_token};
 
 const LIMIT: u64 = 256 << 20;
 const KEYS: usize = 4_000;
@@ -27,6 +28,11 @@ async fn outgrow_memory(
     service.replicas[0].start();
     service.bootstrap_with(|genesis| genesis.machine = machine.to_owned()).await;
     service.leader().await;
+    if machine == Genesis::ETCD {
+        // Its automatic quota stays within the memory.
+        let request = with_token(SetQuotaRequest { quota_bytes: 4 * LIMIT }, TOKEN);
+        service.replicas[0].admin().set_quota(request).await.expect("set the quota");
+    }
     stream::iter(0..KEYS).for_each_concurrent(8, |key| put(&service.replicas[0], key)).await;
     for _ in 0..2 {
         let replica = &service.replicas[0];

@@ -1,6 +1,7 @@
 //! Starts the state machine's tasks and distributes their results.
 
 use lockstep_consensus::Moment;
+use lockstep_machine::Executor;
 use lockstep_types::{Block, FeatureLevel, Height, Outcome, planted};
 use lockstep_wal::Disk;
 
@@ -36,6 +37,12 @@ impl<D: Disk> Engine<D> {
             self.check_digests(now);
             self.publish_view();
             self.start_reads(now);
+        }
+        // Under load, one task of blocks follows the other, and no poll would end with a state that the host can read.
+        if self.execution.lends_built_in_state() && self.execution.is_ready(now) && self.has_blocks_to_apply() {
+            self.check_digests(now);
+            self.publish_view();
+            self.outbox.lend_state(self.state().map(Executor::share));
         }
         if self.execution.is_ready(now) {
             if !self.has_blocks_to_apply() {
@@ -234,7 +241,7 @@ impl<D: Disk> Engine<D> {
         let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.model);
         self.snapshots.on_block_applied(block.body().len(), applied.steps, has_older_member);
         if let Some(state) = frozen {
-            self.before_snapshot_point(now, &block, &applied.outcomes);
+            self.before_snapshot_point(now, &block, &applied.outcomes, state.interval());
             let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
             self.snapshots.on_snapshot_point(block.header(), reference, requested, self.model.chain(), &state);
         }

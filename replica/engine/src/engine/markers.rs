@@ -20,13 +20,17 @@ fn has_marker(block: &Block) -> bool {
 
 impl<D: Disk> Engine<D> {
     /// Prepares for the compaction that may follow the snapshot of `block`. It does nothing in the crash model.
-    pub(super) fn before_snapshot_point(&mut self, now: Moment, block: &Block, outcomes: &[Outcome]) {
+    pub(super) fn before_snapshot_point(&mut self, now: Moment, block: &Block, outcomes: &[Outcome], interval: u64) {
         let (Model::Byzantine(byzantine), mut cx) = self.split() else { return };
         byzantine.repeat_history(&mut cx);
 
         // Any further request in the block is the admin's.
         let requests = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. })).count();
-        if requests == 1 && has_marker(block) && !self.wants_snapshots(now) && !self.snapshots.has_interval_passed() {
+        if requests == 1
+            && has_marker(block)
+            && !self.wants_snapshots(now)
+            && !self.snapshots.has_interval_passed(interval)
+        {
             self.snapshots.set_extra(block.height());
         }
     }

@@ -126,11 +126,16 @@ impl<D: Disk> Engine<D> {
         let (volume, packs) = packs::open(&disk, &files, options.spill.sizes, reserve);
         let spill = Some((Arc::clone(&volume), options.spill.resident_bytes));
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
-        let (checkpoint, lost_checkpoint) = match checkpoint::open(&*disk, &files, &spec, &volume, options.spill) {
+        let (checkpoint, lost_checkpoint) = match checkpoint::open(&*disk, &files, &spec, &volume) {
             Ok(opened) => (opened.filter(|_| fence.is_none()), None),
             Err(damage) => (None, Some(damage)),
         };
         let mut snapshots = Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
+        // A state that has shrunk returns to the memory, once its snapshot fits there too.
+        let snapshot_bytes = snapshots.newest_bytes();
+        let checkpoint = checkpoint.filter(|(_, state)| {
+            state.entry_bytes().max(snapshot_bytes) > options.spill.beside(state.instance_memory_bytes()).resident_bytes
+        });
         let open = |snapshots: &mut _| open_log(&disk, identity, genesis, options.wal, fence.is_some(), snapshots);
         let (has_checkpoint, mut resumed) = (checkpoint.is_some(), None);
         let resume = |log: &mut OpenedLog<D>| {
@@ -142,7 +147,8 @@ impl<D: Disk> Engine<D> {
             snapshots.load_beside(&*disk, open, has_checkpoint, resume)?;
         damage.extend(lost_checkpoint);
         let has_file = files.contains(checkpoint::FILE);
-        let checkpoints = Checkpoints::new(options.checkpoint_interval, options.chunks, has_file, resumed.as_ref());
+        let checkpoints =
+            Checkpoints::new(options.checkpoint_interval, options.chunks, reserve, has_file, resumed.as_ref());
         let (loaded_height, state) = (loaded.as_ref().map(Executor::applied), loaded.or(resumed));
 
         // A state is usable only if the log still holds every block above it.
@@ -184,9 +190,8 @@ impl<D: Disk> Engine<D> {
         outbox.report_damage(damage);
         snapshots.start_verification(loaded_height, &mut outbox);
         let divergence = Divergence::new(identity.boot, options.digest_interval, election_timeout, &executor);
+        snapshots.on_blocks_skipped(log.block_sizes(snapshots.newest_block().height, executor.applied()), &executor);
         let execution = Execution::new(now, executor, options.read_threads);
-        let skipped = log.block_sizes(snapshots.newest_block().height, execution.applied());
-        snapshots.on_blocks_skipped(skipped, execution.summary());
         let mut engine = Engine {
             snapshots,
             divergence,

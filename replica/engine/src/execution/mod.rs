@@ -83,6 +83,7 @@ pub(crate) struct Summary {
     pub instance_memory_bytes: u64,
     /// Microseconds of the service clock until the next timer is due.
     pub next_timer: Option<u64>,
+    pub has_unbounded_writes: bool,
     pub has_spilled: bool,
     pub recent_bytes: u64,
     pub run_bytes: u64,
@@ -104,6 +105,7 @@ impl Summary {
             import: executor.import_state(),
             instance_memory_bytes: executor.instance_memory_bytes(),
             next_timer,
+            has_unbounded_writes: executor.machine().has_unbounded_writes(),
             has_spilled: executor.has_spilled(),
             recent_bytes: executor.recent_bytes(),
             run_bytes: executor.run_bytes(),
@@ -163,6 +165,11 @@ impl Execution {
     /// Returns whether the consensus thread answers reads, which must not wait for the disk there.
     pub fn is_inline_machine(&self) -> bool {
         self.is_inline_machine && !self.summary.has_spilled
+    }
+
+    /// Returns whether the next blocks of a built-in machine run in the background, so that its front end needs a copy.
+    pub fn lends_built_in_state(&self) -> bool {
+        self.is_inline_machine && !self.runs_inline()
     }
 
     /// Returns whether the next block runs on the consensus thread.
@@ -273,7 +280,7 @@ impl Execution {
             Some(Obstacle::SlowBlock) => (None, true),
             None => (None, false),
             Some(Obstacle::Unreadable(fault)) => {
-                let Results::Blocks(executor, _) = results else { unreachable!("reads change nothing") };
+                let Results::Blocks(executor, ..) = results else { unreachable!("reads change nothing") };
                 self.executor = Some(executor);
                 return Err(fault);
             }
@@ -285,13 +292,14 @@ impl Execution {
                 self.readings.iter_mut().for_each(|reading| reading.finish(now, &batch));
                 Vec::new()
             }
-            Results::Blocks(mut executor, blocks) => {
-                if self.is_rebuilding() {
+            Results::Blocks(mut executor, blocks, mut summary) => {
+                if self.is_rebuilding() && summary.as_ref().is_none_or(|it| it.wanted_level > FeatureLevel::BASE) {
                     executor.forget_missed_level();
+                    summary = None;
                 }
                 self.busy.1 += now.since(self.busy.0);
                 let was_importing = self.summary.import.is_running();
-                (self.summary, self.is_dirty) = (Summary::of(&executor), true);
+                (self.summary, self.is_dirty) = (summary.map_or_else(|| Summary::of(&executor), |it| *it), true);
                 (self.stall, self.has_slow_block) = (stall, is_slow);
                 // Imported code is compiled at once, and not for the first request.
                 if was_importing && !self.summary.import.is_running() && self.stall.is_none() {

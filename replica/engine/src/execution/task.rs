@@ -37,8 +37,9 @@ pub struct TaskDone {
 
 #[derive(Debug)]
 pub(super) enum Results {
-    /// The executor, and the executed prefix of the task's blocks.
-    Blocks(Box<Executor>, Vec<ExecutedBlock>),
+    /// The executor, and the executed prefix of the task's blocks. A state that has spilled comes with its summary,
+    /// which the consensus thread would have to read from the disk.
+    Blocks(Box<Executor>, Vec<ExecutedBlock>, Option<Box<super::Summary>>),
     Reads(Batch),
 }
 
@@ -74,7 +75,9 @@ impl Task {
                 let mut executed = Vec::with_capacity(blocks.len());
                 let applied = try_reading(|| apply(&mut executor, blocks, is_inline, &mut executed));
                 let obstacle = applied.map_or_else(|fault| Some(Obstacle::Unreadable(fault)), Result::err);
-                TaskDone { results: Results::Blocks(executor, executed), obstacle }
+                let is_lost = matches!(obstacle, Some(Obstacle::Unreadable(_)));
+                let summary = (executor.has_spilled() && !is_lost).then(|| Box::new(super::Summary::of(&executor)));
+                TaskDone { results: Results::Blocks(executor, executed, summary), obstacle }
             }
             Work::Reads { state, reads, time } => {
                 let answered = try_reading(|| answer(*state, time, &reads)).unwrap_or_else(|fault| Err(fault.into()));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_consensus::{Chain, Moment};
-use lockstep_machine::Frozen;
+use lockstep_machine::{Executor, Frozen};
 use lockstep_types::{BlockHeader, BlockRef, Digest, Height, Slot, SnapshotRef, planted};
 
 use super::pace::Progress;
@@ -26,8 +26,8 @@ impl Snapshots {
     }
 
     /// Counts the blocks between the newest snapshot and a checkpoint, which this process does not execute.
-    pub fn on_blocks_skipped(&mut self, sizes: impl Iterator<Item = usize>, state: &Summary) {
-        self.schedule.skip(sizes, state.stats.snapshot_bytes);
+    pub fn on_blocks_skipped(&mut self, sizes: impl Iterator<Item = usize>, state: &Executor) {
+        self.schedule.skip(sizes, state.stats().snapshot_bytes, state.bytes_since_snapshot_point());
     }
 
     /// Returns true if the leader must log a snapshot command now.
@@ -42,8 +42,8 @@ impl Snapshots {
     }
 
     /// Returns whether a snapshot would be due by now if extra ones had not restarted the interval.
-    pub fn has_interval_passed(&self) -> bool {
-        self.schedule.since_regular >= self.schedule.stretch(self.spec.genesis.snapshot_bytes)
+    pub fn has_interval_passed(&self, interval: u64) -> bool {
+        self.schedule.since_regular >= interval
     }
 
     /// Returns whether the last snapshot is agreed, and this many bytes of log have followed it.

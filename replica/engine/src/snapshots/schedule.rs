@@ -70,6 +70,8 @@ struct Progress {
     steps: u64,
     ignored_points: u64,
     is_requested: bool,
+    /// Whether a restart has passed over a point whose snapshot was still being written.
+    has_lost_point: bool,
 }
 
 impl Schedule {
@@ -96,18 +98,23 @@ impl Schedule {
     }
 
     /// Counts blocks of these sizes, and the periodic points among them, of which none has led to a snapshot here.
-    pub fn skip(&mut self, sizes: impl Iterator<Item = usize>, snapshot_bytes: u64) {
+    /// The last `since_point` bytes have no point.
+    pub fn skip(&mut self, sizes: impl Iterator<Item = usize>, snapshot_bytes: u64, since_point: u64) {
         sizes.for_each(|bytes| self.on_block(bytes, 0, false));
         self.snapshot_bytes = snapshot_bytes;
         self.progress.ignored_points = self.base.map_or(0, |base| self.since_regular / base.max(1));
+        self.progress.has_lost_point = self.since_regular > since_point && !self.is_large();
+    }
+
+    fn is_large(&self) -> bool {
+        self.base.is_some_and(|base| self.snapshot_bytes * LARGE_PERCENT / 100 > base)
     }
 
     /// Returns whether a snapshot point counts. Replicas that took different points would never agree on a snapshot, so
     /// the answer must not depend on a replica's own resources.
     pub fn on_point(&mut self, is_requested: bool, snapshot_bytes: u64) -> bool {
         self.snapshot_bytes = snapshot_bytes;
-        let is_large = self.base.is_some_and(|base| snapshot_bytes * LARGE_PERCENT / 100 > base);
-        let counts = is_requested || !is_large || self.has_older_member;
+        let counts = is_requested || !self.is_large() || self.has_older_member;
         if counts {
             self.restart();
         } else {
@@ -153,7 +160,7 @@ impl Schedule {
 
     /// Returns whether the leader's command is missing. It may have been lost in a change of leader.
     pub fn is_overdue(&self, state: Sizes) -> bool {
-        self.progress.ignored_points > 1 && self.has_passed(150, state)
+        self.progress.has_lost_point || (self.progress.ignored_points > 1 && self.has_passed(150, state))
     }
 
     fn has_passed(&self, percent: u64, Sizes { snapshot_bytes, run_bytes }: Sizes) -> bool {
@@ -260,11 +267,22 @@ mod tests {
     }
 
     #[test]
+    fn point_that_a_restart_has_passed_over_is_made_up_for() {
+        let state = Sizes { snapshot_bytes: 1000 * MIB, run_bytes: Some(0) };
+        for (since_point, is_lost) in [(1000, false), (300, true)] {
+            let mut schedule = Schedule::new(None);
+            schedule.skip([400, 300].into_iter(), state.snapshot_bytes, since_point);
+            assert_eq!(schedule.is_overdue(state), is_lost);
+            assert!(schedule.on_point(true, state.snapshot_bytes) && !schedule.is_overdue(state));
+        }
+    }
+
+    #[test]
     fn restart_from_a_checkpoint_continues_the_interval() {
         let state = Sizes { snapshot_bytes: 1000 * MIB, run_bytes: Some(0) };
         let is_due_after = |mib| {
             let mut schedule = Schedule::new(LARGE.base);
-            schedule.skip(std::iter::repeat_n(MIB as usize, mib), state.snapshot_bytes);
+            schedule.skip(std::iter::repeat_n(MIB as usize, mib), state.snapshot_bytes, 0);
             (schedule.take_due(state), schedule.is_overdue(state))
         };
         assert_eq!([600, 700, 1100].map(is_due_after), [(false, false), (true, false), (true, true)]);

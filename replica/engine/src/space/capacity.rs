@@ -3,7 +3,8 @@
 //! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
 //! enforce is no risk, and applying it would restrict services that work today.
 
-use lockstep_types::{Capacity, FeatureLevel, quota::STATE_PER_MEMORY_BYTE};
+use lockstep_types::quota::STATE_PER_MEMORY_BYTE;
+use lockstep_types::{Capacity, CodeLimits, FeatureLevel};
 
 use super::Resources;
 use crate::execution::Summary;
@@ -33,12 +34,16 @@ pub struct ReplicaCapacity {
 
 impl ReplicaCapacity {
     /// The state gets a third of the volume. That leaves room for the next snapshot, and for the log and the runs
-    /// until then.
-    pub(super) fn of(resources: &Resources, segment_bytes: u64) -> Self {
+    /// until then. If one block may write all of it, it also gets only a third of the memory.
+    pub(super) fn of(resources: &Resources, segment_bytes: u64, has_unbounded_writes: bool) -> Self {
         let memory = resources.memory_bytes.unwrap_or(u64::MAX);
         let disk = if resources.disk_total_bytes == 0 { u64::MAX } else { resources.disk_total_bytes };
-        let third = (disk.saturating_sub(LOG_SEGMENTS * segment_bytes) / 3).max(disk / 16);
-        let state_bytes = third.min(memory.saturating_mul(STATE_PER_MEMORY_BYTE));
+        let third = |total: u64, fixed: u64| (total.saturating_sub(fixed) / 3).max(total / 16);
+        let by_memory = match has_unbounded_writes {
+            true => third(memory, CodeLimits::PROCESS_BYTES),
+            false => memory.saturating_mul(STATE_PER_MEMORY_BYTE),
+        };
+        let state_bytes = third(disk, LOG_SEGMENTS * segment_bytes).min(by_memory);
         ReplicaCapacity {
             state_bytes: (state_bytes / MIB * MIB).clamp(MIB, STATE_BYTES_MAX),
             table_bytes: ((memory / 8).min(disk / 12) / MIB * MIB).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
@@ -109,7 +114,7 @@ mod tests {
             disk_total_bytes: disk * MIB,
             ..Resources::default()
         };
-        let capacity = ReplicaCapacity::of(&resources, segment * MIB);
+        let capacity = ReplicaCapacity::of(&resources, segment * MIB, false);
         (capacity.state_bytes / MIB, capacity.table_bytes / MIB)
     }
 
@@ -120,6 +125,12 @@ mod tests {
         assert_eq!(in_mib(Some(512), 30_976, 64), (10_240, 64));
         assert_eq!(in_mib(Some(4096), 100, 8), (22, 8));
         assert_eq!(in_mib(Some(64), 30_976, 64), (2048, 8));
+    }
+
+    #[test]
+    fn machine_with_unbounded_writes_stays_within_the_memory() {
+        let resources = Resources { memory_bytes: Some(512 * MIB), ..Resources::default() };
+        assert_eq!(ReplicaCapacity::of(&resources, MIB, true).state_bytes, 160 * MIB);
     }
 
     #[test]

@@ -106,8 +106,9 @@ impl DiskBudget {
         let usable = unused.saturating_sub(RESERVE_SEGMENTS * segment);
 
         // A state within the capacity always gets the space for a whole snapshot. A larger one shares what there is with
-        // the log, because it could otherwise never be written to.
-        let for_snapshot = storage.snapshot_bytes.min(usable.saturating_add(storage.full_segments * segment) / 2);
+        // the log and the runs, because it could otherwise never be written to.
+        let freed = storage.full_segments * segment + storage.run_bytes;
+        let for_snapshot = storage.snapshot_bytes.min(usable.saturating_add(freed) / 2);
         let writable_bytes = usable.saturating_sub(for_snapshot);
 
         let is_tight = usable < 2 * segment + storage.snapshot_bytes + storage.snapshot_bytes / 2;
@@ -168,19 +169,29 @@ impl DiskBudget {
 mod tests {
     use super::*;
 
+    const STORAGE: Storage = Storage {
+        active_segment: (5, 0),
+        full_segments: 4,
+        has_uncovered_segment: true,
+        queued_bytes: 0,
+        agreed: Height::ZERO,
+        snapshot_bytes: 0,
+        run_bytes: 0,
+        last_attempt: (Height::ZERO, 0),
+        is_writing_snapshot: false,
+    };
+
+    #[test]
+    fn runs_leave_the_space_for_a_whole_snapshot() {
+        let storage = Storage { snapshot_bytes: 30 << 20, full_segments: 15, run_bytes: 15 << 20, ..STORAGE };
+        let disk_free_bytes = (RESERVE_SEGMENTS + 30) << 20;
+        let resources = Resources { disk_free_bytes, active_segment: 5, ..Default::default() };
+        assert_eq!(DiskBudget::new(1 << 20, 0).assess(Moment::default(), &resources, &storage).writable_bytes, 0);
+    }
+
     #[test]
     fn disk_is_not_low_while_its_snapshot_is_still_to_start() {
-        let storage = Storage {
-            active_segment: (5, 0),
-            full_segments: 4,
-            has_uncovered_segment: true,
-            queued_bytes: 0,
-            agreed: Height::ZERO,
-            snapshot_bytes: 0,
-            run_bytes: 0,
-            last_attempt: (Height::ZERO, 0),
-            is_writing_snapshot: false,
-        };
+        let storage = STORAGE;
         let resources = Resources { disk_free_bytes: RESERVE_SEGMENTS << 20, active_segment: 5, ..Default::default() };
         let mut budget = DiskBudget::new(1 << 20, 0);
         let levels =

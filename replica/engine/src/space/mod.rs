@@ -204,7 +204,7 @@ impl Space {
         let Assessment { writable_bytes, level, is_tight, wants_snapshot, for_frames } =
             self.budget.assess(now, &resources, storage);
         let report = SpaceReport {
-            capacity: ReplicaCapacity::of(&resources, self.segment_bytes),
+            capacity: ReplicaCapacity::of(&resources, self.segment_bytes, state.has_unbounded_writes),
             head: consensus.chain().head().height,
             writable_bytes,
             level,

@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use lockstep_consensus::Moment;
-use lockstep_machine::{Checkpoint, ChunkSizes, Executor, Replacement, Restoring, Retired, SpillOptions, Volume};
+use lockstep_machine::{Checkpoint, ChunkSizes, Executor, Replacement, Restoring, Retired, Volume};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{BlockRef, planted};
 use lockstep_wal::Disk;
@@ -37,16 +37,23 @@ pub struct CheckpointWrite {
     block: BlockRef,
     state: Box<Executor>,
     sizes: ChunkSizes,
+    /// The bytes that must stay free on the disk.
+    reserve: u64,
 }
 
 impl CheckpointWrite {
     /// Replaces the file. Returns `None` if the disk has refused an index, so that the state cannot have a checkpoint.
     pub(crate) fn run(self, disk: &impl Disk) -> io::Result<Option<Checkpoint>> {
-        let mut out = Writer::default();
+        // Growing the buffer would hold the sessions' replies twice.
+        let mut out = Writer::with_capacity(self.state.stats().reply_bytes as usize + (4 << 20));
         if self.state.write_checkpoint(self.sizes, out.raw(&encode_reference(self.block))).is_none() {
             return remove(disk).map(|()| None);
         }
-        disk.replace(FILE, &sealed::seal(out.finish()))?;
+        let contents = sealed::seal(out.finish());
+        if disk.free()? < self.reserve + contents.len() as u64 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        disk.replace(FILE, &contents)?;
         Ok(Some(Checkpoint::of(&self.state)))
     }
 }
@@ -55,8 +62,8 @@ pub(crate) fn remove(disk: &impl Disk) -> io::Result<()> {
     sealed::remove(disk, FILE)
 }
 
-/// Returns the state of the checkpoint and its block, if all its files are among `files` and it still does not fit in
-/// memory. The caller must check that the log has the block.
+/// Returns the state of the checkpoint and its block, if all its files are among `files`. The caller must check that
+/// the log has the block.
 ///
 /// # Errors
 /// The file is damaged.
@@ -65,7 +72,6 @@ pub(crate) fn open(
     files: &BTreeSet<String>,
     spec: &MachineSpec,
     volume: &Arc<Volume>,
-    options: SpillOptions,
 ) -> Result<Option<(BlockRef, Executor)>, Damage> {
     if !files.contains(FILE) {
         return Ok(None);
@@ -73,10 +79,7 @@ pub(crate) fn open(
     let mut reader = Reader::new(sealed::read(disk, FILE)?.into());
     let restoring = Restoring::with_machine(&spec.genesis, Arc::clone(&spec.machine), spec.chunk_sizes);
     let opened = read_reference(&mut reader).ok().zip(Executor::open_checkpoint(restoring, reader, volume));
-    Ok(opened.filter(|(_, state)| {
-        state.entry_bytes() > options.beside(state.instance_memory_bytes()).resident_bytes
-            && volume.files_in_use().into_iter().all(|file| files.contains(&file_name(file)))
-    }))
+    Ok(opened.filter(|_| volume.files_in_use().into_iter().all(|file| files.contains(&file_name(file)))))
 }
 
 /// Decides when to write and to remove the checkpoint.
@@ -85,6 +88,7 @@ pub(crate) struct Checkpoints {
     /// The microseconds of execution between two seals.
     interval: u64,
     sizes: ChunkSizes,
+    reserve: u64,
     file: File,
     /// The state as of the last seal, until it is written.
     next: Option<Box<Executor>>,
@@ -107,14 +111,23 @@ enum File {
 
 impl Checkpoints {
     /// `opened` is the state, if it has come from the file.
-    pub fn new(interval: u64, sizes: ChunkSizes, exists: bool, opened: Option<&Executor>) -> Self {
+    pub fn new(interval: u64, sizes: ChunkSizes, reserve: u64, exists: bool, opened: Option<&Executor>) -> Self {
         let file = match opened {
             Some(state) => File::Stored(Checkpoint::of(state)),
             None if exists => File::Unwanted(Moment::default()),
             None => File::Absent,
         };
         let sealed = (opened.and_then(Executor::lineage), 0);
-        Checkpoints { interval, sizes, file, next: None, sealed, is_outdated: false, was_opened: opened.is_some() }
+        Checkpoints {
+            interval,
+            sizes,
+            reserve,
+            file,
+            next: None,
+            sealed,
+            is_outdated: false,
+            was_opened: opened.is_some(),
+        }
     }
 
     pub fn deadline(&self) -> Moment {
@@ -133,7 +146,7 @@ impl Checkpoints {
 
     pub(super) fn on_sealed(&mut self, state: &Executor, situation: &Situation<'_, impl ConsensusView>) {
         self.sealed = (state.lineage(), situation.busy);
-        self.next = Some(Box::new(state.clone()));
+        self.next = Some(Box::new(state.share()));
     }
 
     /// Takes a table that a compaction of this level has written, or else a snapshot.
@@ -190,7 +203,7 @@ impl Checkpoints {
         };
         let write = if must_go { None } else { self.next.take_if(is_ready) }.and_then(|state| {
             let block = consensus.chain().at(state.applied())?;
-            Some(Box::new(CheckpointWrite { block, state, sizes: self.sizes }))
+            Some(Box::new(CheckpointWrite { block, state, sizes: self.sizes, reserve: self.reserve }))
         });
         if must_go || write.is_some() {
             self.is_outdated &= must_go;

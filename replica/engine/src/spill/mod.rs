@@ -22,6 +22,9 @@ use crate::output::{NEVER, Outbox};
 /// Microseconds before a failed compaction or removal is tried again.
 const RETRY: u64 = 1_000_000;
 
+/// The factor by which the recent writes may exceed their limit while the disk refuses them.
+const REFUSED_FACTOR: u64 = 3;
+
 /// The memory and the files of a replica's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpillStatus {
@@ -88,11 +91,17 @@ impl Spill {
 
     /// Returns whether blocks must wait, because the disk is slower than their writes.
     ///
-    /// They do not wait for a disk that refuses the runs. It is usually full, and only blocks can delete from it. The
-    /// leader refuses growth by then, and the next snapshot releases the sealed tree too.
+    /// They wait longer for a disk that refuses the runs. It is usually full, and only blocks can delete from it. The
+    /// leader refuses growth by then, but a replica that replays or lags would apply all that it has.
     #[inline]
     pub fn holds_blocks(&self, state: &Summary) -> bool {
-        self.levels[0] == Level::Running && state.recent_bytes > self.options.recent_bytes
+        match self.levels[0] {
+            Level::Idle => false,
+            Level::Running => state.recent_bytes > self.options.recent_bytes,
+            Level::PausedUntil(_) => {
+                self.options.memory_bytes.is_some() && state.recent_bytes > REFUSED_FACTOR * self.options.recent_bytes
+            }
+        }
     }
 
     pub fn deadline(&self) -> Moment {

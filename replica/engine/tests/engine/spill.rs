@@ -19,8 +19,12 @@ fn is_pack(file: &str) -> bool {
 
 /// Starts replicas that keep a few entries in memory and cache nothing. The value of key `n` has `100 + n` bytes.
 fn filled(replicas: u32) -> Group {
+    filled_within(replicas, None)
+}
+
+fn filled_within(replicas: u32, memory_bytes: Option<u64>) -> Group {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0 };
-    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None };
+    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes };
     let chunks = ChunkSizes { cut: 1024, max: 4096 };
     let mut group = Group::start_with(replicas, EngineOptions { spill, chunks, ..EngineOptions::default() });
     fill(&mut group);
@@ -176,4 +180,17 @@ fn checkpoint_with_damaged_packs_is_given_up() {
         group.files(replica, is_pack).iter().for_each(|file| flip_bits(group, replica, file));
     });
     assert!(reported.iter().any(|file| is_pack(file)), "{reported:?}");
+}
+
+#[test]
+fn replica_whose_disk_refuses_packs_waits_before_its_memory_is_full() {
+    let mut group = filled_within(3, Some(1 << 20));
+    let (leader, follower) = (group.leader().expect("there is a leader"), group.follower());
+    group.set_disk(follower, Condition::FailsOn(is_pack));
+    (0..KEYS).for_each(|number| group.put(leader, format!("key {number}"), 100 + number));
+    group.run_for_ms(100);
+    let status = group.status(follower);
+    assert!(status.spill.resident_bytes < 4000 && status.applied < status.committed, "{status:?}");
+    group.set_disk(follower, Condition::Healthy);
+    group.until_equal();
 }

@@ -225,6 +225,19 @@ impl Executor {
         }
     }
 
+    /// Returns a copy without the [writes](Self::writes) of the last block, in constant time.
+    pub fn share(&self) -> Self {
+        Executor {
+            machine: Arc::clone(&self.machine),
+            origin: self.origin.clone(),
+            store: self.store.share(),
+            system: self.system.share(),
+            sessions: self.sessions.clone(),
+            scratch: None,
+            ..*self
+        }
+    }
+
     /// Captures the current state in constant time, so that a snapshot can be written while execution continues.
     pub fn freeze(&self) -> Frozen {
         let head = Head {
@@ -468,7 +481,7 @@ impl Executor {
 
     /// Returns a copy that takes unsigned commands and runs them on `machine`, for a [`Sandbox`](crate::Sandbox).
     pub(crate) fn fork(&self, machine: Arc<dyn StateMachine>) -> Self {
-        Executor { machine, origin: Origin { byzantine: None, ..self.origin.clone() }, scratch: None, ..self.clone() }
+        Executor { machine, origin: Origin { byzantine: None, ..self.origin.clone() }, ..self.share() }
     }
 
     /// Returns the microseconds from the last block until the next timer or schedule is due, if any is set.

@@ -84,9 +84,12 @@ impl Executor {
 
     #[cold]
     pub(super) fn spill_to_scratch(&mut self) {
-        let Some(scratch) = self.scratch.clone().filter(|it| self.recent_bytes() > it.options.seal_bytes(self)) else {
+        let Some(scratch) = self.scratch.clone() else { return };
+        let options = scratch.options.beside(self.instance_memory_bytes());
+        scratch.volume.resize_cache(options.sizes.cache);
+        if self.recent_bytes() <= options.seal_bytes(self) {
             return;
-        };
+        }
         self.seal(&scratch.volume);
         for level in 0..COMPACTION_LEVELS {
             let mut next = self.compaction(level);

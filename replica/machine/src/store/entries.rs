@@ -21,6 +21,15 @@ const DELETES_PER_SEARCH: u32 = 32;
 /// The tombstones in a row that are worth a gap. Passing one takes a search in each layer.
 const GAP_TOMBSTONES_MIN: usize = 16;
 
+/// What a write has replaced.
+#[derive(Clone, Debug)]
+pub(super) enum Replaced {
+    /// An entry in memory, or none.
+    Recent(Option<Value>),
+    /// An entry of the layers. It is not kept, because one call can delete gigabytes.
+    Below,
+}
+
 /// Entries in key order. A clone takes constant time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
@@ -95,9 +104,9 @@ impl Entries {
         }
     }
 
-    /// Replaces the entry of a key with what `change` makes of it, and returns it.
+    /// Replaces the entry of a key with what `change` makes of it.
     #[inline]
-    pub fn update(&mut self, key: &[u8], change: impl FnOnce(Option<&Value>) -> Value) -> Option<Value> {
+    pub fn update(&mut self, key: &[u8], change: impl FnOnce(Option<&Value>) -> Value) -> Replaced {
         let (place, recent) = self.recent.find(key);
         let current = self.spilled.as_ref().map(|spilled| spilled.resolve(key, recent).map(Cow::into_owned));
         let entry = change(current.as_ref().map_or(recent, Option::as_ref));
@@ -110,22 +119,48 @@ impl Entries {
             }
         }
         let replaced = self.recent.set(&place, entry);
-        current.unwrap_or(replaced)
+        match current {
+            Some(Some(_)) if replaced.is_none() => Replaced::Below,
+            current => Replaced::Recent(current.unwrap_or(replaced)),
+        }
     }
 
-    /// Removes and returns the entry of a key.
-    pub fn remove(&mut self, key: &[u8]) -> Option<Value> {
+    /// Removes the entry of a key, if it has one.
+    pub fn remove(&mut self, key: &[u8]) -> Option<Replaced> {
         let (place, recent) = self.recent.find(key);
-        let Some(spilled) = &mut self.spilled else { return self.recent.remove(&place) };
+        let Some(spilled) = &mut self.spilled else {
+            return self.recent.remove(&place).map(|it| Replaced::Recent(Some(it)));
+        };
         let removed = spilled.resolve(key, recent)?.into_owned();
         spilled.record_bytes -= removed.record().len() as u64;
         spilled.len -= 1;
-        self.recent.set(&place, Value::tombstone(key));
+        let replaced = self.recent.set(&place, Value::tombstone(key));
         // A counter would always pick the same one of two tables that lose their entries in turn.
         if crc32fast::hash(key).is_multiple_of(DELETES_PER_SEARCH) {
             self.find_gap(key);
         }
-        Some(removed)
+        Some(replaced.map_or(Replaced::Below, |entry| Replaced::Recent(Some(entry))))
+    }
+
+    /// Returns the entry that a write of this block has replaced.
+    pub fn before<'a>(&self, key: &[u8], replaced: &'a Replaced) -> Option<Stored<'a>> {
+        match replaced {
+            Replaced::Recent(entry) => entry.as_ref().map(Cow::Borrowed),
+            Replaced::Below => self.layers()?.get(key).map(Cow::Owned),
+        }
+    }
+
+    /// Undoes the last write of a key.
+    pub fn undo(&mut self, key: &[u8], replaced: Replaced) {
+        let is_below = matches!(replaced, Replaced::Below);
+        match self.before(key, &replaced).map(Cow::into_owned) {
+            Some(entry) => drop(self.update(key, |_| entry)),
+            None => drop(self.remove(key)),
+        }
+        if is_below {
+            let (place, _) = self.recent.find(key);
+            self.recent.remove(&place);
+        }
     }
 
     /// Remembers the tombstones around a deleted key, if they are many.

@@ -41,8 +41,8 @@ use lockstep_types::limits::REQUEST_BYTES_MAX;
 use lockstep_types::quota::ENTRY_OVERHEAD;
 
 pub use compaction::{Compacted, Compaction};
-use entries::Entries;
 pub(crate) use entries::Scan;
+use entries::{Entries, Replaced};
 use layers::Layers;
 pub(crate) use layers::Target;
 pub use layers::{COMPACTION_LEVELS, Replacement, Retired};
@@ -69,8 +69,8 @@ pub struct Store {
     /// strings of [`lockstep_types::codec`]. One reusable buffer hashes several times faster than thousands of small
     /// writes would.
     writes: Vec<u8>,
-    /// The writes since [`Store::commit`]: the offset of each in `writes`, and the value that it replaced.
-    undo: Vec<(usize, Option<Value>)>,
+    /// The writes since [`Store::commit`]: the offset of each in `writes`, and what it replaced.
+    undo: Vec<(usize, Replaced)>,
     /// The indexes over the entries. Only the store of a call or a query has them.
     pub(crate) indexes: Option<Box<Indexes>>,
     /// Only the store of a live query has one.
@@ -168,7 +168,7 @@ impl Store {
     /// Removes `key` and returns whether it existed. Removing a missing key does not count as a write.
     pub fn delete(&mut self, key: &[u8]) -> bool {
         let Some(removed) = self.entries.remove(key) else { return false };
-        self.undo.push((self.writes.len(), Some(removed)));
+        self.undo.push((self.writes.len(), removed));
         self.writes.push(DELETE);
         append_bytes(&mut self.writes, key);
         true
@@ -183,19 +183,16 @@ impl Store {
     pub(crate) fn roll_back(&mut self) {
         while let Some((offset, replaced)) = self.undo.pop() {
             let key = Reader::new(&self.writes[offset + 1..]).bytes("key").expect("a write starts with its key");
-            match replaced {
-                Some(value) => self.entries.update(key, |_| value),
-                None => self.entries.remove(key),
-            };
+            self.entries.undo(key, replaced);
             self.writes.truncate(offset);
         }
     }
 
     /// Iterates over the keys that were written since [`Store::commit`], each with the value that the write replaced.
-    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = (&[u8], Option<&Value>)> {
+    pub(crate) fn uncommitted(&self) -> impl Iterator<Item = (&[u8], Option<Stored<'_>>)> {
         self.undo.iter().map(|(offset, replaced)| {
             let key = Reader::new(&self.writes[offset + 1..]).bytes("key").expect("a write starts with its key");
-            (key, replaced.as_ref())
+            (key, self.entries.before(key, replaced))
         })
     }
 
@@ -284,7 +281,7 @@ impl Store {
         self.writes.clear();
         self.writes.shrink_to(WRITES_CAPACITY_KEPT);
         self.undo.clear();
-        self.undo.shrink_to(WRITES_CAPACITY_KEPT / size_of::<(usize, Option<Value>)>());
+        self.undo.shrink_to(WRITES_CAPACITY_KEPT / size_of::<(usize, Replaced)>());
     }
 
     /// Returns the encoded writes since [`Store::begin`].

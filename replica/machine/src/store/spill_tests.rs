@@ -257,3 +257,17 @@ fn cached_page_does_not_stand_in_for_a_longer_one() {
         assert_eq!(*file.page(volume::Block::of(0, contents)), *contents);
     }
 }
+
+#[test]
+fn call_holds_no_value_that_it_deletes_or_gives_back() {
+    let mut spilling = Spilling::new(0);
+    (0..50).for_each(|number| spilling.store.put(&[number], &[number; 10_000]));
+    spilling.flush();
+    let store = &mut spilling.store;
+    (0..50)
+        .for_each(|number| if number % 2 == 0 { assert!(store.delete(&[number])) } else { store.put(&[number], &[]) });
+    assert!(store.undo.iter().all(|(_, replaced)| matches!(replaced, Replaced::Below)));
+    assert!(store.uncommitted().all(|(key, before)| **before.unwrap() == [key[0]; 10_000]));
+    store.roll_back();
+    assert_eq!((store.recent_bytes(), store.len(), store.iter().count()), (0, 50, 50));
+}

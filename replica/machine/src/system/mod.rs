@@ -170,6 +170,21 @@ impl System {
         }
     }
 
+    /// Returns a copy without the write set.
+    pub fn share(&self) -> Self {
+        System {
+            registers: self.registers.clone(),
+            store: self.store.share(),
+            outbox: self.outbox.clone(),
+            senders: self.senders.clone(),
+            key_holdings: self.key_holdings.clone(),
+            catalog: Arc::clone(&self.catalog),
+            openings: Arc::clone(&self.openings),
+            loaded_code: Arc::clone(&self.loaded_code),
+            ..*self
+        }
+    }
+
     pub fn level(&self) -> FeatureLevel {
         self.registers.level
     }

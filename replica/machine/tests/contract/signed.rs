@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_machine::{Executor, Sandbox};
 use lockstep_proof::{Body, Frame, Request};
 use lockstep_types::block::decode_body;
-use lockstep_types::{Block, BlockHeader, Command, FeatureLevel, LogTime, Outcome, SessionId};
+use lockstep_types::{Block, BlockHeader, Command, FeatureLevel, Genesis, LogTime, Outcome, SessionId};
 
 use crate::format_v4::{ADMIN, genesis, key};
 use crate::replays;
@@ -22,8 +22,11 @@ pub struct Signed {
 
 impl Signed {
     pub fn running(code: &str, level: FeatureLevel) -> Self {
-        let executor =
-            Executor::with_machine(&genesis(), Arc::new(Scripted { runs_code: true, ..Scripted::default() }));
+        Signed::from_genesis(&genesis(), code, level)
+    }
+
+    pub fn from_genesis(genesis: &Genesis, code: &str, level: FeatureLevel) -> Self {
+        let executor = Executor::with_machine(genesis, Arc::new(Scripted { runs_code: true, ..Scripted::default() }));
         let mut service = Signed { executor, time_ms: Sandbox::START_MS, level, session: None };
         for command in upload(code).into_iter().chain([activate(code, 0)]) {
             assert_eq!(service.request(Request::Command(command).encode()), replied(""));

@@ -116,9 +116,10 @@ fn blocks_have_the_same_results_in_a_scratch_space_even_if_it_is_full() {
 #[test]
 fn byzantine_interval_grows_with_the_state_from_level_6() {
     let interval = |level| {
-        let mut service = Signed::running("count", level);
-        for number in 0..10 {
-            let script = Vec::from_iter((0..10).map(|part| format!("fill {number}.{part} 1000000"))).join(";");
+        let genesis = Genesis { snapshot_bytes: Genesis::SNAPSHOT_BYTES, ..format_v4::genesis() };
+        let mut service = Signed::from_genesis(&genesis, "count", level);
+        for number in 0..25 {
+            let script = Vec::from_iter((0..4).map(|part| format!("fill {number}.{part} 1000000"))).join(";");
             service.request(service.call(&script));
         }
         service.executor.freeze().interval() / 1_000_000

@@ -59,7 +59,8 @@ impl Inspector {
             self.applied.send_replace(state.applied());
         }
         // The core thread must not wait for the disk.
-        let Some(copy) = state.filter(|state| !self.waiting.is_empty() && state.has_spilled()).cloned() else {
+        let Some(copy) = state.filter(|state| !self.waiting.is_empty() && state.has_spilled()).map(Executor::share)
+        else {
             return self.waiting.drain(..).for_each(|inspection| inspection(state));
         };
         let copy = Arc::new(copy);

@@ -357,6 +357,7 @@ impl<D: Disk> Core<D> {
             task,
             reads,
             view,
+            state,
             replies,
             receipts,
             recalled,
@@ -441,6 +442,8 @@ impl<D: Disk> Core<D> {
         }
         if !self.engine.is_executing() {
             self.inspector.serve(self.engine.state());
+        } else if let Some(state) = state {
+            self.inspector.serve(state.as_deref());
         }
         for (token, index) in recalled {
             self.callers.mark_recalled(token);
