@@ -226,7 +226,9 @@ impl Entries {
     }
 
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.recent.prefetch(keys);
+        let Some(spilled) = &self.spilled else { return self.recent.prefetch(keys) };
+        // The first key is needed at once.
+        keys.skip(1).filter(|key| self.recent.find(key).1.is_none()).for_each(|key| spilled.layers.prefetch(key));
     }
 
     /// Returns the approximate memory of the entries that are not sealed.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_machine::{Executor, Sandbox};
 use lockstep_proof::{Body, Frame, Request};
 use lockstep_types::block::decode_body;
-use lockstep_types::{Block, BlockHeader, Command, FeatureLevel, Genesis, LogTime, Outcome, SessionId};
+use lockstep_types::{Block, BlockHeader, Command, FeatureLevel, Genesis, LogTime, Outcome, ServiceId, SessionId};
 
 use crate::format_v4::{ADMIN, genesis, key};
 use crate::replays;
@@ -16,6 +16,7 @@ pub struct Signed {
     pub executor: Executor,
     /// The timestamp of the next block.
     pub time_ms: u64,
+    id: ServiceId,
     level: FeatureLevel,
     session: Option<SessionId>,
 }
@@ -27,7 +28,7 @@ impl Signed {
 
     pub fn from_genesis(genesis: &Genesis, code: &str, level: FeatureLevel) -> Self {
         let executor = Executor::with_machine(genesis, Arc::new(Scripted { runs_code: true, ..Scripted::default() }));
-        let mut service = Signed { executor, time_ms: Sandbox::START_MS, level, session: None };
+        let mut service = Signed { executor, time_ms: Sandbox::START_MS, id: genesis.service, level, session: None };
         for command in upload(code).into_iter().chain([activate(code, 0)]) {
             assert_eq!(service.request(Request::Command(command).encode()), replied(""));
         }
@@ -39,7 +40,7 @@ impl Signed {
     /// Applies a block with a tick and a frame of these requests, if there are any.
     pub fn block(&mut self, requests: &[Bytes]) -> Vec<Outcome> {
         let height = self.executor.applied().next();
-        let frame = || Frame::sign(genesis().service, &key(ADMIN), [7; 16], height.get(), requests).unwrap();
+        let frame = || Frame::sign(self.id, &key(ADMIN), [7; 16], height.get(), requests).unwrap();
         let body = Body { frames: Vec::from_iter((!requests.is_empty()).then(frame)), snapshot: false };
         let header = *replays::block(height, &[replays::frame(0, &[Request::MachineStatus])], None).header();
         let header = BlockHeader { log_time: LogTime::from_millis(self.time_ms), ..header };

@@ -9,6 +9,7 @@ use lockstep_machine::{
     ChunkSizes, Compacted, Executor, FileId, Files, Restoring, Retired, Sandbox, Scratch, SpillOptions, Volume,
     VolumeSizes,
 };
+use lockstep_proof::AdminPin;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{FeatureLevel, Genesis};
 
@@ -117,6 +118,7 @@ fn blocks_have_the_same_results_in_a_scratch_space_even_if_it_is_full() {
 fn byzantine_interval_grows_with_the_state_from_level_6() {
     let interval = |level| {
         let genesis = Genesis { snapshot_bytes: Genesis::SNAPSHOT_BYTES, ..format_v4::genesis() };
+        let genesis = AdminPin::seal(genesis, &format_v4::key(format_v4::ADMIN).public_key());
         let mut service = Signed::from_genesis(&genesis, "count", level);
         for number in 0..25 {
             let script = Vec::from_iter((0..4).map(|part| format!("fill {number}.{part} 1000000"))).join(";");
