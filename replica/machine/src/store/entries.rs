@@ -226,9 +226,7 @@ impl Entries {
     }
 
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let Some(spilled) = &self.spilled else { return self.recent.prefetch(keys) };
-        // The first key is needed at once.
-        keys.skip(1).filter(|key| self.recent.find(key).1.is_none()).for_each(|key| spilled.layers.prefetch(key));
+        self.recent.prefetch(keys);
     }
 
     /// Returns the approximate memory of the entries that are not sealed.
