@@ -617,7 +617,7 @@ spec:
                 type: integer
               verified:
                 default: false
-                description: True once a Job has restored the backup in memory and obtained the same digest.
+                description: True once a Job has rebuilt the backup's state and obtained the same digest.
                 type: boolean
             type: object
         required:

@@ -9,7 +9,7 @@ use lockstep_machine::{
     ChunkSizes, Compacted, Executor, FileId, Files, Restoring, Retired, Sandbox, Scratch, SpillOptions, Volume,
     VolumeSizes,
 };
-use lockstep_proof::AdminPin;
+use lockstep_proof::{AdminPin, Signer};
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{FeatureLevel, Genesis};
 
