@@ -1,4 +1,4 @@
-//! A service whose memory or volumes are filled to the limit recovers by deletes alone, and no replica restarts.
+//! A service that fills a quota above its memory, or its volumes, recovers by deletes alone, and no replica restarts.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::scope::Scope;
 use crate::service::{CLIENT_PORT, READY_WITHIN, Service, manifest};
 use crate::{Result, ensure, fail, wait};
 
-const MEMORY_LIMIT: &str = "  pod: {resources: {limits: {memory: 128Mi}}}\n";
+const MEMORY_LIMIT: &str = "  pod: {resources: {limits: {memory: 128Mi}}}\n  quota: 135Mi\n";
 /// The size of each small volume.
 const VOLUME: &str = "100Mi";
 /// More values of 1 MB than either limit holds.
@@ -36,7 +36,7 @@ async fn memory(scope: &Scope) -> Result {
     let service = Service::start_with(scope, "memory", 3, MEMORY_LIMIT).await?;
     let mut writer = Writer::connect(&service).await?;
     let keys = writer.fill(0, "quota_exceeded").await?;
-    ensure!((20..64).contains(&keys), "a limit of 128Mi holds {keys} values of 1 MB");
+    ensure!((135..=141).contains(&keys), "a quota of 135Mi holds {keys} values of 1 MB");
     until_degraded(&service, "quota").await?;
     recover(&service, &mut writer, keys).await?;
     service.delete().await

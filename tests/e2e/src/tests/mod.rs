@@ -411,7 +411,7 @@ pub const TESTS: &[Test] = &[
     },
     Test {
         name: "full",
-        description: "a service that is filled to its memory and disk limits recovers by deletes alone",
+        description: "a service that is filled to its quota and its disks recovers by deletes alone",
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(full::run(scope)),
