@@ -84,7 +84,7 @@ impl Backup {
 
     /// Returns the size of all chunks, including those that other backups share.
     pub fn bytes(&self) -> u64 {
-        self.manifest.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum()
+        self.manifest.bytes()
     }
 
     /// Returns the record. The name is not part of it.

@@ -27,7 +27,7 @@ struct Packs {
 
 impl Files for Packs {
     fn read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let FileId::Pack(pack) = file else { panic!("there are no chunks") };
+        let FileId::Pack(pack) = file else { panic!("unexpected read of {file:?}") };
         buffer.copy_from_slice(&self.stored.lock().unwrap()[&pack][offset as usize..][..buffer.len()]);
         Ok(())
     }
