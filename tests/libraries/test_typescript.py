@@ -55,6 +55,21 @@ def test_other_values_are_sent() -> None:
         assert [json.loads(request.body)["r"] for request in server.requests] == [*SENT.values(), "😀"]
 
 
+def test_no_retry_starts_in_the_last_moment() -> None:
+    script = """
+        import { Client } from "lockstep-client/browser";
+        let now = 0;
+        performance.now = () => now;
+        globalThis.fetch = (_, { signal }) => new Promise((_, reject) => {
+          if (now) signal.addEventListener("abort", () => reject(signal.reason));
+          else reject(new Error("failed", { cause: { code: "ECONNREFUSED" } }));
+          now += 9_999;
+        });
+        console.log(await new Client("127.0.0.1:1", { timeoutMs: 10_000 }).call("r", 1).catch((it) => it.name));
+    """
+    assert run("node", "--input-type=module", "--eval", script, cwd=APPLICATION).strip() == "UnavailableError"
+
+
 def test_tokens_and_subscriptions() -> None:
     run("node", "--test", "live.test.mjs", cwd=APPLICATION)
 

@@ -10,6 +10,11 @@ const TIMEOUT_MS_MAX = 60_000;
 const ATTEMPT_LIFE_MS = 30_000;
 /** The time after which an endpoint counts as frozen. It doubles whenever an attempt exceeds it. */
 const PATIENCE_MS_MIN = 2000;
+/**
+ * The time that a retry needs, unless the timeout is very short. `fetch` cannot tell whether a request that it gives up
+ * was sent, so a retry in the last moment would only turn a certain failure into an unknown outcome.
+ */
+const RETRY_MS_MIN = 250;
 const PAUSE_MS_MIN = 10;
 export const PAUSE_MS_MAX = 500;
 const LEVEL = "the endpoints belong to different services; list those of only one, or give its id";
@@ -65,7 +70,7 @@ export class Rotation {
     const timeLeft = (): number => this.timeoutMs - Math.max(performance.now() - started, Date.now() - date);
     while (!signal?.aborted && untrusted < this.endpoints.length) {
       const remaining = timeLeft();
-      if (remaining <= 0) break;
+      if (remaining <= (failures ? Math.min(RETRY_MS_MIN, this.timeoutMs / 4) : 0)) break;
       // Each round of attempts starts with a census, until the service is known.
       if (!service && !hasChosen && failures % this.endpoints.length === 0) {
         const problem = await this.#chooseService(remaining, signal);
