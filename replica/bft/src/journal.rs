@@ -129,6 +129,11 @@ impl Recovered {
         note.first() != Some(&ENTRY_TAG)
     }
 
+    /// Returns the height of a note that is not history. Once that height is decided, a start does not need the note.
+    pub fn journal_height(note: &[u8]) -> Option<Height> {
+        Reader::new(note.strip_prefix(&[ENTRY_TAG])?).height("journal height").ok()
+    }
+
     /// Replays a [`Record::Note`].
     ///
     /// # Errors

@@ -65,10 +65,11 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
-    pub fn new(now: Moment, pause: u64) -> Self {
+    /// The first pass starts at once if the start has not verified the whole log.
+    pub fn new(now: Moment, pause: u64, log: &Log<impl Disk>) -> Self {
         Scrubber {
             pause,
-            next_at: Some(now.plus(pause)),
+            next_at: Some(if log.unread_segments().is_empty() { now.plus(pause) } else { now }),
             last: None,
             segments_end: 0,
             progress: None,

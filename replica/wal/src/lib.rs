@@ -157,7 +157,7 @@ pub use error::{CommitError, DiskError, Fault, IoFailure, OpenError, PrepareErro
 pub use file::FileDisk;
 pub use metadata_corruption::MetadataCorruption;
 pub use reader::Reader;
-pub use recover::read;
+pub use recover::{Replay, read};
 pub use salvage::{intact_tail, last_metadata, log_exists, remove_quarantined, truncate_at};
 pub use scrub::SegmentCheck;
 pub use spares::Allocator;
@@ -261,6 +261,16 @@ pub struct Location {
 }
 
 impl Location {
+    /// Returns the location with these parts. Reading one that no record has reports damage.
+    pub fn new(segment: u64, offset: u64, bytes: u32) -> Self {
+        Location { segment, offset, len: bytes }
+    }
+
+    /// Returns the offset of the payload in its segment.
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
     /// Returns the number of the record's segment, as accepted by [`Wal::compact_below`]. The first segment is 1.
     pub fn segment(&self) -> u64 {
         self.segment

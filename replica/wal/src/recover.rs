@@ -87,14 +87,34 @@ struct VerifiedLog {
     damaged: Vec<Mismatch>,
 }
 
+/// Receives the contents of a log that is being opened, in order.
+pub trait Replay {
+    /// Takes the next record.
+    fn record(&mut self, record: RecoveredRecord);
+
+    /// Returns true if the caller knows the records of a full segment, so that recovery need not read them. `digest`
+    /// identifies its contents, as [`SegmentCheck::digest`](crate::SegmentCheck::digest) does.
+    ///
+    /// Recovery then finds no damage to those records. It always reads the last two segments.
+    fn skip(&mut self, _segment: u64, _digest: &[u8; 32]) -> bool {
+        false
+    }
+}
+
+impl<F: FnMut(RecoveredRecord) + ?Sized> Replay for &mut F {
+    fn record(&mut self, record: RecoveredRecord) {
+        self(record);
+    }
+}
+
 /// Verifies and repairs the log. See [`crate::Wal::open`].
 pub(crate) fn recover<D: Disk>(
     disk: &D,
     id: &WalId,
     options: &Options,
-    visit: &mut dyn FnMut(RecoveredRecord),
+    replay: &mut dyn Replay,
 ) -> Result<Recovered, OpenError> {
-    let (verified, spares) = verify(disk, id, visit)?;
+    let (verified, spares) = verify(disk, id, replay)?;
     let Some(VerifiedLog { tail, first_segment, segments, damaged }) = verified else {
         return Ok(repair::create(disk, id, options, spares)?);
     };
@@ -123,7 +143,7 @@ pub(crate) fn recover<D: Disk>(
 /// # Errors
 /// The same as for [`Wal::open`](crate::Wal::open). The caller must then discard the visited records.
 pub fn read<D: Disk>(disk: &D, id: &WalId, visit: &mut dyn FnMut(RecoveredRecord)) -> Result<Option<Bytes>, OpenError> {
-    let (verified, _) = verify(disk, id, visit)?;
+    let (verified, _) = verify(disk, id, &mut &mut *visit)?;
     Ok(verified.and_then(|verified| Some(verified.tail.recent.back()?.marker.metadata.clone())))
 }
 
@@ -132,7 +152,7 @@ pub fn read<D: Disk>(disk: &D, id: &WalId, visit: &mut dyn FnMut(RecoveredRecord
 fn verify<D: Disk>(
     disk: &D,
     id: &WalId,
-    visit: &mut dyn FnMut(RecoveredRecord),
+    replay: &mut dyn Replay,
 ) -> Result<(Option<VerifiedLog>, BTreeMap<u64, u64>), OpenError> {
     let mut segments = inspect_segments(disk, id)?;
     let last_in_use = check_segment_sequence(&segments)?;
@@ -145,7 +165,15 @@ fn verify<D: Disk>(
     let mut at = if first.segment == 1 { (BatchSeq(1), Digest::default()) } else { (first.first, first.previous) };
     let mut offset = DATA_AT;
     for segment in segments.values() {
-        (at, offset) = scan.segment(segment, at, visit)?;
+        let continues = segment.header.is_some_and(|header| (header.first, header.previous) == at);
+        let seal = segment.trailer.seal.as_ref().filter(|_| continues && segment.number + 1 < last_in_use);
+        match seal.filter(|seal| replay.skip(segment.number, &seal.last)) {
+            Some(seal) => {
+                scan.recent.clear();
+                at = (seal.next, seal.last);
+            }
+            None => (at, offset) = scan.segment(segment, at, &mut |record| replay.record(record))?,
+        }
     }
     let (next, previous) = at;
     if first.segment > 1 && scan.recent.is_empty() {

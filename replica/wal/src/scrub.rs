@@ -6,7 +6,7 @@ use std::fmt;
 use crate::error::{Fault, OpenError};
 use crate::format::{DATA_AT, SegmentHeader};
 use crate::recover::{RecentBatch, Scan, ScanPosition, Segment, inspect_segment};
-use crate::{BatchSeq, Disk, WalId};
+use crate::{BatchSeq, Disk, RecoveredRecord, WalId};
 
 /// An incremental check of one segment. The segment must be full, that is, the log must continue in the next one.
 pub struct SegmentCheck {
@@ -35,16 +35,22 @@ impl SegmentCheck {
         Ok(SegmentCheck { segments: BTreeMap::from([(segment, found)]), header, position, recent: VecDeque::new() })
     }
 
-    /// Verifies about `bytes` more bytes. Returns true once the whole segment has been verified.
+    /// Verifies about `bytes` more bytes, and visits their records. Returns true at the end of the segment.
     ///
     /// # Errors
     /// Fails if the data is corrupt or unreadable.
-    pub fn advance<D: Disk>(&mut self, disk: &D, id: &WalId, bytes: u64) -> Result<bool, OpenError> {
+    pub fn advance<D: Disk>(
+        &mut self,
+        disk: &D,
+        id: &WalId,
+        bytes: u64,
+        visit: &mut dyn FnMut(RecoveredRecord),
+    ) -> Result<bool, OpenError> {
         let recent = std::mem::take(&mut self.recent);
         let mut scan = Scan { disk, id, segments: &self.segments, recent, found: Vec::new(), mismatches: Vec::new() };
         let until = self.position.offset + bytes;
         while self.position.offset < until {
-            if !scan.advance(&self.header, &mut self.position, &mut |_| {})? {
+            if !scan.advance(&self.header, &mut self.position, visit)? {
                 let ScanPosition { next, previous, offset } = &self.position;
                 scan.check_chain_end(&self.segments[&self.header.segment], *next, previous, *offset)?;
                 return Ok(true);
@@ -57,6 +63,11 @@ impl SegmentCheck {
     /// Returns the number of the segment.
     pub fn segment(&self) -> u64 {
         self.header.segment
+    }
+
+    /// Returns the digest of the last verified batch, which covers all records of this log up to there.
+    pub fn digest(&self) -> &[u8; 32] {
+        &self.position.previous
     }
 
     /// Returns the number of bytes verified so far.

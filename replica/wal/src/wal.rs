@@ -11,7 +11,7 @@ use crate::error::{OpenError, PrepareError};
 use crate::format::{
     self, BATCH, BLOCK, BatchHeader, DATA_AT, Digest, FRAME, Frame, SEGMENT_OVERHEAD, Seal, SegmentHeader, SyncMarker,
 };
-use crate::recover::Recovered;
+use crate::recover::{Recovered, Replay};
 use crate::{
     BatchSeq, Disk, Location, MAX_METADATA, Options, Reader, Record, RecoveredRecord, Recovery, WalId, Writer,
 };
@@ -71,11 +71,21 @@ impl<D: Disk> Wal<D> {
         options: Options,
         visit: &mut dyn FnMut(RecoveredRecord),
     ) -> Result<(Wal<D>, Recovery), OpenError> {
+        Self::open_with(disk, id, options, &mut &mut *visit)
+    }
+
+    /// Like [`Wal::open`], for a caller that may [skip](Replay::skip) segments.
+    pub fn open_with(
+        disk: Arc<D>,
+        id: WalId,
+        options: Options,
+        replay: &mut dyn Replay,
+    ) -> Result<(Wal<D>, Recovery), OpenError> {
         if !valid_segment_bytes(options.segment_bytes) {
             return Err(OpenError::SegmentBytes { segment_bytes: options.segment_bytes });
         }
         let Recovered { cursor, last_segment, spares, recovery } =
-            crate::recover::recover(&*disk, &id, &options, visit)?;
+            crate::recover::recover(&*disk, &id, &options, replay)?;
         let wal = Wal {
             disk,
             id,

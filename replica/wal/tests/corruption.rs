@@ -31,7 +31,7 @@ fn scrub_detects_every_harmful_bit_flip() {
     // Two batches at a time.
     let check = |disk: &Arc<MemDisk>| {
         let mut check = SegmentCheck::begin(&**disk, &ID, 1)?;
-        while !check.advance(&**disk, &ID, 2 * BLOCK as u64)? {}
+        while !check.advance(&**disk, &ID, 2 * BLOCK as u64, &mut drop)? {}
         Ok::<_, OpenError>(())
     };
     check(&MemDisk::of(image.clone())).unwrap();

@@ -254,6 +254,7 @@ impl<D: Disk> Engine<D> {
                 let written = result.inspect_err(|error| self.snapshots.record_error(error)).ok();
                 self.spill.checkpoints.on_changed(now, written, out);
             }
+            JobDone::Indexed(rest) => self.indexer.on_indexed(rest, out),
             JobDone::PacksRemoved(packs, result) => {
                 if self.record_failure(result) {
                     self.spill.on_removal_failed(now, packs);

@@ -44,6 +44,7 @@ use crate::features::Features;
 use crate::jobs::Job;
 use crate::lag::Lag;
 use crate::links::Links;
+use crate::log::index::Indexer;
 use crate::log::{Log, ReadError};
 use crate::message::PeerMessage;
 use crate::model::{Context, Model, Notice};
@@ -73,6 +74,7 @@ pub struct Engine<D: Disk> {
     snapshots: Snapshots,
     divergence: Divergence,
     scrubber: Scrubber,
+    indexer: Indexer,
     recovery: LogRecovery,
     clock: Clock,
     links: Links,
@@ -149,6 +151,8 @@ impl<D: Disk> Engine<D> {
         self.poll_snapshots(now);
         self.observe_progress(now);
         self.scrubber.poll(now, &self.log, &self.snapshots, &mut self.outbox);
+        let wants_indexes = self.execution.summary().has_spilled && !self.snapshots.is_disk_tight();
+        self.indexer.poll(wants_indexes, &self.log, &mut self.outbox);
         if let (Model::Crash(crash), mut cx) = self.split() {
             crash.poll_rollback(now, &mut cx);
         }

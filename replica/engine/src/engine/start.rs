@@ -6,15 +6,16 @@
 //! Most damage does not stop it. A damaged log starts log recovery, and a replica without a usable snapshot starts
 //! fenced and fetches the state from its peers.
 //!
-//! The whole log is verified before the replica votes, including the part that the snapshot covers. The chain, the
-//! fallback to the older snapshot and the Byzantine notes all come from that part. The log is about as large as the
-//! snapshot and cheaper to read, so verifying it on a second thread adds little to the start.
+//! Without a checkpoint, the whole log is verified before the replica votes, including the part that the snapshot
+//! covers. The chain, the fallback to the older snapshot and the Byzantine notes all come from that part. It is cheaper
+//! to read than the snapshot, and a second thread does so. With a checkpoint, [indexes](crate::log::index) stand in for
+//! the segments that it covers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use lockstep_consensus::{Moment, Recovered};
-use lockstep_machine::{Executor, MachineError, by_name};
+use lockstep_machine::{Executor, MachineError, SpillOptions, by_name};
 use lockstep_types::block::HEADER_BYTES_MAX;
 use lockstep_types::{BlockRef, FaultModel, Genesis, ReplicaId};
 use lockstep_wal::{Disk, RECORD_OVERHEAD};
@@ -31,6 +32,7 @@ use crate::fence::{self, Fence, FenceError};
 use crate::identity::{Identity, IdentityError};
 use crate::lag::Lag;
 use crate::links::Links;
+use crate::log::index::Indexer;
 use crate::log::recovery::{self, RecoveryError, RecoveryTarget};
 use crate::log::{BaseKind, Log, LogError, reservation, wal_id};
 use crate::model::{Byzantine, Crash, Model, Notice};
@@ -122,29 +124,30 @@ impl<D: Disk> Engine<D> {
         let machine = options.machine.map_or_else(|| by_name(&genesis.machine), Ok)?;
         let fence = Fence::load(&*disk)?;
         let reserve = options.wal.segment_bytes / SMALL_FILES_DIVISOR;
-        let files = BTreeSet::from_iter(with_context("list", "the data directory", disk.list())?);
+        let listed = with_context("list", "the data directory", disk.list())?;
+        let files = BTreeSet::from_iter(listed.iter().cloned());
         let (volume, packs) = packs::open(&disk, &files, options.spill.sizes, reserve);
         let spill = Some((Arc::clone(&volume), options.spill.resident_bytes));
         let spec = MachineSpec { genesis: genesis.clone(), machine, chunk_sizes: options.chunks, spill };
-        let (checkpoint, lost_checkpoint) = match checkpoint::open(&*disk, &files, &spec, &volume) {
-            Ok(opened) => (opened.filter(|_| fence.is_none()), None),
+        let mut snapshots =
+            Snapshots::open(&*disk, &listed, spec, options.snapshots, reserve, fence, identity.has_log)?;
+        let (checkpoint, lost_checkpoint) = match checkpoint::open(&*disk, &files, snapshots.spec(), &volume) {
+            Ok(opened) => {
+                (opened.filter(|(_, it)| fence.is_none() && stays_spilled(it, &snapshots, options.spill)), None)
+            }
             Err(damage) => (None, Some(damage)),
         };
-        let mut snapshots = Snapshots::open(&*disk, spec, options.snapshots, reserve, fence, identity.has_log)?;
-        // A state that has shrunk returns to the memory, once its snapshot fits there too.
-        let snapshot_bytes = snapshots.newest_bytes();
-        let checkpoint = checkpoint.filter(|(_, state)| {
-            state.entry_bytes().max(snapshot_bytes) > options.spill.beside(state.instance_memory_bytes()).resident_bytes
-        });
-        let open = |snapshots: &mut _| open_log(&disk, identity, genesis, options.wal, fence.is_some(), snapshots);
-        let (has_checkpoint, mut resumed) = (checkpoint.is_some(), None);
+        let (checkpointed, mut resumed) = (checkpoint.as_ref().map(|(block, _)| *block), None);
+        let open = |snapshots: &mut _| {
+            open_log(&disk, identity, genesis, options.wal, fence.is_some(), checkpointed, snapshots)
+        };
         let resume = |log: &mut OpenedLog<D>| {
             // Only committed blocks are applied.
             resumed = checkpoint.filter(|(block, _)| log.recovered.committed(*block)).map(|(_, state)| state);
             resumed.is_some()
         };
         let (loaded, OpenedLog { mut log, recovered, peer_records, is_recovering, mut damage }) =
-            snapshots.load_beside(&*disk, open, has_checkpoint, resume)?;
+            snapshots.load_beside(&*disk, open, checkpointed.is_some(), resume)?;
         damage.extend(lost_checkpoint);
         let has_file = files.contains(checkpoint::FILE);
         let checkpoints =
@@ -195,7 +198,8 @@ impl<D: Disk> Engine<D> {
         let mut engine = Engine {
             snapshots,
             divergence,
-            scrubber: Scrubber::new(now, options.scrub_pause),
+            scrubber: Scrubber::new(now, options.scrub_pause, &log),
+            indexer: Indexer::new(&files, &log),
             recovery: LogRecovery::new(is_recovering),
             model,
             boot_report,
@@ -237,6 +241,11 @@ impl<D: Disk> Engine<D> {
     }
 }
 
+/// A state that has shrunk returns to the memory, once its snapshot fits there too.
+fn stays_spilled(state: &Executor, snapshots: &Snapshots, options: SpillOptions) -> bool {
+    state.entry_bytes().max(snapshots.newest_bytes()) > options.beside(state.instance_memory_bytes()).resident_bytes
+}
+
 /// Derives the options of Byzantine consensus. Every replica sends heartbeats there, so they are half as frequent.
 fn bft_options(options: &lockstep_consensus::Options, block_bytes: usize) -> lockstep_bft::Options {
     let heartbeat = options.heartbeat.saturating_mul(2).min(options.election / 4);
@@ -272,6 +281,7 @@ fn open_log<D: Disk>(
     genesis: &Genesis,
     options: lockstep_wal::Options,
     is_fenced: bool,
+    checkpoint: Option<BlockRef>,
     snapshots: &mut Snapshots,
 ) -> Result<OpenedLog<D>, StartError> {
     let (dir, replica) = (&**disk, identity.replica);
@@ -295,10 +305,15 @@ fn open_log<D: Disk>(
         target.resume_truncation(dir, &id)?;
     }
 
+    // Indexes serve only a start that meets no problem, so every repair has seen the whole log.
+    let mut checkpoint = checkpoint.filter(|_| target.is_none());
     let (log, recovered, peer_records) = loop {
-        let (bases, newest) = (snapshots.log_bases(), snapshots.newest_block());
-        match Log::open(Arc::clone(disk), genesis, replica, options, bases, newest, target.as_ref()) {
-            Ok(opened) => break opened,
+        let bases = snapshots.log_bases(checkpoint.map(|block| block.height));
+        match Log::open(Arc::clone(disk), genesis, replica, options, bases, target.as_ref()) {
+            Ok(opened) if opened.0.unread_segments().is_empty() => break opened,
+            Ok(opened) if checkpoint.is_some_and(|block| opened.1.chain().holds(block)) => break opened,
+            Ok(_) => checkpoint = None,
+            Err(_) if checkpoint.is_some() => checkpoint = None,
             Err(LogError::SnapshotNotInLog { .. }) => snapshots.drop_newest(target.is_some()),
             Err(error) => target = Some(repair(error, target)?),
         }
@@ -308,7 +323,7 @@ fn open_log<D: Disk>(
     match target {
         Some(target) => target.finish_truncation(dir).map_err(LogError::from)?,
         // Truncating a damaged tail also removes metadata, so metadata corruption counts only outside of recovery.
-        None => damage.extend(log.repaired_segments()),
+        None => damage.extend(log.harmless_damage()),
     }
     Ok(OpenedLog { log, recovered, peer_records, is_recovering, damage })
 }

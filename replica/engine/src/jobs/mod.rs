@@ -24,6 +24,7 @@ use lockstep_wal::{Disk, WalId};
 use thiserror::Error;
 
 use crate::fence::{self, Fence};
+use crate::log::index::{self, Indexing};
 use crate::log::recovery::RecoveryTarget;
 use crate::log::reservation::{self, Rounds};
 use crate::parallel::join;
@@ -74,6 +75,10 @@ pub enum Job {
     RemovePacks(Vec<u64>),
     /// Writes the checkpoint, or removes it if `None`.
     UpdateCheckpoint(Option<Box<CheckpointWrite>>),
+    /// Performs one step of writing the index of a log segment.
+    Index(Box<Indexing>),
+    /// Removes the indexes of these log segments.
+    RemoveIndexes(Vec<u64>),
     /// Loads a local snapshot to rebuild or restore the state.
     Load(Box<Manifest>, Box<MachineSpec>),
     /// Writes a manifest that serves only as the log base.
@@ -128,8 +133,10 @@ pub enum JobDone {
     Installed(Arc<Snapshot>, Box<Executor>),
     /// A fetched snapshot could not be installed.
     NotInstalled(SnapshotError),
-    /// The memory is free.
+    /// The memory or the files are gone.
     Discarded,
+    /// A step of writing an index has ended, and these remain.
+    Indexed(Option<Box<Indexing>>),
     /// The result of a step of the compaction of this level.
     Compacted(usize, Result<Compacted, FileError>),
     /// The result of removing these packs.
@@ -199,6 +206,11 @@ impl Job {
                 Some(write) => write.run(disk).map_err(failed_to("write", checkpoint::FILE)),
                 None => checkpoint::remove(disk).map(|()| None).map_err(failed_to("remove", checkpoint::FILE)),
             }),
+            Job::Index(indexing) => JobDone::Indexed(indexing.step(disk)),
+            Job::RemoveIndexes(segments) => {
+                index::remove(disk, &segments);
+                JobDone::Discarded
+            }
             Job::Load(manifest, spec) => {
                 let loaded = load(disk, &manifest, &spec).map(Box::new);
                 JobDone::Loaded(manifest, loaded)

@@ -100,7 +100,7 @@ fn check_segment(
 ) -> Result<Checked, OpenError> {
     let mut check = progress.map_or_else(|| SegmentCheck::begin(disk, id, segment).map(Box::new), Ok)?;
     let before = check.bytes();
-    let is_complete = check.advance(disk, id, SEGMENT_BYTES_PER_JOB)?;
+    let is_complete = check.advance(disk, id, SEGMENT_BYTES_PER_JOB, &mut drop)?;
     Ok(Checked { bytes: check.bytes() - before, progress: (!is_complete).then_some(check), repaired: None })
 }
 

@@ -5,13 +5,12 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use lockstep_consensus::{HardState, Recovered};
 use lockstep_types::codec::Reader;
-use lockstep_types::{Block, BlockRef, DecodeError, Genesis, View};
+use lockstep_types::{Block, BlockHeader, BlockRef, Digest, Genesis, Height, View};
 use lockstep_wal::{Location, RecoveredRecord};
 
-use super::records::{BASE, BLOCK, LEAD, TIMEOUT, read_reference};
+use super::records::{BASE, BLOCK, BLOCK_HEADER, LEAD, TIMEOUT, read_header, read_reference};
 
 /// The relation between a log and its base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +21,18 @@ pub enum BaseKind {
     Logged,
     /// The blocks up to the base are gone, and nothing in the log refers to the base.
     Unreferenced,
+}
+
+/// What the rest of the data directory says about the log.
+#[derive(Debug)]
+pub struct Bases {
+    /// The possible bases, lowest first: the genesis and each snapshot.
+    pub chains: Vec<Recovered>,
+    /// The block of the newest snapshot.
+    pub newest: BlockRef,
+    /// The height of a state that the replica is about to continue from. It executes no block up to there, so the
+    /// [indexes](super::index) of their segments are enough.
+    pub executed: Option<Height>,
 }
 
 /// The result of replaying the log on top of one base.
@@ -39,9 +50,9 @@ impl Candidate {
         Candidate { recovered: base, installed: false, locations: VecDeque::new(), commits: VecDeque::new() }
     }
 
-    pub fn replay_block(&mut self, block: &Block, location: Location, commit: Option<Location>) {
-        if self.recovered.block(block.header(), block.hash()) {
-            let below = block.height().above(self.recovered.chain().base().height) - 1;
+    pub fn replay_block(&mut self, header: &BlockHeader, hash: Digest, location: Location, commit: Option<Location>) {
+        if self.recovered.block(header, hash) {
+            let below = header.height.above(self.recovered.chain().base().height) - 1;
             self.locations.truncate(usize::try_from(below).expect("a log fits in memory"));
             self.commits.truncate(self.locations.len());
             self.locations.push_back(Some(location));
@@ -69,12 +80,16 @@ pub(super) fn replay_record(
         Ok::<View, String>(view)
     };
     match record.kind {
-        BLOCK => {
-            let block = Block::decode(record.payload.clone()).map_err(|error| error.to_string())?;
-            if block.header().service != genesis.service {
-                return Err(format!("block {block} belongs to service {}", block.header().service));
+        kind @ (BLOCK | BLOCK_HEADER) => {
+            let decoded = match kind {
+                BLOCK => Block::decode(record.payload.clone()).map(|block| (*block.header(), block.hash())),
+                _ => read_header(record.payload.clone()),
+            };
+            let (header, hash) = decoded.map_err(|error| error.to_string())?;
+            if header.service != genesis.service {
+                return Err(format!("block {}@{} belongs to service {}", header.height, header.view, header.service));
             }
-            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&block, record.location, None));
+            candidates.iter_mut().for_each(|candidate| candidate.replay_block(&header, hash, record.location, None));
         }
         kind @ (TIMEOUT | LEAD) => {
             let view = view()?;
@@ -82,7 +97,7 @@ pub(super) fn replay_record(
             candidates.iter_mut().for_each(|candidate| candidate.recovered.hard_state(hard_state));
         }
         BASE => {
-            let block = read_base(record.payload.clone()).map_err(|error| error.to_string())?;
+            let block = Reader::decode(record.payload.clone(), read_reference).map_err(|error| error.to_string())?;
             for candidate in candidates {
                 candidate.installed |= candidate.recovered.chain().base() == block;
                 candidate.recovered.base(block);
@@ -91,11 +106,4 @@ pub(super) fn replay_record(
         kind => return Err(format!("unknown kind {kind}")),
     }
     Ok(())
-}
-
-fn read_base(payload: Bytes) -> Result<BlockRef, DecodeError> {
-    let mut reader = Reader::new(payload);
-    let block = read_reference(&mut reader)?;
-    reader.finish("base")?;
-    Ok(block)
 }

@@ -14,11 +14,13 @@ use bytes::Bytes;
 use lockstep_consensus::{Record, RecordSeq};
 use lockstep_proof::{Certificate, CertifiedBlock, Encoding};
 use lockstep_types::codec::Reader;
-use lockstep_types::{Block, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height};
+use lockstep_types::{Block, BlockHeader, BlockRef, DecodeError, Digest, FaultModel, Genesis, Height};
 use lockstep_wal::{Compaction, Disk, Location, RecoveredRecord};
 
 use super::base::{Candidate, replay_record};
-use super::records::{CANDIDATE, COMMIT, NOTE, Queued, read_reference};
+use super::records::{
+    CANDIDATE, CANDIDATE_HEADER, COMMIT, COMMIT_REFERENCE, NOTE, Queued, read_header, read_reference,
+};
 use super::tail::Tail;
 use super::{Log, ReadError};
 use crate::rollback::Watermark;
@@ -34,6 +36,8 @@ pub(super) struct Certified {
     unsynced: VecDeque<(RecordSeq, Height, Certificate)>,
     /// What startup has read for consensus.
     recovered: lockstep_bft::Recovered,
+    /// The headers of the undecided candidates that startup has read.
+    replayed_headers: BTreeMap<Digest, BlockHeader>,
     /// The last segment in which startup has read each note of the history.
     replayed_history: BTreeMap<Digest, u64>,
     /// The last record of the notes that were repeated for the pending compaction.
@@ -57,9 +61,13 @@ impl Certified {
         let replayed = match record.kind {
             _ if genesis.fault_model != FaultModel::Byzantine => return replay_record(record, genesis, bases),
             CANDIDATE => Block::decode(record.payload.clone()).map(|block| {
-                self.candidates.insert(block.hash(), Some(record.location));
+                self.replay_candidate(*block.header(), block.hash(), record.location);
                 self.recovered.candidates.push(block);
             }),
+            CANDIDATE_HEADER => read_header(record.payload.clone())
+                .map(|(header, hash)| self.replay_candidate(header, hash, record.location)),
+            COMMIT_REFERENCE => Reader::decode(record.payload.clone(), read_reference)
+                .map(|block| self.replay_commit(block, record.location, bases)),
             COMMIT => {
                 read_commit(record.payload.clone()).map(|(block, _)| self.replay_commit(block, record.location, bases))
             }
@@ -74,12 +82,18 @@ impl Certified {
         replayed.map_err(|error| error.to_string())
     }
 
+    fn replay_candidate(&mut self, header: BlockHeader, hash: Digest, location: Location) {
+        self.candidates.insert(hash, Some(location));
+        self.replayed_headers.insert(hash, header);
+    }
+
     fn replay_commit(&mut self, decided: BlockRef, commit: Location, bases: &mut [Candidate]) {
         let location = std::mem::take(&mut self.candidates).remove(&decided.hash).flatten();
-        let block = self.recovered.candidates.drain(..).find(|block| block.hash() == decided.hash);
+        let header = std::mem::take(&mut self.replayed_headers).remove(&decided.hash);
+        self.recovered.candidates.clear();
         for base in bases {
-            match block.as_ref().zip(location) {
-                Some((block, location)) => base.replay_block(block, location, Some(commit)),
+            match header.as_ref().zip(location) {
+                Some((header, location)) => base.replay_block(header, decided.hash, location, Some(commit)),
                 // The candidate was in a compacted segment, so only a base at or above the block can be used.
                 None => base.recovered.base(decided),
             }

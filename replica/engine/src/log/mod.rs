@@ -31,7 +31,9 @@
 //! # Opening and recovery
 //!
 //! [`Log::open`] replays the WAL against every possible base and picks the lowest one from which the blocks form an
-//! unbroken chain to the end of the log. The WAL discards a torn tail by itself. If it finds corruption, the engine
+//! unbroken chain to the end of the log. An [`index`] can stand in for an old segment.
+//!
+//! The WAL discards a torn tail by itself. If it finds corruption, the engine
 //! truncates the log and fetches the lost blocks from its peers. The [`recovery`] module explains how that stays safe,
 //! and [`reservation`] covers the case in which the latest metadata is lost too. See
 //! `docs/internals/protocol.md#storage`.
@@ -39,33 +41,35 @@
 mod base;
 mod certified;
 mod error;
+pub mod index;
 mod metadata;
 mod records;
 pub mod recovery;
+mod replay;
 pub mod reservation;
 mod tail;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use lockstep_consensus::{HardState, Moment, Record, RecordSeq, Recovered};
 use lockstep_types::{Block, BlockRef, DecodeError, Genesis, Height, ReplicaId};
 use lockstep_wal::{
-    BatchSeq, Compaction, Disk, Location, MetadataCorruption, Options, Prepared, Reader, RecoveredRecord, TornTail,
-    Wal, WalId,
+    BatchSeq, Compaction, Disk, Location, MetadataCorruption, Options, Prepared, Reader, TornTail, Wal, WalId,
 };
 
 use crate::damage::Damage;
 use crate::rollback::{PeerRecords, Watermark};
-pub use base::BaseKind;
 use base::Candidate;
+pub use base::{BaseKind, Bases};
 use certified::Certified;
 pub use error::{LogError, ReadError};
 use metadata::BatchMetadata;
 use records::{Queued, commands, record_round};
 pub(crate) use records::{encode_reference, read_reference};
 use recovery::RecoveryTarget;
+use replay::{Found, Replay};
 use reservation::{RoundReserver, Rounds};
 
 /// The maximum size of the records in one batch. A single record may exceed it.
@@ -90,6 +94,9 @@ pub struct Log<D: Disk> {
     torn: Option<TornTail>,
     /// The metadata corruption that was repaired when the log was opened.
     repaired: Vec<MetadataCorruption>,
+    /// The segments whose indexes were read in their place when the log was opened, and the damage to other indexes.
+    unread: BTreeSet<u64>,
+    damaged_indexes: Vec<Damage>,
     /// The location of the block at height `base + 1 + i`, at index `i`. `None` while the block is queued.
     locations: VecDeque<Option<Location>>,
     /// The blocks held in memory, with their record numbers: those that are queued, being synced or about to be
@@ -136,10 +143,9 @@ impl<D: Disk> Log<D> {
     /// Opens and replays the log. Returns it with the recovered consensus state and the stored rollback detection
     /// state.
     ///
-    /// `bases` are the possible bases, lowest first: the genesis and each snapshot. The lowest one from which the log
-    /// has no gap is chosen, so that the replica can serve as many blocks as possible. The resulting chain must contain
-    /// `committed`, the block of the newest snapshot. `target` is the recovery target, if the replica is recovering
-    /// from a corrupt log.
+    /// The lowest base from which the log has no gap is chosen, so that the replica can serve as many blocks as
+    /// possible. The resulting chain must contain the block of the newest snapshot. `target` is the recovery target, if
+    /// the replica is recovering from a corrupt log.
     ///
     /// If the chain is complete but does not contain the newest snapshot, the replica stopped while installing that
     /// snapshot. It has not reported the snapshot to anyone, because such messages wait for the [`Record::Base`], and
@@ -155,25 +161,16 @@ impl<D: Disk> Log<D> {
         genesis: &Genesis,
         replica: ReplicaId,
         options: Options,
-        bases: Vec<Recovered>,
-        committed: BlockRef,
+        Bases { chains, newest: committed, executed }: Bases,
         target: Option<&RecoveryTarget>,
     ) -> Result<(Self, Recovered, PeerRecords), LogError> {
         let id = wal_id(genesis, replica);
-        let mut candidates: Vec<Candidate> = bases.into_iter().map(Candidate::new).collect();
-        let mut count = 0;
-        let mut record_error = None;
-        let mut certified = Certified::default();
+        let found = Found { candidates: chains.into_iter().map(Candidate::new).collect(), ..Found::default() };
         let tail = target.and_then(|target| target.tail(&*disk));
-        let (wal, recovery) = Wal::open(disk, id, options, &mut |record: RecoveredRecord| {
-            count += 1;
-            if record_error.is_none()
-                && let Err(reason) = certified.replay(&record, genesis, &mut candidates)
-            {
-                record_error = Some(LogError::Record { record: count, reason });
-            }
-        })?;
-        if let Some(error) = record_error {
+        let mut replay = Replay { disk: &*disk, genesis, executed, found };
+        let (wal, recovery) = Wal::open_with(Arc::clone(&disk), id, options, &mut replay)?;
+        let Found { candidates, mut certified, records: count, error, unread, damaged_indexes } = replay.found;
+        if let Some(error) = error {
             return Err(error);
         }
         let undecodable = |error: DecodeError| LogError::Record { record: count, reason: error.to_string() };
@@ -239,6 +236,8 @@ impl<D: Disk> Log<D> {
             base_kind,
             torn: recovery.torn_tail,
             repaired: recovery.repaired,
+            unread,
+            damaged_indexes,
             locations,
             bodies: BTreeMap::new(),
             certified,
@@ -264,15 +263,22 @@ impl<D: Disk> Log<D> {
         self.torn
     }
 
-    /// Returns one report for each segment in which metadata corruption was repaired when the log was opened.
-    pub(crate) fn repaired_segments(&self) -> impl Iterator<Item = Damage> {
-        self.repaired.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
+    /// Returns the segments that were not read when the log was opened, because they have indexes.
+    pub fn unread_segments(&self) -> &BTreeSet<u64> {
+        &self.unread
+    }
+
+    /// Returns the damage that has cost no record when the log was opened: one report for each segment in which metadata
+    /// corruption was repaired, and for each damaged index.
+    pub(crate) fn harmless_damage(&self) -> impl Iterator<Item = Damage> {
+        let repaired = self.repaired.chunk_by(|one, next| one.segment == next.segment).map(|of_segment| {
             let MetadataCorruption { segment, offset } = of_segment[0];
             Damage::new(
                 lockstep_wal::segment_file(segment),
                 format_args!("corrupt padding, sync marker or seal at byte {offset}; no record was affected"),
             )
-        })
+        });
+        repaired.chain(self.damaged_indexes.iter().cloned())
     }
 
     /// Returns the kind of base that the log had when it was opened.

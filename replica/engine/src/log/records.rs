@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lockstep_consensus::{HardState, Record};
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::{Block, BlockRef, DecodeError, View};
+use lockstep_types::{Block, BlockHeader, BlockRef, DecodeError, Digest, View};
 
 // The record kinds, as stored on disk.
 pub(super) const BLOCK: u8 = 1;
@@ -13,6 +13,11 @@ pub(super) const BASE: u8 = 4;
 pub(super) const CANDIDATE: u8 = 5;
 pub(super) const COMMIT: u8 = 6;
 pub(super) const NOTE: u8 = 7;
+
+// The kinds that stand for a larger record in a segment's index. They have its location, but only the header of a block.
+pub(super) const BLOCK_HEADER: u8 = 0x80 | BLOCK;
+pub(super) const CANDIDATE_HEADER: u8 = 0x80 | CANDIDATE;
+pub(super) const COMMIT_REFERENCE: u8 = 0x80 | COMMIT;
 
 /// A record that waits for its batch.
 #[derive(Debug)]
@@ -60,6 +65,12 @@ impl Queued {
 /// Returns the number of commands in a block, which is the first field of its body.
 pub(super) fn commands(block: &Block) -> usize {
     Reader::new(block.body().clone()).u32("command count").map_or(0, |count| count as usize)
+}
+
+/// Decodes a header, and returns it with the hash of its block.
+pub(super) fn read_header(encoded: Bytes) -> Result<(BlockHeader, Digest), DecodeError> {
+    let hash = Digest::of(&encoded);
+    Ok((Reader::decode(encoded, BlockHeader::decode)?, hash))
 }
 
 pub(super) fn record_round(record: &Record) -> u64 {

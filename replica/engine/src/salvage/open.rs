@@ -7,7 +7,7 @@ use lockstep_types::{BlockRef, Genesis, ReplicaId};
 use lockstep_wal::{Disk, OpenError, is_segment, log_exists, segment_file, truncate_at};
 
 use super::{Caveat, SalvageError};
-use crate::log::{Log, LogError, wal_id};
+use crate::log::{Bases, Log, LogError, wal_id};
 use crate::snapshot_files::manifest::Manifest;
 
 /// The reason why no part of the log continues the snapshot.
@@ -109,9 +109,10 @@ impl<D: Disk> Opener<'_, D> {
             return Err(LogError::Gone { replica: self.replica });
         }
         let above = self.manifests.iter().map(|it| Recovered::above(it.block, it.log_time, it.configuration.clone()));
-        let bases = [Recovered::new(self.genesis.configuration())].into_iter().chain(above).collect();
+        let chains = [Recovered::new(self.genesis.configuration())].into_iter().chain(above).collect();
+        let bases = Bases { chains, newest: snapshot, executed: None };
         let (disk, options) = (Arc::clone(self.disk), lockstep_wal::Options::default());
-        let (log, recovered, _) = Log::open(disk, self.genesis, self.replica, options, bases, snapshot, None)?;
+        let (log, recovered, _) = Log::open(disk, self.genesis, self.replica, options, bases, None)?;
         Ok((log, recovered.chain().clone()))
     }
 

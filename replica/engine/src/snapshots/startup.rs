@@ -17,7 +17,7 @@ use super::schedule::Schedule;
 use super::{SnapshotOptions, Snapshots};
 use crate::fence::Fence;
 use crate::jobs::Job;
-use crate::log::BaseKind;
+use crate::log::{BaseKind, Bases};
 use crate::output::Outbox;
 use crate::parallel::join;
 use crate::snapshot_files::manifest::{self, Chunk, Manifest, Snapshot};
@@ -27,7 +27,7 @@ use crate::snapshot_files::{Loading, MachineSpec, SnapshotError, inventory, with
 const VERIFY_BYTES_PER_JOB: u64 = 1 << 20;
 
 impl Snapshots {
-    /// Reads the manifests on the disk.
+    /// Reads the manifests among the `files` of the disk.
     ///
     /// A damaged manifest is reported and ignored. A snapshot that is unreadable, or at or above the `fence`, yields no
     /// state but remains available as a log base. `reserve` is the disk space to leave free for the log.
@@ -37,6 +37,7 @@ impl Snapshots {
     /// The disk fails, or a newer release wrote a snapshot.
     pub fn open(
         disk: &impl Disk,
+        files: &[String],
         spec: MachineSpec,
         options: SnapshotOptions,
         reserve: u64,
@@ -68,10 +69,9 @@ impl Snapshots {
             last_error: None,
             unreported: Vec::new(),
         };
-        let files = with_context("list", "the data directory", disk.list())?;
         snapshots.catalog.add_loose(files.iter().filter_map(|file| manifest::chunk_digest(file)));
-        snapshots.read_manifests(disk, &files, fence)?;
-        snapshots.check_inventory(disk, &files, started_before);
+        snapshots.read_manifests(disk, files, fence)?;
+        snapshots.check_inventory(disk, files, started_before);
         Ok(snapshots)
     }
 
@@ -169,13 +169,14 @@ impl Snapshots {
         complete.map(start).collect()
     }
 
-    /// The possible bases of the log, lowest first: the genesis and each snapshot.
-    pub fn log_bases(&self) -> Vec<Recovered> {
+    /// The possible bases of the log.
+    pub fn log_bases(&self, executed: Option<Height>) -> Bases {
         let snapshots = self
             .catalog
             .manifests()
             .map(|(manifest, _)| Recovered::above(manifest.block, manifest.log_time, manifest.configuration.clone()));
-        [Recovered::new(self.spec.genesis.configuration())].into_iter().chain(snapshots).collect()
+        let chains = [Recovered::new(self.spec.genesis.configuration())].into_iter().chain(snapshots).collect();
+        Bases { chains, newest: self.newest_block(), executed }
     }
 
     /// The block of the newest snapshot, or the genesis.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lockstep_consensus::{Record, RecordSeq, Recovered};
-use lockstep_engine::log::{Log, LogError};
+use lockstep_engine::log::{Bases, Log, LogError};
 use lockstep_types::block::encode_body;
 use lockstep_types::{
     Block, BlockHeader, BlockRef, Digest, Epoch, FaultModel, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot, View,
@@ -66,8 +66,8 @@ impl Disk {
         let disk = Arc::new(FileDisk::open(self.folder.path()).expect("the temporary directory is usable"));
         let options = Options { segment_bytes: 64 << 10 };
         let newest = newest.unwrap_or(BlockRef::GENESIS);
-        let bases = bases.into_iter().collect();
-        let (mut log, recovered, _) = Log::open(disk, &genesis(), REPLICA, options, bases, newest, None)?;
+        let bases = Bases { chains: bases.into_iter().collect(), newest, executed: None };
+        let (mut log, recovered, _) = Log::open(disk, &genesis(), REPLICA, options, bases, None)?;
         log.initial_reservation(true);
         Ok((log, recovered))
     }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use lockstep_engine::log::index::indexed_segment;
 use lockstep_engine::snapshot_files::manifest::chunk_file;
 use lockstep_engine::snapshot_files::packs::pack_number;
 use lockstep_engine::{Answer, CHECKPOINT_FILE, EngineOptions, Operation};
@@ -193,4 +194,73 @@ fn replica_whose_disk_refuses_packs_waits_before_its_memory_is_full() {
     assert!(status.spill.resident_bytes < 4000 && status.applied < status.committed, "{status:?}");
     group.set_disk(follower, Condition::Healthy);
     group.until_equal();
+}
+
+/// Returns a follower that is down, and whose log has several segments below its checkpoint.
+fn with_long_log() -> (Group, u32) {
+    let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0 };
+    let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None };
+    let (wal, chunks) = (lockstep_wal::Options { segment_bytes: 64 << 10 }, ChunkSizes { cut: 1024, max: 4096 });
+    let options = EngineOptions { spill, wal, chunks, block_bytes: 8 << 10, ..EngineOptions::default() };
+    let mut group = Group::stopped(3, options);
+    group.genesis.snapshot_bytes = 1 << 30;
+    (1..=3).for_each(|number| group.up(number));
+    group.until("there is a leader", |group| group.leader().is_some());
+    fill(&mut group);
+    let follower = group.follower();
+    group.down(follower);
+    assert!(group.files(follower, is_index).len() >= 5, "{:?}", group.files(follower, |_| true));
+    (group, follower)
+}
+
+fn is_index(file: &str) -> bool {
+    indexed_segment(file).is_some()
+}
+
+/// Overwrites a batch in the middle of the second segment.
+fn damage_old_segment(group: &Group, replica: u32) -> String {
+    let file = lockstep_wal::segment_file(2);
+    let mut bytes = fs::read(group.folder(replica).join(&file)).unwrap();
+    bytes[8192..12_288].fill(7);
+    fs::write(group.folder(replica).join(&file), bytes).unwrap();
+    file
+}
+
+#[test]
+fn restart_leaves_the_segments_below_its_checkpoint_to_the_scrubber() {
+    let (mut group, follower) = with_long_log();
+    let file = damage_old_segment(&group, follower);
+    group.up(follower);
+    let engine = &group.running(follower).engine;
+    assert!(engine.has_resumed() && !engine.is_recovering());
+    read_all(&mut group, follower);
+    group.until("the damage is found", |group| group.reported(follower) == [file.clone()]);
+    group.until("the segment and its index are gone", |group| {
+        group.files(follower, |_| true).iter().all(|it| *it != file && indexed_segment(it) != Some(2))
+    });
+    group.until_equal();
+}
+
+#[test]
+fn restart_without_a_checkpoint_or_an_index_reads_the_segment() {
+    for lost in [CHECKPOINT_FILE, "log-index-000000000002"] {
+        let (mut group, follower) = with_long_log();
+        damage_old_segment(&group, follower);
+        flip_bits(&group, follower, lost);
+        group.up(follower);
+        assert!(group.running(follower).engine.is_recovering(), "{lost}");
+        read_all(&mut group, follower);
+        group.until_equal();
+    }
+}
+
+#[test]
+fn damaged_index_is_reported_and_written_again() {
+    let (mut group, follower) = with_long_log();
+    let file = group.files(follower, is_index).remove(1);
+    let intact = fs::read(group.folder(follower).join(&file)).unwrap();
+    flip_bits(&group, follower, &file);
+    group.up(follower);
+    group.until("it is intact", |group| fs::read(group.folder(follower).join(&file)).unwrap() == intact);
+    assert_eq!(group.reported(follower), [file]);
 }

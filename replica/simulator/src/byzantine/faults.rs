@@ -4,7 +4,7 @@ use lockstep_consensus::RoleName;
 use lockstep_engine::Resources;
 
 use super::*;
-use crate::world::written_segment;
+use crate::world::{remove_index, written_segment};
 
 /// The maximum jump of a wall clock, in milliseconds. It exceeds what the voters tolerate in the first two rounds.
 const JUMP_MS_MAX: u64 = 5_000;
@@ -220,6 +220,7 @@ impl World {
             false => this.disk.corrupt_sector(&segment, 0, self.plan.segment_bytes, random),
         };
         if let Some(at) = at {
+            remove_index(&this.disk, &segment);
             this.is_damaged = true;
             self.counters.add(Kind::LogCorrupted);
             self.trace.line(self.now, format_args!("{}: {segment} is damaged at byte {at}", this.name));

@@ -5,6 +5,7 @@
 //! counterexample "vote-after-log-loss"). A running replica must detect a corrupted snapshot chunk and repair or remove
 //! it.
 
+use lockstep_engine::log::index::indexed_segment;
 use lockstep_engine::snapshot_files::manifest::chunk_digest;
 use lockstep_engine::snapshot_files::packs::pack_number;
 use lockstep_engine::{CHECKPOINT_FILE, Damage};
@@ -74,6 +75,7 @@ impl World {
             false => (host.disk.corrupt_sector(&segment, begin, end, &mut self.random), Kind::LogCorrupted),
         };
         if let Some(at) = at {
+            remove_index(&host.disk, &segment);
             self.checkers.on_log_corrupted(victim, &intact, &mut self.counters)?;
             self.counters.add(kind);
             let what =
@@ -142,8 +144,10 @@ impl World {
         }
         let disk = &self.hosts[victim].disk;
         let files = disk.list().expect("the simulated disk lists its files");
-        let packs: Vec<&String> =
-            files.iter().filter(|file| pack_number(file).is_some() || *file == CHECKPOINT_FILE).collect();
+        let packs: Vec<&String> = files
+            .iter()
+            .filter(|it| pack_number(it).or(indexed_segment(it)).is_some() || *it == CHECKPOINT_FILE)
+            .collect();
         let Some(file) = (!packs.is_empty()).then(|| self.random.pick(&packs)) else { return false };
         let corrupted = disk.corrupt_file(file, &mut self.random);
         if corrupted {
@@ -220,6 +224,16 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Makes the next start read a segment, so that the checkers know when its damage is found. Unreadable sectors cover
+/// the damage that outlasts a start.
+pub(crate) fn remove_index(disk: &SimDisk, segment: &str) {
+    let files = disk.list().expect("the simulated disk lists its files");
+    let is_its_index =
+        |file: &&String| indexed_segment(file).is_some_and(|it| lockstep_wal::segment_file(it) == segment);
+    files.iter().filter(is_its_index).for_each(|index| _ = disk.remove(index));
+    disk.complete();
 }
 
 /// Chooses a segment with at least `batches` synced batches. Returns its name and the offset of its last batch.

@@ -1,0 +1,180 @@
+//! The indexes of full segments, which keep a start from reading the whole log.
+//!
+//! The log of a state that has spilled can be larger than the state. A start from a checkpoint executes only its last
+//! blocks, but consensus needs the header and the location of each. An index has just those: it repeats the records of
+//! one segment without block bodies, certificates and journals. A start uses it if the checkpoint covers every height in
+//! the segment.
+//!
+//! Such a start does not find damage to the segment. That is as safe as damage which appears while the replica runs:
+//! the blocks are committed and executed, every read of one is verified, and the scrubber has the segment replaced.
+//!
+//! Nothing depends on an index. It names the digest of its segment, so one that has outlived a truncation is ignored.
+//!
+//! The file is [sealed](crate::sealed). It has a version, the digest, the highest height, and then each record's kind,
+//! offset, size and shortened payload.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::{BlockHeader, DecodeError, Height};
+use lockstep_wal::{BatchSeq, Disk, Location, RecoveredRecord, SegmentCheck, WalId};
+
+use super::Log;
+use super::records::{
+    BLOCK, BLOCK_HEADER, CANDIDATE, CANDIDATE_HEADER, COMMIT, COMMIT_REFERENCE, NOTE, encode_reference, read_reference,
+};
+use crate::damage::Damage;
+use crate::jobs::Job;
+use crate::output::Outbox;
+use crate::sealed;
+
+const VERSION: u16 = 1;
+const PREFIX: &str = "log-index-";
+/// The bytes of a segment that one job reads. The limit bounds the delay for other disk work.
+const BYTES_PER_JOB: u64 = 8 << 20;
+
+fn file_name(segment: u64) -> String {
+    format!("{PREFIX}{segment:012}")
+}
+
+/// Returns the segment whose index has this file name.
+pub fn indexed_segment(file: &str) -> Option<u64> {
+    file.strip_prefix(PREFIX)?.parse().ok().filter(|segment| file_name(*segment) == file)
+}
+
+/// Returns the records in the index of a segment with this digest, unless it has none or a height above `executed`.
+///
+/// # Errors
+/// The file is damaged.
+pub(super) fn read(
+    disk: &impl Disk,
+    segment: u64,
+    digest: &[u8; 32],
+    executed: Height,
+) -> Result<Option<Vec<RecoveredRecord>>, Damage> {
+    let file = file_name(segment);
+    let mut reader = match sealed::read(disk, &file) {
+        Err(damage) if damage == Damage::missing(&file) => return Ok(None),
+        read => Reader::new(Bytes::from(read?)),
+    };
+    let mut decode = || {
+        let is_usable = reader.u16("version")? == VERSION
+            && reader.array("digest")? == *digest
+            && reader.height("height")? <= executed;
+        let mut records = Vec::new();
+        while is_usable && reader.remaining() > 0 {
+            let kind = reader.u8("kind")?;
+            let location = Location::new(segment, reader.u32("offset")?.into(), reader.u32("size")?);
+            records.push(RecoveredRecord { seq: BatchSeq::new(0), kind, location, payload: reader.bytes("payload")? });
+        }
+        Ok::<_, DecodeError>(is_usable.then_some(records))
+    };
+    decode().map_err(|error| Damage::new(&file, error))
+}
+
+/// The index of a segment while it is being built.
+#[derive(Debug)]
+pub struct Indexing {
+    id: WalId,
+    segment: u64,
+    check: Option<SegmentCheck>,
+    records: Writer,
+    highest: Height,
+}
+
+impl Indexing {
+    /// Reads the next part of the segment, and writes the index after the last. Returns the remaining work.
+    ///
+    /// A failure only leaves the segment without an index. The scrubber reports a damaged one.
+    pub(crate) fn step(mut self: Box<Self>, disk: &impl Disk) -> Option<Box<Self>> {
+        let id = self.id;
+        let mut check = self.check.take().or_else(|| SegmentCheck::begin(disk, &id, self.segment).ok())?;
+        let mut is_valid = true;
+        let is_complete = check.advance(disk, &id, BYTES_PER_JOB, &mut |it| is_valid &= self.add(it).is_ok());
+        if !is_complete.ok().filter(|_| is_valid)? {
+            self.check = Some(check);
+            return Some(self);
+        }
+        let mut out = Writer::default();
+        out.u16(VERSION).raw(check.digest()).height(self.highest).raw(&self.records.finish());
+        let _ = disk.replace(&file_name(self.segment), &sealed::seal(out.finish()));
+        None
+    }
+
+    fn add(&mut self, RecoveredRecord { kind, location, payload, .. }: RecoveredRecord) -> Result<(), DecodeError> {
+        let mut reader = Reader::new(payload.clone());
+        let (kind, payload) = match kind {
+            BLOCK | CANDIDATE => {
+                let header = BlockHeader::decode(&mut reader)?;
+                self.highest = self.highest.max(header.height);
+                (if kind == BLOCK { BLOCK_HEADER } else { CANDIDATE_HEADER }, header.encode().into())
+            }
+            COMMIT => (COMMIT_REFERENCE, encode_reference(read_reference(&mut reader)?)),
+            NOTE if let Some(height) = lockstep_bft::Recovered::journal_height(&payload) => {
+                self.highest = self.highest.max(height);
+                return Ok(());
+            }
+            _ => (kind, payload),
+        };
+        // A segment has at most 1 GiB.
+        self.records.u8(kind).u32(location.offset() as u32).u32(location.bytes()).bytes(&payload);
+        Ok(())
+    }
+}
+
+/// Removes the indexes of these segments. The next start finds any that remain.
+pub(crate) fn remove(disk: &impl Disk, segments: &[u64]) {
+    let files = segments.iter().map(|segment| file_name(*segment)).filter(|file| disk.len(file).is_ok());
+    let _ = disk.remove_all(&Vec::from_iter(files));
+}
+
+/// Starts the jobs that write and remove the indexes.
+#[derive(Debug)]
+pub(crate) struct Indexer {
+    /// The segments that may have a file.
+    files: BTreeSet<u64>,
+    /// The segments whose indexes the start has used.
+    used: BTreeSet<u64>,
+    /// The lowest segment that has not been considered yet.
+    next: u64,
+    is_running: bool,
+}
+
+impl Indexer {
+    pub fn new<'a>(files: impl IntoIterator<Item = &'a String>, log: &Log<impl Disk>) -> Self {
+        let files = files.into_iter().filter_map(|file| indexed_segment(file)).collect();
+        Indexer { files, used: log.unread_segments().clone(), next: 0, is_running: false }
+    }
+
+    /// `is_wanted` says that the state has checkpoints, and that the disk has space to spare.
+    #[inline]
+    pub fn poll(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut Outbox) {
+        if !self.is_running && (is_wanted || !self.files.is_empty()) {
+            self.start_jobs(is_wanted, log, out);
+        }
+    }
+
+    fn start_jobs(&mut self, is_wanted: bool, log: &Log<impl Disk>, out: &mut Outbox) {
+        let full = log.full_segments();
+        if self.files.first().is_some_and(|first| *first < full.start) {
+            let kept = self.files.split_off(&full.start);
+            out.start_job(Job::RemoveIndexes(std::mem::replace(&mut self.files, kept).into_iter().collect()));
+        }
+        self.next = self.next.max(full.start);
+        while self.used.remove(&self.next) {
+            self.next += 1;
+        }
+        if is_wanted && self.next < full.end {
+            let (id, segment, records) = (log.id(), self.next, Writer::default());
+            out.start_job(Job::Index(Box::new(Indexing { id, segment, check: None, records, highest: Height::ZERO })));
+            self.files.insert(segment);
+            (self.next, self.is_running) = (segment + 1, true);
+        }
+    }
+
+    pub fn on_indexed(&mut self, rest: Option<Box<Indexing>>, out: &mut Outbox) {
+        self.is_running = rest.is_some();
+        rest.into_iter().for_each(|rest| out.start_job(Job::Index(rest)));
+    }
+}
