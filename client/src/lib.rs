@@ -64,6 +64,7 @@ pub use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, OperationReply, Page, SCAN_ENTRIES_MAX, Scan, Transaction, TransactionReply,
     Versioned,
 };
+pub use lockstep_types::retention::RetentionPeriods;
 pub use lockstep_types::{
     CodeId, CodeLimits, CodeUpload, Deployment, FailedMigration, Failure, FailureCode, MachineEvent, MachineStatus,
     NotReadyCode, StagedCode,
@@ -71,7 +72,8 @@ pub use lockstep_types::{
 pub use lockstep_wire::v1::{RestoreStatus, TlsStatus};
 pub use lockstep_wire::{
     ConnectionLimitSource, ConnectionsStatus, Corruption, Divergence, Leader, MemberStatus, Membership, ReplicaStatus,
-    Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage, Warning, WarningKind,
+    RetentionStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage, Warning,
+    WarningKind,
 };
 pub use machine::{Machine, MachineError, Marked, Watch, WatchError, WatchOptions};
 pub use report_set::ReportSet;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_types::codec::Reader;
-use lockstep_types::control::Inquiry;
+use lockstep_types::control::{Control, Inquiry};
 pub use lockstep_types::inspect::{
     Entry, Guard, Index, IndexState, Listing, Range, Schedule, SearchPage, Selection, Timer,
 };
 use lockstep_types::inspect::{Inspection, Repair};
+use lockstep_types::retention::RetentionPeriods;
 use lockstep_types::{DecodeError, Failure};
 
 use crate::machine::control;
@@ -47,6 +48,12 @@ impl State {
     #[must_use]
     pub fn with_admin_token(self, token: &str) -> Self {
         State { token: Some(token.trim().into()), ..self }
+    }
+
+    /// Sets how long idempotency keys and events are kept. It raises the feature level to 6, and works for the built-in
+    /// machines too.
+    pub async fn set_retention(&self, periods: RetentionPeriods) -> Result<(), MachineError> {
+        control::change(&self.client, self.token.as_deref(), &Control::SetRetention(periods)).await.map(drop)
     }
 
     /// Returns the value of a key.

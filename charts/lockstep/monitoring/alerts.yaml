@@ -215,8 +215,8 @@ groups:
             {{ $value | humanizeDuration }} left. Once the certificate has expired, peers and clients refuse the replica.
           runbook_url: docs/reference/runbooks.md#lockstepcertificateexpiring
       - alert: LockstepLimitNear
-        # Abandoned sessions fill the table of a healthy service too.
-        expr: lockstep_warning{namespace=~".*",kind!="sessions"} == 1
+        # Abandoned sessions fill the table of a healthy service too, and the default retention is no promise.
+        expr: lockstep_warning{namespace=~".*",kind!~"sessions|retention"} == 1
         for: 5m
         labels:
           severity: warning

@@ -100,7 +100,10 @@ reasons! {
         QuotaNotApplied: "The service refuses `spec.quota`, because a member runs a release without quotas or has not \
                 connected."
             => "Upgrade `spec.image` and bring all members up, or remove `spec.quota`. The operator retries.",
-        ConnectionLimitReached: "A replica is at its connection limit, or has refused a client within a minute."
+        RetentionNotApplied = 167: "The service refuses `spec.retention`, because a member runs a release before 0.1.3 \
+                or has not connected."
+            => "Upgrade `spec.image` and bring all members up, or remove `spec.retention`. The operator retries.",
+        ConnectionLimitReached = 19: "A replica is at its connection limit, or has refused a client within a minute."
             => "Let clients share connections, or raise the limit that the message names.",
         SnapshotsFailing: "A replica cannot write, read or fetch snapshots."
             => "Run `why` for the error.",

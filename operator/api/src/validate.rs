@@ -161,6 +161,20 @@ mod tests {
     }
 
     #[test]
+    fn retention_has_two_optional_times() {
+        let seconds = |fields: &str| {
+            let text = yaml(&[("replicas: 3", &format!("replicas: 3\n  retention: {{{fields}}}"))]);
+            resource::parse(&text).map(|it| it.spec.retention_seconds().unwrap())
+        };
+        assert_eq!(seconds(""), Ok((0, 0)));
+        assert_eq!(seconds("idempotencyKeys: 2m, events: 87600h"), Ok((120, 315_360_000)));
+        for time in ["119s", "87601h", "7d", "1h30m"] {
+            let expected = format!("spec.retention.idempotencyKeys: {}", rules::KEY_RETENTION.1);
+            assert_eq!(seconds(&format!("idempotencyKeys: {time}")), Err(vec![expected]));
+        }
+    }
+
+    #[test]
     fn quota_is_an_optional_size() {
         let with = |quota: &str| format!("replicas: 3\n  quota: {quota}");
         let bytes = |changes: &[(&str, &str)]| resource::parse(&yaml(changes)).unwrap().spec.quota_bytes().unwrap();

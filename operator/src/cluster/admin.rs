@@ -9,8 +9,8 @@ use std::time::Duration;
 use lockstep_client::outbox::{Declaration, Outbox, OutboxStatus};
 use lockstep_client::proof::PublicKey;
 use lockstep_client::{
-    Activation, AdminClient, Client, ClientError, ClientOptions, Credentials, MachineError, Routes, SignedAdmin,
-    SignedAdminError,
+    Activation, AdminClient, Client, ClientError, ClientOptions, Credentials, MachineError, RetentionPeriods, Routes,
+    SignedAdmin, SignedAdminError,
 };
 use lockstep_types::{Change, CodeId, CodeLimits, Epoch};
 
@@ -64,6 +64,16 @@ impl Admin {
             Connection::Direct(to) => to.with_timeout(QUOTA_TIMEOUT).set_quota(bytes).await.map_err(Error::Replica),
             Connection::Signed(admin) => admin.set_quota(bytes).await.map_err(signed_error),
         }
+    }
+
+    /// Sets how long keys and events are kept, which raises the feature level. Idempotent.
+    pub async fn set_retention(&self, periods: RetentionPeriods) -> Result<(), Error> {
+        let state = self.client()?.with_timeout(OUTBOX_TIMEOUT).machine().state();
+        let state = match self {
+            Admin::Direct(Link { token: Some(token), .. }) => state.with_admin_token(token),
+            Admin::Direct(_) | Admin::Signed(..) => state,
+        };
+        state.set_retention(periods).await.map_err(outbox_error)
     }
 
     /// Stores code in the service. A Byzantine service does not check it.

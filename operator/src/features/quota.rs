@@ -1,6 +1,6 @@
-//! Keeps the quota of a service equal to `spec.quota`.
+//! Keeps the quota and the retention of a service equal to `spec.quota` and `spec.retention`.
 //!
-//! The quota is part of the replicated state, so a change needs no restart and is independent of the decision.
+//! Both are part of the replicated state, so a change needs no restart and is independent of the decision.
 
 use std::num::NonZeroU64;
 
@@ -9,6 +9,7 @@ use lockstep_client::Usage;
 use lockstep_types::Genesis;
 
 use crate::cluster::admin::Admin;
+use crate::cluster::error::Error;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
 use crate::model::validate::Service;
@@ -22,8 +23,27 @@ enum Plan {
     Unsupported,
 }
 
-/// Sets the quota if the service reports a different one. Returns the problem if that fails.
+/// Sets what the service reports differently. Returns the first problem.
 pub async fn step(service: &Service, observed: &Observed) -> Option<Problem> {
+    let quota = set_quota(service, observed).await;
+    quota.or(set_retention(service, observed).await)
+}
+
+async fn set_retention(service: &Service, observed: &Observed) -> Option<Problem> {
+    let (pod, usage) = reported(service.recorded.as_ref()?, observed)?;
+    let periods = usage.and_then(|usage| usage.retention).map(|it| it.periods);
+    let cause = match periods {
+        _ if periods.unwrap_or_default() == service.retention => return None,
+        None => "the replicas run a release before 0.1.3; upgrade spec.image or remove spec.retention".to_owned(),
+        Some(_) => match Admin::new(service, observed, pod)?.set_retention(service.retention).await.err()? {
+            Error::Outbox(cause) => cause,
+            error => error.to_string(),
+        },
+    };
+    Some(Problem { reason: Reason::RetentionNotApplied, message: format!("spec.retention is not in force: {cause}") })
+}
+
+async fn set_quota(service: &Service, observed: &Observed) -> Option<Problem> {
     let cause = match plan(service, observed)? {
         Plan::Unsupported => {
             "the replicas run a release without quotas; upgrade spec.image or remove spec.quota".to_owned()

@@ -19,6 +19,7 @@ use lockstep_api::resource::{
 };
 use lockstep_api::rules;
 use lockstep_api::spec::{ImagePullPolicy, OnDelete, PodOptions};
+use lockstep_types::retention::RetentionPeriods;
 use lockstep_types::{FaultModel, Genesis, ServiceId};
 use thiserror::Error;
 
@@ -75,6 +76,7 @@ pub struct Service {
     pub retain_bytes: u64,
     /// The quota in bytes. `None` selects the automatic one.
     pub quota: Option<NonZeroU64>,
+    pub retention: RetentionPeriods,
     /// The storage class. `None` selects the cluster's default.
     pub storage_class: Option<String>,
     /// True if the volumes outlive the resource.
@@ -298,6 +300,8 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         size_bytes,
         snapshot_bytes: bytes(spec.snapshots.every())?,
         retain_bytes: bytes(spec.snapshots.retain_log())?,
+        retention: (spec.retention_seconds().map(|(keys, events)| RetentionPeriods::new(keys, events)))
+            .map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         quota: spec.quota_bytes().map_err(|wrong| Invalid::Spec(vec![wrong]))?,
         storage_class: spec.storage.storage_class_name.clone(),
         keep_volumes: match spec.storage.on_delete {

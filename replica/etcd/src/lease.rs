@@ -9,8 +9,8 @@ use lockstep_machine::{Context, Transaction};
 use lockstep_types::{Failure, planted};
 
 use crate::Error;
-use crate::layout::{self, ELECTED, LEASE, LEASE_COUNT, Lease};
-use crate::limits::{LEASES_MAX, TTL_MAX, TTL_MIN};
+use crate::layout::{self, ELECTED, LEASE, LEASE_COUNT, Lease, Meta};
+use crate::limits::{LEASES_MAX, TTL_MAX, TTL_MIN, memory_of_delete};
 use crate::view::View;
 use crate::write::Revision;
 
@@ -31,6 +31,15 @@ impl View<'_> {
     pub fn remaining(self, lease: &Lease, clock: u64) -> i64 {
         let own = (lease.ttl * SECOND).saturating_sub(since(lease.renewed, clock).max(0));
         (own.max(self.extension(lease, clock)).saturating_sub(1) / SECOND).clamp(0, lease.ttl)
+    }
+
+    /// Returns whether a lease that has no entry still has keys. Its id is not free until they are deleted.
+    fn is_expiring(self, id: i64) -> bool {
+        self.attached(id).next().is_some()
+    }
+
+    fn is_taken(self, id: i64) -> bool {
+        self.lease(id).is_some() || self.is_expiring(id)
     }
 
     /// Returns the microseconds that the last election leaves to a lease, without the grace. They may be negative.
@@ -59,7 +68,7 @@ pub(crate) fn restart_all(context: &Context, transaction: &mut Transaction) -> R
 /// again.
 pub(crate) fn has_ended(context: &Context, transaction: &mut Transaction, id: i64) -> Result<bool, Failure> {
     let view = View::Live(transaction.store());
-    let Some(lease) = view.lease(id) else { return Ok(false) };
+    let Some(lease) = view.lease(id) else { return Ok(view.is_expiring(id)) };
     let left = view.extension(&lease, context.clock).saturating_add(GRACE_MS.cast_signed() * 1000);
     if left <= 0 {
         return Ok(true);
@@ -74,7 +83,7 @@ pub(crate) fn grant(context: &Context, transaction: &mut Transaction, id: i64, t
     let id = match id {
         _ if ttl > TTL_MAX => return Err(Error::TtlTooLarge.into()),
         0 => free_id(view, context.seed()),
-        id if view.lease(id).is_some() => return Err(Error::LeaseExists.into()),
+        id if view.is_taken(id) => return Err(Error::LeaseExists.into()),
         id => id,
     };
     let ttl = ttl.max(TTL_MIN);
@@ -85,7 +94,7 @@ pub(crate) fn grant(context: &Context, transaction: &mut Transaction, id: i64, t
 fn free_id(view: View<'_>, mut seed: u64) -> i64 {
     loop {
         let id = ((seed | ID_BIT) & (u64::MAX >> 1)).cast_signed();
-        if view.lease(id).is_none() {
+        if !view.is_taken(id) {
             return id;
         }
         seed = seed.wrapping_add(1);
@@ -118,15 +127,53 @@ pub(crate) fn of_timer(name: &[u8]) -> Option<i64> {
 
 /// Removes a lease, and deletes its keys in key order.
 pub(crate) fn revoke(revision: &mut Revision<'_>, id: i64) -> Result<(), Failure> {
-    let name = layout::lease_entry(LEASE, id);
-    if !revision.transaction.delete(&name)? {
+    if !remove(revision.transaction, id)? {
         return Err(Error::LeaseNotFound.into());
     }
-    change_count(revision.transaction, -1)?;
-    revision.transaction.cancel_timer(name.to_vec())?;
-    let view = revision.view();
-    let keys: Vec<_> = view.attached(id).filter_map(|key| Some((key.to_vec(), view.newest(&key)?))).collect();
+    let (keys, memory) = first_keys(revision.view(), id, revision.transaction.block_memory());
+    revision.check_own_memory(memory)?;
+    revision.check_block_memory(memory)?;
     keys.iter().try_for_each(|(key, current)| revision.delete(key, current))
+}
+
+/// Does the same for a lease that has ended, which cannot be refused. Returns false if its timer must fire again.
+///
+/// Such leases may take half of a block's memory, and leave the rest to its requests. One that does not fit waits for
+/// the next block. If it fits in none, it goes at once, and its keys go in several revisions.
+pub(crate) fn expire(revision: &mut Revision<'_>, id: i64) -> Result<bool, Failure> {
+    let left = revision.transaction.block_memory().map(|max| (max / 2).saturating_sub(revision.held_bytes));
+    let (keys, memory) = first_keys(revision.view(), id, left);
+    let fits = left.is_none_or(|left| memory <= left);
+    if fits || revision.held_bytes == 0 {
+        remove(revision.transaction, id)?;
+        keys.iter().try_for_each(|(key, current)| revision.delete(key, current))?;
+    }
+    Ok(fits)
+}
+
+/// Lets the timer of a lease fire again in the next block.
+pub(crate) fn postpone(transaction: &mut Transaction, id: i64) -> Result<(), Failure> {
+    transaction.set_timer(layout::lease_entry(LEASE, id).to_vec(), 1)
+}
+
+/// Removes the entry and the timer of a lease. Returns false if it has none.
+fn remove(transaction: &mut Transaction, id: i64) -> Result<bool, Failure> {
+    let name = layout::lease_entry(LEASE, id);
+    if !transaction.delete(&name)? {
+        return Ok(false);
+    }
+    change_count(transaction, -1)?;
+    transaction.cancel_timer(name.to_vec()).map(|()| true)
+}
+
+/// Returns the first keys of a lease whose deletes fit in `memory_max`. Their memory includes the first that does not.
+fn first_keys(view: View<'_>, id: i64, memory_max: Option<u64>) -> (Vec<(Vec<u8>, Meta)>, u64) {
+    let mut memory = 0;
+    let fitting = view.attached(id).take_while(|key| {
+        memory += memory_of_delete(key);
+        memory_max.is_none_or(|max| memory <= max)
+    });
+    (fitting.filter_map(|key| Some((key.to_vec(), view.newest(&key)?))).collect(), memory)
 }
 
 fn change_count(transaction: &mut Transaction, change: i32) -> Result<(), Failure> {

@@ -32,5 +32,10 @@ pub const ACCOUNT_BYTES_MAX: usize = 256 << 10;
 /// The number of tokens from which each login ends one that has been unused for long.
 pub const TOKENS_MAX: u64 = 100_000;
 
+/// Returns the memory that a delete holds until its block ends: its entries, and what would undo them.
+pub const fn memory_of_delete(key: &[u8]) -> u64 {
+    600 + 5 * key.len() as u64
+}
+
 const _: () = assert!((LEASES_MAX as u64) < lockstep_machine::TIMERS_MAX);
 const _: () = assert!(REQUEST_BYTES_MAX + 16 <= lockstep_types::limits::LARGE_REQUEST_BYTES_MAX);

@@ -41,7 +41,7 @@ impl StateMachine for Etcd {
     }
 
     /// A delete of a range and the end of a lease write an event for each of their keys.
-    fn has_unbounded_writes(&self) -> bool {
+    fn has_large_writes(&self) -> bool {
         true
     }
 
@@ -80,6 +80,10 @@ struct EtcdInstance {
     wanted_level: FeatureLevel,
     /// A copy of the stored settings, which saves each request a lookup.
     auth: Option<Settings>,
+    /// The memory that the deletes of this block have taken.
+    held_bytes: u64,
+    /// Whether an expired lease has not fitted in this block. The others then wait without reading their keys.
+    postpones_leases: bool,
 }
 
 impl Instance for EtcdInstance {
@@ -128,9 +132,7 @@ impl Instance for EtcdInstance {
             return compaction::step(transaction);
         }
         match lease::of_timer(name) {
-            Some(id) if lease::has_ended(context, transaction, id)? => {
-                self.execute(context, &Request::Revoke { id }, transaction).map(drop)
-            }
+            Some(id) if lease::has_ended(context, transaction, id)? => self.expire(context, id, transaction),
             _ => Ok(()),
         }
     }
@@ -153,6 +155,29 @@ impl EtcdInstance {
         self.auth.get_or_insert_with(|| View::Live(store).auth()).admit(guard)
     }
 
+    fn begin<'a>(&self, context: &Context, transaction: &'a mut Transaction) -> Revision<'a> {
+        transaction.lift_write_limit();
+        let deletes_max = if context.level >= FeatureLevel::CLOCKS { DELETES_MAX } else { EARLIER_MAXIMA.0 };
+        Revision::begin(transaction, deletes_max, self.held_bytes)
+    }
+
+    /// Removes a lease that has ended, or the next part of its keys.
+    fn expire(&mut self, context: &Context, id: i64, transaction: &mut Transaction) -> Result<(), Failure> {
+        if self.postpones_leases {
+            return lease::postpone(transaction, id);
+        }
+        let mut revision = self.begin(context, transaction);
+        let expired = lease::expire(&mut revision, id);
+        self.steps += revision.deletes() * DELETE_STEPS;
+        self.held_bytes = revision.held_bytes;
+        if !expired? {
+            self.postpones_leases = true;
+            lease::postpone(revision.transaction, id)?;
+        }
+        revision.transaction.exempt_from_quota();
+        revision.finish().map(drop)
+    }
+
     /// Executes a request and counts its work, whether it succeeds or not.
     fn execute(
         &mut self,
@@ -160,10 +185,8 @@ impl EtcdInstance {
         request: &Request,
         transaction: &mut Transaction,
     ) -> Result<Receipt, Failure> {
-        transaction.lift_write_limit();
-        let (deletes_max, examined_max) =
-            if context.level >= FeatureLevel::CLOCKS { (DELETES_MAX, EXAMINED_MAX) } else { EARLIER_MAXIMA };
-        let mut revision = Revision::begin(transaction, deletes_max);
+        let examined_max = if context.level >= FeatureLevel::CLOCKS { EXAMINED_MAX } else { EARLIER_MAXIMA.1 };
+        let mut revision = self.begin(context, transaction);
         let mut receipt = Receipt { height: context.height, base: revision.head.revision, ..Receipt::default() };
         let mut budget = Budget { entries: examined_max, bytes: VALUE_BYTES_MAX };
         let adds_data = run(context, request, &mut revision, &mut receipt, &mut budget);
@@ -173,6 +196,7 @@ impl EtcdInstance {
         self.steps += (examined_max - budget.entries) * EXAMINE_STEPS
             + (VALUE_BYTES_MAX - budget.bytes) as u64 / 16
             + revision.deletes() * DELETE_STEPS;
+        self.held_bytes = revision.held_bytes;
         // A delete adds an event, so it frees space only through a later compaction. A full store must accept both.
         if !adds_data? {
             revision.transaction.exempt_from_quota();

@@ -1,10 +1,10 @@
 //! Appends the events of one revision, and keeps the entries of keys and leases in step with them.
 
 use lockstep_machine::Transaction;
-use lockstep_types::Failure;
+use lockstep_types::{Failure, FailureCode};
 
 use crate::layout::{self, EVENT, HEAD, Head, INLINE_BYTES, LEASE, Meta, OVERFLOW, Position};
-use crate::limits::LEASE_KEYS_MAX;
+use crate::limits::{LEASE_KEYS_MAX, memory_of_delete};
 use crate::view::{Budget, KeyRange, View};
 use crate::{Error, pb};
 
@@ -17,12 +17,15 @@ pub(crate) struct Revision<'a> {
     events: u32,
     deletes: u64,
     deletes_max: u64,
+    /// The memory of the block's deletes before this request, and with those of this request so far.
+    held_before: u64,
+    pub held_bytes: u64,
 }
 
 impl<'a> Revision<'a> {
-    pub fn begin(transaction: &'a mut Transaction, deletes_max: u64) -> Self {
+    pub fn begin(transaction: &'a mut Transaction, deletes_max: u64, held_bytes: u64) -> Self {
         let head = View::Live(transaction.store()).head();
-        Revision { transaction, head, events: 0, deletes: 0, deletes_max }
+        Revision { transaction, head, events: 0, deletes: 0, deletes_max, held_before: held_bytes, held_bytes }
     }
 
     pub fn view(&self) -> View<'_> {
@@ -47,18 +50,34 @@ impl<'a> Revision<'a> {
 
     /// Deletes the keys of a range, and returns their number.
     pub fn delete_range(&mut self, range: KeyRange<'_>, budget: &mut Budget) -> Result<i64, Failure> {
-        let (mut keys, allowed) = (Vec::new(), self.deletes_max - self.deletes);
+        let (mut keys, allowed, mut memory) = (Vec::new(), self.deletes_max - self.deletes, 0);
         for found in self.view().keys(range, Position::first(i64::MAX), budget) {
             let (key, meta) = found.ok().filter(|_| (keys.len() as u64) < allowed).ok_or(Error::TooManyKeys)?;
+            memory += memory_of_delete(&key);
+            self.check_own_memory(memory)?;
             keys.push((key.to_vec(), meta));
         }
+        self.check_block_memory(memory)?;
         let count = keys.len() as i64;
         keys.into_iter().try_for_each(|(key, current)| self.delete(&key, &current))?;
         Ok(count)
     }
 
+    /// Checks that this request may hold so many further bytes, if the block has no other deletes.
+    pub fn check_own_memory(&self, bytes: u64) -> Result<(), Error> {
+        let own = self.held_bytes - self.held_before + bytes;
+        if self.transaction.block_memory().is_some_and(|max| own > max) { Err(Error::DeleteTooLarge) } else { Ok(()) }
+    }
+
+    /// Checks that the block has so many bytes left.
+    pub fn check_block_memory(&self, bytes: u64) -> Result<(), Failure> {
+        let is_full = self.transaction.block_memory().is_some_and(|max| self.held_bytes + bytes > max);
+        if is_full { Err(FailureCode::Busy.into()) } else { Ok(()) }
+    }
+
     /// Deletes a key that exists.
     pub fn delete(&mut self, key: &[u8], current: &Meta) -> Result<(), Failure> {
+        self.held_bytes += memory_of_delete(key);
         self.deletes += 1;
         self.move_key(key, current.lease, 0)?;
         self.append(key, &Meta::after(Some(current), self.next_position()), &[])

@@ -64,7 +64,7 @@ impl Call<'_> {
         let control = Control::decode(request).map_err(|error| invalid(error.to_string()))?;
         let (running, needed) = (self.ingress.for_admin()?, control.authority());
         let caller = self.authenticate(needed, metadata).await?;
-        if !running.runs_code() {
+        if !running.runs_code() && !matches!(control, Control::SetRetention(_)) {
             let Control::ForgetSender(_) = control else {
                 return Err(invalid(
                     "this service runs a built-in state machine, which has no outbox and no callers".to_owned(),

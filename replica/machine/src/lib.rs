@@ -72,8 +72,9 @@ mod testing;
 pub mod transaction;
 
 pub use executor::{
-    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer, INTERVAL_PERCENT, QueryState,
-    REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions, StateReader, Stats, Tables,
+    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer, INTERVAL_BLOCKS_MAX,
+    INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions, StateReader, Stats,
+    Tables,
 };
 pub use export::Export;
 pub use faults::KeyValueWithFaults;
@@ -89,7 +90,7 @@ pub use store::{
     Stored, Value, Volume, VolumeNews, VolumeSizes, first_difference, try_reading,
 };
 pub use system::{
-    BACKFILLS_MAX, CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Retention,
+    BACKFILLS_MAX, CLIENT_KEYS_MAX, KEY_GROWTH_MAX, MachineView, RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, Reach, Retention,
     TICK_MAX, TIMER_RETRY_MS, TIMERS_MAX,
 };
 pub use transaction::{Outgoing, ScheduleChange, Transaction};

@@ -71,9 +71,9 @@ pub trait StateMachine: Debug + Send + Sync {
         false
     }
 
-    /// Returns whether one call can write a large part of the state. A block's writes are in memory until it ends, so the
-    /// automatic quota of such a machine stays within the memory.
-    fn has_unbounded_writes(&self) -> bool {
+    /// Returns whether one call can write a large part of the state. A block's writes are in memory until it ends, so
+    /// such a machine must keep to [`Transaction::block_memory`], and needs feature level 6 to outgrow the memory.
+    fn has_large_writes(&self) -> bool {
         false
     }
 

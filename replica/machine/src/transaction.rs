@@ -26,6 +26,7 @@ pub struct Transaction {
     declaration: Option<Arc<Declaration>>,
     /// The id of the last message before this call.
     last_message: u64,
+    pub(crate) block_memory: Option<u64>,
 }
 
 /// A message that a call sends.
@@ -88,6 +89,12 @@ impl Transaction {
     /// Returns the store, for reading.
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Returns the memory that the [large writes](crate::StateMachine::has_large_writes) of this block may take together,
+    /// if there is a limit.
+    pub fn block_memory(&self) -> Option<u64> {
+        self.block_memory
     }
 
     /// Sets `key` to `value`.
@@ -337,6 +344,7 @@ impl Transaction {
             is_exempt: false,
             declaration: None,
             last_message: 0,
+            block_memory: None,
         }
     }
 

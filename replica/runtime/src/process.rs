@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
 use lockstep_engine::{Engine, EngineOptions, Identity, IdentityError, StartError, Status};
-use lockstep_machine::{KeyValueWithFaults, MachineKind};
+use lockstep_machine::{KeyValueWithFaults, MachineKind, SpillOptions, VolumeSizes};
 use lockstep_proof::Signer;
 use lockstep_replica_ingress::clock::Clock;
 use lockstep_replica_ingress::queue::ClientInlet;
@@ -252,7 +252,7 @@ impl Process {
             machine,
             signer,
             announces_commits,
-            spill: lockstep_machine::SpillOptions::within(lockstep_wasm::usable_memory()),
+            spill: spill_options(self.args.spill_bytes),
             read_threads: crate::task_runner::read_threads(),
             ..EngineOptions::default()
         };
@@ -372,4 +372,10 @@ pub(crate) async fn hand_over(running: &Running, target: Option<Slot>) -> Slot {
             return leader;
         }
     }
+}
+
+fn spill_options(for_tests: Option<u32>) -> SpillOptions {
+    let Some(bytes) = for_tests else { return SpillOptions::within(lockstep_wasm::usable_memory()) };
+    let sizes = VolumeSizes { cache: bytes as usize, ..VolumeSizes::default() };
+    SpillOptions { resident_bytes: 0, recent_bytes: bytes.into(), sizes, memory_bytes: None }
 }

@@ -1,13 +1,14 @@
 //! Tests a state that is larger than the replica's memory limit.
 
 use futures::{StreamExt, stream};
+use lockstep_engine::snapshot_files::packs::pack_number;
 use lockstep_etcd::pb;
 use lockstep_etcd::pb::kv_client::KvClient;
 use lockstep_types::Genesis;
-use lockstep_wire::v1::SetQuotaRequest;
 
 use crate::admin::metric;
-use crate::service::{Replica, Service, TOKEN, eventually, with_token};
+use crate::probe::{call, deploy, request, text};
+use crate::service::{Replica, Service, eventually};
 
 const LIMIT: u64 = 256 << 20;
 const KEYS: usize = 4_000;
@@ -28,11 +29,6 @@ async fn outgrow_memory(
     service.replicas[0].start();
     service.bootstrap_with(|genesis| genesis.machine = machine.to_owned()).await;
     service.leader().await;
-    if machine == Genesis::ETCD {
-        // Its automatic quota stays within the memory.
-        let request = with_token(SetQuotaRequest { quota_bytes: 4 * LIMIT }, TOKEN);
-        service.replicas[0].admin().set_quota(request).await.expect("set the quota");
-    }
     stream::iter(0..KEYS).for_each_concurrent(8, |key| put(&service.replicas[0], key)).await;
     for _ in 0..2 {
         let replica = &service.replicas[0];
@@ -68,4 +64,39 @@ async fn long_case_etcd_state_outgrows_the_memory() {
         KvClient::new(replica.channel()).range(request).await.unwrap().into_inner().kvs[0].value.to_vec()
     };
     outgrow_memory(Genesis::ETCD, put, get).await;
+}
+
+#[tokio::test]
+async fn read_error_within_a_call_of_a_guest_is_no_result() {
+    let mut service = Service::stopped(3);
+    service.replicas[0].option("--spill-bytes=4096");
+    service.replicas.iter_mut().for_each(Replica::start);
+    service.bootstrap_with(|genesis| genesis.machine = Genesis::WASM.to_owned()).await;
+    service.leader().await;
+    let (spilled, value) = (&service.replicas[0], |key: usize| format!("{key:0500}"));
+    deploy(spilled, &lockstep_guests::probe(1)).await;
+    for key in 0..100 {
+        assert_eq!(call(spilled, &format!("put {key} {}", value(key))).await, "ok");
+    }
+    // The guest reads the damaged files in a block first, and then in a query.
+    for (round, is_query) in [(1, false), (2, true)] {
+        let has_runs = async || (metric(spilled, "lockstep_state_run_bytes").await > 40_000.0).then_some(());
+        eventually("the values are on the disk", has_runs).await;
+        for file in std::fs::read_dir(&spilled.data).unwrap().map(Result::unwrap) {
+            if pack_number(&file.file_name().to_string_lossy()).is_some()
+                && let Ok(bytes) = std::fs::read(file.path())
+            {
+                std::fs::write(file.path(), Vec::from_iter(bytes.iter().map(|byte| byte ^ 1))).unwrap();
+            }
+        }
+        for key in 0..100 {
+            let get = || async {
+                let (mut machine, request) = (spilled.machine(), request(&format!("get {key}")));
+                if is_query { machine.query(request).await } else { machine.call(request).await }.ok().map(text)
+            };
+            assert_eq!(eventually("the replica answers", get).await, value(key));
+        }
+        assert!(spilled.log().matches("state-0").count() >= round, "the replica reports the damage");
+    }
+    service.digests_agree().await;
 }

@@ -87,6 +87,25 @@ async fn explicit_quota_refuses_growth_and_survives_a_restart() {
 }
 
 #[tokio::test]
+async fn retention_is_set_by_an_admin_and_survives_a_restart() {
+    let mut service = Service::bootstrapped(1).await;
+    let options = lockstep_client::ClientOptions::new([service.replicas[0].client_address()]);
+    let state = lockstep_client::Client::connect(options).expect("connect").machine().state();
+    let periods = lockstep_client::RetentionPeriods::new(7200, 60);
+    state.set_retention(periods).await.expect_err("no token");
+    exports(&service.replicas[0], "lockstep_feature_level 1").await;
+    state.with_admin_token(TOKEN).set_retention(periods).await.expect("the retention is set");
+    let put = v1::PutRequest { key: "a".into(), value: "b".into() };
+    service.replicas[0].kv().put(with_key(put, "key")).await.expect("put");
+
+    service.replicas[0].kill();
+    service.replicas[0].start();
+    let retention =
+        || async { usage(&service.replicas[0]).await.retention.filter(|it| it.oldest_key_seconds.is_some()) };
+    assert_eq!(eventually("the status has the age of the key", retention).await.periods, periods);
+}
+
+#[tokio::test]
 async fn client_that_does_not_accept_failures_sees_a_refused_write_as_cancelled() {
     let service = Service::bootstrapped(1).await;
     let replica = &service.replicas[0];

@@ -16,6 +16,7 @@ use crate::ids::Digest;
 use crate::inspect::{CANCEL_SCHEDULES, INDEXES, Inspection, Repair, SCHEDULES, SEARCH};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::outbox::{Answer, DESTINATIONS_MAX, Declaration, Message, MessageState, Salt, Stream, read_name};
+use crate::retention::RetentionPeriods;
 
 /// The maximum number of answers, timers or messages in one request, and of items in one page of a reply.
 pub const BATCH_MAX: usize = 1024;
@@ -24,6 +25,7 @@ const DECLARE: u8 = 2;
 const REPAIR: u8 = 10;
 const REPORT: u8 = 11;
 const TRUST_GATEWAY: u8 = 12;
+const SET_RETENTION: u8 = 13;
 const INSPECT: u8 = 5;
 const HISTORY: u8 = 6;
 const GATEWAYS: u8 = 7;
@@ -32,7 +34,9 @@ const SEQUENCE: u8 = 8;
 /// Returns the feature level that a service needs for an encoded change or inquiry.
 pub fn required_level(request: &[u8]) -> FeatureLevel {
     match request {
-        [CONTROL, REPORT | TRUST_GATEWAY, ..] | [INQUIRY, HISTORY | GATEWAYS | SEQUENCE, ..] => FeatureLevel::DEADLINES,
+        [CONTROL, REPORT | TRUST_GATEWAY | SET_RETENTION, ..] | [INQUIRY, HISTORY | GATEWAYS | SEQUENCE, ..] => {
+            FeatureLevel::DEADLINES
+        }
         [INQUIRY, INSPECT, INDEXES | SEARCH | SCHEDULES, ..] => FeatureLevel::DEADLINES,
         // The kind of a repair follows its nonce.
         [CONTROL, REPAIR, rest @ ..] if rest.get(16) == Some(&CANCEL_SCHEDULES) => FeatureLevel::DEADLINES,
@@ -87,6 +91,8 @@ pub enum Control {
     /// Sets whether a client key of a Byzantine service may vouch for visitors. The reply is the byte 1, or 0 if no such
     /// key is authorized.
     TrustGateway([u8; 32], bool),
+    /// Sets how long idempotency keys and events are kept.
+    SetRetention(RetentionPeriods),
 }
 
 impl Control {
@@ -110,6 +116,7 @@ impl Control {
             (out, Control::Repair(nonce, repair)) => repair.write(out.u8(REPAIR).raw(nonce)),
             (out, Control::Report(reports)) => out.u8(REPORT).list(reports, Report::write),
             (out, Control::TrustGateway(key, is_trusted)) => out.u8(TRUST_GATEWAY).raw(key).u8((*is_trusted).into()),
+            (out, Control::SetRetention(periods)) => periods.write(out.u8(SET_RETENTION)),
         })
     }
 
@@ -128,6 +135,7 @@ impl Control {
             REPAIR => Ok(Control::Repair(reader.array("nonce")?, Repair::read(reader)?)),
             REPORT => reader.list(BATCH_MAX, "the number of reports", Report::read).map(Control::Report),
             TRUST_GATEWAY => Ok(Control::TrustGateway(reader.array("client key")?, reader.flag("trust")?)),
+            SET_RETENTION => RetentionPeriods::read(reader).map(Control::SetRetention),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }

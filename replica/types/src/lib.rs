@@ -51,6 +51,7 @@ pub mod outbox;
 pub mod planted;
 pub mod quota;
 pub mod readiness;
+pub mod retention;
 pub mod route;
 pub mod snapshot;
 pub mod source;

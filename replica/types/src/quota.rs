@@ -11,6 +11,9 @@ pub const ENTRY_OVERHEAD: u64 = 192;
 /// lookups should find their filters there.
 pub const STATE_PER_MEMORY_BYTE: u64 = 32;
 
+/// The factor by which the memory exceeds [`Capacity::table_bytes`] at least.
+pub const MEMORY_PER_TABLE_BYTE: u64 = 8;
+
 /// What the voters' memory and disks can hold, as the leader has logged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Capacity {
@@ -19,7 +22,7 @@ pub struct Capacity {
     /// The lower bound of the automatic quota, for a state that was already large when it got its first quota.
     pub floor_bytes: u64,
     /// The size that the idempotency keys may have, and also the cached replies of the sessions. Their own limits apply
-    /// if they are lower.
+    /// if they are lower. For a machine with large writes, it follows from the memory alone, and so bounds those too.
     pub table_bytes: u64,
     /// True while a voter is low on disk space. No call may then grow the state.
     pub disk_low: bool,
@@ -68,6 +71,19 @@ impl Quota {
     /// Returns the additional limit on the idempotency keys and on the cached replies.
     pub fn table_bytes(&self) -> u64 {
         self.capacity.map_or(u64::MAX, |capacity| capacity.table_bytes)
+    }
+
+    /// Returns the memory that the writes of one block may take, for a machine with large writes. A state that earlier
+    /// releases could hold has no such limit.
+    pub fn block_memory(&self, state_bytes: u64) -> Option<u64> {
+        let memory = self.table_bytes().saturating_mul(MEMORY_PER_TABLE_BYTE);
+        (state_bytes > memory / 3).then_some(memory / 4)
+    }
+
+    /// Returns the part of the quota that a state leaves free, as far as the disks can hold it.
+    pub fn spare_bytes(&self, state_bytes: u64) -> u64 {
+        let capacity = self.capacity.filter(|it| !it.disk_low).map_or(0, |it| it.state_bytes);
+        capacity.min(self.bytes().unwrap_or(0)).saturating_sub(state_bytes)
     }
 
     /// Returns whether a voter is low on disk space.

@@ -38,7 +38,7 @@ pub use convert::{Answer, Leader, Operation, Refusal, WireError};
 pub use host_status::{ConnectionLimitSource, ConnectionsStatus, Corruption};
 pub use status_report::StatusReport;
 pub use timer_failure::TimerFailure;
-pub use usage::Usage;
+pub use usage::{RetentionStatus, Usage};
 pub use warning::{Warning, WarningKind};
 
 /// The generated code. Its documentation comes from the comments in `proto/lockstep/v1/`.

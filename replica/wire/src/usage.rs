@@ -1,5 +1,7 @@
 //! The size of a service's state against its quota, and the space on a replica's volume.
 
+use lockstep_types::retention::RetentionPeriods;
+
 use crate::v1;
 
 /// The size of the state against its quota, and the space on one replica's volume.
@@ -24,6 +26,20 @@ pub struct Usage {
     pub memory_bytes: Option<u64>,
     /// Whether the state has outgrown that memory, or `None` from a release that holds all of it there.
     pub on_disk: Option<bool>,
+    /// How long keys and events are kept. Release 0.1.2 and older do not report it.
+    pub retention: Option<RetentionStatus>,
+}
+
+/// How long idempotency keys and events are kept.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetentionStatus {
+    /// The periods that an administrator has set.
+    pub periods: RetentionPeriods,
+    /// The age of the oldest key, if there is one.
+    pub oldest_key_seconds: Option<u64>,
+    /// The age that the oldest event has at least, if there is one and events have a period.
+    pub oldest_event_seconds: Option<u64>,
 }
 
 impl Usage {
@@ -53,6 +69,12 @@ impl From<Usage> for v1::Usage {
             disk_low: usage.disk_low,
             memory_bytes: usage.memory_bytes,
             on_disk: usage.on_disk,
+            retention: usage.retention.map(|it| v1::RetentionStatus {
+                key_period: it.periods.seconds().0,
+                event_period: it.periods.seconds().1,
+                oldest_key: it.oldest_key_seconds,
+                oldest_event: it.oldest_event_seconds,
+            }),
         }
     }
 }
@@ -69,6 +91,11 @@ impl From<v1::Usage> for Usage {
             disk_low: usage.disk_low,
             memory_bytes: usage.memory_bytes,
             on_disk: usage.on_disk,
+            retention: usage.retention.map(|it| RetentionStatus {
+                periods: RetentionPeriods::new(it.key_period, it.event_period),
+                oldest_key_seconds: it.oldest_key,
+                oldest_event_seconds: it.oldest_event,
+            }),
         }
     }
 }

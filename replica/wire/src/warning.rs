@@ -46,6 +46,8 @@ pub enum WarningKind {
     DiskStalled,
     /// The memory for requests, responses and watches.
     ClientMemory,
+    /// The time for which idempotency keys or events are kept.
+    Retention,
 }
 
 impl WarningKind {
@@ -65,6 +67,7 @@ impl WarningKind {
         Self::ClientCertificate,
         Self::DiskStalled,
         Self::ClientMemory,
+        Self::Retention,
     ];
 
     /// Returns the stable name for the status and the metrics.
@@ -129,6 +132,11 @@ impl WarningKind {
                 "is running out of memory for clients",
                 "look for clients that read slowly or hold many calls or watches, or raise the memory limit",
             ),
+            Self::Retention => (
+                "retention",
+                "has too little space to keep idempotency keys or events for their period",
+                "raise the quota or expand the volumes, or set a shorter spec.retention",
+            ),
             Self::ClientCertificate => (
                 "client_certificate",
                 "has a client whose certificate is at the end of its validity",
@@ -144,9 +152,10 @@ impl Warning {
         Warning { kind, is_reached, message }
     }
 
-    /// Returns false if a healthy service can have this warning. Abandoned sessions stay until new ones displace them.
+    /// Returns false if a healthy service can have this warning. Abandoned sessions stay until new ones displace them,
+    /// and only a period that an administrator has set is a promise.
     pub fn needs_action(&self) -> bool {
-        self.is_reached || self.kind != WarningKind::Sessions
+        self.is_reached || !matches!(self.kind, WarningKind::Sessions | WarningKind::Retention)
     }
 
     /// Returns the first warning of each kind that this release knows.

@@ -40,6 +40,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const SNAPSHOT_BYTES: u64 = 64 << 10;
 const RETAIN_BYTES: u64 = 64 << 10;
 const SEGMENT_BYTES: u64 = 8 << 20;
+/// The memory for the recent writes of a state on the disk.
+const SPILL_BYTES: u64 = 8 << 10;
 /// The time for which a replica runs on a full disk before it is restarted on that disk.
 const FULL_DISK_TIME: Duration = Duration::from_millis(500);
 /// The time to wait for a replica with a failed disk to exit before its status is queried.
@@ -138,6 +140,8 @@ impl Group {
                 format!("--retain-bytes={RETAIN_BYTES}"),
             ];
             options.extend((service == Service::Byzantine).then(|| "--fault-model=byzantine".to_owned()));
+            // Half of the replicas read their state from the disk.
+            options.extend((replica % 2 == 0).then(|| format!("--spill-bytes={SPILL_BYTES}")));
             let mut program = programs.replica.clone();
             if let Some(cable) = &cable {
                 let [enter, end @ ..] = cable.enter();

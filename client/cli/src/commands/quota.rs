@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lockstep_api::quantity::Amount;
-use lockstep_client::{AdminError, Code, SignedAdmin, Usage};
+use lockstep_client::{AdminError, Code, RetentionStatus, SignedAdmin, Usage};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -103,8 +103,10 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
         "quotaBytes": usage.quota_bytes,
         "quotaAutomatic": usage.quota_automatic,
         "capacityBytes": smallest_capacity(&rows),
+        "retention": usage.retention.map(retention_value),
     });
-    let text = [vec![describe(&usage)], warnings(&rows)].concat().join("\n");
+    let text =
+        [vec![describe(&usage)], Vec::from_iter(describe_retention(&usage)), warnings(&rows)].concat().join("\n");
     args.output.output.print(text.as_bytes(), &value)
 }
 
@@ -214,7 +216,42 @@ pub(crate) fn usage_value(usage: Usage) -> Value {
         "diskTotalBytes": usage.disk_total_bytes,
         "diskLow": usage.disk_low,
         "onDisk": usage.on_disk.unwrap_or(false),
+        "retention": usage.retention.map(retention_value),
     })
+}
+
+fn retention_value(retention: RetentionStatus) -> Value {
+    json!({
+        "keyPeriodSeconds": key_period(retention),
+        "eventPeriodSeconds": retention.periods.event_seconds,
+        "oldestKeySeconds": retention.oldest_key_seconds,
+        "oldestEventSeconds": retention.oldest_event_seconds,
+    })
+}
+
+fn key_period(retention: RetentionStatus) -> u64 {
+    retention.periods.key_seconds.map_or(24 * 3600, |seconds| seconds.get().into())
+}
+
+/// Describes how far back the keys and the events reach, unless there is nothing to tell.
+pub(crate) fn describe_retention(usage: &Usage) -> Option<String> {
+    let retention = usage.retention?;
+    let of_keys = retention.oldest_key_seconds.or(retention.periods.key_seconds.map(|_| 0));
+    let keys = of_keys.map(|age| ("idempotency keys", age, key_period(retention)));
+    let age = retention.oldest_event_seconds.unwrap_or(0);
+    let events = retention.periods.event_seconds.map(|period| ("events", age, period.get().into()));
+    let describe = |(what, age, period)| format!("{what} reach back {} of {}", time(age), time(period));
+    let parts: Vec<String> = keys.into_iter().chain(events).map(describe).collect();
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+/// Formats a time in the largest unit that it has twice.
+fn time(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds}s"),
+        120..7200 => format!("{}m", seconds / 60),
+        _ => format!("{}h", seconds / 3600),
+    }
 }
 
 /// Formats a size with the largest binary unit that it reaches.

@@ -296,7 +296,7 @@ impl Default for Retry {
     }
 }
 
-fn duration(text: &str, rule: Rule) -> Result<Duration, String> {
+pub(super) fn duration(text: &str, rule: Rule) -> Result<Duration, String> {
     let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
     let read = |(unit, millis): (&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(millis);
     units.into_iter().find_map(read).map(Duration::from_millis).ok_or_else(|| rule.1.to_owned())

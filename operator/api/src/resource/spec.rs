@@ -138,6 +138,12 @@ pub struct Spec {
     #[x_kube(validation = rules::QUOTA_QUANTITY)]
     pub quota: Option<String>,
 
+    /// How long idempotency keys and events are kept. The service is Degraded while it lacks the space for a time that
+    /// is set here. A change takes effect without a restart. It needs an image of release 0.1.3 or newer, and rules
+    /// out a rollback to an older one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention: Option<super::RetentionSettings>,
+
     /// The id (32 hexadecimal digits) of an earlier service whose retained volumes this resource adopts. Omit it for a
     /// new service. If spec.restore is set too, it applies when no volume holds a service.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -217,6 +223,14 @@ impl Spec {
     /// Returns the destinations. A built-in machine has none.
     pub fn destinations(&self) -> &[super::Destination] {
         self.state_machine.wasm.as_ref().map_or(&[], |wasm| &wasm.destinations)
+    }
+
+    /// Returns the [seconds](super::RetentionSettings::seconds) of `retention`.
+    ///
+    /// # Errors
+    /// The validation message, if a field is not a duration.
+    pub fn retention_seconds(&self) -> Result<(u32, u32), String> {
+        self.retention.as_ref().map_or(Ok((0, 0)), |it| it.seconds()).map_err(|why| format!("spec.retention: {why}"))
     }
 
     /// Returns `quota` as a number of bytes, or `None` for the automatic quota.

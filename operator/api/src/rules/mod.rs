@@ -255,6 +255,16 @@ pub const RETAIN_LOG_BYTES_QUANTITY: Rule =
 /// Limits the range of `spec.quota`.
 pub const QUOTA_QUANTITY: Rule =
     (size_between!("1Mi", "1Pi"), "quota must be a quantity from 1Mi to 1Pi; omit it for the automatic quota");
+/// Limits the range of `spec.retention.idempotencyKeys`.
+pub const KEY_RETENTION: Rule = (
+    "self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) >= duration('2m') && duration(self) <= duration('87600h')",
+    "idempotencyKeys must be a whole number of seconds, minutes or hours from 2m to 87600h; the default is 24h",
+);
+/// Limits the range of `spec.retention.events`.
+pub const EVENT_RETENTION: Rule = (
+    "self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) >= duration('1m') && duration(self) <= duration('87600h')",
+    "events must be a whole number of seconds, minutes or hours from 1m to 87600h, such as 168h for a week",
+);
 /// Requires `spec.storage.replaceAfter` to be a duration with one unit.
 pub const REPLACE_AFTER: Rule = (
     "self.matches('^[1-9][0-9]{0,5}[smh]$')",

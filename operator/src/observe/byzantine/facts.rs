@@ -133,6 +133,8 @@ fn record_agreed(voters: &ReportSet<'_, StatusReport>, configuration: &Configura
     facts.is_confirmed = voters.confirm(is_current);
     let members = configuration.members().map(|(_, id)| id);
     facts.connected = members.filter(|id| voters.confirm(|report| sees_connected(&report.status, *id))).collect();
-    let summary = |usage: Usage| (usage.quota_bytes, usage.quota_automatic, usage.is_nearly_full());
+    let summary = |usage: Usage| {
+        (usage.quota_bytes, usage.quota_automatic, usage.is_nearly_full(), usage.retention.map(|it| it.periods))
+    };
     facts.usage = voters.representative(|report| report.usage, summary, |usage| usage.state_bytes);
 }

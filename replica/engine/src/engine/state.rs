@@ -45,7 +45,8 @@ impl<D: Disk> Engine<D> {
             self.notify(now, Notice::Offer(offer));
         }
 
-        self.snapshots.serve(now, health, &mut self.outbox);
+        let busy = self.execution.summary().has_spilled.then(|| self.execution.busy());
+        self.snapshots.serve(now, health, busy, &mut self.outbox);
         if self.snapshots.take_failed_fetch(now) {
             self.notify(now, Notice::InstallFailed);
         }

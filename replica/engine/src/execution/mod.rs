@@ -83,7 +83,7 @@ pub(crate) struct Summary {
     pub instance_memory_bytes: u64,
     /// Microseconds of the service clock until the next timer is due.
     pub next_timer: Option<u64>,
-    pub has_unbounded_writes: bool,
+    pub has_large_writes: bool,
     pub has_spilled: bool,
     pub recent_bytes: u64,
     pub run_bytes: u64,
@@ -105,7 +105,7 @@ impl Summary {
             import: executor.import_state(),
             instance_memory_bytes: executor.instance_memory_bytes(),
             next_timer,
-            has_unbounded_writes: executor.machine().has_unbounded_writes(),
+            has_large_writes: executor.machine().has_large_writes(),
             has_spilled: executor.has_spilled(),
             recent_bytes: executor.recent_bytes(),
             run_bytes: executor.run_bytes(),

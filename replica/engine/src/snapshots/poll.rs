@@ -82,8 +82,10 @@ impl Snapshots {
         true
     }
 
-    /// Serves the requests of peers and releases the snapshots that they and backups have stopped reading.
-    pub fn serve(&mut self, now: Moment, health: StateHealth, out: &mut Outbox) {
+    /// Serves the requests of peers and releases the snapshots that they and backups have stopped reading. `busy` is
+    /// the time for which a state that has spilled has executed blocks.
+    pub fn serve(&mut self, now: Moment, health: StateHealth, busy: Option<u64>, out: &mut Outbox) {
+        self.server.observe_load(now, busy);
         let is_byzantine = self.spec.genesis.fault_model == FaultModel::Byzantine;
         let rate = self.options.serve_bytes_per_second.or(is_byzantine.then_some(BYZANTINE_BYTES_PER_SECOND));
         self.server.serve(now, &self.catalog, health.fenced, rate, out);

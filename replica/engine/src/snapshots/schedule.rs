@@ -11,7 +11,7 @@
 //! leave them out of step after an upgrade. The default value of `everyBytes` selects this, because the API server
 //! stores a default as if the user had written it.
 
-use lockstep_machine::{INTERVAL_PERCENT, STEPS_PER_LOG_BYTE};
+use lockstep_machine::{INTERVAL_BLOCKS_MAX, INTERVAL_PERCENT, STEPS_PER_LOG_BYTE};
 
 use crate::execution::Summary;
 
@@ -67,6 +67,7 @@ pub(super) struct Schedule {
 #[derive(Debug, Default)]
 struct Progress {
     log_bytes: u64,
+    blocks: u64,
     steps: u64,
     ignored_points: u64,
     is_requested: bool,
@@ -94,6 +95,7 @@ impl Schedule {
         self.has_older_member = has_older_member;
         self.since_regular += body_bytes as u64;
         self.progress.log_bytes += body_bytes as u64 + BLOCK_OVERHEAD;
+        self.progress.blocks += 1;
         self.progress.steps = self.progress.steps.saturating_add(steps);
     }
 
@@ -170,6 +172,7 @@ impl Schedule {
         let work = self.base.map_or(u64::MAX, |base| if run_bytes.is_some() { base.max(interval) } else { base });
         // Small requests can write much more than they add to the log.
         self.progress.log_bytes.max(run_bytes.unwrap_or(0)) >= interval * percent / 100
+            || (run_bytes.is_some() && self.progress.blocks >= INTERVAL_BLOCKS_MAX * percent / 100)
             || self.progress.steps / STEPS_PER_LOG_BYTE >= work.saturating_mul(percent) / 100
     }
 }
@@ -264,6 +267,17 @@ mod tests {
         assert_eq!(thresholds(Case { runs_per_mib: Some(7 * MIB), ..LARGE }), (vec![100], Some(150)));
         let busy = Case { runs_per_mib: Some(0), steps_per_mib: 2 * MIB * STEPS_PER_LOG_BYTE, ..LARGE };
         assert_eq!(thresholds(busy), (vec![350], Some(525)));
+    }
+
+    #[test]
+    fn state_on_the_disk_bounds_the_number_of_blocks() {
+        let is_due = |blocks, run_bytes| {
+            let mut schedule = Schedule::new(LARGE.base);
+            schedule.skip(std::iter::repeat_n(500, blocks as usize), 10_000 * MIB, 0);
+            schedule.take_due(Sizes { snapshot_bytes: 10_000 * MIB, run_bytes })
+        };
+        let max = INTERVAL_BLOCKS_MAX;
+        assert_eq!([is_due(max - 1, Some(0)), is_due(max, Some(0)), is_due(max, None)], [false, true, false]);
     }
 
     #[test]

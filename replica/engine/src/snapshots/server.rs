@@ -2,6 +2,9 @@
 //!
 //! The server also tracks which snapshot each peer is fetching, so that it is not pruned. Otherwise a peer that fetches
 //! more slowly than new snapshots are taken would never finish.
+//!
+//! The calls of a state that has spilled wait for the same disk as the chunks. While they keep the executor busy, the
+//! server yields to them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,6 +24,11 @@ const QUEUED_PER_PEER_MAX: usize = 16;
 const READS_MAX: usize = 8;
 /// The default rate limit in the Byzantine model, where a faulty peer may request data without end.
 pub(super) const BYZANTINE_BYTES_PER_SECOND: u64 = 64 << 20;
+/// The rate limit while the server yields. It still ends a transfer, however busy the service is.
+const YIELDING_BYTES_PER_SECOND: u64 = 8 << 20;
+/// The microseconds over which the executor's load is measured, and the load from which the server yields.
+const LOAD_PERIOD: u64 = 100_000;
+const YIELDING_LOAD_PERCENT: u64 = 75;
 /// Microseconds without activity after which a peer no longer counts as fetching. It may wait a full timeout for this
 /// replica and another one for a different source.
 const IDLE_TIMEOUT: u64 = 2 * PEER_TIMEOUT_MAX;
@@ -36,11 +44,24 @@ pub(super) struct Server {
     /// The height of the snapshot that each peer is fetching, and the time at which that entry expires.
     fetching: BTreeMap<Slot, (Height, Moment)>,
     served: u64,
+    /// The start of the current period, and the executor's busy time until then.
+    load_since: (Moment, u64),
+    is_yielding: bool,
 }
 
 impl Server {
     pub fn served(&self) -> u64 {
         self.served
+    }
+
+    /// Takes the microseconds for which a state that has spilled has executed blocks, or `None` for one in memory.
+    #[inline]
+    pub fn observe_load(&mut self, now: Moment, busy: Option<u64>) {
+        let Some(busy) = busy else { return self.is_yielding = false };
+        let (elapsed, worked) = (now.since(self.load_since.0), busy - self.load_since.1);
+        if elapsed >= LOAD_PERIOD {
+            (self.load_since, self.is_yielding) = ((now, busy), worked * 100 >= elapsed * YIELDING_LOAD_PERCENT);
+        }
     }
 
     /// Returns whether a peer is fetching the snapshot at `height`.
@@ -84,7 +105,8 @@ impl Server {
                 continue;
             };
             self.record_activity(now, to, digest, catalog);
-            self.next_at = now.plus(bytes_per_second.map_or(0, |rate| size * 1_000_000 / rate.max(1)));
+            let rate = bytes_per_second.into_iter().chain(self.is_yielding.then_some(YIELDING_BYTES_PER_SECOND)).min();
+            self.next_at = now.plus(rate.map_or(0, |rate| size * 1_000_000 / rate.max(1)));
             match manifest {
                 Some(bytes) => out.send(to, PeerMessage::Chunk { digest, bytes: Some(bytes) }),
                 None => {
@@ -151,6 +173,16 @@ mod tests {
         server.send_chunk(PEER, Digest::of(CHUNK), Some(CHUNK.into()), &mut out);
         server.serve(now, &catalog, false, None, &mut out);
         assert_eq!(out.take().jobs.len(), 1);
+    }
+
+    #[test]
+    fn busy_executor_of_a_state_on_the_disk_slows_the_chunks() {
+        for (busy, reads) in [(Some(80_000), 1), (Some(70_000), READS_MAX), (None, READS_MAX)] {
+            let ((mut server, catalog, mut out), now) = (flooded(), Moment::default().plus(LOAD_PERIOD));
+            server.observe_load(now, busy);
+            server.serve(now, &catalog, false, None, &mut out);
+            assert_eq!(out.take().jobs.len(), reads, "{busy:?}");
+        }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! The automatic quota uses the size of the file system, not that of the claim. A size that the storage does not
 //! enforce is no risk, and applying it would restrict services that work today.
 
-use lockstep_types::quota::STATE_PER_MEMORY_BYTE;
-use lockstep_types::{Capacity, CodeLimits, FeatureLevel};
+use lockstep_types::quota::{MEMORY_PER_TABLE_BYTE, STATE_PER_MEMORY_BYTE};
+use lockstep_types::{Capacity, FeatureLevel};
 
 use super::Resources;
 use crate::execution::Summary;
@@ -34,20 +34,28 @@ pub struct ReplicaCapacity {
 
 impl ReplicaCapacity {
     /// The state gets a third of the volume. That leaves room for the next snapshot, and for the log and the runs
-    /// until then. If one block may write all of it, it also gets only a third of the memory.
-    pub(super) fn of(resources: &Resources, segment_bytes: u64, has_unbounded_writes: bool) -> Self {
+    /// until then.
+    pub(super) fn of(resources: &Resources, segment_bytes: u64, has_large_writes: bool) -> Self {
         let memory = resources.memory_bytes.unwrap_or(u64::MAX);
         let disk = if resources.disk_total_bytes == 0 { u64::MAX } else { resources.disk_total_bytes };
-        let third = |total: u64, fixed: u64| (total.saturating_sub(fixed) / 3).max(total / 16);
-        let by_memory = match has_unbounded_writes {
-            true => third(memory, CodeLimits::PROCESS_BYTES),
-            false => memory.saturating_mul(STATE_PER_MEMORY_BYTE),
+        let by_disk = (disk.saturating_sub(LOG_SEGMENTS * segment_bytes) / 3).max(disk / 16);
+        let state_bytes = by_disk.min(memory.saturating_mul(STATE_PER_MEMORY_BYTE));
+        let table_bytes = match memory / MEMORY_PER_TABLE_BYTE {
+            by_memory if has_large_writes => by_memory,
+            by_memory => by_memory.min(disk / 12).min(TABLE_BYTES_MAX),
         };
-        let state_bytes = third(disk, LOG_SEGMENTS * segment_bytes).min(by_memory);
         ReplicaCapacity {
             state_bytes: (state_bytes / MIB * MIB).clamp(MIB, STATE_BYTES_MAX),
-            table_bytes: ((memory / 8).min(disk / 12) / MIB * MIB).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
+            table_bytes: (table_bytes / MIB * MIB).max(TABLE_BYTES_MIN),
         }
+    }
+
+    /// Returns the size at which a state must stop until its service has feature level 6, once it is near that size.
+    /// Below that level, one request of a machine with large writes can hold the whole state in memory.
+    pub(super) fn ceiling_below_level_6(&self, state: &Summary) -> Option<u64> {
+        let memory = self.table_bytes.saturating_mul(MEMORY_PER_TABLE_BYTE);
+        (state.has_large_writes && state.level < FeatureLevel::DEADLINES && state.stats.state_bytes >= memory / 4)
+            .then_some(memory / 3)
     }
 
     pub(super) fn min(self, other: Self) -> Self {
@@ -128,9 +136,10 @@ mod tests {
     }
 
     #[test]
-    fn machine_with_unbounded_writes_stays_within_the_memory() {
-        let resources = Resources { memory_bytes: Some(512 * MIB), ..Resources::default() };
-        assert_eq!(ReplicaCapacity::of(&resources, MIB, true).state_bytes, 160 * MIB);
+    fn table_of_a_machine_with_large_writes_tells_its_memory() {
+        let resources = Resources { memory_bytes: Some(16 << 30), disk_total_bytes: 3 << 30, ..Resources::default() };
+        let expected = ReplicaCapacity { state_bytes: 1 << 30, table_bytes: 2 << 30 };
+        assert_eq!(ReplicaCapacity::of(&resources, 0, true), expected);
     }
 
     #[test]

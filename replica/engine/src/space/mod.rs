@@ -150,6 +150,8 @@ pub(crate) struct Plan {
     pub capacity: Option<Capacity>,
     /// Whether a voter waits for a snapshot.
     pub snapshot: bool,
+    /// Whether the state cannot grow much further without feature level 6.
+    pub needs_level_6: bool,
 }
 
 /// The space component.
@@ -204,7 +206,7 @@ impl Space {
         let Assessment { writable_bytes, level, is_tight, wants_snapshot, for_frames } =
             self.budget.assess(now, &resources, storage);
         let report = SpaceReport {
-            capacity: ReplicaCapacity::of(&resources, self.segment_bytes, state.has_unbounded_writes),
+            capacity: ReplicaCapacity::of(&resources, self.segment_bytes, state.has_large_writes),
             head: consensus.chain().head().height,
             writable_bytes,
             level,
@@ -317,12 +319,15 @@ impl Space {
             state.level >= FeatureLevel::QUOTAS || disk_low || smallest.is_near(state, pending_bytes)
         };
         let logged = self.logged(state);
+        // A member of an older release reports less, for which nobody should lose the way back to that release.
+        let ceiling = self.own.and_then(|(_, own)| own.capacity.ceiling_below_level_6(state));
         let capacity = self
             .smallest()
             .filter(is_needed)
+            .map(|it| ReplicaCapacity { state_bytes: it.state_bytes.min(ceiling.unwrap_or(u64::MAX)), ..it })
             .map(|smallest| smallest.to_log(logged, state.stats.state_bytes, self.knows_all(consensus), disk_low))
             .filter(|capacity| Some(*capacity) != logged && supports_quotas());
-        Plan { admission, capacity, snapshot }
+        Plan { admission, capacity, snapshot, needs_level_6: ceiling.is_some() }
     }
 
     /// Returns the decision of the quota that the leader enforces itself, or `None` if it need not enforce one.

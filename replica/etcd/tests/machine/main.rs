@@ -6,6 +6,7 @@ mod format_v7;
 mod history;
 mod leases;
 mod limits;
+mod memory;
 mod outline;
 
 use std::sync::Arc;

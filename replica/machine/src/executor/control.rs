@@ -35,7 +35,7 @@ impl From<Failure> for JobFailure {
 impl Run<'_> {
     pub(super) fn control(&mut self, control: &Control) -> Result<Bytes, Failure> {
         // A built-in machine sends no messages, but it can receive some.
-        if !self.runs_code && !matches!(control, Control::ForgetSender(_)) {
+        if !self.runs_code && !matches!(control, Control::ForgetSender(_) | Control::SetRetention(_)) {
             return Err(FailureCode::Unsupported.into());
         }
         if self.system.authority(&self.caller) < control.authority() {
@@ -52,6 +52,10 @@ impl Run<'_> {
             }
             Control::SetSalt(salt) => {
                 self.system.set_salt(*salt);
+                true
+            }
+            Control::SetRetention(periods) => {
+                self.system.set_periods(*periods);
                 true
             }
             Control::Pause(is_paused) => {

@@ -60,6 +60,8 @@ pub const STEPS_PER_LOG_BYTE: u64 = 128;
 /// The log between two snapshots of a large state, in percent of its size. More would lengthen a replay, and less would
 /// raise the disk writes.
 pub const INTERVAL_PERCENT: u64 = 70;
+/// The blocks between two snapshots of a state on the disk. Each block in the log takes about 100 bytes of memory.
+pub const INTERVAL_BLOCKS_MAX: u64 = 1 << 18;
 /// The maximum number of timers that fire in one block.
 pub const TIMERS_PER_BLOCK: usize = 1024;
 
@@ -395,6 +397,11 @@ impl Executor {
         let block_seed = Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]);
         let context = Context { height: header.height, log_time: header.log_time, block_seed, ..self.context() };
         self.store.begin();
+        let state_bytes = self.store.bytes() + self.system.counted_bytes();
+        self.system.begin_block(state_bytes);
+        let is_bounded = self.system.level() >= FeatureLevel::DEADLINES;
+        let mut transaction = Transaction::open(std::mem::take(&mut self.store));
+        transaction.block_memory = self.quota().block_memory(state_bytes).filter(|_| is_bounded);
         let mut run = Run {
             instances,
             machine: &*self.machine,
@@ -405,7 +412,7 @@ impl Executor {
             key_sources: callers.key_sources,
             is_importing: self.system.is_importing(),
             context,
-            transaction: Transaction::open(std::mem::take(&mut self.store)),
+            transaction,
             system: &mut self.system,
             tally: Tally::default(),
         };
@@ -430,7 +437,8 @@ impl Executor {
         // A restart repeats the steps, so they fill a longer interval as soon as they would the shortest.
         let stretch = if interval > self.origin.snapshot_bytes { interval / self.origin.snapshot_bytes } else { 1 };
         let work = steps / STEPS_PER_LOG_BYTE * stretch;
-        let sum = self.since_point.saturating_add((HEADER_BYTES_MAX + body) as u64 + work);
+        let least = if interval > self.origin.snapshot_bytes { interval / INTERVAL_BLOCKS_MAX } else { 0 };
+        let sum = self.since_point.saturating_add(least.max((HEADER_BYTES_MAX + body) as u64 + work));
         let requested = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
         let is_point = requested || sum >= interval;
         self.since_point = if is_point { 0 } else { sum };

@@ -76,9 +76,10 @@ impl<'a> Work<'a> {
         match self {
             Work::SetQuota(_) | Work::SetCapacity(_) => false,
             Work::Read(read, _) => read.uses_machine(),
-            Work::Control(control) => {
-                !matches!(**control, Control::Declare(_) | Control::SetSalt(_) | Control::TrustGateway(..))
-            }
+            Work::Control(control) => !matches!(
+                **control,
+                Control::Declare(_) | Control::SetSalt(_) | Control::TrustGateway(..) | Control::SetRetention(_)
+            ),
             _ => true,
         }
     }

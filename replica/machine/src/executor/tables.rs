@@ -1,6 +1,9 @@
 //! Reports how full the bounded tables beside the store are. Execution does not depend on it.
 
+use lockstep_types::retention::RetentionPeriods;
+
 use super::Executor;
+use crate::system::Reach;
 
 /// The use of the sessions, the idempotency keys and the timers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -14,13 +17,24 @@ pub struct Tables {
     pub oldest_key_due: Option<i64>,
     /// The number of timers.
     pub timers: u64,
+    /// How long keys and events should be kept.
+    pub periods: RetentionPeriods,
+    /// How far back the keys reach.
+    pub keys: Reach,
+    /// The same for the events, if they have a period.
+    pub events: Reach,
 }
 
 impl Executor {
     /// Returns the use of the tables.
     pub fn tables(&self) -> Tables {
-        let keys_percent = self.system.key_bytes() * 100 / self.system.key_bytes_max().max(1);
+        let room = self.system.room(self.store.bytes() + self.system.counted_bytes());
+        let keys_percent = self.system.key_bytes() * 100 / self.system.key_bytes_max(room).max(1);
+        let (keys, events) = self.system.reach(room);
         Tables {
+            periods: self.system.periods(),
+            keys,
+            events,
             sessions_percent: self.sessions.percent_used(self.quota().table_bytes()),
             keys_percent,
             oldest_key_due: if keys_percent >= 50 { self.system.oldest_key_due() } else { None },

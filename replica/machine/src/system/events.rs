@@ -29,16 +29,23 @@ impl System {
         self.store.put(&key(EVENTS, &[&self.registers.last_event.to_be_bytes()]), &value);
     }
 
-    /// Drops the oldest events until the history fits its limit.
+    /// Ends a block: drops the oldest events until the history fits its limits, and notes the time of the new ones.
     pub fn compact_events(&mut self) {
-        while self.totals.event_bytes > self.retention.event_bytes
-            && let Some((sequence, value)) = self.first::<EVENTS>()
+        while self.totals.event_bytes > self.retention.event_bytes.max(self.block.floor.events)
+            && let Some((sequence, bytes)) = self.oldest_event().filter(|(sequence, _)| !self.keeps_event(*sequence))
         {
-            let (oldest, bytes) = (key(EVENTS, &[&sequence]), event_bytes(&value));
             self.totals.events -= 1;
             self.totals.event_bytes -= bytes;
-            self.store.delete(&oldest);
+            self.store.delete(&key(EVENTS, &[&sequence.to_be_bytes()]));
+            self.on_event_dropped(sequence);
         }
+        self.mark_events();
+    }
+
+    /// Returns the number and the size of the oldest event.
+    fn oldest_event(&self) -> Option<(u64, u64)> {
+        let (sequence, value) = self.first::<EVENTS>()?;
+        Some((split_number(&sequence)?.0, event_bytes(&value)))
     }
 
     /// Returns the lowest number after which the history is complete.

@@ -14,6 +14,7 @@ use lockstep_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use lockstep_types::source::Source;
 use lockstep_types::{DecodeError, Digest, Failure, FailureCode, FeatureLevel, Outcome, planted};
 
+use super::retention::Room;
 use super::{System, key, split_number};
 use crate::executor::REPLY_BYTES_MAX;
 
@@ -59,7 +60,7 @@ impl System {
 
     /// Returns whether there is space for a new key, after dropping old ones.
     pub fn make_space_for_key(&mut self) -> bool {
-        while self.totals.key_bytes >= self.key_bytes_max() {
+        while self.totals.key_bytes >= self.key_bytes_max(self.block.room).max(self.block.floor.keys) {
             if !self.forget_oldest_key(self.retention.key_age_min) {
                 return false;
             }
@@ -70,7 +71,8 @@ impl System {
     /// Returns whether a source may add a key to the full table. The first half of the reserve also serves the modest
     /// connections of a greedy client, because all programs behind one address are one client.
     pub fn has_reserve_for(&self, Source { client, connection }: Source) -> bool {
-        let (max, held) = (self.key_bytes_max(), |holder| self.key_holdings.get(&holder).copied().unwrap_or(0));
+        let (max, held) =
+            (self.key_bytes_max(self.block.room), |holder| self.key_holdings.get(&holder).copied().unwrap_or(0));
         let reserve = max / RESERVE_DIVISOR;
         let left = max.saturating_add(reserve).saturating_sub(self.totals.key_bytes);
         held((client, None)) < left || held((client, Some(connection))) < left.saturating_sub(reserve / 2)
@@ -89,9 +91,11 @@ impl System {
         }
     }
 
-    pub fn key_bytes_max(&self) -> u64 {
+    /// Returns the size at which the table is full.
+    pub fn key_bytes_max(&self, room: Room) -> u64 {
         let factor = if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
-        self.retention.key_bytes.saturating_mul(factor).min(self.registers.quota.table_bytes())
+        let shared = if room.keys > self.retention.key_bytes { room.keys } else { 0 };
+        self.retention.key_bytes.saturating_mul(factor).min(self.registers.quota.table_bytes()).max(shared)
     }
 
     fn keys_may_grow(&self) -> bool {
@@ -107,8 +111,12 @@ impl System {
 
     /// Returns the microseconds until the oldest key reaches the minimum age, or since then if negative.
     pub fn oldest_key_due(&self) -> Option<i64> {
-        let (since, _) = split_number(&self.first::<BY_AGE>()?.1)?;
-        since.saturating_add(self.retention.key_age_min).checked_signed_diff(self.registers.clock)
+        self.retention.key_age_min.checked_signed_diff(self.oldest_key_age()?)
+    }
+
+    pub(super) fn oldest_key_age(&self) -> Option<u64> {
+        let (_, oldest) = (self.totals.keys > 0).then(|| self.first::<BY_AGE>())??;
+        Some(self.registers.clock.saturating_sub(split_number(&oldest)?.0))
     }
 
     /// Stores the outcome of a new key.
@@ -127,12 +135,11 @@ impl System {
         self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes(), &holding]), &age);
     }
 
-    /// Removes a bounded number of keys that have reached the maximum age, or the minimum age if the table has grown.
+    /// Removes a bounded number of keys that have outlasted their period, or the minimum age if the table has grown.
     pub fn expire_keys(&mut self) {
         for _ in 0..EXPIRED_PER_TICK {
-            let has_grown = self.keys_may_grow() && self.totals.key_bytes > self.retention.key_bytes;
-            if !self.forget_oldest_key(if has_grown { self.retention.key_age_min } else { self.retention.key_age_max })
-            {
+            let has_grown = self.keys_may_grow() && self.totals.key_bytes > self.block.room.keys;
+            if !self.forget_oldest_key(if has_grown { self.retention.key_age_min } else { self.key_period() }) {
                 return;
             }
         }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, Deployment, Digest, FeatureLevel, ImportProgress};
 
-use super::{System, code, deliveries, events, idempotency, inbox, jobs, outbox, retries, schedules, timers};
+use super::{
+    System, code, deliveries, events, idempotency, inbox, jobs, outbox, retention, retries, schedules, timers,
+};
 use crate::export::RECORD_BYTES_MAX;
 use crate::index;
 use crate::snapshot::CHUNK_BYTES_MAX;
@@ -45,6 +47,8 @@ pub(crate) fn is_exported(key: &[u8]) -> bool {
         deliveries::TURNS,
         index::CATALOG,
         index::ENTRIES,
+        retention::MARKS,
+        retention::SETTINGS,
         schedules::BY_NAME,
         schedules::BY_TIME,
     ];

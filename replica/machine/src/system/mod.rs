@@ -34,6 +34,8 @@
 //! | `outbox` | `s`, destination, 0, id | The ticket or the kept answer, unless the message waits |
 //! | `owners` | `w`, session | Digest of the caller |
 //! | `owners` | `S`, session | Its source |
+//! | `retention` | `E`, event number | The service clock at a time when the event existed |
+//! | `retention` | `R` | The periods of keys and events, and the last entry of `E` |
 //! | `retries` | `v`, code version, doublings, deadline, name | Empty |
 //! | `schedules` | `N`, name | Time of the next run, cron expression and zone |
 //! | `schedules` | `W`, time, name | Empty |
@@ -58,6 +60,7 @@ mod jobs;
 mod outbox;
 mod owners;
 mod registers;
+mod retention;
 mod retries;
 mod schedules;
 mod sums;
@@ -84,6 +87,7 @@ pub(crate) use jobs::{Job, Progress};
 use outbox::Outbox;
 pub(crate) use outbox::{Record, message_bytes};
 pub(crate) use registers::Registers;
+pub use retention::{Reach, Retention};
 pub use retries::{RETRY_DOUBLINGS_MAX, RETRY_INTERVAL, TIMER_RETRY_MS};
 pub use timers::{TICK_MAX, TIMERS_MAX};
 
@@ -94,32 +98,15 @@ use crate::openings::Openings;
 use crate::store::{FrozenStore, Key, Store, Stored};
 use crate::transaction::{CANNOT_SCHEDULE, Effects, misuse};
 
-/// How long events and idempotency keys are kept. All replicas must use the same values, in every release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
-    /// The size of the event history. The oldest events are dropped beyond it.
-    pub event_bytes: u64,
-    /// The size of the remembered idempotency keys and their replies.
-    pub key_bytes: u64,
-    /// The microseconds for which a key is always remembered. Only such keys may [exceed](KEY_GROWTH_MAX) `key_bytes`.
-    pub key_age_min: u64,
-    /// The microseconds after which a key is forgotten even if there is space.
-    pub key_age_max: u64,
-}
-
-impl Default for Retention {
-    fn default() -> Self {
-        const MINUTE: u64 = 60_000_000;
-        Retention { event_bytes: 16 << 20, key_bytes: 64 << 20, key_age_min: 2 * MINUTE, key_age_max: 24 * 60 * MINUTE }
-    }
-}
-
 /// The system state.
 #[derive(Clone, Debug)]
 pub(crate) struct System {
     pub registers: Registers,
     pub store: Store,
     retention: Retention,
+    /// A copy of the entry that holds the periods.
+    settings: retention::Settings,
+    block: retention::BlockLimits,
     totals: Totals,
     /// A copy of the entry that holds the progress of the import.
     import: Option<ImportProgress>,
@@ -159,6 +146,8 @@ impl System {
             registers,
             store: Store::default(),
             retention,
+            settings: retention::Settings::default(),
+            block: retention::BlockLimits::default(),
             totals: Totals::default(),
             import: None,
             outbox: Outbox::default(),
@@ -273,6 +262,12 @@ impl System {
             }
             Some((&schedules::BY_TIME, rest)) if self.level() >= FeatureLevel::DEADLINES => {
                 schedules::check_time(rest)?
+            }
+            Some((&retention::SETTINGS, [])) if self.level() >= FeatureLevel::DEADLINES => {
+                self.restore_settings(value)?
+            }
+            Some((&retention::MARKS, event)) if self.level() >= FeatureLevel::DEADLINES => {
+                retention::check_mark(event, value)?
             }
             Some((&owners::OWNERS, session)) => self.restore_owner(session, value)?,
             Some((table, _)) if *table == outbox::SETTINGS || outbox::EXPORTED.contains(table) => {

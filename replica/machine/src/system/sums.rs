@@ -5,12 +5,19 @@ use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::outbox::Stream;
 
 use super::outbox::Outbox;
-use super::{System, Totals, code, deliveries, import, outbox};
+use super::{System, Totals, code, deliveries, import, outbox, retention};
 use crate::index;
 
 /// The entries of which the system has a decoded copy.
-const COPIED: [u8; 6] =
-    [import::IMPORT, outbox::SETTINGS, outbox::COUNTERS, deliveries::UNTRACKED, index::CATALOG, code::DESCRIPTION];
+const COPIED: [u8; 7] = [
+    import::IMPORT,
+    outbox::SETTINGS,
+    outbox::COUNTERS,
+    deliveries::UNTRACKED,
+    index::CATALOG,
+    code::DESCRIPTION,
+    retention::SETTINGS,
+];
 
 impl Totals {
     fn fields(&mut self) -> [&mut u64; 13] {
@@ -57,6 +64,8 @@ impl System {
             registers: _,
             store: _,
             retention: _,
+            settings: _,
+            block: _,
             import: _,
             catalog: _,
             openings: _,

@@ -141,9 +141,19 @@ fn v8_gateways_yield_the_frozen_state() {
 }
 
 #[test]
+fn v8_retention_yields_the_frozen_state() {
+    let frozen = Fixtures::of("v8", "retention");
+    check_state(&frozen, crate::retention::with_marks().executor());
+    let controls = vec![Control::SetRetention(lockstep_types::retention::RetentionPeriods::new(120, 0))];
+    check_list(&frozen, "controls", controls, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    frozen.finish();
+}
+
+#[test]
 fn damaged_snapshots_are_rejected_or_canonical() {
     check_damage(&schedules::scheduled());
     check_damage(&indexes::seats());
+    check_damage(&crate::retention::with_marks());
     check_damage(&sources());
     check_damage(&deliveries());
 }

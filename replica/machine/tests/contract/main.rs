@@ -20,6 +20,7 @@ mod quota;
 mod renumbering;
 mod repairs;
 mod replays;
+mod retention;
 mod schedules;
 mod script;
 mod shares;

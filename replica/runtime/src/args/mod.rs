@@ -234,6 +234,10 @@ pub struct Args {
     #[arg(long, hide = true, value_name = "DIR")]
     pub shared_code_dir: Option<PathBuf>,
 
+    /// For tests: read even a small state from the volume, with this much memory for recent writes and for the cache
+    #[arg(long, hide = true, value_name = "BYTES")]
+    pub spill_bytes: Option<u32>,
+
     /// Exit when this process is not the replica's parent any more
     #[arg(long, hide = true, value_name = "PID")]
     pub parent_pid: Option<i32>,
@@ -312,6 +316,7 @@ impl Default for Args {
             etcd_max_txn_ops: etcd::TXN_OPERATIONS,
             etcd_token_ttl: Duration::from_secs(300),
             shared_code_dir: None,
+            spill_bytes: None,
             parent_pid: None,
             #[cfg(feature = "faulty")]
             faulty: None,

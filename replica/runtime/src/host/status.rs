@@ -200,6 +200,10 @@ fn usage(status: &engine::Status) -> Usage {
     usage.quota_automatic = status.usage.quota_automatic;
     usage.capacity_bytes = status.usage.capacity_bytes;
     usage.on_disk = Some(status.spill.has_spilled);
+    let (tables, retention) = (&status.symptoms.tables, usage.retention.insert(Default::default()));
+    retention.periods = tables.periods;
+    retention.oldest_key_seconds = tables.keys.age.map(|age| age / 1_000_000);
+    retention.oldest_event_seconds = tables.events.age.map(|age| age / 1_000_000);
     usage.disk_low = status.usage.disk_low;
     usage.memory_bytes = status.usage.resources.and_then(|it| it.memory_bytes).or_else(lockstep_wasm::memory_limit);
     if let Some(resources) = status.usage.resources.filter(|resources| resources.disk_total_bytes > 0) {

@@ -50,6 +50,7 @@ pub(super) fn current(process: &Process, load: &ClientLoad) -> Vec<Warning> {
     if let Some((status, running)) = process.last_status().zip(process.running()) {
         let (symptoms, snapshot_bytes) = (&status.symptoms, status.machine.snapshot_bytes);
         found.extend([progress(symptoms), sessions(symptoms), keys(&symptoms.tables), clock(&status.clock)]);
+        found.push(retention(&symptoms.tables));
         let (what, limit) = match running.shared.machine {
             MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
             _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::DEADLINES => {
@@ -109,6 +110,14 @@ fn keys(tables: &Tables) -> Option<Warning> {
     };
     (percent >= KEYS_NEAR_PERCENT && due > -KEYS_MARGIN)
         .then(|| Warning::new(WarningKind::IdempotencyKeys, is_reached, message))
+}
+
+fn retention(&Tables { periods, keys, events, .. }: &Tables) -> Option<Warning> {
+    let tables = [("idempotency keys", keys, periods.key_seconds), ("events", events, periods.event_seconds)];
+    let (what, reach, period) = tables.into_iter().filter(|it| it.1.is_cut_short).max_by_key(|it| it.2.is_some())?;
+    let wanted = period.map_or("the usual 24 hours".to_owned(), |seconds| format!("{seconds} s"));
+    let message = format!("there is space to keep {what} for only {} s, instead of {wanted}", reach.age? / 1_000_000);
+    Some(Warning::new(WarningKind::Retention, period.is_some(), message))
 }
 
 fn clock(&ClockStatus { offset_ms, is_disputed, log_ahead_ms }: &ClockStatus) -> Option<Warning> {

@@ -19,6 +19,7 @@ use crate::samples::{CONCURRENCY_LEVELS, Target};
 pub(super) const VALUE_BYTES: usize = 1024;
 const RESTART_SECONDS_MAX: f64 = 5.0;
 const RESTART_GROWTH_MAX: f64 = 2.0;
+const DELAY_SECONDS_MAX: f64 = 1.0;
 
 /// A directory of cgroups, and a script that starts a program in one of them.
 pub(super) struct Cgroups {
@@ -93,7 +94,7 @@ pub(super) fn measure(
     eprintln!("{limited:?}");
     if contender == Contender::Lockstep {
         let restart = recovery::restart(rig, &mut service.system, "under a memory limit")?.elapsed;
-        limited.recovery = Some((restart, recovery::catch_up(rig, service, time / 5)?));
+        limited.recovery = Some((restart, recovery::catch_up(rig, service, (overwrites / 2.0) as u32 + 1, time / 5)?));
     }
     Ok(limited)
 }
@@ -108,7 +109,7 @@ impl Limited {
 pub(super) fn goals(all: &[Limited], mut goal: impl FnMut(String, Target, f64)) {
     let mut first_restart = None;
     for own in all {
-        let Some((restart, _)) = own.recovery else { continue };
+        let Some((restart, CatchUp { during, disk_stall, .. })) = own.recovery else { continue };
         let (with, restart) = (format!("with {} MiB under the limit", own.mebibytes()), restart.as_secs_f64());
         goal(format!("seconds of a restart {with}"), Target::AtMost(RESTART_SECONDS_MAX), restart);
         if let Some(first) = first_restart {
@@ -118,6 +119,9 @@ pub(super) fn goals(all: &[Limited], mut goal: impl FnMut(String, Target, f64)) 
                 restart / first,
             );
         }
+        let delay = during.max_millis / 1e3 - disk_stall.as_secs_f64();
+        let name = format!("seconds of the slowest write in a replacement {with}, above the disk's longest stall");
+        goal(name, Target::AtMost(DELAY_SECONDS_MAX), delay);
         first_restart = first_restart.or(Some(restart));
         if let Some(etcd) = all.iter().find(|it| it.contender == Contender::Etcd && it.bytes == own.bytes) {
             goal(format!("reads {with}, against etcd"), Target::AtLeast(1.0), own.reads / etcd.reads);

@@ -2,7 +2,9 @@
 
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use super::service::Service;
@@ -21,6 +23,8 @@ const BASELINE_PERIODS: usize = 5;
 /// The size of each synced write that measures the disk, and the largest number of them.
 const DISK_WRITE_BYTES: usize = 4 << 20;
 const DISK_WRITES_MAX: u64 = 256;
+/// The pause between two writes that look for a stall of the disk.
+const PROBE_PAUSE: Duration = Duration::from_millis(20);
 
 /// The cost of one restart.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +44,8 @@ pub(super) struct CatchUp {
     pub(super) disk_rate: f64,
     pub(super) before: Period,
     pub(super) during: Period,
+    /// The slowest of the small synced writes that another file received meanwhile.
+    pub(super) disk_stall: Duration,
 }
 
 /// Kills a follower of an idle service, and measures it from its start until it is ready.
@@ -55,16 +61,21 @@ pub(super) fn restart(rig: &Rig<'_>, system: &mut System, when: &'static str) ->
     Ok(restart)
 }
 
-/// Replaces a follower with an empty replica under a steady load, which first runs alone for several periods of
-/// length `baseline`.
-pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration) -> Result<CatchUp, BenchError> {
+/// Replaces a follower with an empty replica under a load of `rate` puts per second, which first runs alone for several
+/// periods of length `baseline`.
+pub(super) fn catch_up(
+    rig: &Rig<'_>,
+    service: &mut Service,
+    rate: u32,
+    baseline: Duration,
+) -> Result<CatchUp, BenchError> {
     let (system, shape, runtime) = (&mut *service.system, service.shape, &rig.runtime);
     // After two snapshots the log is compacted and short, so the new replica fetches the state and replays little.
     for _ in 0..2 {
         system.snapshot(runtime, &mut |system| system.check(rig.interrupted))?;
     }
     rig.await_idle(system)?;
-    let (values, keys, rate) = (shape.values(), shape.keys, Some(STEADY_RATE));
+    let (values, keys, rate) = (shape.values(), shape.keys, Some(rate));
     let follower = follower(rig, system)?;
     let plan = writers::Plan { values, keys, is_fresh: false, writers: STEADY_WRITERS, rate };
     let mut writers = Writers::start(system, plan)?;
@@ -80,8 +91,9 @@ pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration)
     let replacement = system.wipe(follower, runtime, &mut tick)?;
     writers.take();
     let began = Instant::now();
-    system.catch_up(&replacement, runtime, &mut tick)?;
-    let elapsed = began.elapsed();
+    let (caught_up, disk_stall) =
+        watch_disk(rig.folder, || system.catch_up(&replacement, runtime, &mut tick).map(|()| began.elapsed()));
+    let (elapsed, disk_stall) = (caught_up?, disk_stall.map_err(io)?);
     // Writes that are stalled at the end belong to the catch-up.
     writers.stop()?;
     let during = writers.take();
@@ -89,9 +101,28 @@ pub(super) fn catch_up(rig: &Rig<'_>, service: &mut Service, baseline: Duration)
     // The disk is measured last, because writing and deleting the file delays the replicas' syncs.
     rig.await_idle(system)?;
     let disk_rate = synced_write_rate(rig.folder, shape.bytes()).map_err(io)?;
-    let catch_up = CatchUp { bytes: shape.bytes(), elapsed, disk_rate, before, during };
+    let catch_up = CatchUp { bytes: shape.bytes(), elapsed, disk_rate, before, during, disk_stall };
     eprintln!("{catch_up:?}");
     Ok(catch_up)
+}
+
+/// Runs `work` while a thread overwrites and syncs one block of a file again and again. Also returns its longest wait.
+fn watch_disk<T>(folder: &Path, work: impl FnOnce() -> T) -> (T, std::io::Result<Duration>) {
+    let (running, ended) = mpsc::channel::<()>();
+    let probe = move || {
+        let (file, mut longest) = (tempfile::tempfile_in(folder)?, Duration::ZERO);
+        while ended.recv_timeout(PROBE_PAUSE) == Err(RecvTimeoutError::Timeout) {
+            let began = Instant::now();
+            file.write_all_at(&[1; 4096], 0).and_then(|()| file.sync_data())?;
+            longest = longest.max(began.elapsed());
+        }
+        Ok(longest)
+    };
+    std::thread::scope(|scope| {
+        let (probe, result) = (scope.spawn(probe), work());
+        drop(running);
+        (result, probe.join().expect("the probe does not panic"))
+    })
 }
 
 /// Returns the period with the lowest p99 among those that had writes.

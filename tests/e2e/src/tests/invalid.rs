@@ -41,6 +41,7 @@ pub async fn run(scope: &Scope) -> Result {
             manifest("kv", 4, "  consensus: {preferredLeaderZone: a}").replace("Crash", "Byzantine"),
             rules::LEADER_ZONE_CRASH_ONLY.1,
         ),
+        ("a retention in days", manifest("kv", 3, "  retention: {events: 7d}"), rules::EVENT_RETENTION.1),
         ("no connections", manifest("kv", 3, "  clientLimits: {connections: 0}"), rules::CLIENT_CONNECTIONS.1),
         ("too little client memory", manifest("kv", 3, "  clientLimits: {memory: 1Mi}"), rules::CLIENT_MEMORY.1),
         ("an invalid compaction", etcd("compaction: 1d"), rules::ETCD_COMPACTION.1),

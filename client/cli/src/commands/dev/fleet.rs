@@ -251,6 +251,12 @@ impl Fleet {
         Ok(self.client(Routes::default())?.machine().outbox().with_admin_token(token.trim()))
     }
 
+    /// Creates the admin's client for the state.
+    pub fn state(&self) -> Result<lockstep_client::state::State, CliError> {
+        let token = fs::read_to_string(&self.token).map_err(CliError::failed)?;
+        Ok(self.client(Routes::default())?.machine().state().with_admin_token(&token))
+    }
+
     pub fn log(&self, index: usize) -> &Path {
         &self.replicas[index].log
     }

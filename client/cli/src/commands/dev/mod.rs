@@ -13,7 +13,7 @@
 //! | [`code`] | uploads and upgrades a user's state machine |
 //! | [`delivery`] | declares its destinations, and delivers its messages |
 //! | [`etcd`] | applies `spec.etcd`, and suggests etcdctl commands |
-//! | [`quota`] | applies `spec.quota` |
+//! | [`quota`] | applies `spec.quota` and `spec.retention` |
 //! | [`restore`] | waits for a restore |
 //! | [`guest_log`] | prints that state machine's log |
 //! | [`faults`] | decides which replicas must be replaced |
@@ -43,7 +43,6 @@ mod twin;
 mod web;
 mod web_port;
 
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -141,7 +140,7 @@ pub async fn run(mut args: DevArgs) -> Result<(), CliError> {
         let sizes = if fault_model(&service) == FaultModel::Byzantine { "4, 7 or 10" } else { "1, 3, 5 or 7" };
         return Err(CliError::Usage(format!("spec.replicas is 0, so the service is stopped; set it to {sizes}")));
     }
-    let quota = service.spec.quota_bytes().map_err(CliError::Usage)?;
+    let quota = quota::Settings::of(&service.spec).map_err(CliError::Usage)?;
     let ports = Ports::new(args.port_base, replicas).map_err(CliError::Usage)?;
     let ports = if code.is_some() { ports.with_web().map_err(CliError::Usage)? } else { ports };
     let dir = args.data_dir.clone().unwrap_or_else(|| Path::new(SERVICES_DIR).join(&name));
@@ -260,7 +259,7 @@ async fn bootstrap(
 async fn serve(
     args: &DevArgs,
     genesis: &Genesis,
-    quota: Option<NonZeroU64>,
+    quota: quota::Settings,
     (console, name): (Console, String),
     fleet: &mut Fleet,
     started: Instant,
@@ -290,7 +289,7 @@ async fn serve(
 async fn serve_code(
     args: &DevArgs,
     genesis: &Genesis,
-    quota: Option<NonZeroU64>,
+    quota: quota::Settings,
     (mut code, destinations, web_port): (CodeSource, &[Destination], WebPort),
     (console, name): (Console, String),
     fleet: &mut Fleet,

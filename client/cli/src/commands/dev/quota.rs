@@ -1,9 +1,10 @@
-//! Applies `spec.quota` at the start, as the operator would.
+//! Applies `spec.quota` and `spec.retention` at the start, as the operator would.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use lockstep_client::{AdminClient, SignedAdmin};
+use lockstep_api::resource::Spec;
+use lockstep_client::{AdminClient, RetentionPeriods, SignedAdmin};
 use tokio::time::{Instant, sleep};
 
 use super::console::print_line;
@@ -14,22 +15,48 @@ use crate::CliError;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Sets the quota through the replica `leader`. Without `bytes`, the service returns to the automatic quota.
-pub async fn apply(fleet: &mut Fleet, leader: usize, bytes: Option<NonZeroU64>) -> Result<(), StopReason> {
-    let (admin, deadline) = (fleet.replicas[leader].admin.clone().with_timeout(TIMEOUT), Instant::now() + TIMEOUT);
-    let signed = fleet.signed_admin()?;
-    let attempts = async {
-        loop {
-            match reconcile(&admin, signed.as_ref(), bytes).await {
-                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
-                result => return result,
-            }
-        }
-    };
-    if let Err(error) = fleet.supervise_until(attempts).await? {
+/// The values of both fields.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    quota: Option<NonZeroU64>,
+    retention: RetentionPeriods,
+}
+
+impl Settings {
+    pub fn of(spec: &Spec) -> Result<Self, String> {
+        let (keys, events) = spec.retention_seconds()?;
+        Ok(Settings { quota: spec.quota_bytes()?, retention: RetentionPeriods::new(keys, events) })
+    }
+}
+
+/// Applies the settings through the replica `leader`. Without a field, the service returns to its default.
+pub async fn apply(fleet: &mut Fleet, leader: usize, settings: Settings) -> Result<(), StopReason> {
+    let admin = fleet.replicas[leader].admin.clone().with_timeout(TIMEOUT);
+    let (signed, state) = (fleet.signed_admin()?, fleet.state()?);
+    if let Err(error) = fleet.supervise_until(retry(|| reconcile(&admin, signed.as_ref(), settings.quota))).await? {
         print_line!("spec.quota was not applied: {error}; try again with `lockstep quota set`");
     }
+    let set_retention = || async {
+        let usage = admin.status_report().await.map_err(CliError::failed)?.usage;
+        if usage.and_then(|usage| usage.retention).unwrap_or_default().periods != settings.retention {
+            state.set_retention(settings.retention).await?;
+        }
+        Ok(())
+    };
+    if let Err(error) = fleet.supervise_until(retry(set_retention)).await? {
+        print_line!("spec.retention was not applied: {error}");
+    }
     Ok(())
+}
+
+async fn retry<F: Future<Output = Result<(), CliError>>>(attempt: impl Fn() -> F) -> Result<(), CliError> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            result => return result,
+        }
+    }
 }
 
 async fn reconcile(

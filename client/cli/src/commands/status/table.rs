@@ -39,6 +39,9 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
             text += &format!("  epoch {}{settled}", newest.configuration.epoch().get());
         }
         text.extend(quota::newest_usage(rows).map(|usage| format!("\n{}", quota::describe(&usage))));
+        text.extend(
+            quota::newest_usage(rows).and_then(|it| quota::describe_retention(&it)).map(|it| format!("\n{it}")),
+        );
         text.extend(restore_status::unfinished(rows).map(|it| format!("\n{}", restore_status::describe(it))));
         text.extend(tls::summary(rows).map(|summary| format!("\n{summary}")));
         text += "\n\n";

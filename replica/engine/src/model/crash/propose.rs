@@ -122,7 +122,8 @@ impl Crash {
             level = level.max(FeatureLevel::QUOTAS);
         }
         // The wish for level 6 may hide one for level 5, which members of the previous release can have.
-        let wanted = [state.wanted_level, state.wanted_level.min(FeatureLevel::CLOCKS)];
+        let highest = if plan.needs_level_6 { FeatureLevel::DEADLINES } else { state.wanted_level };
+        let wanted = [highest, state.wanted_level.min(FeatureLevel::CLOCKS)];
         wanted.into_iter().find(|wanted| allows(*wanted)).map_or(level, |wanted| level.max(wanted))
     }
 

@@ -59,6 +59,8 @@ pub(super) struct MachineModel {
     timers: BTreeMap<Alarm, Timer>,
     /// The remembered idempotency keys, oldest first.
     keys: VecDeque<Key>,
+    /// The size that old keys may have in the current block.
+    key_room: u64,
     /// The height at which each idempotency key was last executed.
     key_heights: BTreeMap<Bytes, Height>,
     /// The last sequence number of each session that was executed or cancelled.
@@ -145,6 +147,7 @@ impl MachineModel {
             sequence: 0,
             timers: BTreeMap::new(),
             keys: VecDeque::new(),
+            key_room: 0,
             key_heights: BTreeMap::new(),
             sessions: BTreeMap::new(),
             key_values: Model::default(),
@@ -169,6 +172,8 @@ impl MachineModel {
                 self.level = self.level.max(level);
             }
         }
+        let spare = if self.level >= FeatureLevel::DEADLINES { self.quota.spare_bytes(self.bytes()) } else { 0 };
+        self.key_room = self.plan.retention().key_bytes.max(spare / 2);
         for encoded in commands {
             let (name, role, command) = caller::split(&encoded);
             self.caller = Caller::new(name, role);
@@ -373,10 +378,7 @@ impl MachineModel {
     fn tick(&mut self, elapsed: Micros) {
         let interval = self.clock / RETRY_INTERVAL;
         self.clock += if self.timers.is_empty() { elapsed } else { elapsed.min(TICK_MAX) };
-        while self.keys_may_grow()
-            && self.key_bytes() > self.plan.retention().key_bytes
-            && self.forget_key(self.plan.key_age.0)
-        {}
+        while self.keys_may_grow() && self.key_bytes() > self.key_room && self.forget_key(self.plan.key_age.0) {}
         while self.forget_key(self.plan.key_age.1) {}
         let (clock, version) = (self.clock, self.state.status.deployment.version);
         let is_outdated = |timer: &Timer| timer.retry.is_some_and(|(failed, _)| failed != version);
@@ -426,6 +428,7 @@ impl MachineModel {
             return self.check_budget().map_or_else(|failure| Outcome::Failed { failure }, |()| outcome);
         }
         let limit = self.plan.retention().key_bytes * if self.keys_may_grow() { KEY_GROWTH_MAX } else { 1 };
+        let limit = limit.max(self.key_room);
         while self.key_bytes() >= limit && self.forget_key(self.plan.key_age.0) {}
         if self.key_bytes() >= limit {
             return self.refuse(Kind::KeyTableFull, FailureCode::Busy).into();

@@ -1,0 +1,179 @@
+//! Decides how much of the idempotency keys and of the events is kept.
+//!
+//! Each table has a fixed size that it may always use. From feature level 6 on, the keys may instead take half of what
+//! the state leaves of its quota, and the events a quarter. They do not count against the quota, so they never cause a
+//! refusal. They make way as the state grows.
+//!
+//! Events have no time. While they have a period, the system records *marks*, each of which says that the events up to
+//! a number existed at a time of the service clock.
+
+use std::num::NonZeroU32;
+
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::retention::RetentionPeriods;
+use lockstep_types::{DecodeError, FeatureLevel};
+
+use super::{System, key, split_number};
+
+pub(super) const MARKS: u8 = b'E';
+pub(super) const SETTINGS: u8 = b'R';
+
+/// The marks in one period. An event can outlast its period by the time between two of them.
+const MARKS_PER_PERIOD: u64 = 64;
+/// The most by which one block shrinks a table. Its deletes are in memory until it ends, and a table can be gigabytes
+/// above a new limit.
+const SHRINK_BYTES_MAX: u64 = 1 << 20;
+
+/// The fixed limits on events and idempotency keys. All replicas must use the same values, in every release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// The size of the event history. The oldest events are dropped beyond it.
+    pub event_bytes: u64,
+    /// The size of the remembered idempotency keys and their replies.
+    pub key_bytes: u64,
+    /// The microseconds for which a key is always remembered. Such keys may [exceed](crate::KEY_GROWTH_MAX) `key_bytes`.
+    pub key_age_min: u64,
+    /// The microseconds after which a key is forgotten even if there is space, unless the service has another period.
+    pub key_age_max: u64,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        const MINUTE: u64 = 60_000_000;
+        Retention { event_bytes: 16 << 20, key_bytes: 64 << 20, key_age_min: 2 * MINUTE, key_age_max: 24 * 60 * MINUTE }
+    }
+}
+
+/// The content of the entry [`SETTINGS`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Settings {
+    pub periods: RetentionPeriods,
+    /// The event number and the time of the last mark.
+    last_mark: (u64, u64),
+}
+
+/// The sizes that the tables may have beside a state.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Room {
+    /// The size of the keys that are older than their minimum age.
+    pub keys: u64,
+    pub events: u64,
+}
+
+/// The limits of the current block. They follow from the state before it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BlockLimits {
+    pub room: Room,
+    /// The sizes to which the tables shrink at most.
+    pub floor: Room,
+}
+
+/// How far back one of the tables reaches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// The age of the oldest entry in microseconds, if it is known.
+    pub age: Option<u64>,
+    /// Whether the lack of space makes that clearly less than the period.
+    pub is_cut_short: bool,
+}
+
+impl Reach {
+    fn of(age: Option<u64>, period: u64, bytes: u64, room: u64) -> Self {
+        Reach { age, is_cut_short: bytes >= room / 16 * 15 && age.is_some_and(|age| age < period / 16 * 15) }
+    }
+}
+
+fn micros(seconds: NonZeroU32) -> u64 {
+    u64::from(seconds.get()) * 1_000_000
+}
+
+impl System {
+    pub fn periods(&self) -> RetentionPeriods {
+        self.settings.periods
+    }
+
+    pub fn set_periods(&mut self, periods: RetentionPeriods) {
+        self.store_settings(Settings { periods, ..self.settings });
+    }
+
+    fn store_settings(&mut self, settings: Settings) {
+        let Settings { periods, last_mark: (event, time) } = settings;
+        self.store.put(&[SETTINGS], &Writer::encode(|out| periods.write(out).u64(event).u64(time)));
+        self.settings = settings;
+    }
+
+    pub(super) fn restore_settings(&mut self, value: &[u8]) -> Result<(), &'static str> {
+        let read = |it: &mut Reader<&[u8]>| {
+            let (periods, last_mark) = (RetentionPeriods::read(it)?, (it.u64("event")?, it.u64("time")?));
+            Ok::<_, DecodeError>(Settings { periods, last_mark })
+        };
+        self.settings = Reader::decode(value, read).map_err(|_| "malformed retention")?;
+        Ok(())
+    }
+
+    /// Returns the room beside a state of this size.
+    pub fn room(&self, state_bytes: u64) -> Room {
+        let is_shared = self.level() >= FeatureLevel::DEADLINES;
+        let spare = if is_shared { self.registers.quota.spare_bytes(state_bytes) } else { 0 };
+        Room { keys: self.retention.key_bytes.max(spare / 2), events: self.retention.event_bytes.max(spare / 4) }
+    }
+
+    pub fn begin_block(&mut self, state_bytes: u64) {
+        let is_bounded = self.level() >= FeatureLevel::DEADLINES;
+        let floor = |bytes: u64| if is_bounded { bytes.saturating_sub(SHRINK_BYTES_MAX) } else { 0 };
+        let floor = Room { keys: floor(self.totals.key_bytes), events: floor(self.totals.event_bytes) };
+        self.block = BlockLimits { room: self.room(state_bytes), floor };
+    }
+
+    /// Returns the microseconds after which a key is forgotten.
+    pub(super) fn key_period(&self) -> u64 {
+        let Retention { key_age_min, key_age_max, .. } = self.retention;
+        self.periods().key_seconds.map_or(key_age_max, |seconds| micros(seconds).max(key_age_min))
+    }
+
+    /// Returns whether the period keeps an event that is beyond the fixed size of the history.
+    pub(super) fn keeps_event(&self, sequence: u64) -> bool {
+        let Some(period) = self.periods().event_seconds else { return false };
+        let is_old = |(last, age)| sequence <= last && age >= micros(period);
+        self.totals.event_bytes <= self.block.room.events && !self.first_mark().is_some_and(is_old)
+    }
+
+    /// Returns the event number and the age of the oldest mark.
+    fn first_mark(&self) -> Option<(u64, u64)> {
+        let (event, time) = self.first::<MARKS>()?;
+        Some((split_number(&event)?.0, self.registers.clock.saturating_sub(split_number(&time)?.0)))
+    }
+
+    pub(super) fn on_event_dropped(&mut self, sequence: u64) {
+        if sequence <= self.settings.last_mark.0 {
+            self.store.delete(&key(MARKS, &[&sequence.to_be_bytes()]));
+        }
+    }
+
+    /// Adds a mark if one is due.
+    pub(super) fn mark_events(&mut self) {
+        let Some(period) = self.periods().event_seconds else { return };
+        let ((marked, at), (event, now)) = (self.settings.last_mark, (self.registers.last_event, self.registers.clock));
+        let is_due = marked == 0 || now.saturating_sub(at) >= micros(period) / MARKS_PER_PERIOD;
+        // A mark goes with its event, which must therefore exist.
+        if is_due && event > marked && event == self.totals.event_run.1 && self.totals.events > 0 {
+            self.store.put(&key(MARKS, &[&event.to_be_bytes()]), &now.to_be_bytes());
+            self.store_settings(Settings { last_mark: (event, now), ..self.settings });
+        }
+    }
+
+    /// Returns how far back the keys and the events reach.
+    pub fn reach(&self, room: Room) -> (Reach, Reach) {
+        let of_events = |period| {
+            let age = self.first_mark().map(|(_, age)| age);
+            Reach::of(age, micros(period), self.totals.event_bytes, room.events)
+        };
+        let key_room = room.keys.min(self.key_bytes_max(room));
+        let keys = Reach::of(self.oldest_key_age(), self.key_period(), self.totals.key_bytes, key_room);
+        (keys, self.periods().event_seconds.map(of_events).unwrap_or_default())
+    }
+}
+
+pub(super) fn check_mark(event: &[u8], time: &[u8]) -> Result<(), &'static str> {
+    if event.len() == 8 && time.len() == 8 { Ok(()) } else { Err("malformed time of an event") }
+}
