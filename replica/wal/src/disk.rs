@@ -39,6 +39,9 @@ pub trait Disk: Send + Sync + 'static {
         self.read_at(name, offset, buf)
     }
 
+    /// Lets the device start a read that is about to follow. It does not wait, and has no other effect.
+    fn will_read(&self, _name: &str, _offset: u64, _bytes: u32) {}
+
     /// Like [`Disk::read_at`], but replaces permanently unreadable blocks with filler bytes, so that a caller that
     /// verifies checksums treats them as corrupt. Returns true if there was such a block.
     fn read_lossy(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<bool> {

@@ -212,6 +212,15 @@ impl Disk for FileDisk {
         File::open(self.path(name))?.read_exact_at(buf, offset)
     }
 
+    #[cfg(target_os = "linux")]
+    fn will_read(&self, name: &str, offset: u64, bytes: u32) {
+        // The read itself reports an error.
+        if let Ok(file) = File::open(self.path(name)) {
+            let bytes = std::num::NonZeroU64::new(bytes.into());
+            let _ = rustix::fs::fadvise(&file, offset, bytes, rustix::fs::Advice::WillNeed);
+        }
+    }
+
     // An outage of less than half a minute, such as a storage path failover, must not count as corruption.
     fn is_bad_block(&self, name: &str, offset: u64, len: usize) -> io::Result<bool> {
         let mut last_bad_block = self.last_bad_block.lock().unwrap_or_else(PoisonError::into_inner);

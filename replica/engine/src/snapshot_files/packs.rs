@@ -62,6 +62,10 @@ impl<D: Disk> Files for DataFiles<D> {
         self.disk()?.read_once(&file_name(file), offset, buffer)
     }
 
+    fn will_read(&self, file: FileId, offset: u64, bytes: u32) {
+        self.disk.upgrade().inspect(|disk| disk.will_read(&file_name(file), offset, bytes));
+    }
+
     fn drop_cache(&self, file: FileId) -> io::Result<()> {
         self.disk()?.drop_cache(&file_name(file))
     }

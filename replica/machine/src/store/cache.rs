@@ -33,6 +33,10 @@ impl Cache {
         lock(&self.contents).bytes_max = bytes_max;
     }
 
+    pub fn has(&self, address: Address) -> bool {
+        lock(&self.contents).blocks.contains_key(&address)
+    }
+
     /// Returns a block. Other threads can use the cache while `load` runs.
     pub fn get_or_load(&self, address: Address, load: impl FnOnce() -> Arc<[u8]>) -> Arc<[u8]> {
         if let Some((block, is_used)) = lock(&self.contents).blocks.get_mut(&address) {

@@ -20,6 +20,9 @@ use super::volume::Volume;
 const DELETES_PER_SEARCH: u32 = 32;
 /// The tombstones in a row that are worth a gap. Passing one takes a search in each layer.
 const GAP_TOMBSTONES_MIN: usize = 16;
+/// The size of a store, in multiples of the cache, from which it announces its reads. The kernel has most pages of a
+/// smaller one, and announcing those costs a fifth of the rate.
+const PREFETCH_FROM_CACHES: u64 = 8;
 
 /// What a write has replaced.
 #[derive(Clone, Debug)]
@@ -226,7 +229,12 @@ impl Entries {
     }
 
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        self.recent.prefetch(keys);
+        let Some(spilled) = &self.spilled else { return self.recent.prefetch(keys) };
+        if spilled.record_bytes <= PREFETCH_FROM_CACHES * spilled.layers.volume.sizes.cache as u64 {
+            return;
+        }
+        // The first key is needed at once.
+        keys.skip(1).filter(|key| self.recent.find(key).1.is_none()).for_each(|key| spilled.layers.prefetch(key));
     }
 
     /// Returns the approximate memory of the entries that are not sealed.

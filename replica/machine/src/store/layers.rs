@@ -125,6 +125,15 @@ impl Layers {
         })
     }
 
+    /// Starts to read the page in which [`Self::get`] will probably find a key.
+    pub fn prefetch(&self, key: &[u8]) {
+        let hash = KeyHash::of(key);
+        self.contents().find_map(|content| match content {
+            Content::Tree(tree) => tree.find(key).1.map(drop),
+            Content::Table(table) => table.page_of(key, hash).map(|(file, block)| file.prefetch(block)),
+        });
+    }
+
     pub fn reads_from(&self, file: FileId) -> bool {
         self.contents().any(|content| matches!(content, Content::Table(table) if table.reads_from(file)))
     }

@@ -196,8 +196,8 @@ impl Store {
         })
     }
 
-    /// Loads the entries of these keys into the CPU cache. A machine can speed up a block by calling this for
-    /// [`Store::PREFETCH_BATCH`] keys at a time before it uses them.
+    /// Loads the entries of these keys into the CPU cache, or lets the disk read them at the same time. A machine can
+    /// speed up a block by calling this for [`Store::PREFETCH_BATCH`] keys at a time before it uses them.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         self.entries.prefetch(keys);
     }

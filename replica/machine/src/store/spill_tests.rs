@@ -15,6 +15,7 @@ use super::*;
 struct Memory {
     files: Arc<Mutex<BTreeMap<FileId, Vec<u8>>>>,
     reads: Arc<AtomicUsize>,
+    announced: Arc<AtomicUsize>,
 }
 
 impl Files for Memory {
@@ -23,6 +24,10 @@ impl Files for Memory {
         let files = self.files.lock().unwrap();
         let bytes = files.get(&file).and_then(|contents| contents.get(offset as usize..)?.get(..buffer.len()));
         bytes.map(|bytes| buffer.copy_from_slice(bytes)).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn will_read(&self, _: FileId, _: u64, _: u32) {
+        self.announced.fetch_add(1, Relaxed);
     }
 
     fn drop_cache(&self, _: FileId) -> io::Result<()> {
@@ -270,4 +275,17 @@ fn call_holds_no_value_that_it_deletes_or_gives_back() {
     assert!(store.uncommitted().all(|(key, before)| **before.unwrap() == [key[0]; 10_000]));
     store.roll_back();
     assert_eq!((store.recent_bytes(), store.len(), store.iter().count()), (0, 50, 50));
+}
+
+#[test]
+fn large_store_announces_the_pages_that_are_not_in_memory() {
+    for (keys, announced) in [(100, 0), (200, 2)] {
+        let mut spilling = Spilling::new(2_000);
+        (0..keys).for_each(|number| spilling.store.put(&[number], &[0; 100]));
+        spilling.flush();
+        spilling.store.put(&[1], &[]);
+        assert!(spilling.store.get(&[2]).is_some());
+        spilling.store.prefetch([0, 1, 2, 3, 4, 250].chunks(1));
+        assert_eq!(spilling.memory.announced.load(Relaxed), announced);
+    }
 }

@@ -46,6 +46,9 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// Fills a buffer from a file.
     fn read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
+    /// Lets the device start a read that is about to follow.
+    fn will_read(&self, _file: FileId, _offset: u64, _bytes: u32) {}
+
     /// Makes the next read of a file go to the device.
     fn drop_cache(&self, file: FileId) -> io::Result<()>;
 
@@ -245,6 +248,13 @@ impl File {
 
     pub fn page(&self, block: Block) -> Arc<[u8]> {
         self.volume.pages.get_or_load((self.serial, block.offset, block.bytes), || self.read(&[block]))
+    }
+
+    /// Announces a call of [`Self::page`].
+    pub fn prefetch(&self, block: Block) {
+        if !self.volume.pages.has((self.serial, block.offset, block.bytes)) {
+            self.volume.files.will_read(self.id, block.offset.into(), block.bytes);
+        }
     }
 
     /// Reads consecutive blocks at once, past the caches.

@@ -49,6 +49,12 @@ impl Part {
 impl Table {
     /// Returns the entry or the tombstone of a key.
     pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Option<Value> {
+        let (file, block) = self.page_of(key, hash)?;
+        records(&file.page(block)).find(|record| record_key(record) == key).map(Value::from_record)
+    }
+
+    /// Returns the page that may have a key.
+    pub(super) fn page_of(&self, key: &[u8], hash: KeyHash) -> Option<(&File, Block)> {
         if *key > *self.last_key {
             return None;
         }
@@ -57,8 +63,7 @@ impl Table {
             return None;
         }
         let pages = part.pages();
-        let page = part.records.page(pages.block(pages.find(key)));
-        records(&page).find(|record| record_key(record) == key).map(Value::from_record)
+        Some((&part.records, pages.block(pages.find(key))))
     }
 
     pub(super) fn reads_from(&self, file: FileId) -> bool {
