@@ -12,17 +12,18 @@ use crate::failure::Failure;
 use crate::forward::Forward;
 use crate::scope::Scope;
 use crate::service::{CLIENT_PORT, READY_WITHIN, Service, manifest};
+use crate::tests::faults::lose_leaders_volume;
 use crate::{Result, ensure, fail, wait};
 
-const MEMORY_LIMIT: &str = "  pod: {resources: {limits: {memory: 128Mi}}}\n  quota: 135Mi\n";
+const LARGE: &str = "  pod: {resources: {limits: {memory: 128Mi}}}\n  quota: 520Mi\n  retention: {events: 1h}\n";
 /// The size of each small volume.
 const VOLUME: &str = "100Mi";
-/// More values of 1 MB than either limit holds.
-const VALUES_MAX: u32 = 150;
+/// More values of 1 MB than a small volume holds, and than any quota here does.
+const OVERWRITES: u32 = 150;
+const VALUES_MAX: u32 = 600;
 const WITHIN: Duration = Duration::from_secs(60);
 
 pub async fn run(scope: &Scope) -> Result {
-    memory(scope).await?;
     let nodes = scope.cluster.nodes().await?;
     let result = async {
         create_volumes(scope, &nodes).await?;
@@ -32,11 +33,23 @@ pub async fn run(scope: &Scope) -> Result {
     result.and(remove_volumes(scope, &nodes).await)
 }
 
-async fn memory(scope: &Scope) -> Result {
-    let service = Service::start_with(scope, "memory", 3, MEMORY_LIMIT).await?;
+/// Fills four times the memory limit, and replaces the leader's volume.
+pub async fn large(scope: &Scope) -> Result {
+    let service = Service::start_with(scope, "memory", 3, LARGE).await?;
+    let keys = Writer::connect(&service).await?.fill(0, "quota_exceeded").await?;
+    ensure!((540..=545).contains(&keys), "a quota of 520Mi holds {keys} values of 1 MB");
+    lose_leaders_volume(&service).await?;
+    for pod in service.pods().await? {
+        let usage = service.report(&pod.name).await?.usage.unwrap_or_default();
+        let periods = usage.retention.unwrap_or_default().periods.seconds();
+        ensure!(usage.on_disk == Some(true) && periods == (0, 3600), "{} reports {usage:?}", pod.name);
+    }
     let mut writer = Writer::connect(&service).await?;
-    let keys = writer.fill(0, "quota_exceeded").await?;
-    ensure!((135..=141).contains(&keys), "a quota of 135Mi holds {keys} values of 1 MB");
+    for key in 0..keys {
+        let read = writer.client.get(v1::GetRequest { key: key.to_string().into() }).await;
+        let found = read.map_err(|status| Failure(format!("key {key} cannot be read: {status}")))?.into_inner();
+        ensure!(found.value == value(key + 1), "key {key} has another value");
+    }
     until_degraded(&service, "quota").await?;
     recover(&service, &mut writer, keys).await?;
     service.delete().await
@@ -52,7 +65,7 @@ async fn disk(scope: &Scope) -> Result {
 
     // Within the automatic quota, the volumes take more overwrites than they could hold.
     let keys = writer.fill(0, "quota_exceeded").await?;
-    for number in 0..VALUES_MAX {
+    for number in 0..OVERWRITES {
         writer.put(number % keys).await.map_err(|status| Failure(format!("overwrite {number} fails: {status}")))?;
     }
 
@@ -94,6 +107,10 @@ async fn until_degraded(service: &Service, cause: &str) -> Result {
     .await
 }
 
+fn value(count: u32) -> Vec<u8> {
+    count.to_le_bytes().repeat(250_000)
+}
+
 /// A plain gRPC client of one replica.
 struct Writer {
     client: KeyValueClient<Channel>,
@@ -114,7 +131,7 @@ impl Writer {
     /// Writes 1 MB. Every value differs, so that snapshots cannot share their chunks.
     async fn put(&mut self, key: u32) -> std::result::Result<(), Status> {
         self.count += 1;
-        let value = self.count.to_le_bytes().repeat(250_000).into();
+        let value = value(self.count).into();
         self.client.put(v1::PutRequest { key: key.to_string().into(), value }).await.map(drop)
     }
 

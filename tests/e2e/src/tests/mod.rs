@@ -410,6 +410,13 @@ pub const TESTS: &[Test] = &[
         run: |scope, _| Box::pin(divergence::run(scope)),
     },
     Test {
+        name: "large",
+        description: "a service holds four times its memory limit through a lost volume",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(full::large(scope)),
+    },
+    Test {
         name: "full",
         description: "a service that is filled to its quota and its disks recovers by deletes alone",
         suite: Suite::Long,
