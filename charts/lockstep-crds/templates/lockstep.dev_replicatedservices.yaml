@@ -2518,6 +2518,42 @@ spec:
                   rule: >-
                     has(self.store) || !(has(self.backup) || has(self.serviceId) ||
                     has(self.toHeight) || has(self.toTime))
+              retention:
+                description: |-
+                  How long idempotency keys and events are kept. The service is Degraded while it lacks the space for a time that
+                  is set here. A change takes effect without a restart. It needs an image of release 0.1.3 or newer, and rules
+                  out a rollback to an older one.
+                nullable: true
+                properties:
+                  events:
+                    description: |-
+                      The time for which a client can resume a stream of events, such as 168h. The events may take a quarter of the
+                      space that the state leaves of its quota. The newest 16 MiB stay in any case, which is the default.
+                    maxLength: 8
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        events must be a whole number of seconds, minutes or hours from 1m to 87600h,
+                        such as 168h for a week
+                      rule: >-
+                        self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) >= duration('1m') &&
+                        duration(self) <= duration('87600h')
+                  idempotencyKeys:
+                    description: |-
+                      The time for which a repeated call gets its first result, such as 72h. Defaults to 24h. The keys and their
+                      replies may take half of the space that the state leaves of its quota.
+                    maxLength: 8
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        idempotencyKeys must be a whole number of seconds, minutes or hours from 2m to
+                        87600h; the default is 24h
+                      rule: >-
+                        self.matches('^[1-9][0-9]{0,5}[smh]$') && duration(self) >= duration('2m') &&
+                        duration(self) <= duration('87600h')
+                type: object
               service:
                 description: Settings for the Service that clients connect to.
                 nullable: true

@@ -6,7 +6,10 @@
 //! The file has no members, no Raft index and no storage version. A restore sets the first two, and each release of
 //! etcd then takes the file for one of its own schema or an older one.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use lockstep_etcd::limits::TTL_MIN;
 use lockstep_etcd::watch::oldest_revision;
 use lockstep_etcd::{Position, View, pb};
 use prost::Message;
@@ -147,8 +150,10 @@ impl Pass {
             // An etcd without lease checkpoints would never clear a remaining time, and would renew the lease only for
             // that long. Like a snapshot of such an etcd, the file therefore has none.
             LEASES => {
-                return Box::new(view.leases().skip(done).map(move |id| {
-                    let lease = Lease { id, ttl: view.lease(id).map_or(0, |lease| lease.ttl), remaining: 0 };
+                // The remaining keys of a lease that has ended need one too, or etcd would keep them for ever.
+                let ids = BTreeSet::from_iter(view.leases().chain(view.leases_with_keys()).map(i64::cast_unsigned));
+                return Box::new(ids.into_iter().map(u64::cast_signed).skip(done).map(move |id| {
+                    let lease = Lease { id, ttl: view.lease(id).map_or(TTL_MIN, |lease| lease.ttl), remaining: 0 };
                     (id.to_be_bytes().to_vec().into(), lease.encode_to_vec())
                 }));
             }

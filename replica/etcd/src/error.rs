@@ -87,8 +87,8 @@ errors! {
     BadTransferee = 44, FailedPrecondition, "etcdserver: bad leader transferee";
     UnknownRequest = 45, FailedPrecondition,
         "lockstep: this needs every member to run the current release; upgrade and start all of them, then retry";
-    DeleteTooLarge = 46, InvalidArgument,
-        "lockstep: the replicas lack the memory to delete this many keys at once; use smaller ranges or leases";
+    WriteTooLarge = 46, InvalidArgument,
+        "lockstep: the replicas lack the memory to change this many keys at once; use smaller ranges or leases";
 }
 
 impl Error {

@@ -179,6 +179,15 @@ impl<'a> View<'a> {
         self.scan(&[LEASE], &[LEASE + 1]).filter_map(|(key, _)| Some(i64::from_be_bytes(key[1..].try_into().ok()?)))
     }
 
+    /// Iterates over the ids of the leases that have keys. That includes one that has ended and expires in parts.
+    pub fn leases_with_keys(self) -> impl Iterator<Item = i64> + use<'a> {
+        let first_from = move |id: u64| {
+            let (key, _) = self.scan(&layout::lease_entry(ATTACHED, id.cast_signed()), &[ATTACHED + 1]).next()?;
+            Some(u64::from_be_bytes(*key[1..].first_chunk()?))
+        };
+        std::iter::successors(first_from(0), move |id| first_from(id.checked_add(1)?)).map(u64::cast_signed)
+    }
+
     /// Iterates over the keys of a lease in key order.
     pub fn attached(self, id: i64) -> impl Iterator<Item = Key<'a>> + use<'a> {
         self.attached_from(id, &[])

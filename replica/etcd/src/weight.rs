@@ -82,7 +82,9 @@ impl Count<'_> {
     }
 
     fn lease(&mut self, id: i64) -> Option<()> {
-        self.add(self.view.lease(id).map_or(0, |lease| lease.keys))
+        // A lease that expires in parts has no entry.
+        let left = || self.view.attached(id).take(INLINE_KEYS_MAX as usize + 1).count() as u64;
+        self.add(self.view.lease(id).map_or_else(left, |lease| lease.keys))
     }
 
     fn add(&mut self, keys: u64) -> Option<()> {

@@ -17,7 +17,7 @@ pub(crate) struct Revision<'a> {
     events: u32,
     deletes: u64,
     deletes_max: u64,
-    /// The memory of the block's deletes before this request, and with those of this request so far.
+    /// The memory of the block's deletes and kept values before this request, and with those of this request so far.
     held_before: u64,
     pub held_bytes: u64,
 }
@@ -43,7 +43,14 @@ impl<'a> Revision<'a> {
         meta.lease = if put.ignore_lease { kept()?.lease } else { put.lease };
         let kept_value = put.ignore_value.then(|| kept().map(|kept| self.view().load(&kept).unwrap_or_default().value));
         let kept_value = kept_value.transpose()?;
-        budget.hold(kept_value.as_ref().map_or(0, |value| value.len())).map_err(|_| Error::TooManyKeys)?;
+        if let Some(kept) = &kept_value {
+            budget.hold(kept.len()).map_err(|_| Error::TooManyKeys)?;
+            // The new event has a copy, and so has the write set.
+            let memory = 2 * kept.len() as u64;
+            self.check_own_memory(memory)?;
+            self.check_block_memory(memory)?;
+            self.held_bytes += memory;
+        }
         self.move_key(&put.key, current.map_or(0, |current| current.lease), meta.lease)?;
         self.append(&put.key, &meta, kept_value.as_ref().unwrap_or(&put.value))
     }
@@ -63,10 +70,10 @@ impl<'a> Revision<'a> {
         Ok(count)
     }
 
-    /// Checks that this request may hold so many further bytes, if the block has no other deletes.
+    /// Checks that this request may hold so many further bytes, if the block has no other such request.
     pub fn check_own_memory(&self, bytes: u64) -> Result<(), Error> {
         let own = self.held_bytes - self.held_before + bytes;
-        if self.transaction.block_memory().is_some_and(|max| own > max) { Err(Error::DeleteTooLarge) } else { Ok(()) }
+        if self.transaction.block_memory().is_some_and(|max| own > max) { Err(Error::WriteTooLarge) } else { Ok(()) }
     }
 
     /// Checks that the block has so many bytes left.

@@ -98,5 +98,7 @@ async fn read_error_within_a_call_of_a_guest_is_no_result() {
         }
         assert!(spilled.log().matches("state-0").count() >= round, "the replica reports the damage");
     }
-    service.digests_agree().await;
+    let state = async |replica: &Replica| replica.status().await.and_then(|it| Some((it.applied, it.digest?)));
+    let agree = async || (state(spilled).await? == state(&service.replicas[1]).await?).then_some(());
+    eventually("it has the digest of a replica in memory", agree).await;
 }

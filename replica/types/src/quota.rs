@@ -82,7 +82,7 @@ impl Quota {
 
     /// Returns the part of the quota that a state leaves free, as far as the disks can hold it.
     pub fn spare_bytes(&self, state_bytes: u64) -> u64 {
-        let capacity = self.capacity.filter(|it| !it.disk_low).map_or(0, |it| it.state_bytes);
+        let capacity = self.capacity.map_or(0, |it| it.state_bytes);
         capacity.min(self.bytes().unwrap_or(0)).saturating_sub(state_bytes)
     }
 

@@ -85,7 +85,8 @@ impl Snapshots {
     /// Serves the requests of peers and releases the snapshots that they and backups have stopped reading. `busy` is
     /// the time for which a state that has spilled has executed blocks.
     pub fn serve(&mut self, now: Moment, health: StateHealth, busy: Option<u64>, out: &mut Outbox) {
-        self.server.observe_load(now, busy);
+        // A tight disk will soon compact the log that the peer needs after this snapshot.
+        self.server.observe_load(now, busy.filter(|_| !self.catalog.is_disk_tight()));
         let is_byzantine = self.spec.genesis.fault_model == FaultModel::Byzantine;
         let rate = self.options.serve_bytes_per_second.or(is_byzantine.then_some(BYZANTINE_BYTES_PER_SECOND));
         self.server.serve(now, &self.catalog, health.fenced, rate, out);

@@ -54,7 +54,7 @@ impl Server {
         self.served
     }
 
-    /// Takes the microseconds for which a state that has spilled has executed blocks, or `None` for one in memory.
+    /// Takes the microseconds for which a state that has spilled has executed blocks, or `None` to never yield.
     #[inline]
     pub fn observe_load(&mut self, now: Moment, busy: Option<u64>) {
         let Some(busy) = busy else { return self.is_yielding = false };

@@ -54,8 +54,7 @@ impl ReplicaCapacity {
     /// Below that level, one request of a machine with large writes can hold the whole state in memory.
     pub(super) fn ceiling_below_level_6(&self, state: &Summary) -> Option<u64> {
         let memory = self.table_bytes.saturating_mul(MEMORY_PER_TABLE_BYTE);
-        (state.has_large_writes && state.level < FeatureLevel::DEADLINES && state.stats.state_bytes >= memory / 4)
-            .then_some(memory / 3)
+        (state.level < FeatureLevel::DEADLINES && state.stats.state_bytes >= memory / 4).then_some(memory / 3)
     }
 
     pub(super) fn min(self, other: Self) -> Self {

@@ -290,6 +290,7 @@ impl Space {
         state: &Summary,
         queued_bytes: u64,
         supports_quotas: impl Fn() -> bool,
+        has_level_6: impl Fn(Slot) -> bool,
         consensus: &impl ConsensusView,
     ) -> Plan {
         self.has_news = false;
@@ -320,7 +321,8 @@ impl Space {
         };
         let logged = self.logged(state);
         // A member of an older release reports less, for which nobody should lose the way back to that release.
-        let ceiling = self.own.and_then(|(_, own)| own.capacity.ceiling_below_level_6(state));
+        let current = self.reports.iter().filter(|(voter, _)| state.has_large_writes && has_level_6(**voter));
+        let ceiling = current.filter_map(|(_, (_, report))| report.capacity.ceiling_below_level_6(state)).min();
         let capacity = self
             .smallest()
             .filter(is_needed)

@@ -1,9 +1,9 @@
 //! Deletes in a state that is larger than the replicas' memory.
 
-use lockstep_etcd::{Error, Position, Request};
+use lockstep_etcd::{Error, Operation, Position, Request, pb};
 use lockstep_types::{Capacity, Command, FeatureLevel, Outcome};
 
-use crate::{Service, delete, put};
+use crate::{Service, delete, put, txn};
 
 /// Returns a service with 250 keys, of which one block can delete 100. `leases` gives the lease of each key.
 fn large(level: FeatureLevel, leases: impl Fn(u8) -> i64) -> Service {
@@ -26,8 +26,8 @@ fn deletes(service: &Service) -> Vec<usize> {
 #[test]
 fn delete_that_would_not_fit_in_memory_is_refused() {
     let mut service = large(FeatureLevel::DEADLINES, |_| 7);
-    assert_eq!(service.run(delete([1], [102])), Err(Error::DeleteTooLarge));
-    assert_eq!(service.call(Request::Revoke { id: 7 }), Err(Error::DeleteTooLarge));
+    assert_eq!(service.run(delete([1], [102])), Err(Error::WriteTooLarge));
+    assert_eq!(service.call(Request::Revoke { id: 7 }), Err(Error::WriteTooLarge));
     assert_eq!(service.run(delete([1], [101])).unwrap().results, [100]);
     assert_eq!(service.call(Request::KeepAlive { id: 7 }).unwrap().results, [10]);
 
@@ -41,7 +41,7 @@ fn deletes_of_one_block_share_the_memory() {
     let requests = ranges.map(|(key, end)| Command::Plain { body: Request::Operation(delete([key], [end])).encode() });
     let error = |outcome| if let Outcome::Failed { failure } = outcome { Error::of(&failure) } else { None };
     let errors = Vec::from_iter(service.0.block(&requests).outcomes.into_iter().map(error));
-    assert_eq!(errors, [None, Some(Error::TooManyRequests), Some(Error::DeleteTooLarge), None]);
+    assert_eq!(errors, [None, Some(Error::TooManyRequests), Some(Error::WriteTooLarge), None]);
 }
 
 #[test]
@@ -51,6 +51,7 @@ fn lease_that_is_too_large_expires_in_parts() {
         service.0.block(&[Command::Tick { elapsed: 100_000 }]);
     }
     service.0.restart().unwrap();
+    assert_eq!((service.view().leases().count(), Vec::from_iter(service.view().leases_with_keys())), (0, vec![7]));
     assert_eq!(service.call(Request::KeepAlive { id: 7 }).unwrap().results, [0]);
     assert_eq!(service.call(Request::Grant { id: 7, ttl: 10 }), Err(Error::LeaseExists));
     service.0.advance(100);
@@ -67,4 +68,15 @@ fn leases_that_expire_together_each_go_in_one_revision() {
     assert_eq!(deletes(&service), [25; 2]);
     service.0.advance(100);
     assert_eq!(deletes(&service), [25; 10]);
+}
+
+#[test]
+fn values_that_puts_keep_count_too() {
+    let mut service = large(FeatureLevel::DEADLINES, |_| 7);
+    let keep = |key: u8| {
+        Operation::RequestPut(pb::PutRequest { key: vec![key].into(), ignore_value: true, ..Default::default() })
+    };
+    (1..=2).for_each(|key| _ = service.run(put([key], [0; 20_000], 0)).unwrap());
+    assert_eq!(service.run(txn([keep(1), keep(2)])), Err(Error::WriteTooLarge));
+    service.run(keep(1)).unwrap();
 }

@@ -171,6 +171,7 @@ impl Run<'_> {
         self.context.sequence = executed;
         let registers = &mut self.system.registers;
         (registers.clock, registers.last_key, registers.deployment) = (clock, last_key, deployment);
+        self.system.count_imported_holdings();
         self.system.set_import(ImportProgress { finished: true, ..progress });
         Ok(())
     }

@@ -423,7 +423,7 @@ impl Executor {
         self.counters.executed = context.sequence;
         if self.system.level() > FeatureLevel::BASE {
             self.system.registers.log_time = header.log_time;
-            self.system.compact_events();
+            self.system.end_block(self.store.bytes() + self.system.counted_bytes());
             self.system.store.commit();
         }
         (results, tally)

@@ -15,6 +15,8 @@ pub struct Tables {
     /// The microseconds until the oldest key may make way for a new one, which is negative if it already may. It is set
     /// once the table is half full.
     pub oldest_key_due: Option<i64>,
+    /// The number of the clients and of the connections that hold the newest keys.
+    pub key_holders: usize,
     /// The number of timers.
     pub timers: u64,
     /// How long keys and events should be kept.
@@ -32,6 +34,7 @@ impl Executor {
         let keys_percent = self.system.key_bytes() * 100 / self.system.key_bytes_max(room).max(1);
         let (keys, events) = self.system.reach(room);
         Tables {
+            key_holders: self.system.key_holders(),
             periods: self.system.periods(),
             keys,
             events,

@@ -29,8 +29,8 @@ impl System {
         self.store.put(&key(EVENTS, &[&self.registers.last_event.to_be_bytes()]), &value);
     }
 
-    /// Ends a block: drops the oldest events until the history fits its limits, and notes the time of the new ones.
-    pub fn compact_events(&mut self) {
+    /// Drops the oldest events until the history fits its limits.
+    pub(super) fn compact_events(&mut self) {
         while self.totals.event_bytes > self.retention.event_bytes.max(self.block.floor.events)
             && let Some((sequence, bytes)) = self.oldest_event().filter(|(sequence, _)| !self.keeps_event(*sequence))
         {
@@ -39,7 +39,6 @@ impl System {
             self.store.delete(&key(EVENTS, &[&sequence.to_be_bytes()]));
             self.on_event_dropped(sequence);
         }
-        self.mark_events();
     }
 
     /// Returns the number and the size of the oldest event.

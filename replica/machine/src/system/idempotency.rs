@@ -7,6 +7,8 @@
 //! A full table has a *reserve*, so that the client which has filled it stops only itself. A [`Source`] may add a key
 //! while it holds less than is left of the reserve. However many take from it, some is thus left for the next.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use imbl::OrdMap;
 use lockstep_types::codec::{Reader, Writer};
@@ -29,7 +31,10 @@ const EXPIRED_PER_TICK: usize = 1024;
 /// The reserve is this part of the table's size.
 const RESERVE_DIVISOR: u64 = 8;
 
-/// The size of the keys of each client, and of each of its connections.
+/// The number of the newest keys that count as held. The holdings are in memory, and each key may have its own source.
+const HELD_KEYS_MAX: u64 = 1 << 16;
+
+/// The size of the newest keys of each client, and of each of its connections.
 pub(super) type Holdings = OrdMap<(u32, Option<u32>), u64>;
 
 /// The factor by which young keys may exceed the usual size of the table, if all voters have the capacity.
@@ -78,9 +83,11 @@ impl System {
         held((client, None)) < left || held((client, Some(connection))) < left.saturating_sub(reserve / 2)
     }
 
-    /// Adds the size of a key to the holdings of its source, or subtracts it if `sign` is -1. `holding` is what follows
-    /// the number in the key's entry by age.
-    fn count_holding(&mut self, holding: &[u8], sign: i64) {
+    /// Adds the size of a key to the holdings of its source, or subtracts it if `sign` is -1, if it is among the newest.
+    /// `entry` is the key of its entry by age, without the table.
+    fn count_holding(&mut self, entry: &[u8], sign: i64) {
+        let is_held = |number| self.registers.last_key.checked_sub(number).is_some_and(|newer| newer < HELD_KEYS_MAX);
+        let Some((_, holding)) = split_number(entry).filter(|(number, _)| is_held(*number)) else { return };
         let Some((Source { client, connection }, bytes)) = read_holding(holding) else { return };
         for holder in [(client, None), (client, Some(connection))] {
             let held = self.key_holdings.entry(holder).or_default();
@@ -88,6 +95,29 @@ impl System {
             if *held == 0 {
                 self.key_holdings.remove(&holder);
             }
+        }
+    }
+
+    pub fn key_holders(&self) -> usize {
+        self.key_holdings.len()
+    }
+
+    /// Counts the holdings of imported keys, once the number of the newest is known.
+    pub fn count_imported_holdings(&mut self) {
+        let (store, first) = (self.store.freeze(), self.registers.last_key.saturating_sub(HELD_KEYS_MAX));
+        let start = key(BY_AGE, &[&first.to_be_bytes()]);
+        for (entry, _) in store.range(Bound::Included(&start), Bound::Excluded(&[BY_AGE + 1])) {
+            self.count_holding(&entry[1..], 1);
+        }
+    }
+
+    /// Stops counting the key that the next one pushes out of the newest.
+    fn release_oldest_holding(&mut self) {
+        let number = (self.registers.last_key + 1).saturating_sub(HELD_KEYS_MAX);
+        if number > 0 && !self.key_holdings.is_empty() {
+            let prefix = key(BY_AGE, &[&number.to_be_bytes()]);
+            let entry = self.store.under(&prefix).next().map(|(entry, _)| entry[1..].to_vec());
+            self.count_holding(&entry.unwrap_or_default(), -1);
         }
     }
 
@@ -127,22 +157,36 @@ impl System {
         self.count_key(name, &value);
         self.store.put_unbounded(&key(BY_KEY, &[name]), &value);
 
+        self.release_oldest_holding();
         self.registers.last_key += 1;
         let age = [&self.registers.clock.to_be_bytes(), name].concat();
         let bytes = (key_bytes(name, &value) as u32).to_be_bytes();
         let holding = source.map(|source| [&source.to_bytes()[..], &bytes].concat()).unwrap_or_default();
-        self.count_holding(&holding, 1);
-        self.store.put(&key(BY_AGE, &[&self.registers.last_key.to_be_bytes(), &holding]), &age);
+        let by_age = key(BY_AGE, &[&self.registers.last_key.to_be_bytes(), &holding]);
+        self.count_holding(&by_age[1..], 1);
+        self.store.put(&by_age, &age);
     }
 
     /// Removes a bounded number of keys that have outlasted their period, or the minimum age if the table has grown.
     pub fn expire_keys(&mut self) {
         for _ in 0..EXPIRED_PER_TICK {
-            let has_grown = self.keys_may_grow() && self.totals.key_bytes > self.block.room.keys;
-            if !self.forget_oldest_key(if has_grown { self.retention.key_age_min } else { self.key_period() }) {
+            let age = if self.have_keys_grown() { self.retention.key_age_min } else { self.key_period() };
+            if self.totals.key_bytes < self.block.floor.keys || !self.forget_oldest_key(age) {
                 return;
             }
         }
+    }
+
+    fn have_keys_grown(&self) -> bool {
+        self.keys_may_grow() && self.totals.key_bytes > self.block.room.keys
+    }
+
+    /// Removes the old keys whose room the block's writes have taken.
+    pub(super) fn trim_keys(&mut self) {
+        while self.have_keys_grown()
+            && self.totals.key_bytes > self.block.floor.keys
+            && self.forget_oldest_key(self.retention.key_age_min)
+        {}
     }
 
     /// Removes the oldest key and returns true, if it has reached this age.
@@ -157,7 +201,7 @@ impl System {
             self.totals.key_bytes -= key_bytes(name, &value);
             self.totals.keys -= 1;
         }
-        self.count_holding(by_age.get(1 + size_of::<u64>()..).unwrap_or_default(), -1);
+        self.count_holding(&by_age[1..], -1);
         self.store.delete(&by_age);
         self.store.delete(&by_key);
         true
@@ -175,7 +219,7 @@ impl System {
         };
         match (split_number(number), split_number(value)) {
             (Some((_, holding)), Some((_, name))) if is_known(holding) && name.len() <= IDEMPOTENCY_KEY_BYTES_MAX => {
-                self.count_holding(holding, 1);
+                self.count_holding(number, 1);
                 Ok(())
             }
             _ => Err("malformed age of an idempotency key"),

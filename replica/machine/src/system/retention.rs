@@ -2,7 +2,8 @@
 //!
 //! Each table has a fixed size that it may always use. From feature level 6 on, the keys may instead take half of what
 //! the state leaves of its quota, and the events a quarter. They do not count against the quota, so they never cause a
-//! refusal. They make way as the state grows.
+//! refusal. They make way as the state grows. While a disk is nearly full, they keep their size: giving the history up
+//! would turn a passing shortage into a lasting loss.
 //!
 //! Events have no time. While they have a period, the system records *marks*, each of which says that the events up to
 //! a number existed at a time of the service clock.
@@ -20,8 +21,8 @@ pub(super) const SETTINGS: u8 = b'R';
 
 /// The marks in one period. An event can outlast its period by the time between two of them.
 const MARKS_PER_PERIOD: u64 = 64;
-/// The most by which one block shrinks a table. Its deletes are in memory until it ends, and a table can be gigabytes
-/// above a new limit.
+/// The most by which one block shrinks a table, beyond the block's growth of the state. Its deletes are in memory until
+/// it ends, and a table can be gigabytes above a new limit.
 const SHRINK_BYTES_MAX: u64 = 1 << 20;
 
 /// The fixed limits on events and idempotency keys. All replicas must use the same values, in every release.
@@ -60,12 +61,14 @@ pub(crate) struct Room {
     pub events: u64,
 }
 
-/// The limits of the current block. They follow from the state before it.
+/// The limits of the current block.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BlockLimits {
     pub room: Room,
     /// The sizes to which the tables shrink at most.
     pub floor: Room,
+    /// The sizes of the state and of the tables before the block.
+    before: (u64, Room),
 }
 
 /// How far back one of the tables reaches.
@@ -111,18 +114,47 @@ impl System {
         Ok(())
     }
 
+    fn sizes(&self) -> Room {
+        Room { keys: self.totals.key_bytes, events: self.totals.event_bytes }
+    }
+
     /// Returns the room beside a state of this size.
     pub fn room(&self, state_bytes: u64) -> Room {
-        let is_shared = self.level() >= FeatureLevel::DEADLINES;
-        let spare = if is_shared { self.registers.quota.spare_bytes(state_bytes) } else { 0 };
-        Room { keys: self.retention.key_bytes.max(spare / 2), events: self.retention.event_bytes.max(spare / 4) }
+        self.room_from(state_bytes, self.sizes())
+    }
+
+    fn room_from(&self, state_bytes: u64, sizes: Room) -> Room {
+        let quota = &self.registers.quota;
+        let spare = if self.level() >= FeatureLevel::DEADLINES { quota.spare_bytes(state_bytes) } else { 0 };
+        // Without the rounding, each block would lose a part of an entry.
+        let kept = |size: u64| if quota.is_disk_low() { size.next_multiple_of(1 << 20) } else { u64::MAX };
+        let share = |divisor: u64, size: u64| (spare / divisor).min(kept(size));
+        let Retention { key_bytes, event_bytes, .. } = self.retention;
+        Room { keys: key_bytes.max(share(2, sizes.keys)), events: event_bytes.max(share(4, sizes.events)) }
     }
 
     pub fn begin_block(&mut self, state_bytes: u64) {
+        self.block.before = (state_bytes, self.sizes());
+        self.set_block_limits(state_bytes);
+    }
+
+    fn set_block_limits(&mut self, state_bytes: u64) {
+        let (state_before, sizes) = self.block.before;
         let is_bounded = self.level() >= FeatureLevel::DEADLINES;
-        let floor = |bytes: u64| if is_bounded { bytes.saturating_sub(SHRINK_BYTES_MAX) } else { 0 };
-        let floor = Room { keys: floor(self.totals.key_bytes), events: floor(self.totals.event_bytes) };
-        self.block = BlockLimits { room: self.room(state_bytes), floor };
+        let shrink = if is_bounded { SHRINK_BYTES_MAX + state_bytes.saturating_sub(state_before) } else { u64::MAX };
+        self.block.floor =
+            Room { keys: sizes.keys.saturating_sub(shrink), events: sizes.events.saturating_sub(shrink) };
+        self.block.room = self.room_from(state_bytes, sizes);
+    }
+
+    /// Fits both tables beside the state that a block leaves.
+    pub fn end_block(&mut self, state_bytes: u64) {
+        if self.level() >= FeatureLevel::DEADLINES {
+            self.set_block_limits(state_bytes);
+            self.trim_keys();
+        }
+        self.compact_events();
+        self.mark_events();
     }
 
     /// Returns the microseconds after which a key is forgotten.
@@ -151,8 +183,9 @@ impl System {
     }
 
     /// Adds a mark if one is due.
-    pub(super) fn mark_events(&mut self) {
-        let Some(period) = self.periods().event_seconds else { return };
+    fn mark_events(&mut self) {
+        // An import sets the clock at its end.
+        let Some(period) = self.periods().event_seconds.filter(|_| !self.is_importing()) else { return };
         let ((marked, at), (event, now)) = (self.settings.last_mark, (self.registers.last_event, self.registers.clock));
         let is_due = marked == 0 || now.saturating_sub(at) >= micros(period) / MARKS_PER_PERIOD;
         // A mark goes with its event, which must therefore exist.

@@ -3,6 +3,7 @@
 use lockstep_machine::{Export, Retention, Sandbox};
 use lockstep_types::control::Control;
 use lockstep_types::retention::RetentionPeriods;
+use lockstep_types::source::Source;
 use lockstep_types::{Capacity, Command, FeatureLevel, ImportReply};
 
 use crate::quota::{AMPLE, set_quota};
@@ -104,12 +105,64 @@ fn one_block_removes_only_a_part_of_a_large_excess() {
         service.block(&Vec::from_iter(calls));
     }
     wait(&mut service, 600);
-    service.block(&[Command::SetCapacity { capacity: Capacity { disk_low: true, ..AMPLE } }]);
+    service.block(&[set_quota(1000)]);
     assert_eq!(service.command(keyed("new", "nothing")).unwrap(), "");
     let (keys, events) = kept(&service);
-    assert!((14_000..18_000).contains(&keys) && (14_000..18_000).contains(&events), "{keys} keys, {events} events");
+    assert!((12_000..14_000).contains(&keys) && (9_000..11_000).contains(&events), "{keys} keys, {events} events");
     (0..20).for_each(|_| wait(&mut service, 1));
     assert!(kept(&service) <= (2, 2), "{:?}", kept(&service));
+}
+
+#[test]
+fn tables_shrink_as_fast_as_the_state_grows() {
+    let mut service = cramped(FeatureLevel::DEADLINES, 12 << 20);
+    (0..50).for_each(|key| _ = service.command(keyed(&key.to_string(), "reply 100000")).unwrap());
+    wait(&mut service, 600);
+    service.block(&Vec::from_iter((0..11).map(|key| plain(&format!("fill {key} 1000000")))));
+    let stats = service.executor().stats();
+    assert!(stats.key_bytes > 0 && stats.state_bytes + 2 * stats.key_bytes <= 12 << 20, "{stats:?}");
+}
+
+#[test]
+fn low_disk_stops_the_growth_and_loses_no_more() {
+    let mut service = cramped(FeatureLevel::DEADLINES, 1 << 30);
+    for key in 0..200 {
+        if key == 60 {
+            service.block(&[Command::SetCapacity { capacity: Capacity { disk_low: true, ..AMPLE } }]);
+        }
+        service.command(keyed(&key.to_string(), &format!("reply {}", 50_000 + key))).unwrap();
+        wait(&mut service, 60);
+    }
+    let bytes = service.executor().stats().key_bytes;
+    assert!((3_000_000..=3 << 20).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn holdings_of_many_sources_stay_bounded_and_follow_from_the_entries() {
+    let mut service = cramped(FeatureLevel::DEADLINES, 1 << 30);
+    let holders_after = |blocks: std::ops::Range<u32>, service: &mut Sandbox| {
+        for block in blocks {
+            let call =
+                |client: u32| Source { client, connection: 1 }.wrap(&keyed(&client.to_string(), "nothing").encode());
+            service.encoded_block(&Vec::from_iter((block * 2000..(block + 1) * 2000).map(call)));
+        }
+        service.executor().tables().key_holders
+    };
+    assert_eq!(holders_after(0..10, &mut service), 40_000);
+    assert_eq!(holders_after(10..35, &mut service), 2 << 16);
+    service.restart().unwrap();
+    assert_eq!(service.executor().tables().key_holders, 2 << 16);
+    assert_eq!(restored(&service, 1 << 20).executor().tables().key_holders, 2 << 16);
+}
+
+fn restored(source: &Sandbox, part_bytes: usize) -> Sandbox {
+    let mut target = Sandbox::new(std::sync::Arc::clone(source.executor().machine()));
+    target.raise_level(FeatureLevel::DEADLINES);
+    target.block(&[Command::SetCapacity { capacity: AMPLE }]);
+    let export = Export::with_part_bytes(source.executor(), part_bytes);
+    let replies: Vec<ImportReply> = export.steps().map(|it| crate::import::step(&mut target, it)).collect();
+    assert_eq!(replies.last(), Some(&ImportReply::Finished));
+    target
 }
 
 #[test]
@@ -117,12 +170,8 @@ fn restore_keeps_the_periods_and_the_history() {
     let mut source = cramped(FeatureLevel::DEADLINES, 1 << 20);
     keep(&mut source, 0, HOUR);
     work(&mut source, 30);
-    let mut target = Sandbox::new(std::sync::Arc::clone(source.executor().machine()));
-    target.raise_level(FeatureLevel::DEADLINES);
-    target.block(&[Command::SetCapacity { capacity: AMPLE }]);
-    let export = Export::with_part_bytes(source.executor(), 300);
-    let replies: Vec<ImportReply> = export.steps().map(|it| crate::import::step(&mut target, it)).collect();
-    assert_eq!((replies.last(), kept(&target)), (Some(&ImportReply::Finished), (30, 30)));
+    let mut target = restored(&source, 300);
+    assert_eq!(kept(&target), (30, 30));
     wait(&mut target, HOUR - 600);
     assert_eq!(kept(&target), (30, 9));
 }

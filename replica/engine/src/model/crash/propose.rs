@@ -90,7 +90,9 @@ impl Crash {
     fn plan(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) -> Plan {
         let state = cx.execution.summary();
         let supports_quotas = || cx.features.allows(FeatureLevel::QUOTAS, state.level, &self.consensus);
-        let plan = cx.space.plan(now, state, self.requests.next_block_bytes(), supports_quotas, &self.consensus);
+        let has_level_6 = |voter| voter == self.consensus.me() || cx.features.supports(voter, FeatureLevel::DEADLINES);
+        let plan =
+            cx.space.plan(now, state, self.requests.next_block_bytes(), supports_quotas, has_level_6, &self.consensus);
         // This replica would skip the snapshot point.
         Plan { snapshot: plan.snapshot && !cx.snapshots.is_writing(), ..plan }
     }

@@ -172,8 +172,8 @@ impl MachineModel {
                 self.level = self.level.max(level);
             }
         }
-        let spare = if self.level >= FeatureLevel::DEADLINES { self.quota.spare_bytes(self.bytes()) } else { 0 };
-        self.key_room = self.plan.retention().key_bytes.max(spare / 2);
+        let keys_before = self.key_bytes();
+        self.set_key_room(keys_before);
         for encoded in commands {
             let (name, role, command) = caller::split(&encoded);
             self.caller = Caller::new(name, role);
@@ -186,6 +186,10 @@ impl MachineModel {
                 Err(_) => Some(self.control(Control::decode(command).expect("all commands are valid")).into()),
             };
             self.result.outcomes.extend(outcome.map(|outcome| (encoded, outcome)));
+        }
+        if self.level >= FeatureLevel::DEADLINES {
+            self.set_key_room(keys_before);
+            self.trim_keys();
         }
         let status = &mut self.state.status;
         status.last_event = self.events.len() as u64;
@@ -378,7 +382,7 @@ impl MachineModel {
     fn tick(&mut self, elapsed: Micros) {
         let interval = self.clock / RETRY_INTERVAL;
         self.clock += if self.timers.is_empty() { elapsed } else { elapsed.min(TICK_MAX) };
-        while self.keys_may_grow() && self.key_bytes() > self.key_room && self.forget_key(self.plan.key_age.0) {}
+        self.trim_keys();
         while self.forget_key(self.plan.key_age.1) {}
         let (clock, version) = (self.clock, self.state.status.deployment.version);
         let is_outdated = |timer: &Timer| timer.retry.is_some_and(|(failed, _)| failed != version);
@@ -454,6 +458,17 @@ impl MachineModel {
     /// A key counts its name twice, its digest, its outcome and a fixed overhead.
     fn key_bytes(&self) -> u64 {
         self.keys.iter().map(|key| (2 * key.name.len() + 32 + key.outcome.encode().len() + 256) as u64).sum()
+    }
+
+    /// The keys may have half of the spare quota, but they do not grow while a disk is low.
+    fn set_key_room(&mut self, keys_before: u64) {
+        let half = if self.level >= FeatureLevel::DEADLINES { self.quota.spare_bytes(self.bytes()) / 2 } else { 0 };
+        let share = if self.quota.is_disk_low() { half.min(keys_before.next_multiple_of(1 << 20)) } else { half };
+        self.key_room = self.plan.retention().key_bytes.max(share);
+    }
+
+    fn trim_keys(&mut self) {
+        while self.keys_may_grow() && self.key_bytes() > self.key_room && self.forget_key(self.plan.key_age.0) {}
     }
 
     fn keys_may_grow(&self) -> bool {
