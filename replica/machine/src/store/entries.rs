@@ -20,6 +20,8 @@ use super::volume::Volume;
 const DELETES_PER_SEARCH: u32 = 32;
 /// The tombstones in a row that are worth a gap. Passing one takes a search in each layer.
 const GAP_TOMBSTONES_MIN: usize = 16;
+/// The size of a record whose tombstone is worth a gap alone. Passing a tombstone reads the record below it.
+const GAP_RECORD_BYTES_MIN: usize = 64 << 10;
 /// The size of a store, in multiples of the cache, from which it announces its reads. The kernel has most pages of a
 /// smaller one, and announcing those costs a fifth of the rate.
 const PREFETCH_FROM_CACHES: u64 = 8;
@@ -139,8 +141,10 @@ impl Entries {
         spilled.len -= 1;
         let replaced = self.recent.set(&place, Value::tombstone(key));
         // A counter would always pick the same one of two tables that lose their entries in turn.
-        if crc32fast::hash(key).is_multiple_of(DELETES_PER_SEARCH) {
-            self.find_gap(key);
+        if removed.record().len() >= GAP_RECORD_BYTES_MIN {
+            self.find_gap(key, 1);
+        } else if crc32fast::hash(key).is_multiple_of(DELETES_PER_SEARCH) {
+            self.find_gap(key, GAP_TOMBSTONES_MIN);
         }
         Some(replaced.map_or(Replaced::Below, |entry| Replaced::Recent(Some(entry))))
     }
@@ -166,8 +170,8 @@ impl Entries {
         }
     }
 
-    /// Remembers the tombstones around a deleted key, if they are many.
-    fn find_gap(&mut self, key: &[u8]) {
+    /// Remembers the tombstones around a deleted key, if they are at least this many.
+    fn find_gap(&mut self, key: &[u8], tombstones_min: usize) {
         let (mut count, mut ends) = (0, [key.to_vec(), key.to_vec()]);
         for (end, is_back) in ends.iter_mut().zip([true, false]) {
             let scan = if is_back {
@@ -181,7 +185,7 @@ impl Entries {
                 tombstone.key().clone_into(end);
             }
         }
-        if let Some(spilled) = self.spilled.as_mut().filter(|_| count >= GAP_TOMBSTONES_MIN) {
+        if let Some(spilled) = self.spilled.as_mut().filter(|_| count >= tombstones_min) {
             spilled.gaps.add(&ends[0], &ends[1]);
         }
     }

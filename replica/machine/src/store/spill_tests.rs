@@ -289,3 +289,17 @@ fn large_store_announces_the_pages_that_are_not_in_memory() {
         assert_eq!(spilling.memory.announced.load(Relaxed), announced);
     }
 }
+
+#[test]
+fn no_delete_of_a_large_value_reads_many_others() {
+    let mut spilling = Spilling::new(0);
+    (0..200).for_each(|number| spilling.store.put(&[number], &[number; 70_000]));
+    spilling.flush();
+    for number in 0..200 {
+        let before = spilling.memory.reads.load(Relaxed);
+        assert!(spilling.store.delete(&[number]));
+        let reads = spilling.memory.reads.load(Relaxed) - before;
+        assert!(reads <= 20, "{reads} reads for key {number}");
+    }
+    assert_eq!(spilling.store.iter().count(), 0);
+}
