@@ -397,7 +397,7 @@ impl Executor {
         let block_seed = Digest::of_parts(&[b"lockstep seed", hash.as_bytes()]);
         let context = Context { height: header.height, log_time: header.log_time, block_seed, ..self.context() };
         self.store.begin();
-        let state_bytes = self.store.bytes() + self.system.counted_bytes();
+        let state_bytes = self.state_bytes();
         self.system.begin_block(state_bytes);
         let is_bounded = self.system.level() >= FeatureLevel::DEADLINES;
         let mut transaction = Transaction::open(std::mem::take(&mut self.store));
@@ -423,7 +423,7 @@ impl Executor {
         self.counters.executed = context.sequence;
         if self.system.level() > FeatureLevel::BASE {
             self.system.registers.log_time = header.log_time;
-            self.system.end_block(self.store.bytes() + self.system.counted_bytes());
+            self.system.end_block(self.state_bytes());
             self.system.store.commit();
         }
         (results, tally)
@@ -466,6 +466,12 @@ impl Executor {
     /// Returns the service's feature level.
     pub fn feature_level(&self) -> FeatureLevel {
         self.system.level()
+    }
+
+    /// Returns the size of the state, as the quota counts it.
+    #[inline]
+    fn state_bytes(&self) -> u64 {
+        self.store.bytes() + self.system.counted_bytes()
     }
 
     /// Returns the settings that bound the state.
@@ -569,7 +575,7 @@ impl Executor {
             executed: self.counters.executed,
             answered_from_table: self.counters.answered_from_table,
             evictions: self.counters.evictions,
-            state_bytes: self.store.bytes() + self.system.counted_bytes(),
+            state_bytes: self.state_bytes(),
             key_bytes: self.system.key_bytes(),
             snapshot_bytes: self.store.encoded_bytes()
                 + self.system.store.encoded_bytes()

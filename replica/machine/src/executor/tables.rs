@@ -30,7 +30,7 @@ pub struct Tables {
 impl Executor {
     /// Returns the use of the tables.
     pub fn tables(&self) -> Tables {
-        let room = self.system.room(self.store.bytes() + self.system.counted_bytes());
+        let room = self.system.room(self.state_bytes());
         let keys_percent = self.system.key_bytes() * 100 / self.system.key_bytes_max(room).max(1);
         let (keys, events) = self.system.reach(room);
         Tables {
