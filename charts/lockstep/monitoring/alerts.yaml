@@ -215,7 +215,7 @@ groups:
             {{ $value | humanizeDuration }} left. Once the certificate has expired, peers and clients refuse the replica.
           runbook_url: docs/reference/runbooks.md#lockstepcertificateexpiring
       - alert: LockstepLimitNear
-        # Abandoned sessions fill the table of a healthy service too, and the default retention is no promise.
+        # A healthy service can have abandoned sessions, and can keep keys for less than the default period.
         expr: lockstep_warning{namespace=~".*",kind!~"sessions|retention"} == 1
         for: 5m
         labels:

@@ -320,7 +320,7 @@ impl Space {
             state.level >= FeatureLevel::QUOTAS || disk_low || smallest.is_near(state, pending_bytes)
         };
         let logged = self.logged(state);
-        // A member of an older release reports less, for which nobody should lose the way back to that release.
+        // Older releases report a smaller table size. Using it would raise the level early, and so prevent a rollback.
         let current = self.reports.iter().filter(|(voter, _)| state.has_large_writes && has_level_6(**voter));
         let ceiling = current.filter_map(|(_, (_, report))| report.capacity.ceiling_below_level_6(state)).min();
         let capacity = self

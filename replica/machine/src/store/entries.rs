@@ -23,7 +23,7 @@ const GAP_TOMBSTONES_MIN: usize = 16;
 /// The size of a record whose tombstone is worth a gap alone. Passing a tombstone reads the record below it.
 const GAP_RECORD_BYTES_MIN: usize = 64 << 10;
 /// The size of a store, in multiples of the cache, from which it announces its reads. The kernel has most pages of a
-/// smaller one, and announcing those costs a fifth of the rate.
+/// smaller one, and announcing those only adds system calls.
 const PREFETCH_FROM_CACHES: u64 = 8;
 
 /// What a write has replaced.
@@ -140,10 +140,10 @@ impl Entries {
         spilled.record_bytes -= removed.record().len() as u64;
         spilled.len -= 1;
         let replaced = self.recent.set(&place, Value::tombstone(key));
-        // A counter would always pick the same one of two tables that lose their entries in turn.
         if removed.record().len() >= GAP_RECORD_BYTES_MIN {
             self.find_gap(key, 1);
         } else if crc32fast::hash(key).is_multiple_of(DELETES_PER_SEARCH) {
+            // A counter would always pick the same one of two tables that lose their entries in turn.
             self.find_gap(key, GAP_TOMBSTONES_MIN);
         }
         Some(replaced.map_or(Replaced::Below, |entry| Replaced::Recent(Some(entry))))
