@@ -64,15 +64,13 @@ impl Observer {
     }
 
     pub fn symptoms(&self, now: Moment, tables: Tables) -> Symptoms {
-        // The service clock stands still between blocks.
-        let oldest_key_due = tables.oldest_key_due.map(|due| due.saturating_sub_unsigned(now.since(self.applied_at)));
         let stall_after = self.stall_after.saturating_add(self.network_delay);
         let long_wait = |since: Moment| Some(now.since(since)).filter(|wait| *wait >= stall_after);
         Symptoms {
             stalled_for: self.waiting.and_then(|(_, since)| long_wait(since)),
             held_for: self.held_since.and_then(long_wait),
             has_lost_session: self.lost_session_at.is_some_and(|at| now.since(at) < EVICTION_REPORTED_FOR),
-            tables: Tables { oldest_key_due, ..tables },
+            tables: tables.after(now.since(self.applied_at)),
         }
     }
 }

@@ -128,3 +128,13 @@ fn idempotency_table_shows_as_full_exactly_while_it_refuses_keys() {
     }
     assert_eq!(refused, [9]);
 }
+
+#[test]
+fn keys_of_an_idle_service_reach_further_back_as_time_passes() {
+    let mut group = Group::start(1);
+    let (key, body) = ("key".into(), KvRequest::Get { key: "k".into() }.encode());
+    group.ask(1, Operation::Command(Command::Idempotent { key, body }.encode()));
+    let before = group.status(1).symptoms.tables.keys.age.expect("there is a key");
+    group.now = group.now.plus(90_000_000);
+    assert_eq!(group.status(1).symptoms.tables.keys.age, Some(before + 90_000_000));
+}

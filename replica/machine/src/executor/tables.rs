@@ -27,6 +27,15 @@ pub struct Tables {
     pub events: Reach,
 }
 
+impl Tables {
+    /// Returns the use after so many microseconds without a block. The service clock stands still meanwhile.
+    #[must_use]
+    pub fn after(self, micros: u64) -> Self {
+        let oldest_key_due = self.oldest_key_due.map(|due| due.saturating_sub_unsigned(micros));
+        Tables { oldest_key_due, keys: self.keys.after(micros), events: self.events.after(micros), ..self }
+    }
+}
+
 impl Executor {
     /// Returns the use of the tables.
     pub fn tables(&self) -> Tables {
@@ -40,7 +49,7 @@ impl Executor {
             events,
             sessions_percent: self.sessions.percent_used(self.quota().table_bytes()),
             keys_percent,
-            oldest_key_due: if keys_percent >= 50 { self.system.oldest_key_due() } else { None },
+            oldest_key_due: keys.age.filter(|_| keys_percent >= 50).and_then(|age| self.system.key_due(age)),
             timers: self.system.timer_count(),
         }
     }

@@ -136,12 +136,14 @@ impl System {
     pub fn keys_need_space(&self) -> bool {
         self.totals.key_bytes >= self.retention.key_bytes / 4 * 3
             && self.registers.quota.capacity.is_none_or(|it| it.table_bytes > self.retention.key_bytes)
-            && self.oldest_key_due().is_some_and(|due| due > -self.retention.key_age_min.cast_signed() / 2)
+            && self
+                .oldest_key_age()
+                .is_some_and(|age| age < self.retention.key_age_min + self.retention.key_age_min / 2)
     }
 
-    /// Returns the microseconds until the oldest key reaches the minimum age, or since then if negative.
-    pub fn oldest_key_due(&self) -> Option<i64> {
-        self.retention.key_age_min.checked_signed_diff(self.oldest_key_age()?)
+    /// Returns the microseconds until a key of this age reaches the minimum age, or since then if negative.
+    pub fn key_due(&self, age: u64) -> Option<i64> {
+        self.retention.key_age_min.checked_signed_diff(age)
     }
 
     pub(super) fn oldest_key_age(&self) -> Option<u64> {

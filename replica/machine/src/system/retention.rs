@@ -76,13 +76,22 @@ pub(super) struct BlockLimits {
 pub struct Reach {
     /// The age of the oldest entry in microseconds, if it is known.
     pub age: Option<u64>,
-    /// Whether the lack of space makes that clearly less than the period.
-    pub is_cut_short: bool,
+    /// The age below which the table is cut short. It is 0 unless the table fills its room.
+    age_wanted: u64,
 }
 
 impl Reach {
     fn of(age: Option<u64>, period: u64, bytes: u64, room: u64) -> Self {
-        Reach { age, is_cut_short: bytes >= room / 16 * 15 && age.is_some_and(|age| age < period / 16 * 15) }
+        Reach { age, age_wanted: if bytes >= room / 16 * 15 { period / 16 * 15 } else { 0 } }
+    }
+
+    /// Returns whether the lack of space makes the age clearly less than the period.
+    pub fn is_cut_short(self) -> bool {
+        self.age.is_some_and(|age| age < self.age_wanted)
+    }
+
+    pub(crate) fn after(self, micros: u64) -> Self {
+        Reach { age: self.age.map(|age| age.saturating_add(micros)), ..self }
     }
 }
 

@@ -44,7 +44,7 @@ fn kept(service: &Sandbox) -> (u64, u64) {
 
 fn is_cut_short(service: &Sandbox) -> (bool, bool) {
     let tables = service.executor().tables();
-    (tables.keys.is_cut_short, tables.events.is_cut_short)
+    (tables.keys.is_cut_short(), tables.events.is_cut_short())
 }
 
 pub fn with_marks() -> Sandbox {

@@ -114,7 +114,7 @@ fn keys(tables: &Tables) -> Option<Warning> {
 
 fn retention(&Tables { periods, keys, events, .. }: &Tables) -> Option<Warning> {
     let tables = [("idempotency keys", keys, periods.key_seconds), ("events", events, periods.event_seconds)];
-    let (what, reach, period) = tables.into_iter().filter(|it| it.1.is_cut_short).max_by_key(|it| it.2.is_some())?;
+    let (what, reach, period) = tables.into_iter().filter(|it| it.1.is_cut_short()).max_by_key(|it| it.2.is_some())?;
     let wanted = period.map_or("the usual 24 hours".to_owned(), |seconds| format!("{seconds} s"));
     let message = format!("there is space to keep {what} for only {} s, instead of {wanted}", reach.age? / 1_000_000);
     Some(Warning::new(WarningKind::Retention, period.is_some(), message))
