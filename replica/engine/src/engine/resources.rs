@@ -18,7 +18,7 @@ impl<D: Disk> Engine<D> {
         let (report, is_tight, for_frames) =
             self.space.on_measured(now, resources, &storage, state, is_halted, &self.model);
         self.snapshots.set_disk_tight(is_tight);
-        self.snapshots.set_disk_bytes(self.space.unreserved_disk_bytes(&resources));
+        self.snapshots.set_resources(self.space.unreserved_disk_bytes(&resources), resources.memory_bytes);
         match self.split() {
             (Model::Crash(_), _) => self.send_to_supporters(FeatureLevel::QUOTAS, &PeerMessage::Space(report)),
             (Model::Byzantine(byzantine), cx) => {

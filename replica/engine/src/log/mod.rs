@@ -572,6 +572,11 @@ impl<D: Disk> Log<D> {
         }
     }
 
+    /// Returns the number of remaining blocks.
+    pub fn blocks(&self) -> u64 {
+        self.locations.len() as u64
+    }
+
     /// Returns the lowest segment, the active segment, and the space that is left in the active segment.
     pub fn extent(&self) -> (u64, u64, u64) {
         (self.wal.first_segment(), self.wal.active_segment(), self.wal.active_segment_space())

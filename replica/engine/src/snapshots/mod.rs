@@ -225,9 +225,10 @@ impl Snapshots {
         }
     }
 
-    /// Sets the space that the volume has for snapshots and for the log between them.
-    pub fn set_disk_bytes(&mut self, disk_bytes: u64) {
+    /// Sets the space that the volume has for snapshots and for the log between them, and the memory limit.
+    pub fn set_resources(&mut self, disk_bytes: u64, memory_bytes: Option<u64>) {
         self.schedule.set_disk_bytes(disk_bytes);
+        self.schedule.set_memory_bytes(memory_bytes);
     }
 
     /// Returns whether all discarded snapshots are gone from the disk.

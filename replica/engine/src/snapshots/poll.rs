@@ -242,7 +242,8 @@ impl Snapshots {
 
     /// Returns whether the log must be compacted even if a replica could still use it.
     fn is_log_too_long(&self, log: &Log<impl Disk>) -> bool {
-        self.catalog.is_disk_tight() || log.bytes() > self.schedule.retention(self.options.retain_bytes)
+        self.catalog.is_disk_tight()
+            || self.schedule.exceeds_retention(self.options.retain_bytes, log.bytes(), log.blocks())
     }
 
     /// Passes newly found damage on to the host.

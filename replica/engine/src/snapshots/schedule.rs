@@ -24,6 +24,8 @@ pub(super) const BLOCK_OVERHEAD: u64 = 4096;
 const SNAPSHOTS_ON_DISK: u64 = 3;
 /// The intervals that must fit beside them. The log and its spare segments span two, and the third is headroom.
 const INTERVALS_ON_DISK: u64 = 3;
+/// The memory limit that each block of a retained log needs. Its reference and location take about a quarter of that.
+const MEMORY_PER_BLOCK: u64 = 512;
 
 /// Returns the log between two snapshots of a large state, on a volume that has `disk_bytes` for snapshots and log.
 pub fn scaled_interval(snapshot_bytes: u64, disk_bytes: u64) -> u64 {
@@ -56,6 +58,7 @@ pub(super) struct Schedule {
     base: Option<u64>,
     has_older_member: bool,
     disk_bytes: u64,
+    retained_blocks_max: u64,
     /// The size of the state at the last snapshot point.
     snapshot_bytes: u64,
     progress: Progress,
@@ -81,6 +84,7 @@ impl Schedule {
             base,
             has_older_member: false,
             disk_bytes: u64::MAX,
+            retained_blocks_max: u64::MAX,
             snapshot_bytes: 0,
             progress: Progress::default(),
             since_regular: 0,
@@ -89,6 +93,10 @@ impl Schedule {
 
     pub fn set_disk_bytes(&mut self, disk_bytes: u64) {
         self.disk_bytes = disk_bytes;
+    }
+
+    pub fn set_memory_bytes(&mut self, memory_bytes: Option<u64>) {
+        self.retained_blocks_max = memory_bytes.map_or(u64::MAX, |bytes| bytes / MEMORY_PER_BLOCK);
     }
 
     pub fn on_block(&mut self, body_bytes: usize, steps: u64, has_older_member: bool) {
@@ -130,8 +138,13 @@ impl Schedule {
         self.scale(INTERVAL_PERCENT, log_bytes)
     }
 
+    /// Returns whether a log of this size and number of blocks is too long to be retained for a follower.
+    pub fn exceeds_retention(&self, retain_bytes: u64, log_bytes: u64, blocks: u64) -> bool {
+        log_bytes > self.retention(retain_bytes) || blocks > self.retained_blocks_max
+    }
+
     /// Returns the log to retain for a follower. It must last for a transfer, so it grows from where a state is large.
-    pub fn retention(&self, log_bytes: u64) -> u64 {
+    fn retention(&self, log_bytes: u64) -> u64 {
         self.scale(LARGE_PERCENT, log_bytes)
     }
 
@@ -255,6 +268,15 @@ mod tests {
         assert_eq!(stretched(LARGE.base, 1000, 256 * MIB), 6000 * MIB);
         assert_eq!([stretched(LARGE.base, 10, 256 * MIB), stretched(None, 1000, 256 * MIB)], [256 * MIB; 2]);
         assert_eq!([0, u64::MAX].map(|log_bytes| stretched(LARGE.base, 1000, log_bytes)), [0, u64::MAX]);
+    }
+
+    #[test]
+    fn retained_log_of_small_blocks_must_fit_in_memory() {
+        let mut schedule = Schedule::new(LARGE.base);
+        schedule.on_point(false, 5000 * MIB);
+        schedule.set_memory_bytes(Some(512 * MIB));
+        let is_too_long = |blocks| schedule.exceeds_retention(256 * MIB, blocks * BLOCK_OVERHEAD, blocks);
+        assert_eq!([1 << 20, 2 << 20].map(is_too_long), [false, true]);
     }
 
     #[test]
