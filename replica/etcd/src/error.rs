@@ -88,7 +88,8 @@ errors! {
     UnknownRequest = 45, FailedPrecondition,
         "lockstep: this needs every member to run the current release; upgrade and start all of them, then retry";
     WriteTooLarge = 46, InvalidArgument,
-        "lockstep: the replicas lack the memory to change this many keys at once; use smaller ranges or leases";
+        "lockstep: the replicas lack the memory to change this many keys at once; use smaller ranges or leases \
+         (each 256 MiB of their memory limit allows about 60,000 keys of 100 bytes)";
 }
 
 impl Error {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use lockstep_etcd::{Budget, Error, Guard, Head, Operation, Receipt, Request, Response, View, pb};
+use lockstep_etcd::{Budget, Error, Guard, Head, Operation, Position, Receipt, Request, Response, View, pb};
 use lockstep_replica_ingress::access::Authorized;
 use lockstep_replica_ingress::errors;
 use lockstep_session::{Outcome, Rejection};
@@ -47,8 +47,10 @@ impl Call {
 
     pub(super) async fn compact(&self, request: pb::CompactionRequest) -> Result<pb::CompactionResponse, Status> {
         let receipt = self.write(self.authorize(&Request::Compact { revision: request.revision }).await?).await?;
-        if request.physical {
-            self.until_head(|head| head.retained.revision >= request.revision).await?;
+        // A removal of any length may finish, as long as each of its steps comes in time.
+        let mut removed = None;
+        while request.physical && removed.is_none_or(|upto: Position| upto.revision < request.revision) {
+            removed = Some(self.until_head(|head| Some(head.retained) > removed).await?.retained);
         }
         Ok(pb::CompactionResponse { header: self.api.header(receipt.revision) })
     }
