@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use futures::future::{join_all, try_join_all};
 use lockstep_client::{
     AdminClient, AdminError, Client, ClientError, ClientOptions, Code, Credentials, SignedAdmin, SignedAdminError,
+    Usage,
 };
-use lockstep_machine::{Executor, Export};
+use lockstep_machine::{Executor, Export, Stats};
 use lockstep_types::import::STEPS_PER_CALL_MAX;
 use lockstep_types::{CodeLimits, Digest, FeatureLevel, ImportRefusal, ImportReply, ImportStep, ServiceId};
 use thiserror::Error;
@@ -19,6 +20,8 @@ use thiserror::Error;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The least time that the replicas get to compile imported code.
 const COMPILATION_TIMEOUT: Duration = Duration::from_secs(600);
+/// The size of the keys, the events and the code for which any volume has room.
+const TABLE_BYTES_MIN: u64 = 64 << 20;
 
 /// The new service, and the means to make admin calls to it.
 #[derive(Clone)]
@@ -126,6 +129,20 @@ pub enum RestoreError {
         /// The memory that it needs.
         needed_bytes: u64,
     },
+    /// The idempotency keys and events, which do not count against the quota, would fill a volume.
+    #[error(
+        "failed to restore: with its idempotency keys and events, the state has {} MiB, but a replica can hold only \
+         {} MiB; give the new service volumes of {} MiB, and the memory limit of the original",
+        bytes >> 20,
+        capacity_bytes >> 20,
+        bytes.div_ceil(1 << 20) * 4
+    )]
+    TooLittleSpace {
+        /// The size of a snapshot of the state.
+        bytes: u64,
+        /// The capacity of that replica.
+        capacity_bytes: u64,
+    },
     /// A call failed, and repeating it would not help.
     #[error("failed to restore: {0}")]
     Call(String),
@@ -143,8 +160,8 @@ pub enum RestoreError {
 /// receives the number of imported parts and their total number.
 ///
 /// # Errors
-/// See [`RestoreError`]. A service that has data, another machine, another import or too little memory is left
-/// unchanged.
+/// See [`RestoreError`]. A service that has data, another machine, another import, or too little memory or space is
+/// left unchanged.
 pub async fn restore(
     state: &Executor,
     target: &Target,
@@ -154,7 +171,7 @@ pub async fn restore(
     if state.import_state().is_running() {
         return Err(RestoreError::Incomplete);
     }
-    check_memory(state, target).await?;
+    check_resources(state, target).await?;
     // A machine of the base level has no watches, so it can also be restored into an older release.
     let skips = numbering == Numbering::Skip && state.machine().initial_level() > FeatureLevel::BASE;
     let export = match numbering {
@@ -196,9 +213,11 @@ pub async fn restore(
     Ok(Restored { service, source: export.source(), parts })
 }
 
-/// Refuses code that the replicas would not activate for lack of memory. Restored timers may call it at once.
-async fn check_memory(state: &Executor, target: &Target) -> Result<(), RestoreError> {
-    if state.machine_status().deployment.active.is_none() {
+/// Refuses what the service itself does not check: keys and events that would fill a volume, and code that the replicas
+/// would not activate for lack of memory. Restored timers may call it at once.
+async fn check_resources(state: &Executor, target: &Target) -> Result<(), RestoreError> {
+    let (stats, has_code) = (state.stats(), state.machine_status().deployment.active.is_some());
+    if !has_code && check_space(&stats, 0).is_ok() {
         return Ok(());
     }
     let (mut importer, started) = (Importer::new(target, 0)?, Instant::now());
@@ -212,17 +231,28 @@ async fn check_memory(state: &Executor, target: &Target) -> Result<(), RestoreEr
             CallError::from(error).pause(started, target.options.timeout).await?;
         }
     };
-    let mut limits = Vec::from_iter(reports.iter().filter_map(|report| report.usage?.memory_bytes));
-    limits.sort_unstable();
-    // A faulty replica must not prevent the restore.
-    let liars = if importer.signed.is_some() { limits.len().saturating_sub(1) / 3 } else { 0 };
+    let least = |field: fn(Usage) -> Option<u64>| {
+        let mut limits = Vec::from_iter(reports.iter().filter_map(|report| field(report.usage?)));
+        limits.sort_unstable();
+        // A faulty replica must not prevent the restore.
+        let liars = if importer.signed.is_some() { limits.len().saturating_sub(1) / 3 } else { 0 };
+        limits.get(liars).copied()
+    };
     let needed_bytes = CodeLimits::replica_bytes(state.instance_memory_bytes());
-    match limits.get(liars) {
-        Some(&available_bytes) if available_bytes < needed_bytes => {
-            Err(RestoreError::TooLittleMemory { available_bytes, needed_bytes })
-        }
-        _ => Ok(()),
+    if let Some(available_bytes) = least(|it| it.memory_bytes).filter(|bytes| has_code && *bytes < needed_bytes) {
+        return Err(RestoreError::TooLittleMemory { available_bytes, needed_bytes });
     }
+    least(|it| it.capacity_bytes).map_or(Ok(()), |capacity_bytes| check_space(&stats, capacity_bytes))
+}
+
+/// Beside a state at its quota, a volume has room for tables of a quarter of that size. The service checks the state,
+/// whose explicit quota may exceed the capacity.
+fn check_space(stats: &Stats, capacity_bytes: u64) -> Result<(), RestoreError> {
+    let (bytes, quota_bytes) = (stats.snapshot_bytes - stats.reply_bytes, capacity_bytes.max(stats.state_bytes));
+    if bytes > quota_bytes.saturating_add(quota_bytes / 4 + TABLE_BYTES_MIN) {
+        return Err(RestoreError::TooLittleSpace { bytes, capacity_bytes });
+    }
+    Ok(())
 }
 
 /// Returns the quota of the new service, or the largest number if it reports none.
@@ -356,5 +386,21 @@ impl From<SignedAdminError> for CallError {
             }
             _ => CallError::Permanent(error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_and_events_need_space_beside_the_state() {
+        let check = |state_mib: u64, snapshot_mib: u64| {
+            let stats = Stats { state_bytes: state_mib << 20, snapshot_bytes: snapshot_mib << 20, ..Stats::default() };
+            check_space(&stats, 1000 << 20).map_err(|error| error.to_string())
+        };
+        assert_eq!([check(1000, 1300), check(10, 1300), check(4000, 4100)], [Ok(()), Ok(()), Ok(())]);
+        let refusal = check(10, 2000).unwrap_err();
+        assert!(refusal.contains("only 1000 MiB; give the new service volumes of 8000 MiB"), "{refusal}");
     }
 }
