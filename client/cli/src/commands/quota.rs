@@ -1,4 +1,4 @@
-//! `lockstep quota`: shows the size of the state against its quota, and changes the quota.
+//! `lockstep quota`: shows the size of the state against its quota, and changes the quota and the retention.
 
 use std::cmp::Reverse;
 use std::num::NonZeroU64;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use lockstep_api::quantity::Amount;
-use lockstep_client::{AdminError, Code, RetentionStatus, SignedAdmin, Usage};
+use lockstep_client::{AdminError, Code, RetentionPeriods, RetentionStatus, Usage};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::CliError;
-use crate::connect::options::{ServiceOptions, TokenOptions};
+use crate::connect::options::{AdminOptions, ServiceOptions, TokenOptions};
 use crate::connect::survey;
 use crate::output::OutputOptions;
 use crate::view::{Row, agreement};
@@ -49,6 +49,23 @@ Examples (with `lockstep dev` running):
         #[command(flatten)]
         token: TokenOptions,
     },
+    /// Set how long the service keeps idempotency keys and events.
+    ///
+    /// A period that you omit returns to its default. Afterwards, the service cannot be rolled back to a release before
+    /// 0.1.3.
+    #[command(after_help = "\
+Example (with `lockstep dev` running):
+  lockstep quota retention --idempotency-keys 72h --events 168h")]
+    Retention {
+        /// The time for which a repeated call gets its first result, from 2m to 87600h [default: 24h].
+        #[arg(long, value_name = "DURATION", value_parser = period::<120>)]
+        idempotency_keys: Option<u32>,
+        /// The time for which a client can resume a stream of events, from 1m to 87600h [default: the newest 16 MiB].
+        #[arg(long, value_name = "DURATION", value_parser = period::<60>)]
+        events: Option<u32>,
+        #[command(flatten)]
+        token: TokenOptions,
+    },
 }
 
 /// An explicit quota, or `None` for the automatic one.
@@ -56,17 +73,31 @@ Examples (with `lockstep dev` running):
 struct Setting(Option<NonZeroU64>);
 
 impl QuotaArgs {
-    /// Returns the command that makes the same change to the resource `name`, if these arguments change the quota.
+    /// Returns the command that makes the same change to the resource `name`, if these arguments change anything.
     pub fn patch_command(&self, kubectl: &str, namespace: &str, name: &str) -> Option<String> {
-        let QuotaCommand::Set { size: Setting(bytes), .. } = self.command.as_ref()?;
-        let amount = bytes.and_then(|bytes| Amount::parse(&bytes.to_string()));
-        let patch = crate::text::quoted(json!({"spec": {"quota": amount.map(|amount| amount.to_string())}}));
+        let spec = match self.command.as_ref()? {
+            QuotaCommand::Set { size: Setting(bytes), .. } => {
+                json!({"quota": bytes.and_then(|bytes| Amount::parse(&bytes.to_string())).map(|it| it.to_string())})
+            }
+            QuotaCommand::Retention { idempotency_keys, events, .. } => {
+                let [keys, events] = [idempotency_keys, events].map(|it| it.map(|seconds| exact_time(seconds.into())));
+                json!({"retention": {"idempotencyKeys": keys, "events": events}})
+            }
+        };
+        let patch = crate::text::quoted(json!({"spec": spec}));
         Some(format!("{kubectl} patch replicatedservice {name} -n {namespace} --type merge -p {patch}"))
     }
 
     pub(crate) fn token_mut(&mut self) -> Option<&mut TokenOptions> {
-        self.command.as_mut().map(|QuotaCommand::Set { token, .. }| token)
+        self.command.as_mut().map(|(QuotaCommand::Set { token, .. } | QuotaCommand::Retention { token, .. })| token)
     }
+}
+
+/// Parses a period of at least `MIN` seconds, within the bounds of `spec.retention`.
+fn period<const MIN: u32>(text: &str) -> Result<u32, String> {
+    let seconds = u32::try_from(crate::values::duration(text)?.as_secs()).ok();
+    let is_valid = |seconds: &u32| (MIN..=87_600 * 3600).contains(seconds);
+    seconds.filter(is_valid).ok_or_else(|| format!("expected a time from {} to 87600h", exact_time(MIN.into())))
 }
 
 fn setting(text: &str) -> Result<Setting, String> {
@@ -79,18 +110,30 @@ fn setting(text: &str) -> Result<Setting, String> {
     }
 }
 
-/// Changes the quota if the arguments ask for that, and prints the usage.
+/// Changes the quota or the retention if the arguments ask for that, and prints the usage.
 ///
 /// # Errors
 /// Fails if no replica reports its usage or accepts the change.
 pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
     let mut rows = survey::survey_service(&args.service).await?;
-    if let Some(QuotaCommand::Set { size: Setting(bytes), token }) = &args.command {
-        match args.service.signed_admin()? {
-            Some(admin) => set_signed(&args.service, &admin, *bytes).await?,
-            None => set(&args.service, &rows, &token.token()?, *bytes).await?,
+    match &args.command {
+        Some(QuotaCommand::Set { size: Setting(bytes), token }) => {
+            rows = if let Some(admin) = args.service.signed_admin()? {
+                admin.set_quota(*bytes).await.map_err(CliError::failed)?;
+                let explicit = |usage: Usage| usage.quota_bytes.filter(|_| !usage.quota_automatic);
+                survey_until(&args.service, |usage| explicit(usage) == bytes.map(NonZeroU64::get)).await?
+            } else {
+                set(&args.service, &rows, &token.token()?, *bytes).await?;
+                survey::survey_service(&args.service).await?
+            };
         }
-        rows = survey::survey_service(&args.service).await?;
+        Some(QuotaCommand::Retention { idempotency_keys, events, token }) => {
+            let periods = RetentionPeriods::new(idempotency_keys.unwrap_or(0), events.unwrap_or(0));
+            let admin = AdminOptions { service: args.service.clone(), token: token.clone() };
+            admin.state()?.set_retention(periods).await?;
+            rows = survey_until(&args.service, |usage| usage.retention.is_some_and(|it| it.periods == periods)).await?;
+        }
+        None => {}
     }
     if agreement::is_byzantine(&rows) {
         agreement::require_membership(&rows)?;
@@ -110,15 +153,16 @@ pub async fn run(args: QuotaArgs) -> Result<(), CliError> {
     args.output.output.print(text.as_bytes(), &value)
 }
 
-/// Signs the change, and waits until the statuses show it. Its receipt needs only f+1 replicas, so others may lag.
-async fn set_signed(service: &ServiceOptions, admin: &SignedAdmin, bytes: Option<NonZeroU64>) -> Result<(), CliError> {
-    admin.set_quota(bytes).await.map_err(CliError::failed)?;
+/// Waits until the statuses show a change that has been made. Its receipt needs only some replicas, so others may lag.
+async fn survey_until(service: &ServiceOptions, is_shown: impl Fn(Usage) -> bool) -> Result<Vec<Row>, CliError> {
     let deadline = Instant::now() + service.timeout;
-    let is_set = |usage: Usage| usage.quota_bytes.filter(|_| !usage.quota_automatic) == bytes.map(NonZeroU64::get);
-    while Instant::now() < deadline && !newest_usage(&survey::survey_service(service).await?).is_some_and(is_set) {
+    loop {
+        let rows = survey::survey_service(service).await?;
+        if Instant::now() >= deadline || newest_usage(&rows).is_some_and(&is_shown) {
+            return Ok(rows);
+        }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 /// Sends the change to each reachable replica in turn, until one accepts it.
@@ -240,7 +284,7 @@ pub(crate) fn describe_retention(usage: &Usage) -> Option<String> {
     let keys = of_keys.map(|age| ("idempotency keys", age, key_period(retention)));
     let age = retention.oldest_event_seconds.unwrap_or(0);
     let events = retention.periods.event_seconds.map(|period| ("events", age, period.get().into()));
-    let describe = |(what, age, period)| format!("{what} reach back {} of {}", time(age), time(period));
+    let describe = |(what, age, period)| format!("{what} reach back {} of {}", time(age), exact_time(period));
     let parts: Vec<String> = keys.into_iter().chain(events).map(describe).collect();
     (!parts.is_empty()).then(|| parts.join(", "))
 }
@@ -252,6 +296,13 @@ fn time(seconds: u64) -> String {
         120..7200 => format!("{}m", seconds / 60),
         _ => format!("{}h", seconds / 3600),
     }
+}
+
+/// Formats a time in the largest unit that divides it.
+fn exact_time(seconds: u64) -> String {
+    let (size, unit) =
+        [(3600, "h"), (60, "m")].into_iter().find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / size)
 }
 
 /// Formats a size with the largest binary unit that it reaches.
@@ -277,6 +328,16 @@ mod tests {
         }
         for text in ["", "0", "512", "512m", "-1Gi", "1gi", "99999Ei"] {
             assert!(setting(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn period_is_bounded_and_shown_as_it_was_set() {
+        for text in ["150s", "2m", "150m", "87600h"] {
+            assert_eq!(exact_time(period::<120>(text).unwrap().into()), text);
+        }
+        for text in ["", "119s", "87601h", "9999999h"] {
+            assert!(period::<120>(text).is_err(), "{text}");
         }
     }
 

@@ -182,7 +182,7 @@ async fn forwarded(cluster: &ClusterOptions, mut command: Command) -> Result<(),
         && let Some(patch) = args.patch_command(&access.tools.kubectl, &access.namespace, &name)
     {
         return Err(CliError::Usage(format!(
-            "the operator sets the quota from spec.quota; to change it, run:\n  {patch}"
+            "the operator applies spec.quota and spec.retention; to make this change, run:\n  {patch}"
         )));
     }
     let certificates = match command.service_mut() {

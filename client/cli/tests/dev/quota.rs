@@ -36,6 +36,8 @@ fn quota_of_the_resource_is_applied_and_can_be_changed_and_removed() {
     assert_eq!(quota(&["quota", "set", "2Mi"], false), 2 << 20);
     put(base, "last", &value);
     quota(&["quota", "set", "auto"], true);
+    let retention = &json(&dir, base, &["quota", "retention", "--events", "150s"])["retention"];
+    assert_eq!([&retention["keyPeriodSeconds"], &retention["eventPeriodSeconds"]], [86_400, 150]);
 
     // In the directory of `lockstep dev`, admin commands find the token.
     let beside_dev = |args: &[&str]| {

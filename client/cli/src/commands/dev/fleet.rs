@@ -247,14 +247,16 @@ impl Fleet {
 
     /// Creates the admin's client for the outbox.
     pub fn outbox(&self) -> Result<Outbox, CliError> {
-        let token = fs::read_to_string(&self.token).map_err(CliError::failed)?;
-        Ok(self.client(Routes::default())?.machine().outbox().with_admin_token(token.trim()))
+        Ok(self.client(Routes::default())?.machine().outbox().with_admin_token(&self.read_token()?))
     }
 
     /// Creates the admin's client for the state.
     pub fn state(&self) -> Result<lockstep_client::state::State, CliError> {
-        let token = fs::read_to_string(&self.token).map_err(CliError::failed)?;
-        Ok(self.client(Routes::default())?.machine().state().with_admin_token(&token))
+        Ok(self.client(Routes::default())?.machine().state().with_admin_token(&self.read_token()?))
+    }
+
+    fn read_token(&self) -> Result<String, CliError> {
+        fs::read_to_string(&self.token).map_err(CliError::failed)
     }
 
     pub fn log(&self, index: usize) -> &Path {
