@@ -21,8 +21,8 @@ use crate::model::validate::Service;
 
 /// The timeout for setting the quota in the crash model. It is short because the call delays the rest of the reconcile.
 const QUOTA_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for a call about the outbox, which is short for the same reason.
-const OUTBOX_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for a control request, which is short for the same reason.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before a signed activation is repeated because the service is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -68,12 +68,12 @@ impl Admin {
 
     /// Sets how long keys and events are kept, which raises the feature level. Idempotent.
     pub async fn set_retention(&self, periods: RetentionPeriods) -> Result<(), Error> {
-        let state = self.client()?.with_timeout(OUTBOX_TIMEOUT).machine().state();
+        let state = self.client()?.with_timeout(CONTROL_TIMEOUT).machine().state();
         let state = match self {
             Admin::Direct(Link { token: Some(token), .. }) => state.with_admin_token(token),
             Admin::Direct(_) | Admin::Signed(..) => state,
         };
-        state.set_retention(periods).await.map_err(outbox_error)
+        state.set_retention(periods).await.map_err(control_error)
     }
 
     /// Stores code in the service. A Byzantine service does not check it.
@@ -99,17 +99,17 @@ impl Admin {
 
     /// Returns the state of the outbox.
     pub async fn outbox_status(&self) -> Result<OutboxStatus, Error> {
-        self.outbox()?.status().await.map_err(outbox_error)
+        self.outbox()?.status().await.map_err(control_error)
     }
 
     /// Replaces the destinations and the workers, which raises the feature level. Idempotent.
     pub async fn declare(&self, declaration: Declaration) -> Result<(), Error> {
-        self.outbox()?.declare(declaration).await.map_err(outbox_error)
+        self.outbox()?.declare(declaration).await.map_err(control_error)
     }
 
     /// Returns the authorized client keys. The crash model has none.
     pub async fn client_keys(&self) -> Result<Vec<PublicKey>, Error> {
-        let Some(admin) = self.client()?.with_timeout(OUTBOX_TIMEOUT).signed_admin() else { return Ok(vec![]) };
+        let Some(admin) = self.client()?.with_timeout(CONTROL_TIMEOUT).signed_admin() else { return Ok(vec![]) };
         admin.client_keys().await.map_err(signed_error)
     }
 
@@ -139,14 +139,14 @@ impl Admin {
         let routes = links.first().map_or(routes.clone(), |link| link.secure(routes));
         let options = ClientOptions { routes, ..ClientOptions::new(&addresses) };
         match self {
-            Admin::Direct(_) => Client::connect(options).map_err(|error| outbox_error(error.into())),
+            Admin::Direct(_) => Client::connect(options).map_err(|error| control_error(error.into())),
             Admin::Signed(_, credentials) => Client::connect_signed(options, Credentials::clone(credentials))
                 .map_err(|error| signed_error(error.into())),
         }
     }
 
     fn outbox(&self) -> Result<Outbox, Error> {
-        let outbox = self.client()?.with_timeout(OUTBOX_TIMEOUT).machine().outbox();
+        let outbox = self.client()?.with_timeout(CONTROL_TIMEOUT).machine().outbox();
         Ok(match self {
             Admin::Direct(Link { token: Some(token), .. }) => outbox.with_admin_token(token),
             Admin::Direct(_) | Admin::Signed(..) => outbox,
@@ -173,13 +173,13 @@ fn signed_error(error: SignedAdminError) -> Error {
 }
 
 /// Keeps the text of a timeout out of the status, as [`signed_error`] does.
-fn outbox_error(error: MachineError) -> Error {
+fn control_error(error: MachineError) -> Error {
     match error {
         MachineError::ChangeUnconfirmed { .. }
         | MachineError::Client(ClientError::NeverSent { .. } | ClientError::Unanswered { .. }) => {
-            tracing::warn!(error = ?error.to_string(), "request about the outbox timed out");
-            Error::Outbox("no replica confirmed it in time".to_owned())
+            tracing::warn!(error = ?error.to_string(), "control request timed out");
+            Error::Control("no replica confirmed it in time".to_owned())
         }
-        other => Error::Outbox(other.to_string()),
+        other => Error::Control(other.to_string()),
     }
 }

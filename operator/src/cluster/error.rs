@@ -20,9 +20,9 @@ pub enum Error {
     /// A signed request to a Byzantine service failed.
     #[error("the signed request failed: {0}")]
     Signed(String),
-    /// A request about the outbox failed.
-    #[error("the request about the outbox failed: {0}")]
-    Outbox(String),
+    /// A control request failed, such as one about the outbox.
+    #[error("the request to the service failed: {0}")]
+    Control(String),
     /// The operator may not read the Secrets of the service's namespace.
     #[error("reading Secret {0} is forbidden")]
     SecretForbidden(String),
@@ -42,7 +42,7 @@ impl Error {
     pub fn is_conflict(&self) -> bool {
         match self {
             Error::Kube { source, .. } => matches!(&**source, kube::Error::Api(status) if status.code == 409),
-            Error::Replica(_) | Error::Signed(_) | Error::Outbox(_) | Error::SecretForbidden(_) => false,
+            Error::Replica(_) | Error::Signed(_) | Error::Control(_) | Error::SecretForbidden(_) => false,
             Error::Changed(_) => true,
         }
     }

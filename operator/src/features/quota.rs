@@ -9,7 +9,6 @@ use lockstep_client::Usage;
 use lockstep_types::Genesis;
 
 use crate::cluster::admin::Admin;
-use crate::cluster::error::Error;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
 use crate::model::validate::Service;
@@ -35,10 +34,7 @@ async fn set_retention(service: &Service, observed: &Observed) -> Option<Problem
     let cause = match periods {
         _ if periods.unwrap_or_default() == service.retention => return None,
         None => "the replicas run a release before 0.1.3; upgrade spec.image or remove spec.retention".to_owned(),
-        Some(_) => match Admin::new(service, observed, pod)?.set_retention(service.retention).await.err()? {
-            Error::Outbox(cause) => cause,
-            error => error.to_string(),
-        },
+        Some(_) => Admin::new(service, observed, pod)?.set_retention(service.retention).await.err()?.to_string(),
     };
     Some(Problem { reason: Reason::RetentionNotApplied, message: format!("spec.retention is not in force: {cause}") })
 }

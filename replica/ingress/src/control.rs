@@ -64,12 +64,12 @@ impl Call<'_> {
         let control = Control::decode(request).map_err(|error| invalid(error.to_string()))?;
         let (running, needed) = (self.ingress.for_admin()?, control.authority());
         let caller = self.authenticate(needed, metadata).await?;
-        if !running.runs_code() && !matches!(control, Control::SetRetention(_)) {
-            let Control::ForgetSender(_) = control else {
-                return Err(invalid(
-                    "this service runs a built-in state machine, which has no outbox and no callers".to_owned(),
-                ));
-            };
+        if !running.runs_code() && control.needs_code() {
+            return Err(invalid(
+                "this service runs a built-in state machine, which has no outbox and no callers".to_owned(),
+            ));
+        }
+        if !running.runs_code() && matches!(control, Control::ForgetSender(_)) {
             // Only a sender shows that the service already has the feature level for this request.
             let view = self.ingress.current_view(self.timeout).await.map_err(status)?;
             if self.ingress.reading(|| view.outbox_status()).map_err(status)?.senders.is_empty() {

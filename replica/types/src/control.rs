@@ -101,6 +101,11 @@ impl Control {
         if matches!(self, Control::Answer(_) | Control::Report(_)) { Authority::Worker } else { Authority::Admin }
     }
 
+    /// Returns whether only a user's machine accepts it. A built-in machine sends no messages, but it can receive some.
+    pub fn needs_code(&self) -> bool {
+        !matches!(self, Control::ForgetSender(_) | Control::SetRetention(_))
+    }
+
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Bytes {
         Writer::encode(|out| match (out.u8(CONTROL), self) {

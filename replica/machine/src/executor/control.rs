@@ -34,8 +34,7 @@ impl From<Failure> for JobFailure {
 
 impl Run<'_> {
     pub(super) fn control(&mut self, control: &Control) -> Result<Bytes, Failure> {
-        // A built-in machine sends no messages, but it can receive some.
-        if !self.runs_code && !matches!(control, Control::ForgetSender(_) | Control::SetRetention(_)) {
+        if !self.runs_code && control.needs_code() {
             return Err(FailureCode::Unsupported.into());
         }
         if self.system.authority(&self.caller) < control.authority() {
