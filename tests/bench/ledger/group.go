@@ -22,6 +22,9 @@ type group struct {
 	stopSignal syscall.Signal
 	mutex      sync.Mutex
 	servers    []*exec.Cmd
+	// wrapper returns the words that precede the command of a server.
+	wrapper func() []string
+	cgroups []string
 }
 
 func newGroup(name string) *group {
@@ -30,6 +33,7 @@ func newGroup(name string) *group {
 		data:       must(os.MkdirTemp(*work, "data-")),
 		log:        must(os.Create(filepath.Join(*work, name+".log"))),
 		stopSignal: syscall.SIGKILL,
+		wrapper:    func() []string { return nil },
 	}
 }
 
@@ -55,7 +59,8 @@ func (g *group) run(program string, arguments ...string) {
 func (g *group) start(program string, arguments ...string) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
-	command := g.command(program, arguments...)
+	words := slices.Concat(g.wrapper(), []string{program}, arguments)
+	command := g.command(words[0], words[1:]...)
 	check(command.Start())
 	g.servers = append(g.servers, command)
 }
@@ -68,6 +73,9 @@ func (g *group) stop() {
 		server.Wait()
 	}
 	os.RemoveAll(g.data)
+	for _, cgroup := range g.cgroups {
+		os.Remove(cgroup)
+	}
 }
 
 func (g *group) pids() (pids []string) {

@@ -50,6 +50,8 @@ type model struct {
 	transfers int
 }
 
+func newModel() *model { return &model{balances: slices.Repeat([]int64{opening}, accounts)} }
+
 type worker struct {
 	client
 	latencies []time.Duration
@@ -58,7 +60,7 @@ type worker struct {
 }
 
 func measure(g *group, s system, found *results) {
-	m := &model{balances: slices.Repeat([]int64{opening}, accounts)}
+	m := newModel()
 	syscall.Sync()
 	m.point(g, s, "uniform", 64, *period/2)
 	for point := range strings.FieldsSeq(*points) {

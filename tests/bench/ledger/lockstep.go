@@ -54,10 +54,14 @@ func startReplicas(g *group, directory string, offset, count int, options ...str
 			"--client-listen=" + members[i], "--peer-listen=" + peers[i], "--metrics-listen=" + address(offset+10*i+2),
 			"--peers=" + strings.Join(peers, ","), "--shared-code-dir=" + directory + "/.native"}, options...)...)
 	}
-	admin := []string{"--endpoints=" + strings.Join(members, ","), "--admin-token-file=" + token, "--timeout=60s"}
+	admin := adminOptions(members, offset)
 	g.run(lockstep, append([]string{"bootstrap", fmt.Sprint("genesis", offset), "--machine=Wasm"}, admin...)...)
 	g.run(lockstep, append([]string{"machine", "upload", directory + "/ledger.wasm"}, admin...)...)
 	return members
+}
+
+func adminOptions(members []string, offset int) []string {
+	return []string{"--endpoints=" + strings.Join(members, ","), fmt.Sprint("--admin-token-file=token", offset), "--timeout=60s"}
 }
 
 // awaitLeader returns the leader once every member has executed all committed blocks, which a linearizable read makes
@@ -73,8 +77,9 @@ func awaitLeader(g *group, members []string) (leader string) {
 	return leader
 }
 
-func startLockstep(g *group) system {
-	members := startReplicas(g, project(g), 0, 3)
+func startLockstep(g *group) system { return openAccounts(g, startReplicas(g, project(g), 0, 3)) }
+
+func openAccounts(g *group, members []string) system {
 	var leader string
 	settle := func() { leader = awaitLeader(g, members) }
 	settle()
@@ -98,7 +103,8 @@ func auditLockstep(host string) (balances []int64, transfers int) {
 		Count int
 		Next  string
 	}
-	for page.Next = "transfer/"; page.Next != ""; transfers += page.Count {
+	// The ids of a generated history are lower.
+	for page.Next = "transfer/01"; page.Next != ""; transfers += page.Count {
 		check(call(host, "/v1/query/count", object{"start": page.Next}, &page))
 	}
 	return balances, transfers

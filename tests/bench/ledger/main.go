@@ -1,5 +1,5 @@
 // The driver starts each system with a ledger, loads it, audits it and stops it. With -application, it measures indexes
-// and subscriptions instead. See ../RESULTS.md for the methods.
+// and subscriptions instead, and with -history a ledger that has outgrown its memory. See ../RESULTS.md for the methods.
 package main
 
 import (
@@ -40,6 +40,10 @@ func main() {
 	}
 	if *isApplication {
 		measureApplication(flag.Args())
+		return
+	}
+	if *history > 0 {
+		measureHistory()
 		return
 	}
 	known := append(slices.Clone(languages), function, service, edit)

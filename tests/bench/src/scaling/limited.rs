@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::recovery::{self, CatchUp};
+use super::recovery::{self, CatchUp, Load};
 use super::service::{Service, timed};
 use crate::BenchError;
 use crate::etcd::Contender;
@@ -94,7 +94,10 @@ pub(super) fn measure(
     eprintln!("{limited:?}");
     if contender == Contender::Lockstep {
         let restart = recovery::restart(rig, &mut service.system, "under a memory limit")?.elapsed;
-        limited.recovery = Some((restart, recovery::catch_up(rig, service, (overwrites / 2.0) as u32 + 1, time / 5)?));
+        // With fewer writers than the highest rate was measured with, late writes would queue in the generator.
+        let writers = (CONCURRENCY_LEVELS[0].requests() as u64).min(service.shape.keys);
+        let load = Load { rate: (overwrites / 2.0) as u32 + 1, writers };
+        limited.recovery = Some((restart, recovery::catch_up(rig, service, load, time / 5)?));
     }
     Ok(limited)
 }

@@ -241,7 +241,7 @@ impl Bench<'_> {
             }
         }
         if self.options.has(Part::CatchUp) {
-            self.results.catch_up = Some(recovery::catch_up(rig, service, recovery::STEADY_RATE, self.time)?);
+            self.results.catch_up = Some(recovery::catch_up(rig, service, recovery::STEADY_LOAD, self.time)?);
         }
         Ok(())
     }

@@ -15,9 +15,8 @@ use crate::systems::System;
 use crate::workload::Random;
 use crate::writers::{self, Period, Writers};
 
-/// The puts per second of the load during a catch-up, and the most that can be in flight.
-pub(super) const STEADY_RATE: u32 = 2000;
-const STEADY_WRITERS: u64 = 64;
+/// The usual load during a catch-up.
+pub(super) const STEADY_LOAD: Load = Load { rate: 2000, writers: 64 };
 /// The number of periods that measure the load before a catch-up.
 const BASELINE_PERIODS: usize = 5;
 /// The size of each synced write that measures the disk, and the largest number of them.
@@ -25,6 +24,13 @@ const DISK_WRITE_BYTES: usize = 4 << 20;
 const DISK_WRITES_MAX: u64 = 256;
 /// The pause between two writes that look for a stall of the disk.
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
+
+/// The puts per second of a load, and the most that can be in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Load {
+    pub(super) rate: u32,
+    pub(super) writers: u64,
+}
 
 /// The cost of one restart.
 #[derive(Clone, Copy, Debug)]
@@ -61,12 +67,12 @@ pub(super) fn restart(rig: &Rig<'_>, system: &mut System, when: &'static str) ->
     Ok(restart)
 }
 
-/// Replaces a follower with an empty replica under a load of `rate` puts per second, which first runs alone for several
-/// periods of length `baseline`.
+/// Replaces a follower with an empty replica under a load, which first runs alone for several periods of length
+/// `baseline`.
 pub(super) fn catch_up(
     rig: &Rig<'_>,
     service: &mut Service,
-    rate: u32,
+    Load { rate, writers }: Load,
     baseline: Duration,
 ) -> Result<CatchUp, BenchError> {
     let (system, shape, runtime) = (&mut *service.system, service.shape, &rig.runtime);
@@ -77,7 +83,7 @@ pub(super) fn catch_up(
     rig.await_idle(system)?;
     let (values, keys, rate) = (shape.values(), shape.keys, Some(rate));
     let follower = follower(rig, system)?;
-    let plan = writers::Plan { values, keys, is_fresh: false, writers: STEADY_WRITERS, rate };
+    let plan = writers::Plan { values, keys, is_fresh: false, writers, rate };
     let mut writers = Writers::start(system, plan)?;
     let mut tick = |system: &mut System| system.check(rig.interrupted);
     let mut observe = |time: Duration| {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::Part;
 use super::limited::{self, Limited};
-use super::recovery::{CatchUp, Restart, STEADY_RATE};
+use super::recovery::{CatchUp, Restart, STEADY_LOAD};
 use super::service::Overwrites;
 use crate::BenchError;
 use crate::chart::{Chart, Panel};
@@ -129,7 +129,7 @@ impl Results {
                 [it.before, it.during].map(|it| format!("{:.2}; {:.1}", it.p99_millis, it.max_millis));
             vec![bytes, format!("{:.2}", it.elapsed.as_secs_f64()), rate, disk, before, during]
         });
-        let before = format!("p99; max of {} puts/s before, ms", grouped(STEADY_RATE.into()));
+        let before = format!("p99; max of {} puts/s before, ms", grouped(STEADY_LOAD.rate.into()));
         let head = ["catch-up, MiB", "seconds", "MiB/s", "disk, MiB/s", &before, "during it, ms"];
         section(&mut out, &head, catch_up.collect());
         limited::table(&mut out, &self.limited, self.memory_mib);
