@@ -5,6 +5,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
+use foldhash::fast::FixedState;
+
 use super::volume::lock;
 
 /// The memory that a block needs in addition to its contents.
@@ -20,8 +22,9 @@ pub(super) struct Cache {
 
 #[derive(Default)]
 struct Contents {
-    /// Each block, and whether it was used since it entered the queue.
-    blocks: HashMap<Address, (Arc<[u8]>, bool)>,
+    /// Each block, and whether it was used since it entered the queue. A lookup of a key asks for a filter of each layer,
+    /// so the hash must be fast. Clients do not choose addresses.
+    blocks: HashMap<Address, (Arc<[u8]>, bool), FixedState>,
     queue: VecDeque<Address>,
     bytes: usize,
     bytes_max: usize,

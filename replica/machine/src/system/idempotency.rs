@@ -7,7 +7,7 @@
 //! A full table has a *reserve*, so that the client which has filled it stops only itself. A [`Source`] may add a key
 //! while it holds less than is left of the reserve. However many take from it, some is thus left for the next.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -33,6 +33,8 @@ const RESERVE_DIVISOR: u64 = 8;
 
 /// The number of the newest keys that count as held. The holdings are in memory, and each key may have its own source.
 const HELD_KEYS_MAX: u64 = 1 << 16;
+/// The keys that stop counting at once. Finding them takes a search in each layer of a store that has spilled.
+const RELEASED_KEYS: u64 = 256;
 
 /// The size of the newest keys of each client, and of each of its connections.
 pub(super) type Holdings = OrdMap<(u32, Option<u32>), u64>;
@@ -86,8 +88,8 @@ impl System {
     /// Adds the size of a key to the holdings of its source, or subtracts it if `sign` is -1, if it is among the newest.
     /// `entry` is the key of its entry by age, without the table.
     fn count_holding(&mut self, entry: &[u8], sign: i64) {
-        let is_held = |number| self.registers.last_key.checked_sub(number).is_some_and(|newer| newer < HELD_KEYS_MAX);
-        let Some((_, holding)) = split_number(entry).filter(|(number, _)| is_held(*number)) else { return };
+        let held = first_held(self.registers.last_key)..=self.registers.last_key;
+        let Some((_, holding)) = split_number(entry).filter(|(number, _)| held.contains(number)) else { return };
         let Some((Source { client, connection }, bytes)) = read_holding(holding) else { return };
         for holder in [(client, None), (client, Some(connection))] {
             let held = self.key_holdings.entry(holder).or_default();
@@ -104,20 +106,21 @@ impl System {
 
     /// Counts the holdings of imported keys, once the number of the newest is known.
     pub fn count_imported_holdings(&mut self) {
-        let (store, first) = (self.store.freeze(), self.registers.last_key.saturating_sub(HELD_KEYS_MAX));
-        let start = key(BY_AGE, &[&first.to_be_bytes()]);
-        for (entry, _) in store.range(Bound::Included(&start), Bound::Excluded(&[BY_AGE + 1])) {
-            self.count_holding(&entry[1..], 1);
+        self.count_holdings(first_held(self.registers.last_key)..self.registers.last_key + 1, 1);
+    }
+
+    /// Stops counting the keys that the next one pushes out of the newest.
+    fn release_oldest_holdings(&mut self) {
+        let released = first_held(self.registers.last_key)..first_held(self.registers.last_key + 1);
+        if !released.is_empty() && !self.key_holdings.is_empty() {
+            self.count_holdings(released, -1);
         }
     }
 
-    /// Stops counting the key that the next one pushes out of the newest.
-    fn release_oldest_holding(&mut self) {
-        let number = (self.registers.last_key + 1).saturating_sub(HELD_KEYS_MAX);
-        if number > 0 && !self.key_holdings.is_empty() {
-            let prefix = key(BY_AGE, &[&number.to_be_bytes()]);
-            let entry = self.store.under(&prefix).next().map(|(entry, _)| entry[1..].to_vec());
-            self.count_holding(&entry.unwrap_or_default(), -1);
+    fn count_holdings(&mut self, numbers: Range<u64>, sign: i64) {
+        let [start, end] = [numbers.start, numbers.end].map(|number| key(BY_AGE, &[&number.to_be_bytes()]));
+        for (entry, _) in self.store.freeze().range(Bound::Included(&start), Bound::Excluded(&end)) {
+            self.count_holding(&entry[1..], sign);
         }
     }
 
@@ -159,7 +162,7 @@ impl System {
         self.count_key(name, &value);
         self.store.put_unbounded(&key(BY_KEY, &[name]), &value);
 
-        self.release_oldest_holding();
+        self.release_oldest_holdings();
         self.registers.last_key += 1;
         let age = [&self.registers.clock.to_be_bytes(), name].concat();
         let bytes = (key_bytes(name, &value) as u32).to_be_bytes();
@@ -232,6 +235,11 @@ impl System {
         self.totals.keys += 1;
         self.totals.key_bytes += key_bytes(name, value);
     }
+}
+
+/// Returns the number of the oldest key that counts as held.
+fn first_held(last_key: u64) -> u64 {
+    (last_key + 1).saturating_sub(HELD_KEYS_MAX).next_multiple_of(RELEASED_KEYS)
 }
 
 fn read_holding(holding: &[u8]) -> Option<(Source, u32)> {

@@ -149,10 +149,12 @@ fn holdings_of_many_sources_stay_bounded_and_follow_from_the_entries() {
         service.executor().tables().key_holders
     };
     assert_eq!(holders_after(0..10, &mut service), 40_000);
-    assert_eq!(holders_after(10..35, &mut service), 2 << 16);
+    // Keys are released 256 at a time.
+    let holders = 2 * (70_001 - 18 * 256);
+    assert_eq!(holders_after(10..35, &mut service), holders);
     service.restart().unwrap();
-    assert_eq!(service.executor().tables().key_holders, 2 << 16);
-    assert_eq!(restored(&service, 1 << 20).executor().tables().key_holders, 2 << 16);
+    assert_eq!(service.executor().tables().key_holders, holders);
+    assert_eq!(restored(&service, 1 << 20).executor().tables().key_holders, holders);
 }
 
 fn restored(source: &Sandbox, part_bytes: usize) -> Sandbox {

@@ -50,7 +50,9 @@ impl Table {
     /// Returns the entry or the tombstone of a key.
     pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Option<Value> {
         let (file, block) = self.page_of(key, hash)?;
-        records(&file.page(block)).find(|record| record_key(record) == key).map(Value::from_record)
+        // Neighbours share their first bytes, so the last one saves most calls of `memcmp`.
+        let is_wanted = |other: &[u8]| other.last() == key.last() && other == key;
+        records(&file.page(block)).find(|record| is_wanted(record_key(record))).map(Value::from_record)
     }
 
     /// Returns the page that may have a key.
