@@ -39,8 +39,10 @@ pub trait Disk: Send + Sync + 'static {
         self.read_at(name, offset, buf)
     }
 
-    /// Lets the device start a read that is about to follow. It does not wait, and has no other effect.
-    fn will_read(&self, _name: &str, _offset: u64, _bytes: u32) {}
+    /// Fills `buf` and returns true if that needs no wait for the device. Otherwise it lets the device start the read.
+    fn try_read(&self, _name: &str, _offset: u64, _buf: &mut [u8]) -> bool {
+        false
+    }
 
     /// Like [`Disk::read_at`], but replaces permanently unreadable blocks with filler bytes, so that a caller that
     /// verifies checksums treats them as corrupt. Returns true if there was such a block.

@@ -213,12 +213,18 @@ impl Disk for FileDisk {
     }
 
     #[cfg(target_os = "linux")]
-    fn will_read(&self, name: &str, offset: u64, bytes: u32) {
-        // The read itself reports an error.
-        if let Ok(file) = File::open(self.path(name)) {
-            let bytes = std::num::NonZeroU64::new(bytes.into());
+    fn try_read(&self, name: &str, offset: u64, buf: &mut [u8]) -> bool {
+        use rustix::io::{ReadWriteFlags, preadv2};
+        // The read that follows reports an error.
+        let Ok(file) = File::open(self.path(name)) else { return false };
+        let bytes = buf.len();
+        let is_read = preadv2(&file, &mut [io::IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) == Ok(bytes);
+        if !is_read {
+            // Not every kernel and file system starts the read by itself.
+            let bytes = std::num::NonZeroU64::new(bytes as u64);
             let _ = rustix::fs::fadvise(&file, offset, bytes, rustix::fs::Advice::WillNeed);
         }
+        is_read
     }
 
     // An outage of less than half a minute, such as a storage path failover, must not count as corruption.

@@ -62,8 +62,8 @@ impl<D: Disk> Files for DataFiles<D> {
         self.disk()?.read_once(&file_name(file), offset, buffer)
     }
 
-    fn will_read(&self, file: FileId, offset: u64, bytes: u32) {
-        self.disk.upgrade().inspect(|disk| disk.will_read(&file_name(file), offset, bytes));
+    fn try_read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> bool {
+        self.disk.upgrade().is_some_and(|disk| disk.try_read(&file_name(file), offset, buffer))
     }
 
     fn drop_cache(&self, file: FileId) -> io::Result<()> {

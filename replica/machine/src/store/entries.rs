@@ -22,9 +22,6 @@ const DELETES_PER_SEARCH: u32 = 32;
 const GAP_TOMBSTONES_MIN: usize = 16;
 /// The size of a record whose tombstone is worth a gap alone. Passing a tombstone reads the record below it.
 const GAP_RECORD_BYTES_MIN: usize = 64 << 10;
-/// The size of a store, in multiples of the cache, from which it announces its reads. The kernel has most pages of a
-/// smaller one, and announcing those only adds system calls.
-const PREFETCH_FROM_CACHES: u64 = 8;
 
 /// What a write has replaced.
 #[derive(Clone, Debug)]
@@ -232,9 +229,10 @@ impl Entries {
         Some(Box::new(Scan { recent, layers, gaps, start, end, is_back, merge: None }))
     }
 
+    /// A store that is smaller than the cache seldom waits for the device, so it saves the second lookup.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let Some(spilled) = &self.spilled else { return self.recent.prefetch(keys) };
-        if spilled.record_bytes <= PREFETCH_FROM_CACHES * spilled.layers.volume.sizes.cache as u64 {
+        if spilled.record_bytes <= spilled.layers.volume.sizes.cache as u64 {
             return;
         }
         // The first key is needed at once.

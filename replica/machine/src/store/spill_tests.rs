@@ -26,8 +26,9 @@ impl Files for Memory {
         bytes.map(|bytes| buffer.copy_from_slice(bytes)).ok_or(io::ErrorKind::NotFound.into())
     }
 
-    fn will_read(&self, _: FileId, _: u64, _: u32) {
-        self.announced.fetch_add(1, Relaxed);
+    /// Every second call delivers wrong bytes.
+    fn try_read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> bool {
+        self.announced.fetch_add(1, Relaxed) % 2 == 1 || self.read(file, offset, buffer).is_ok()
     }
 
     fn drop_cache(&self, _: FileId) -> io::Result<()> {
@@ -279,14 +280,15 @@ fn call_holds_no_value_that_it_deletes_or_gives_back() {
 
 #[test]
 fn large_store_announces_the_pages_that_are_not_in_memory() {
-    for (keys, announced) in [(100, 0), (200, 2)] {
+    for (keys, announced) in [(10, 0), (200, 2)] {
         let mut spilling = Spilling::new(2_000);
-        (0..keys).for_each(|number| spilling.store.put(&[number], &[0; 100]));
+        (0..keys).for_each(|number| spilling.store.put(&[number], &[number; 100]));
         spilling.flush();
         spilling.store.put(&[1], &[]);
         assert!(spilling.store.get(&[2]).is_some());
         spilling.store.prefetch([0, 1, 2, 3, 4, 250].chunks(1));
         assert_eq!(spilling.memory.announced.load(Relaxed), announced);
+        assert!([3, 4].iter().all(|key| spilling.store.get(&[*key]).is_some_and(|value| value[0] == *key)));
     }
 }
 

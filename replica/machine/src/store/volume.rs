@@ -46,8 +46,10 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// Fills a buffer from a file.
     fn read(&self, file: FileId, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
-    /// Lets the device start a read that is about to follow.
-    fn will_read(&self, _file: FileId, _offset: u64, _bytes: u32) {}
+    /// Fills a buffer and returns true if that needs no wait for the device. Otherwise it lets the device start the read.
+    fn try_read(&self, _file: FileId, _offset: u64, _buffer: &mut [u8]) -> bool {
+        false
+    }
 
     /// Makes the next read of a file go to the device.
     fn drop_cache(&self, file: FileId) -> io::Result<()>;
@@ -250,10 +252,17 @@ impl File {
         self.volume.pages.get_or_load((self.serial, block.offset, block.bytes), || self.read(&[block]))
     }
 
-    /// Announces a call of [`Self::page`].
+    /// Prepares a call of [`Self::page`] without waiting. That call deals with any failure.
     pub fn prefetch(&self, block: Block) {
-        if !self.volume.pages.has((self.serial, block.offset, block.bytes)) {
-            self.volume.files.will_read(self.id, block.offset.into(), block.bytes);
+        let (Volume { files, pages, reads, .. }, address) = (&*self.volume, (self.serial, block.offset, block.bytes));
+        if pages.has(address) {
+            return;
+        }
+        let mut page: Arc<[u8]> = std::iter::repeat_n(0, block.bytes as usize).collect();
+        let buffer = Arc::get_mut(&mut page).expect("the buffer is new");
+        if files.try_read(self.id, block.offset.into(), buffer) && crc32fast::hash(buffer) == block.checksum {
+            reads.fetch_add(1, Ordering::Relaxed);
+            pages.get_or_load(address, || page);
         }
     }
 
