@@ -6,6 +6,7 @@ use lockstep_engine::log::index::indexed_segment;
 use lockstep_engine::snapshot_files::manifest::chunk_file;
 use lockstep_engine::snapshot_files::packs::pack_number;
 use lockstep_engine::{Answer, CHECKPOINT_FILE, EngineOptions, Operation};
+use lockstep_fixtures::{Fixtures, updating};
 use lockstep_machine::{ChunkSizes, SpillOptions, VolumeSizes};
 use lockstep_types::kv::{KvReply, KvRequest};
 
@@ -196,14 +197,20 @@ fn replica_whose_disk_refuses_packs_waits_before_its_memory_is_full() {
     group.until_equal();
 }
 
-/// Returns a follower that is down, and whose log has several segments below its checkpoint.
-fn with_long_log() -> (Group, u32) {
+/// Returns stopped replicas that take no snapshot by themselves.
+fn with_small_segments(replicas: u32) -> Group {
     let sizes = VolumeSizes { page: 512, part: 1024, pack: 4096, cache: 0 };
     let spill = SpillOptions { resident_bytes: 2000, recent_bytes: 1000, sizes, memory_bytes: None };
     let (wal, chunks) = (lockstep_wal::Options { segment_bytes: 64 << 10 }, ChunkSizes { cut: 1024, max: 4096 });
     let options = EngineOptions { spill, wal, chunks, block_bytes: 8 << 10, ..EngineOptions::default() };
-    let mut group = Group::stopped(3, options);
+    let mut group = Group::stopped(replicas, options);
     group.genesis.snapshot_bytes = 1 << 30;
+    group
+}
+
+/// Returns a follower that is down, and whose log has several segments below its checkpoint.
+fn with_long_log() -> (Group, u32) {
+    let mut group = with_small_segments(3);
     (1..=3).for_each(|number| group.up(number));
     group.until("there is a leader", |group| group.leader().is_some());
     fill(&mut group);
@@ -211,6 +218,29 @@ fn with_long_log() -> (Group, u32) {
     group.down(follower);
     assert!(group.files(follower, is_index).len() >= 5, "{:?}", group.files(follower, |_| true));
     (group, follower)
+}
+
+/// A release that raises the format of these files starts without them, but it must never misread them.
+#[test]
+fn v8_directory_with_a_checkpoint_and_indexes_has_its_state() {
+    let frozen = Fixtures::of("v8", "spilled");
+    if updating() && !frozen.folder().exists() {
+        let mut group = with_small_segments(1);
+        group.up(1);
+        group.until("there is a leader", |group| group.leader().is_some());
+        fill(&mut group);
+        group.down(1);
+        fs::remove_file(group.folder(1).join("LOCK")).unwrap();
+        frozen.freeze_folder("1", group.folder(1));
+    }
+    let mut group = with_small_segments(1);
+    frozen.thaw_folder("1", group.folder(1));
+    assert!(!group.files(1, is_index).is_empty() && !group.files(1, is_pack).is_empty());
+    group.now = group.now.plus(60_000_000);
+    group.up(1);
+    assert!(group.running(1).engine.has_resumed());
+    read_all(&mut group, 1);
+    assert_eq!(group.reported(1), [""; 0]);
 }
 
 fn is_index(file: &str) -> bool {
