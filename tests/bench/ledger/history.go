@@ -66,7 +66,8 @@ func startWithHistory(g *group) system {
 	})
 	log.Printf("stored %d transfers in %s", records, time.Since(started).Round(time.Second))
 	g.run(lockstep, append([]string{"machine", "upload", ledger + "/ledger.wasm"}, adminOptions(members, 0)...)...)
-	return openAccounts(g, members)
+	// The ids of the history are lower, and counting them would take minutes.
+	return openAccounts(g, members, "transfer/01")
 }
 
 // limitMemory gives each further server a cgroup of its own, which counts its page cache too.

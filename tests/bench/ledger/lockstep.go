@@ -77,9 +77,12 @@ func awaitLeader(g *group, members []string) (leader string) {
 	return leader
 }
 
-func startLockstep(g *group) system { return openAccounts(g, startReplicas(g, project(g), 0, 3)) }
+func startLockstep(g *group) system {
+	return openAccounts(g, startReplicas(g, project(g), 0, 3), "transfer/")
+}
 
-func openAccounts(g *group, members []string) system {
+// openAccounts returns a system whose audit counts the records from the key firstRecord on.
+func openAccounts(g *group, members []string, firstRecord string) system {
 	var leader string
 	settle := func() { leader = awaitLeader(g, members) }
 	settle()
@@ -89,11 +92,11 @@ func openAccounts(g *group, members []string) system {
 	return system{
 		connect: func() client { return must(dial(leader)) },
 		settle:  settle,
-		audit:   func() ([]int64, int) { return auditLockstep(leader) },
+		audit:   func() ([]int64, int) { return auditLockstep(leader, firstRecord) },
 	}
 }
 
-func auditLockstep(host string) (balances []int64, transfers int) {
+func auditLockstep(host, firstRecord string) (balances []int64, transfers int) {
 	for first := 0; first < accounts; first += accountPage {
 		var page []int64
 		check(call(host, "/v1/query/balances", object{"first": first, "size": accountPage}, &page))
@@ -103,8 +106,7 @@ func auditLockstep(host string) (balances []int64, transfers int) {
 		Count int
 		Next  string
 	}
-	// The ids of a generated history are lower.
-	for page.Next = "transfer/01"; page.Next != ""; transfers += page.Count {
+	for page.Next = firstRecord; page.Next != ""; transfers += page.Count {
 		check(call(host, "/v1/query/count", object{"start": page.Next}, &page))
 	}
 	return balances, transfers
