@@ -11,6 +11,7 @@ use std::sync::Arc;
 use lockstep_types::codec::{Reader, Writer};
 use lockstep_types::{DecodeError, planted};
 
+use super::lookups::Lookups;
 use super::table::{KeyHash, Table};
 use super::tree::Tree;
 use super::value::Value;
@@ -33,6 +34,7 @@ pub(super) struct Layers {
     generation: u64,
     /// Newest first.
     layers: Vec<Layer>,
+    lookups: Lookups,
 }
 
 #[derive(Clone, Debug)]
@@ -80,7 +82,7 @@ impl Layers {
     pub fn new(volume: &Arc<Volume>, base: Option<Table>) -> Self {
         let base = base.map(|table| Layer { generation: BASE, level: None, content: Content::Table(table.into()) });
         let (volume, lineage) = (Arc::clone(volume), volume.next_number());
-        Layers { volume, lineage, generation: BASE + 1, layers: Vec::from_iter(base) }
+        Layers { volume, lineage, generation: BASE + 1, layers: Vec::from_iter(base), lookups: Lookups::default() }
     }
 
     /// Appends the layers from the bottom, or returns `None` if one of them is not on the disk.
@@ -116,12 +118,14 @@ impl Layers {
         self.layers.iter().map(|layer| &layer.content)
     }
 
-    /// Returns the newest entry or tombstone of a key.
+    /// Returns the entry of a key.
     pub fn get(&self, key: &[u8]) -> Option<Value> {
         let hash = KeyHash::of(key);
-        self.contents().find_map(|content| match content {
-            Content::Tree(tree) => tree.find(key).1.cloned(),
-            Content::Table(table) => table.get(key, hash),
+        self.lookups.get_or_find(key, hash, || {
+            self.contents().find_map(|content| match content {
+                Content::Tree(tree) => tree.find(key).1.cloned(),
+                Content::Table(table) => table.get(key, hash),
+            })
         })
     }
 
@@ -142,6 +146,7 @@ impl Layers {
     pub fn seal(&mut self, recent: Tree) {
         self.layers.insert(0, Layer { generation: self.generation, level: Some(0), content: Content::Tree(recent) });
         self.generation += 1;
+        self.lookups = Lookups::default();
     }
 
     /// Returns the layers that a snapshot of the store as it is now will replace. The recent writes stay above it.

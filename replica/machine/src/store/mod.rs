@@ -10,7 +10,7 @@
 //! | `layers`, `compaction` | The parts below that, and how they are replaced |
 //! | `table` | The form of a layer on the disk |
 //! | `merge`, `gaps` | Scans over several layers |
-//! | `volume`, `cache` | The files, and reads that fail |
+//! | `volume`, `cache`, `lookups` | The files, reads that fail, and reads that need not be repeated |
 //!
 //! An embedded database would be a second copy beside the snapshots, which must be loaded after each transfer and
 //! compacted on its own. Here, the snapshot that the log needs anyway is the only compaction of the whole state. The
@@ -22,6 +22,7 @@ mod compaction;
 mod entries;
 mod gaps;
 mod layers;
+mod lookups;
 mod merge;
 #[cfg(test)]
 mod spill_tests;

@@ -13,6 +13,11 @@ impl KeyHash {
         KeyHash(crc32fast::hash(key))
     }
 
+    /// Returns a number below `count`.
+    pub fn slot(self, count: usize) -> usize {
+        self.0 as usize % count
+    }
+
     /// Iterates over the byte and the mask of each of the key's bits in a filter of this size.
     fn bits(self, filter_bytes: usize) -> impl Iterator<Item = (usize, u8)> {
         let mixed = u64::from(self.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
