@@ -286,6 +286,27 @@ impl AdminClient {
         self.call(ADMIN_TIMEOUT, client.suggest_peers(request)).await.map(drop)
     }
 
+    /// Gives the replica a statement about its site, which it shows in [`StatusReport::site`].
+    ///
+    /// # Errors
+    /// See [`AdminError`]. The code is `Unimplemented` if the replica runs a release without this call.
+    pub async fn announce_site(&self, statement: v1::SiteStatement) -> Result<(), AdminError> {
+        let mut client = self.client();
+        let request = self.authorized(statement);
+        self.call(ADMIN_TIMEOUT, client.announce_site(request)).await.map(drop)
+    }
+
+    /// Fetches the status of another member through this replica, in the crash model. It has no warnings.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. It also fails if the replica is not connected to that member.
+    pub async fn relay_status(&self, member: Slot) -> Result<StatusReport, AdminError> {
+        let mut client = self.client();
+        let request = Request::new(v1::RelayStatusRequest { slot: member.get() });
+        let response = self.call(ADMIN_TIMEOUT, client.relay_status(request)).await?;
+        StatusReport::try_from(response).map_err(|error| self.other(format!("invalid status: {error}")))
+    }
+
     /// Returns the replica's metrics in the OpenMetrics text format.
     ///
     /// # Errors

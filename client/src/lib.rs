@@ -69,7 +69,7 @@ pub use lockstep_types::{
     CodeId, CodeLimits, CodeUpload, Deployment, FailedMigration, Failure, FailureCode, MachineEvent, MachineStatus,
     NotReadyCode, StagedCode,
 };
-pub use lockstep_wire::v1::{RestoreStatus, TlsStatus};
+pub use lockstep_wire::v1::{ListedSite, RestoreStatus, SiteStatement, TlsStatus};
 pub use lockstep_wire::{
     ConnectionLimitSource, ConnectionsStatus, Corruption, Divergence, Leader, MemberStatus, Membership, ReplicaStatus,
     RetentionStatus, Role, SnapshotFetch, SnapshotsStatus, StateDoubt, StatusReport, TimerFailure, Usage, Warning,

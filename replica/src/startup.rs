@@ -20,6 +20,7 @@ use crate::signals::{Signals, exit_with_parent};
 
 /// Starts the replica and runs it until a signal or a fatal error.
 pub(crate) async fn run(args: Args) -> Result<(), RunError> {
+    let args = args.at_site();
     args.check()?;
     exit_with_parent(&args)?;
     let mut signals = Signals::new()?;

@@ -35,7 +35,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     others.file.iter_mut().filter(|file| !grpc || is_peer(file.name())).for_each(|file| file.service.clear());
     peer.file.iter_mut().filter(|file| !is_peer(file.name())).for_each(|file| file.service.clear());
     let generator = || tonic_prost_build::configure().emit_rerun_if_changed(false);
-    generator().bytes(".").codec_path("crate::codec::SmallBuffers").compile_fds(others)?;
+    generator()
+        .bytes(".")
+        .btree_map(".lockstep.v1.SiteStatement")
+        .message_attribute(".lockstep.v1.SiteStatement", "#[derive(Eq)]")
+        .codec_path("crate::codec::SmallBuffers")
+        .compile_fds(others)?;
     if !grpc {
         return Ok(());
     }

@@ -416,6 +416,14 @@ impl v1::admin_server::Admin for Server {
         Ok(Response::new(v1::SuggestPeersResponse {}))
     }
 
+    async fn announce_site(&self, _: Request<v1::SiteStatement>) -> Result<Response<v1::AnnounceSiteResponse>, Status> {
+        Err(Status::unimplemented("the fake has no site"))
+    }
+
+    async fn relay_status(&self, _: Request<v1::RelayStatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        Err(Status::unimplemented("the fake has no peers"))
+    }
+
     async fn metrics(&self, _: Request<v1::MetricsRequest>) -> Result<Response<v1::MetricsResponse>, Status> {
         Err(Status::unimplemented("the fake has no metrics"))
     }

@@ -100,6 +100,9 @@ pub trait Operations: Send + Sync {
     /// Makes this replica look for members at these addresses.
     fn suggest_peers(&self, addresses: &[String]) -> Result<(), Status>;
 
+    /// Makes this replica show a statement in its status.
+    fn announce_site(&self, statement: v1::SiteStatement) -> Result<(), Status>;
+
     /// Checks an uploaded file. The check continues if the caller cancels, so it takes the upload's permit along.
     async fn check_code(&self, file: Vec<u8>, permit: OwnedSemaphorePermit) -> Result<CheckedCode, Status>;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use lockstep_etcd::Head;
 use lockstep_replica_net::budget::Budget;
 use lockstep_replica_net::client_limits::ClientLimits;
-use lockstep_types::ReplicaId;
+use lockstep_types::{ReplicaId, Slot};
 use lockstep_wire::v1::refusal::Reason;
 use lockstep_wire::{ConnectionsStatus, Refusal, StatusReport, v1};
 use prometheus_client::metrics::counter::Counter;
@@ -156,6 +156,13 @@ impl Ingress {
         report.connections = Some(load.connections);
         report.restore = restore_status(self);
         report
+    }
+
+    /// Returns the status of another member, as far as this caller may see it.
+    pub async fn report_of(&self, member: Slot, access: &Access) -> Result<StatusReport, Status> {
+        let mut report = self.replica.report_of(member).await?;
+        access.redact_machine(&mut report);
+        Ok(report)
     }
 
     /// Returns the client addresses of the members.

@@ -82,6 +82,9 @@ pub trait Replica: Operations {
     /// Returns the full status, whether or not the engine is running.
     async fn report(&self, load: &ClientLoad, shows_keys: bool) -> StatusReport;
 
+    /// Fetches the status of another member.
+    async fn report_of(&self, member: Slot) -> Result<StatusReport, Status>;
+
     /// Counts a refused request under this label.
     fn count_refusal(&self, reason: &'static str);
 

@@ -34,6 +34,7 @@ mod own_address;
 mod peers;
 mod process;
 mod resources;
+mod site;
 mod task_runner;
 mod trace;
 

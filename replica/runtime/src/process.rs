@@ -29,6 +29,7 @@ use crate::key::OwnKey;
 use crate::machine;
 use crate::metrics::Metrics;
 use crate::peers::{Addresses, Admission, Peers};
+use crate::site::Site;
 
 /// The interval at which a leadership transfer checks for connected peers.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -59,6 +60,7 @@ pub(crate) struct Process {
     pub core_runtime: Handle,
     /// Receives the reason if this replica must retire.
     retiring: mpsc::UnboundedSender<String>,
+    pub site: Site,
     /// The requests of clients, until the core loop takes them.
     clients: std::sync::Mutex<Option<ClientInlet>>,
 }
@@ -110,6 +112,7 @@ impl Process {
             fatal,
             core_runtime,
             retiring,
+            site: Site::default(),
             clients: Some(clients).into(),
             args,
         };

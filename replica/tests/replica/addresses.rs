@@ -6,7 +6,7 @@ use lockstep_client::AdminClient;
 use lockstep_wire::{limits, v1};
 use tonic::Code;
 
-use crate::service::{Replica, Service, TOKEN, address, with_token};
+use crate::service::{Replica, Service, TOKEN, address, eventually, with_token};
 
 /// Restarts a replica at an address that no replica has in `--peers`. Its advertised name leads to `stale`.
 fn relocate(replica: &mut Replica, stale: &TcpListener) {
@@ -54,4 +54,26 @@ async fn suggested_addresses_reunite_replicas_that_all_moved() {
         let request = with_token(v1::SuggestPeersRequest { addresses }, token);
         assert_eq!(service.replicas[0].admin().suggest_peers(request).await.expect_err("refused").code(), code);
     }
+}
+
+#[tokio::test]
+async fn statement_of_a_site_reaches_a_client_through_another_member() {
+    let mut service = Service::bootstrapped(3).await;
+    let leader = service.leader().await;
+    let (near, far) = (leader, (leader + 1) % 3);
+    let admin = |at: usize, token| AdminClient::connect(&service.replicas[at].client_address(), token).unwrap();
+    let statement = v1::SiteStatement { name: "b".into(), voters: 1, ..Default::default() };
+    let too_long = v1::SiteStatement { name: "b".repeat(40_000), ..Default::default() };
+    assert_eq!(admin(far, None).status_report().await.unwrap().site, Some(Default::default()));
+    admin(far, None).announce_site(statement.clone()).await.expect_err("it needs the token");
+    admin(far, Some(TOKEN)).announce_site(statement.clone()).await.expect("an admin may announce");
+    admin(far, Some(TOKEN)).announce_site(too_long).await.expect_err("the size is limited");
+
+    let (direct, near) = (admin(far, None).status().await.unwrap(), admin(near, None));
+    let slot = direct.slot.expect("a member");
+    let relayed = eventually("the status is relayed", || async { near.relay_status(slot).await.ok() }).await;
+    assert_eq!((relayed.status.replica, relayed.site), (direct.replica, Some(statement)));
+    near.relay_status(lockstep_types::Slot::new(9)).await.expect_err("there is no such member");
+    service.replicas[far].kill();
+    near.relay_status(slot).await.expect_err("the member is down");
 }

@@ -232,6 +232,10 @@ impl Peer for FalseAccuser {
         Err(Status::unimplemented("this peer only accuses"))
     }
 
+    async fn report(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        Err(Status::unimplemented("this peer only accuses"))
+    }
+
     async fn sync_epochs(&self, _: Request<v1::EpochPage>) -> Result<Response<v1::EpochPage>, Status> {
         Err(Status::unimplemented("this peer only accuses"))
     }

@@ -36,6 +36,7 @@ fn table() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     vec![
         // replica, read with a prefix, read, write with a prefix, write, admin
         ("++++++", "Admin/Status", empty()),
+        ("++++++", "Admin/RelayStatus", empty()),
         ("++++++", "Client/Locate", empty()),
         ("++++++", "Health/Check", empty()),
         ("++++++", "Health/Watch", empty()),
@@ -85,6 +86,7 @@ fn table() -> Vec<(&'static str, &'static str, Vec<u8>)> {
         ("-----+", "Admin/HandOver", empty()),
         ("-----+", "Admin/ChangeMembers", empty()),
         ("-----+", "Admin/SuggestPeers", empty()),
+        ("-----+", "Admin/AnnounceSite", empty()),
         ("-----+", "Admin/TakeSnapshot", empty()),
         ("-----+", "Admin/SetQuota", empty()),
         ("-----+", "Admin/UploadCode", empty()),

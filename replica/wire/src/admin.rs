@@ -358,6 +358,7 @@ impl From<ReplicaStatus> for v1::StatusResponse {
             corruption: None,
             timer_failure: None,
             outbox: Default::default(),
+            site: None,
             divergence: status.divergence.map(v1::Divergence::from),
         }
     }

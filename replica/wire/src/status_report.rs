@@ -47,6 +47,9 @@ pub struct StatusReport {
     pub warnings: Vec<Warning>,
     /// The time that the replica would give to a call. `None` before bootstrap, and for release 0.1.1 or older.
     pub time: Option<LogTime>,
+    /// What the replica's operator says about its site. The name is empty if it has said nothing. `None` for release
+    /// 0.1.2 or older.
+    pub site: Option<v1::SiteStatement>,
 }
 
 impl StatusReport {
@@ -66,6 +69,7 @@ impl StatusReport {
             restore: None,
             warnings: Vec::new(),
             time: None,
+            site: None,
         }
     }
 }
@@ -85,6 +89,7 @@ impl From<StatusReport> for v1::StatusResponse {
             byzantine: report.byzantine,
             tls: report.tls,
             restore: report.restore,
+            site: report.site,
             warnings: report.warnings.into_iter().map(Into::into).collect(),
             time_ms: report.time.map(LogTime::as_millis),
             ..report.status.into()
@@ -108,6 +113,7 @@ impl TryFrom<v1::StatusResponse> for StatusReport {
             byzantine: response.byzantine.take(),
             tls: response.tls.take(),
             restore: response.restore.take(),
+            site: response.site.take(),
             warnings: Warning::of_known_kinds(&response.warnings),
             time: response.time_ms.map(LogTime::from_millis),
             status: response.try_into()?,

@@ -178,6 +178,7 @@ fn v1_admin_calls_decode() {
         corruption: None,
         timer_failure: None,
         outbox: Default::default(),
+        site: None,
         genesis: text("genesis"),
         members: vec![v1::Member { replica_id: id(1), slot: 2, acknowledged: 17, connected: true, standby: true }],
         digest: digest(5),

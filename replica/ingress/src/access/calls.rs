@@ -71,14 +71,14 @@ fn row(path: &str) -> Option<Need> {
         ("lockstep.v1.Byzantine", "Submit" | "PrepareCode") => Need::AllKeys(Write),
 
         ("lockstep.v1.Client", "Locate")
-        | ("lockstep.v1.Admin", "Status")
+        | ("lockstep.v1.Admin", "Status" | "RelayStatus")
         | ("v1", "status")
         | ("grpc.health.v1.Health", "Check" | "Watch") => Need::Certificate,
 
         (
             "lockstep.v1.Admin",
             "Genesis" | "Join" | "HandOver" | "ChangeMembers" | "SuggestPeers" | "TakeSnapshot" | "SetQuota"
-            | "UploadCode" | "ActivateCode" | "Import",
+            | "UploadCode" | "ActivateCode" | "Import" | "AnnounceSite",
         )
         | ("lockstep.v1.Backup", "ReadSnapshot" | "ReadLog")
         | ("lockstep.v1.Byzantine", "GetBlocks") => Need::Role(Admin),

@@ -88,6 +88,15 @@ pub struct Args {
     #[arg(long, env = "LOCKSTEP_ADVERTISE_PEER", value_name = "HOST:PORT")]
     pub advertise_peer: Option<String>,
 
+    /// For the operator, whose pods share their options: POD=HOST:PORT, the client address to advertise if this replica
+    /// runs in that pod. The peer address has the next port
+    #[arg(long, hide = true, env = "LOCKSTEP_SITE_ADDRESSES", value_delimiter = ',', value_parser = site_address)]
+    pub site_addresses: Vec<(String, String, u16)>,
+
+    /// For the operator: the pod in which this replica runs
+    #[arg(long, hide = true, env = "POD_NAME")]
+    pub pod_name: Option<String>,
+
     /// File with the admin token, which mutating admin calls require. It is read on every call, so the token can be
     /// rotated without a restart
     #[arg(long, env = "LOCKSTEP_ADMIN_TOKEN_FILE", value_name = "FILE")]
@@ -272,6 +281,14 @@ fn fault_model(name: String) -> FaultModel {
     if name.eq_ignore_ascii_case("byzantine") { FaultModel::Byzantine } else { FaultModel::Crash }
 }
 
+fn site_address(text: &str) -> Result<(String, String, u16), &'static str> {
+    let parts = text.split_once('=').and_then(|(pod, address)| {
+        let (host, port) = address.rsplit_once(':')?;
+        Some((pod.to_owned(), host.to_owned(), port.parse().ok().filter(|port| *port < u16::MAX)?))
+    });
+    parts.ok_or("expected POD=HOST:PORT")
+}
+
 fn any(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
 }
@@ -289,6 +306,8 @@ impl Default for Args {
             peers: Vec::new(),
             advertise_client: None,
             advertise_peer: None,
+            site_addresses: Vec::new(),
+            pod_name: None,
             admin_token_file: None,
             admin_token: None,
             tls_dir: None,
@@ -336,6 +355,17 @@ impl Args {
     /// Parses the command line of `lockstep-replica`. It exits after a usage error, `--help` or `--version`.
     pub fn from_command_line() -> Self {
         <CommandLine as clap::Parser>::parse().args
+    }
+
+    /// Replaces the advertised addresses with those at which other sites reach this replica's pod, if there are any.
+    #[must_use]
+    pub fn at_site(mut self) -> Self {
+        self.site_addresses.retain(|(pod, ..)| Some(pod) == self.pod_name.as_ref());
+        if let Some((_, host, port)) = self.site_addresses.first() {
+            self.advertise_client = Some(format!("{host}:{port}"));
+            self.advertise_peer = Some(format!("{host}:{}", port + 1));
+        }
+        self
     }
 
     /// Validates value ranges and the constraints between options.

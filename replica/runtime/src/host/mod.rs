@@ -36,8 +36,9 @@ use tonic::Status;
 
 use crate::core::{Control, summary};
 use crate::metrics::{QueuedBytes, Volume};
-use crate::peers::serve_prepare;
+use crate::peers::{fetch_report, serve_prepare};
 use crate::process::{Process, Running};
+pub(crate) use status::of_process as status_of_process;
 
 /// Creates the ingress of a process.
 pub(crate) fn ingress(process: &Arc<Process>, queue: ClientQueue, token: AdminToken, limits: ClientLimits) -> Ingress {
@@ -163,6 +164,10 @@ impl Replica for Host {
 
     async fn report(&self, load: &ClientLoad, shows_keys: bool) -> StatusReport {
         status::report(&self.process, load, shows_keys).await
+    }
+
+    async fn report_of(&self, member: Slot) -> Result<StatusReport, Status> {
+        fetch_report(&self.process, self.require_running()?, member).await
     }
 
     fn count_refusal(&self, reason: &'static str) {

@@ -32,6 +32,10 @@ impl Operations for Host {
         suggest(&self.process, addresses)
     }
 
+    fn announce_site(&self, statement: v1::SiteStatement) -> Result<(), Status> {
+        self.process.site.announce(statement)
+    }
+
     async fn check_code(&self, file: Vec<u8>, permit: OwnedSemaphorePermit) -> Result<CheckedCode, Status> {
         let (module, _permit) = blocking(move || (Compiler::ChildProcess.check(&file), permit)).await;
         let module = module.map_err(Status::invalid_argument)?;

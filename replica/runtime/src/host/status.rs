@@ -20,9 +20,16 @@ use crate::process::{Process, Running};
 
 /// Returns the full status, apart from what the ingress adds.
 pub(super) async fn report(process: &Process, load: &ClientLoad, shows_keys: bool) -> StatusReport {
+    let mut report = of_process(process, shows_keys).await;
+    report.warnings = warnings::current(process, load);
+    report
+}
+
+/// Returns the status without the parts that depend on the clients.
+pub(crate) async fn of_process(process: &Process, shows_keys: bool) -> StatusReport {
     let mut report = current_status(process, shows_keys).await;
     report.tls = process.tls.as_ref().map(|tls| tls.status());
-    report.warnings = warnings::current(process, load);
+    report.site = Some(process.site.statement());
     report.corruption = process.metrics.corruption();
     if process.args.is_byzantine() {
         report.byzantine.get_or_insert_default();

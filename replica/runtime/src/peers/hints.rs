@@ -27,8 +27,12 @@ const SUGGESTIONS_MAX: usize = 32;
 const ADDRESS_BYTES_MAX: usize = 260;
 
 /// Returns the address at which the peer at `peer` can reach this replica, if this replica advertises a DNS name. An
-/// advertised IP address may be a deliberate detour, which must not be bypassed.
+/// advertised IP address may be a deliberate detour, which must not be bypassed. At another site, a pod's address would
+/// lead to an unrelated pod.
 pub(super) fn direct_address(args: &Args, peer: &str) -> Option<SocketAddr> {
+    if !args.site_addresses.is_empty() {
+        return None;
+    }
     args.advertise_peer.as_ref().filter(|advertised| advertised.parse::<SocketAddr>().is_err())?;
     if !args.peer_listen.ip().is_unspecified() {
         return Some(args.peer_listen);
@@ -94,5 +98,17 @@ mod tests {
         };
         assert_eq!(direct(Some("kv-0.kv-peers:7401")).as_deref(), Some("127.0.0.1:7401"));
         assert_eq!([direct(Some("127.0.0.2:7401")), direct(Some("[::1]:7401")), direct(None)], [None, None, None]);
+    }
+
+    #[test]
+    fn pod_of_a_site_advertises_only_its_own_outer_address() {
+        let site_addresses = vec![("kv-0".into(), "b0.example".into(), 7400), ("kv-1".into(), "b1.example".into(), 90)];
+        let args = Args { advertise_peer: Some("inner:7401".into()), site_addresses, ..Args::default() };
+        let in_pod = |pod: &str| Args { pod_name: Some(pod.to_owned()), ..args.clone() }.at_site();
+        let listed = in_pod("kv-1");
+        assert_eq!(listed.advertise_client.as_deref(), Some("b1.example:90"));
+        assert_eq!(listed.advertise_peer.as_deref(), Some("b1.example:91"));
+        assert_eq!(direct_address(&listed, "127.0.0.1:9"), None);
+        assert_eq!(in_pod("kv-2").advertise_peer, args.advertise_peer);
     }
 }

@@ -28,6 +28,7 @@ mod hints;
 mod members;
 mod outbox;
 mod prepare;
+mod report;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ pub(crate) use hello_limit::HelloLimit;
 pub(crate) use hints::suggest;
 pub(crate) use outbox::Outbox;
 pub(crate) use prepare::{active_limits, ask_to_prepare, prepare_here, serve as serve_prepare};
+pub(crate) use report::fetch as fetch_report;
 pub(crate) use serve::PeerService;
 
 use crate::core::{CoreHandle, PeerProcess};

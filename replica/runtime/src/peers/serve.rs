@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::core::{CoreHandle, PeerProcess};
 use crate::peers::express::{self, Arrivals, Express, Responses};
-use crate::peers::{HelloError, Peers, Remote, convert, dial_back, epochs, hints, prepare};
+use crate::peers::{HelloError, Peers, Remote, convert, dial_back, epochs, hints, prepare, report};
 use crate::process::{Process, Running};
 
 /// The timeout for the caller's Hello.
@@ -96,6 +96,10 @@ impl v1::peer_server::Peer for PeerService {
         request: Request<v1::PrepareCodeRequest>,
     ) -> Result<Response<v1::PrepareCodeResponse>, Status> {
         prepare::serve(&self.process, request.into_inner()).map(Response::new)
+    }
+
+    async fn report(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
+        report::serve(&self.process).await.map(Response::new)
     }
 
     async fn sync_epochs(&self, request: Request<v1::EpochPage>) -> Result<Response<v1::EpochPage>, Status> {

@@ -96,6 +96,22 @@ impl v1::admin_server::Admin for AdminService {
         Ok(Response::new(v1::SuggestPeersResponse {}))
     }
 
+    async fn announce_site(
+        &self,
+        request: Request<v1::SiteStatement>,
+    ) -> Result<Response<v1::AnnounceSiteResponse>, Status> {
+        self.ingress.authorize(request.metadata()).await?.announce_site(request.into_inner())?;
+        Ok(Response::new(v1::AnnounceSiteResponse {}))
+    }
+
+    async fn relay_status(
+        &self,
+        request: Request<v1::RelayStatusRequest>,
+    ) -> Result<Response<v1::StatusResponse>, Status> {
+        let (member, access) = (Slot::new(request.get_ref().slot), Access::of(request.extensions()));
+        Ok(Response::new(self.ingress.report_of(member, access).await?.into()))
+    }
+
     async fn metrics(&self, _: Request<v1::MetricsRequest>) -> Result<Response<v1::MetricsResponse>, Status> {
         Ok(Response::new(v1::MetricsResponse { page: self.ingress.metrics_page() }))
     }
