@@ -285,6 +285,29 @@ reasons! {
         WebPortUnsupported = 166: "A replica runs a release before 0.1.3, which ignores `spec.web`."
             => "Set `spec.image` to a newer release, or remove it.",
     }
+    "Sites" {
+        SiteUnreachable = 168: "No replica of another site responds to the operator."
+            => "Check that site, its addresses and its certificates. If it will not return, [remove \
+                it](../operations/sites.md#replace-a-lost-site).",
+        SiteListsDiffer: "Another site lists other sites or addresses, or an address leads to the wrong site. The \
+                operator changes no member and restarts no replica."
+            => "Apply the same `spec.site.sites` at every site.",
+        SiteServicesDiffer: "Another site belongs to another service. The operator changes nothing."
+            => "Correct the addresses. If both sites have founded a service, delete the resource and the claims of \
+                the one whose data you do not need, and apply it again.",
+        SiteSettingsDiffer: "The sites ask for different code, limits, destinations, quota or retention. None of \
+                these changes until they agree."
+            => "Apply the same values at every site.",
+        MemberWithoutSite: "A member belongs to no listed site, so no operator manages it."
+            => "List its site again, or [remove the member](../operations/sites.md#replace-a-lost-site).",
+        VotersShareSite: "One site holds more voters than the service can lose."
+            => "Use three sites if the service must survive the loss of any one.",
+        SitesAgree: "All sites that respond state the same service, sites and settings.",
+        SitesConnected: "All sites respond to the operator.",
+        WaitingForSites: "A step needs another site. The message names the site and the step.",
+        SiteLeft: "The site has handed over its votes and deleted its volume claims. Its resource can be deleted.",
+        DeliveredElsewhere: "Another site runs the delivery worker, and this one has what it needs to take over.",
+    }
     "Normal states" {
         AllReplicasReady = 90: "All voters are ready and their pods are up to date.",
         QuorumReady: "Enough voters are ready for requests to commit.",

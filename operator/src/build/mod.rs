@@ -15,6 +15,7 @@ mod pod;
 mod policy;
 pub mod restore;
 mod set;
+pub mod site;
 mod tls;
 pub mod trial;
 pub mod web;

@@ -16,7 +16,7 @@ use lockstep_api::spec::PodOptions;
 use lockstep_types::FaultModel;
 
 use super::metadata::label_selector;
-use super::web;
+use super::{site, web};
 use crate::model::object::{REPLICA_CONTAINER, labels, with_user_labels};
 use crate::model::validate::{CLAIM, Service};
 
@@ -169,6 +169,7 @@ fn variables(service: &Service) -> Vec<EnvVar> {
         ("LOCKSTEP_MAX_STREAMS", text(service.client_limits.streams_per_connection)),
         ("LOCKSTEP_MAX_WATCHERS", text(service.client_limits.event_streams)),
         ("LOCKSTEP_CLIENT_MEMORY_BYTES", service.client_memory_bytes.map(|bytes| bytes.to_string())),
+        ("LOCKSTEP_SITE_ADDRESSES", service.site.as_ref().map(|it| site::advertised(service, it))),
     ]
     .into_iter()
     .filter(|(_, value)| value.is_some())
@@ -190,6 +191,8 @@ pub(super) fn tls_variables(service: &Service) -> impl Iterator<Item = (&'static
 fn arguments(service: &Service) -> Vec<String> {
     // The resolver's search list appends the cluster domain, so the operator does not need to know it.
     let domain = format!("{}.{}.svc", service.peers_name(), service.namespace);
+    // The headless Service resolves to all pods, so this does not change with their number.
+    let peers = [format!("{domain}:{PEER_PORT}")].into_iter().chain(service.site.iter().flat_map(site::remote_peers));
     // The flag is omitted at its default value, so that images that predate it still start.
     let retain = (service.retain_bytes != RETAIN_BYTES).then(|| ("--retain-bytes", service.retain_bytes.to_string()));
     let byzantine = (service.fault_model == FaultModel::Byzantine).then(|| ("--fault-model", "byzantine".to_owned()));
@@ -201,8 +204,7 @@ fn arguments(service: &Service) -> Vec<String> {
         ("--metrics-listen", format!("0.0.0.0:{METRICS_PORT}")),
         ("--advertise-client", format!("$(POD_NAME).{domain}:{CLIENT_PORT}")),
         ("--advertise-peer", format!("$(POD_NAME).{domain}:{PEER_PORT}")),
-        // The headless Service resolves to all pods, so this does not change with their number.
-        ("--peers", format!("{domain}:{PEER_PORT}")),
+        ("--peers", Vec::from_iter(peers).join(",")),
         ("--admin-token-file", format!("{ADMIN}/{TOKEN_KEY}")),
         ("--log-level", service.log_level.clone()),
         ("--log-format", "json".to_owned()),

@@ -35,6 +35,9 @@ pub fn network_policy(service: &Service, operator: &str) -> Option<NetworkPolicy
     let ingress = sources.into_iter().filter(|(_, from)| !from.is_empty()).map(|(port, from)| rule(port, from));
     // The web port checks its callers itself, so it admits all sources by default.
     let ingress = ingress.chain(service.has_web_port().then(|| rule(web::PORT, settings.web)));
+    // So do the ports of a site, which require certificates.
+    let for_sites = [CLIENT_PORT, PEER_PORT].map(|port| rule(port, settings.sites.clone()));
+    let ingress = ingress.chain(for_sites.into_iter().filter(|_| service.site.is_some()));
     let spec = NetworkPolicySpec {
         pod_selector: Some(label_selector(service)),
         policy_types: Some(vec!["Ingress".to_owned()]),

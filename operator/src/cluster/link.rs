@@ -63,7 +63,7 @@ fn permits_old_image(service: &Service, mode: &TlsMode) -> bool {
 }
 
 /// Classifies a failure by its text. The result only selects a message for the status.
-fn classify(error: &str) -> Contact {
+pub fn classify(error: &str) -> Contact {
     if error.contains("rejected this certificate") || error.contains("the other end's certificate") {
         Contact::Rejected
     } else if error.contains("TLS") {

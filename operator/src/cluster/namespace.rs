@@ -2,11 +2,12 @@
 
 use std::fmt::Debug;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Service as KubernetesService};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
+use lockstep_api::reason::Reason;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -15,8 +16,9 @@ use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::events;
 use crate::model::command_pod::{START_GRACE, age};
-use crate::model::object::MANAGER;
-use crate::model::problem::quoted;
+use crate::model::drift;
+use crate::model::object::{MANAGER, Object, Ownership};
+use crate::model::problem::{Problem, quoted};
 use crate::model::validate::Service;
 
 /// A kind of object in a namespace.
@@ -63,6 +65,36 @@ impl Cluster<'_> {
         self.api::<K>().get_opt(name).await.map_err(failed::<K>("read", name))
     }
 
+    /// Reads an object that the spec's `field` asks for. Fails if the operator must not write it.
+    pub async fn claim<K: Namespaced>(&self, name: &str, field: &str) -> Result<Option<K>, Problem> {
+        let (kind, found) = (K::kind(&()), self.get::<K>(name).await?);
+        let (reason, message) = match found.as_ref().map(|found| Ownership::of(self.service, found.meta())) {
+            None | Some(Ownership::Ours | Ownership::Orphan) => return Ok(found),
+            Some(Ownership::Former) => {
+                (Reason::WaitingForDeletion, format!("waiting until the former {kind} {name} is gone"))
+            }
+            Some(Ownership::Foreign) => (
+                Reason::NameTaken,
+                format!("{kind} {name} exists and does not belong to this resource; rename it, or remove {field}"),
+            ),
+        };
+        Err(Problem { reason, message })
+    }
+
+    /// Writes a Service that the spec's `field` asks for, unless it is up to date.
+    pub async fn keep_service(&self, wanted: KubernetesService, field: &str) -> Result<(), Problem> {
+        let found = self.claim::<KubernetesService>(&wanted.name_any(), field).await?;
+        let is_current = found.is_some_and(|found| {
+            Ownership::of(self.service, &found.metadata) == Ownership::Ours
+                && drift::difference(&Object::Service(wanted.clone().into()), &Object::Service(found.into()), false)
+                    .is_none()
+        });
+        if !is_current {
+            self.apply(&wanted).await?;
+        }
+        Ok(())
+    }
+
     /// Creates an object.
     pub async fn create<K: Namespaced>(&self, object: &K) -> Result<(), Error> {
         self.context.metrics.count_write_of(&K::kind(&()));
@@ -104,6 +136,12 @@ pub fn as_manager() -> PostParams {
 /// Returns a function for `map_err` that names the request.
 pub fn failed<K: Namespaced>(verb: &str, name: &str) -> impl Fn(kube::Error) -> Error + use<K> {
     Error::kube(&format!("failed to {verb} {} {name}", K::kind(&())))
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        Problem { reason: Reason::ActionFailed, message: explain(&error) }
+    }
 }
 
 /// Describes an error, with the remedy if the installation predates backups.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, Routes, StateDoubt, StatusReport};
+use lockstep_client::{AdminClient, AdminError, ReplicaStatus, Role, Routes, SiteStatement, StateDoubt, StatusReport};
 use lockstep_tls::Certificates;
 use lockstep_types::{Genesis, NotReadyCode, ReplicaId, Slot};
 
@@ -49,6 +49,11 @@ pub async fn send_genesis(replicas: &[Link], genesis: &Genesis) -> Result<(), Ad
 /// Asks the leader to transfer leadership to `target`. Returns once another replica leads.
 pub async fn hand_over(leader: &Link, target: ReplicaId) -> Result<(), AdminError> {
     leader.connect()?.hand_over(Some(target)).await.map(|_leader| ())
+}
+
+/// Gives a replica the statement of its site. Idempotent.
+pub async fn announce(replica: &Link, statement: SiteStatement) -> Result<(), AdminError> {
+    replica.connect()?.with_timeout(STATUS_TIMEOUT).announce_site(statement).await
 }
 
 /// Tells a replica to join the service in `slot`. Idempotent.
@@ -114,8 +119,11 @@ impl Link {
 }
 
 impl Observed {
-    /// Returns the way to call the replica of this ordinal, or `None` if its address or the credentials are missing.
+    /// Returns the way to call the replica at this place, or `None` if its address or the credentials are missing.
     pub fn link(&self, ordinal: usize) -> Option<Link> {
+        if let Some(address) = self.sites.addresses.get(&ordinal) {
+            return Some(Link { address: address.clone(), certificates: Some(self.tls.admin.clone()?), token: None });
+        }
         let address = self.addresses.get(&ordinal)?.clone();
         if !self.tls.pods.get(&ordinal).is_none_or(PodTls::is_plaintext) {
             return Some(Link { address, certificates: Some(self.tls.admin.clone()?), token: None });

@@ -22,6 +22,8 @@ fn stalled(Draft { observed, list, .. }: &Draft<'_>) -> Option<Problem> {
     let needs_administrator = |cause: &Problem| match cause.reason {
         Reason::PodsStuck | Reason::ReplicasNotReady => cannot_run,
         Reason::StateDiverged | Reason::CertificateRejected | Reason::BackupStuck => false,
+        // The other sites may not have received the same commit yet.
+        Reason::SiteListsDiffer | Reason::SiteSettingsDiffer | Reason::SiteUnreachable => false,
         // The spec is in force despite these.
         Reason::CertificateExpiring
         | Reason::ConflictingVotes

@@ -54,6 +54,10 @@ pub const WEB_CONFIGURED: &str = "WebConfigured";
 pub const SPREAD: &str = "Spread";
 /// The condition that the leader runs in the preferred zone. Only services that prefer one have it.
 pub const LEADER_IN_PREFERRED_ZONE: &str = "LeaderInPreferredZone";
+/// The condition that all sites respond. Only a site has it.
+pub const SITES_CONNECTED: &str = "SitesConnected";
+/// The condition that they state the same service, sites and settings. Only a site has it.
+pub const SITES_AGREE: &str = "SitesAgree";
 /// The condition that a part of the spec is not in force yet. It is absent unless it holds.
 pub const RECONCILING: &str = "Reconciling";
 /// The condition that a part of the spec needs an administrator. It is absent unless it holds.
@@ -61,8 +65,18 @@ pub const STALLED: &str = "Stalled";
 /// The condition that the service is open to others, or uses their objects. It is absent unless it holds.
 pub const SECURITY_WARNING: &str = "SecurityWarning";
 /// The conditions that vouch for something that the operator must observe.
-pub const OBSERVED: [&str; 8] =
-    [AVAILABLE, FAULT_TOLERANT, CODE_ACTIVE, DELIVERING, WEB_CONFIGURED, BACKED_UP, SPREAD, LEADER_IN_PREFERRED_ZONE];
+pub const OBSERVED: [&str; 10] = [
+    AVAILABLE,
+    FAULT_TOLERANT,
+    CODE_ACTIVE,
+    DELIVERING,
+    WEB_CONFIGURED,
+    BACKED_UP,
+    SPREAD,
+    LEADER_IN_PREFERRED_ZONE,
+    SITES_CONNECTED,
+    SITES_AGREE,
+];
 
 /// The seconds that a bootstrapping service may take to become ready before it counts as degraded.
 const BOOTSTRAP_SECONDS: i64 = 60;
@@ -139,7 +153,9 @@ pub fn status(
     let ready = genesis.map_or(0, |genesis| observed.ready(genesis));
     let mut list = List::new(&previous.conditions, service.generation, now);
     let bootstrapping = is_bootstrapping(service, main, now);
-    if let Decision::Wait(wait @ (Wait::Stopping(_) | Wait::Stopped)) = main {
+    if let Decision::Wait(wait) = main
+        && wait.is_absence()
+    {
         stopped(&mut list, service, wait);
     } else {
         conditions(&mut list, service, observed, main, failure.filter(|_| maintenance.is_none()), ready, bootstrapping);
@@ -151,7 +167,7 @@ pub fn status(
     let mut status = Status::default();
     status.observed_generation = service.generation;
     status.replicas = count(observed.pods.len());
-    status.ready_replicas = count(ready);
+    status.ready_replicas = count(genesis.map_or(0, |genesis| observed.ready_here(genesis)));
     status.voters = count(genesis.map_or(0, |genesis| observed.members(genesis).configuration.voters().len()));
     status.selector = Some(build::selector_text(&service.name));
     status.service_id = genesis.map(|genesis| genesis.service.to_string());
@@ -191,7 +207,7 @@ fn stopped(list: &mut List<'_>, service: &Service, wait: &Wait) {
     for type_ in [READY, AVAILABLE, FAULT_TOLERANT] {
         list.push(type_, false, reason, &message);
     }
-    list.push(PROGRESSING, *wait != Wait::Stopped, reason, &message);
+    list.push(PROGRESSING, matches!(wait, Wait::Stopping(_)), reason, &message);
     list.push(DEGRADED, wait.is_overdue(), if wait.is_overdue() { Reason::PodsStuck } else { reason }, &message);
 }
 
@@ -208,7 +224,11 @@ fn conditions(
     let (n, quorum) = members
         .as_ref()
         .map_or((service.replicas, service.quorum()), |members| (members.voters().len(), members.quorum()));
-    let complete = n == service.replicas && members.is_none_or(|members| members.standbys().is_empty());
+    // A site is ready without the others, as long as they make a quorum together.
+    let complete = service.recorded.as_ref().is_some_and(|genesis| {
+        observed.own_members(service, genesis) == (service.replicas, 0)
+            && observed.ready_here(genesis) == service.replicas
+    });
     let (reason, message) = match decision {
         Decision::Act(action) => action.progress(service),
         Decision::Wait(wait) => (wait.reason(), wait.describe(service)),
@@ -228,8 +248,13 @@ fn conditions(
             | Decision::Wait(Wait::FormerObject { .. })
     );
     let failed = reason == Reason::ActionFailed;
-    if complete && n > 0 && ready == n && !changing && is_current(service, observed) && !refused && !failed {
-        let message = if n == 1 { "the replica is ready".to_owned() } else { format!("all {n} replicas are ready") };
+    let serves = complete && service.replicas > 0 && ready >= quorum;
+    if serves && !changing && is_current(service, observed) && !refused && !failed {
+        let message = match n {
+            1 => "the replica is ready".to_owned(),
+            _ if ready == n => format!("all {n} replicas are ready"),
+            _ => format!("the replicas of this site are ready, and {ready} of all {n}"),
+        };
         list.push(READY, true, Reason::AllReplicasReady, &message);
     } else {
         list.push(READY, false, reason, &message);
@@ -341,18 +366,16 @@ fn members(service: &Service, observed: &Observed, genesis: &Genesis) -> Vec<Mem
     configuration
         .members()
         .map(|(slot, id)| {
-            let replica_id = id.to_string();
-            let seen = observed.pod_of(id).or_else(|| observed.claim_of(id)).map(|ordinal| service.pod_name(ordinal));
             // A member that does not respond keeps its last known pod.
-            let before = service.status.members.iter().find(|member| member.replica_id == replica_id);
-            let pod = seen.or_else(|| before.and_then(|member| member.pod.clone()));
+            let (replica_id, pod) = (id.to_string(), observed.last_pod_name(service, id));
             let standby = configuration.voter(slot).is_none();
             Member { pod, slot: i64::from(slot.get()), replica_id, standby }
         })
         .collect()
 }
 
-fn count(number: usize) -> i32 {
+/// Converts a number of pods or members for the status.
+pub fn count(number: usize) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 

@@ -1,4 +1,4 @@
-//! Computes `status.operation`, which shows users the multi-step operation in progress. No decision reads it.
+//! Computes `status.operation`, which shows users the multi-step operation in progress.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use lockstep_api::status::{Operation, OperationKind, OperationStep};
@@ -55,7 +55,7 @@ fn is_unfinished(service: &Service, observed: &Observed, operation: &Operation) 
         return true;
     };
     let configuration = observed.members(genesis).configuration;
-    let asked_for = configuration.voters().len() == service.replicas && configuration.standbys().is_empty();
+    let asked_for = observed.own_members(service, genesis) == (service.replicas, 0);
     let target = |member| Some(name(member)) == operation.target;
     let leaves = observed.pods.keys().any(|ordinal| *ordinal >= service.replicas);
     match operation.kind {
@@ -122,7 +122,7 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
         Decision::Act(_) => None,
         Decision::Wait(wait) => {
             let kind_of = match wait {
-                Wait::Stopping(_) | Wait::Stopped => return None,
+                Wait::Stopping(_) | Wait::Stopped | Wait::Left => return None,
                 _ if !bootstrapped => OperationKind::Bootstrap,
                 Wait::Rolling(_)
                 | Wait::Stabilizing(_)
@@ -132,8 +132,13 @@ fn part_of(service: &Service, decision: &Decision, bootstrapped: bool) -> Option
                 | Wait::NoSpareVoter(..)
                 | Wait::EvictionBlocked(_)
                 | Wait::ReplacementRejected(..)
+                | Wait::Turn(_)
                 | Wait::RolloutLimit => OperationKind::Roll,
                 Wait::Members(plan, ..) => kind(plan),
+                Wait::Sites(_) => match service.status.operation.as_ref().filter(|it| changes_members(it)) {
+                    _ if service.is_leaving() => OperationKind::ScaleDown,
+                    before => before.map_or(OperationKind::ScaleUp, |before| before.kind),
+                },
                 Wait::NewPods(..) => OperationKind::ScaleUp,
                 Wait::SurplusPods(_) | Wait::SurplusClaims(_) => OperationKind::ScaleDown,
                 Wait::Growing(_) => OperationKind::GrowVolumes,

@@ -15,7 +15,14 @@ impl Report for Problem {
 
 /// Returns true if the problem means that a part of the spec is not in force. The others are about a running service.
 fn is_unmet(problem: &Problem) -> bool {
-    !matches!(problem.reason, Reason::CertificateExpiring | Reason::CertificateRejected | Reason::ConflictingVotes)
+    !matches!(
+        problem.reason,
+        Reason::CertificateExpiring
+            | Reason::CertificateRejected
+            | Reason::ConflictingVotes
+            | Reason::SiteUnreachable
+            | Reason::MemberWithoutSite
+    )
 }
 
 /// Adds the reported problems, and those of the running replicas.

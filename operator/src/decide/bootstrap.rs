@@ -6,7 +6,8 @@
 //! two services.
 //!
 //! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it,
-//! they were last used with the same `spec.restore`, or the resource has inherited the StatefulSet that runs it.
+//! they were last used with the same `spec.restore`, or the resource has inherited the StatefulSet that runs it. A
+//! resource also takes the genesis of the service that its other [`sites`] run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use super::ownership::service_to_adopt;
 use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
 use super::wait::Wait;
-use super::{identity, volumes};
+use super::{identity, sites, volumes};
 use crate::model::history::History;
 use crate::model::observed::{Observed, Replica};
 use crate::model::validate::Service;
@@ -40,7 +41,9 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
     if let Some(ordinal) = observed.outdated().into_iter().find(|it| idle(it) && !has_quorum) {
         return Decision::delete_pod(observed, ordinal, OUTDATED);
     }
-    if let Some(refusal) = volumes::cloned(observed) {
+    if let Some(refusal) =
+        volumes::cloned(observed).or_else(|| sites::disagreement(service, observed).map(Refusal::Sites))
+    {
         return Decision::Refuse(refusal);
     }
     let retained: BTreeMap<usize, &Replica> =
@@ -66,7 +69,12 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
     match wanted {
         Some(wanted) => adopt(service, observed, &retained, wanted),
         None => {
-            let first = observed.replicas().filter(|(ordinal, _)| *ordinal < service.replicas);
+            if let Some(wait) = sites::before_founding(service, observed) {
+                return Decision::Wait(wait);
+            }
+            // A site may have an even number of replicas. The last one then joins like those of the other sites.
+            let size = service.fault_model.sizes().iter().copied().filter(|size| *size <= service.replicas).max();
+            let first = observed.replicas().filter(|(ordinal, _)| Some(*ordinal) < size);
             let voters = first.map(|(_, replica)| replica.id).collect();
             let genesis = Genesis {
                 service: fresh,
@@ -92,9 +100,13 @@ fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Rep
     if !others.is_empty() {
         return Decision::Refuse(Refusal::AdoptsAnother { wanted, found: others });
     }
-    let genesis: BTreeSet<Vec<u8>> =
-        retained.values().filter_map(|replica| Some(replica.genesis.as_ref()?.encode())).collect();
-    let first = retained.values().find_map(|replica| replica.genesis.clone());
+    let known =
+        || retained.values().copied().chain(observed.sites.replicas.values()).filter_map(|it| it.genesis.as_ref());
+    let genesis: BTreeSet<Vec<u8>> = known().map(Genesis::encode).collect();
+    let first = known().next().cloned();
+    if first.is_none() && service.site.is_some() {
+        return Decision::Wait(Wait::Sites(format!("waiting for a replica of service {wanted} at any site")));
+    }
     let Some(genesis) = first.filter(|found| genesis.len() == 1 && found.service == wanted) else {
         return Decision::Refuse(Refusal::AdoptsNothing { wanted });
     };
@@ -103,6 +115,10 @@ fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Rep
         || genesis.snapshot_bytes != service.snapshot_bytes
     {
         return Decision::Refuse(Refusal::AdoptsDifferent { genesis });
+    }
+    // The quorum of a site's service is elsewhere.
+    if service.site.is_some() {
+        return Decision::Act(Action::RecordGenesis { genesis, adopted: true });
     }
     // The genesis lists only the initial voters. The current ones are known once the replicas have loaded their logs.
     let loading = retained.iter().filter(|(_, replica)| replica.is_loading());

@@ -4,6 +4,7 @@ use lockstep_types::{Configuration, FaultModel, Genesis, ReplicaId};
 
 use super::ownership::is_inherited;
 use super::placement::blocker;
+use super::sites;
 use crate::model::observed::Observed;
 use crate::model::validate::Service;
 
@@ -14,6 +15,8 @@ use crate::model::validate::Service;
 ///
 /// The value rises at once. It falls only when a leader with a ready quorum reports a settled membership, because until
 /// then the previous voters may be needed, and the replicas that respond may be out of date.
+///
+/// The ready voters of other sites count toward that quorum, so the budget closes while one of them is down.
 ///
 /// A copy of a replica's pod has all its labels, so no selector excludes it. Each such pod raises the value by one.
 pub fn min_available(service: &Service, observed: &Observed) -> usize {
@@ -31,7 +34,7 @@ pub fn min_available(service: &Service, observed: &Observed) -> usize {
         let standbys = service.status.members.iter().filter(|member| member.standby).count();
         needed(genesis, service.status.members.len() - standbys, standbys > 0)
     };
-    let wanted = with_copies(wanted);
+    let wanted = with_copies(wanted.saturating_sub(observed.ready(genesis) - observed.ready_here(genesis)));
     match observed.budget {
         Some(before) if blocker(genesis, observed).is_some() => wanted.max(before),
         Some(_) | None => wanted,
@@ -50,12 +53,18 @@ fn needed(genesis: &Genesis, voters: usize, promotion: bool) -> usize {
 
 /// Returns true if a standby may be promoted before the next reconcile, because it has caught up or does not respond. A
 /// single voter promotes no standby until it has two. A Byzantine standby could change its report in every reconcile,
-/// and with it the budget, so it always counts.
+/// and with it the budget, so it always counts. Sites may keep their standbys for long, until their sum is valid.
 fn may_vote(service: &Service, observed: &Observed, configuration: &Configuration) -> bool {
+    if service.site.as_ref().is_some_and(|site| sites::target(service, site, observed).is_err()) {
+        return false;
+    }
     let standbys = configuration.standbys();
     let alone = configuration.voters().len() == 1 && service.replicas > 1 && standbys.len() < 2;
     let behind = |id: &ReplicaId| {
-        observed.pod_of(*id).and_then(|ordinal| observed.replica(ordinal)).is_some_and(|standby| !standby.caught_up)
+        observed.place_of(*id).and_then(|ordinal| observed.replica(ordinal)).is_some_and(|standby| !standby.caught_up)
     };
-    !alone && standbys.values().any(|id| observed.byzantine.is_some() || !behind(id))
+    // The site of a silent standby may be gone for good.
+    let mut promotable =
+        standbys.values().filter(|id| observed.place_of(**id).is_some() || observed.manages(service, **id));
+    !alone && promotable.any(|id| observed.byzantine.is_some() || !behind(id))
 }

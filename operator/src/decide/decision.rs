@@ -75,7 +75,8 @@ impl fmt::Display for Decision {
     }
 }
 
-/// One change to the cluster or to the replicas. Pods and claims are identified by their ordinals.
+/// One change to the cluster or to the replicas. Pods and claims are identified by their ordinals. A leader
+/// and its successor may have a [place](crate::model::site) at another site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Become the controller of these objects, which have none.
@@ -384,6 +385,9 @@ impl Action {
             }
             Action::RecordGenesis { genesis, adopted: false } => {
                 format!("recorded the genesis of service {} with {} voters", genesis.service, genesis.voters.len())
+            }
+            Action::RecordGenesis { genesis, adopted: true } if service.site.is_some() => {
+                format!("recorded the genesis of the existing service {}", genesis.service)
             }
             Action::RecordGenesis { genesis, adopted: true } => {
                 format!("adopted the retained volumes of service {}", genesis.service)

@@ -37,6 +37,7 @@ impl Hold {
             Decision::Converged => true,
             Decision::Act(Action::Apply(_)) => observed.stateful_set().is_none(),
             Decision::Act(action) => self.prevents_restarts && action.is_rollout_step(),
+            Decision::Wait(Wait::Turn(_)) => self.prevents_restarts,
             Decision::Wait(_) | Decision::Refuse(_) => false,
         };
         is_held.then(|| match self.cause.clone() {

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use super::placement::last_known_pod;
 use crate::model::history::History;
 use crate::model::observed::Observed;
 use crate::model::validate::Service;
@@ -30,7 +29,9 @@ pub fn is_connected_to_leader(service: &Service, observed: &Observed, ordinal: u
     let leader = service.recorded.as_ref().and_then(|genesis| observed.leader(genesis));
     let by_leader = leader.and_then(|leader| observed.replica(leader)).map(|leader| &leader.connected_peers);
     let connected = observed.byzantine.as_ref().map(|facts| &facts.connected).or(by_leader);
-    let elsewhere =
-        |id| observed.pod_of(id).is_some() || last_known_pod(service, observed, id).is_some_and(|at| at != ordinal);
+    let elsewhere = |id| {
+        let pod = observed.last_pod_name(service, id);
+        observed.place_of(id).is_some() || pod.is_some_and(|pod| pod != service.pod_name(ordinal))
+    };
     connected.into_iter().flatten().any(|id| !elsewhere(*id))
 }

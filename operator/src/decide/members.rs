@@ -10,9 +10,12 @@
 //!
 //! No progress is stored. Each step is derived from the membership in the log and from the pods, so any operator
 //! process can continue a change, and `spec.replicas` can be edited in the middle of one.
+//!
+//! A site plans for its own members in the same way, and each step also needs the consent of [`sites`].
 
 use std::collections::BTreeSet;
 
+use lockstep_types::limits::STANDBYS_MAX;
 use lockstep_types::{Change, Genesis, ReplicaId};
 
 use super::change::{Blocker, ChangeStep, Member, MemberChange, Purpose};
@@ -20,6 +23,7 @@ use super::decision::{Action, Decision};
 use super::placement::{self, Placement, blocker, is_gone, last_known_pod};
 use super::readiness::{not_ready, why_not_ready};
 use super::refusal::Refusal;
+use super::sites;
 use super::text::PodReasons;
 use super::wait::Wait;
 use crate::model::observed::{Observed, Replica};
@@ -29,11 +33,12 @@ use crate::model::validate::Service;
 /// available for it yet.
 pub fn next(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Decision> {
     // Wait for a replica that is loading its log. The genesis lists only the initial voters.
-    if observed.members_are_loading(genesis) {
+    if observed.members_are_loading(genesis) || (service.site.is_some() && !observed.members_are_known(genesis)) {
         return None;
     }
     let placement = Placement::new(service, genesis, observed);
-    let standbys: Vec<Member> = placement.configuration.standbys().iter().map(|(slot, id)| (*slot, *id)).collect();
+    let standbys = placement.configuration.standbys().iter().map(|(slot, id)| (*slot, *id));
+    let standbys: Vec<Member> = standbys.filter(|(_, id)| observed.manages(service, *id)).collect();
     // If no replica reports a membership, one that does not respond may know a newer one than the genesis.
     let known = observed.members_are_known(genesis) || placement::all_respond(service, observed);
     if known && placement.surviving() < placement.configuration.quorum() {
@@ -65,21 +70,21 @@ struct Planner<'a> {
 impl Planner<'_> {
     /// Returns true if another voter should be added.
     fn is_short(&self) -> bool {
-        self.placement.remaining < self.service.replicas && self.placement.voters() <= self.service.replicas
+        self.placement.remaining < self.service.replicas && self.placement.own <= self.service.replicas
     }
 
     /// Returns true if the service is scaling up from a single voter, which takes two new replicas at once.
     fn is_alone(&self) -> bool {
-        self.placement.voters() == 1 && self.service.replicas > 1
+        self.placement.voters() == 1 && self.service.replicas > 1 && self.service.site.is_none()
     }
 
     /// Returns the purpose of adding a replica.
     fn purpose(&self) -> Purpose {
         if !self.placement.lost.is_empty()
-            || (self.placement.voters() == self.service.replicas && self.placement.surplus.is_empty())
+            || (self.placement.own == self.service.replicas && self.placement.surplus.is_empty())
         {
             Purpose::Replace
-        } else if self.placement.voters() < self.service.replicas {
+        } else if self.placement.own < self.service.replicas {
             Purpose::ScaleUp
         } else {
             Purpose::ScaleDown
@@ -100,11 +105,13 @@ impl Planner<'_> {
     /// surplus voters go, starting with those that are not ready.
     fn removal(&self) -> Option<Decision> {
         let Placement { lost, surplus, .. } = self.placement;
-        let (voters, too_many) = (self.placement.voters(), self.placement.voters() > self.service.replicas);
+        let (voters, too_many) = (self.placement.voters(), self.placement.own > self.service.replicas);
         // The lost voter can go if one voter fewer tolerates as many failures. The newest voter is its replacement.
+        // At a site, the extra voter may be another site's replacement, whose own lost voter would then have to stay.
         let model = self.genesis.fault_model;
+        let is_spare = voters > 1 && model.tolerated(voters - 1) == model.tolerated(voters);
         if let Some(target) = lost.first()
-            && (too_many || (voters > 1 && model.tolerated(voters - 1) == model.tolerated(voters)))
+            && (too_many || (is_spare && self.service.site.is_none()))
         {
             let newcomer = self.placement.configuration.voters().last_key_value();
             let newcomer = newcomer.map(|(_, id)| (*id, self.observed.pod_of(*id)));
@@ -119,6 +126,10 @@ impl Planner<'_> {
             let plan = self.plan(Purpose::Replace, ChangeStep::Remove, None, None);
             return Some(self.wait(plan, Blocker::Responses));
         };
+        let is_down = !self.is_ready(id) && self.observed.pods.get(&ordinal).is_some_and(|pod| pod.overdue);
+        if let Some(wait) = sites::before_shrinking(self.service, self.genesis, self.observed, is_down) {
+            return Some(Decision::Wait(wait));
+        }
         let plan = |step| self.plan(Purpose::ScaleDown, step, Some((slot, id)), None);
         if self.observed.byzantine.is_some() || self.observed.leader(self.genesis) != Some(ordinal) {
             return Some(self.change(Change::Remove { slot }, plan(ChangeStep::Remove)));
@@ -128,9 +139,13 @@ impl Planner<'_> {
             return Some(self.wait(plan, blocker));
         }
         let stays = |(other, _): &(usize, &Replica)| {
-            *other < self.service.replicas && self.observed.is_ready(*other, self.genesis)
+            sites::stays(self.service, self.observed, *other) && self.observed.is_ready(*other, self.genesis)
         };
-        Some(match self.observed.replicas().find(stays) {
+        // A smaller site promotes its first voter only after this one has shrunk, so a surplus voter leads meanwhile.
+        let other = |(other, _): &(usize, &Replica)| {
+            self.service.site.is_some() && *other != ordinal && self.observed.is_ready(*other, self.genesis)
+        };
+        Some(match self.observed.everywhere().find(stays).or_else(|| self.observed.everywhere().find(other)) {
             Some((to, replica)) => {
                 let target = replica.id;
                 Decision::Act(Action::HandOver { leader: ordinal, to, target, plan: Some(plan) })
@@ -159,6 +174,15 @@ impl Planner<'_> {
         }
         if !self.is_short() {
             return self.wait(plan(ChangeStep::Promote), Blocker::Responses);
+        }
+        if self.placement.lost.is_empty()
+            && let Some(wait) = sites::before_growing(self.service, self.genesis, self.observed)
+        {
+            // The other new replicas catch up meanwhile, so that a move is short once it begins.
+            let has_room = self.placement.remaining + standbys.len() < self.service.replicas;
+            let steps = standbys.iter().filter_map(|other| self.catching_up(*other));
+            let mut steps = steps.chain(has_room.then(|| self.addition()).flatten());
+            return steps.find(|step| matches!(step, Decision::Act(_))).unwrap_or(Decision::Wait(wait));
         }
         if self.is_alone() {
             let next = match second {
@@ -215,7 +239,7 @@ impl Planner<'_> {
     fn addition(&self) -> Option<Decision> {
         let (ordinal, replica) = self.placement.newcomers.first().copied()?;
         let coming = self.placement.newcomers.len() + self.placement.configuration.standbys().len();
-        if self.is_alone() && coming < 2 {
+        if (self.is_alone() && coming < 2) || self.placement.configuration.standbys().len() >= STANDBYS_MAX {
             return None;
         }
         let target = self.placement.lost.first().copied();
@@ -228,7 +252,7 @@ impl Planner<'_> {
     }
 
     fn is_ready(&self, id: ReplicaId) -> bool {
-        self.observed.pod_of(id).is_some_and(|pod| self.observed.is_ready(pod, self.genesis))
+        self.observed.place_of(id).is_some_and(|place| self.observed.is_ready(place, self.genesis))
     }
 
     /// Returns true if every voter that is not surplus is ready, or if only a straggler is not.
@@ -245,11 +269,15 @@ impl Planner<'_> {
         target: Option<Member>,
         newcomer: Option<(ReplicaId, Option<usize>)>,
     ) -> MemberChange {
-        MemberChange { purpose, step, target, newcomer, voters: self.placement.voters() }
+        MemberChange { purpose, step, target, newcomer, voters: self.placement.own }
     }
 
     /// Returns the action for `change`, or a wait if the change is blocked.
     fn change(&self, change: Change, plan: MemberChange) -> Decision {
+        let newcomer = if let Change::AddStandby { replica } = change { Some(replica) } else { None };
+        if let Some(wait) = sites::unreached(self.service, self.genesis, self.observed, newcomer) {
+            return Decision::Wait(wait);
+        }
         // A signed change does not go to the leader, whose pod may not respond.
         let any = || self.observed.byzantine.as_ref().and(self.observed.replicas().next()).map(|(ordinal, _)| ordinal);
         match (self.blocker(&change, plan.purpose), self.observed.leader(self.genesis).or_else(any)) {

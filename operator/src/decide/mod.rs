@@ -44,6 +44,8 @@
 //!   ([`identity`]).
 //! - Rollouts and scaling do not wait for one [straggler](Observed::straggler) if a quorum is ready without it.
 //! - No step needs the leader's cooperation, so the leader is restarted or removed without a transfer.
+//!
+//! At one of several [`sites`], the steps concern the local pods and members, and the quorums count all of them.
 
 mod bootstrap;
 mod budget;
@@ -58,6 +60,7 @@ mod placement;
 mod readiness;
 mod refusal;
 mod rollout;
+pub mod sites;
 mod stop;
 mod storage;
 mod text;
@@ -177,6 +180,7 @@ fn decide_pods(service: &Service, observed: &Observed, history: &History, fresh:
     let decision = identity::store(service, observed)
         .or_else(|| foreign_pods(service, observed))
         .or_else(|| service.is_stopped().then(|| stop::next(observed)))
+        .or_else(|| sites::has_left(service, observed).then_some(Decision::Wait(Wait::Left)))
         .or_else(|| identity::record(observed))
         .or_else(|| {
             let stuck = rollout::stuck(service, observed)?;
@@ -300,6 +304,9 @@ fn retired_replicas(observed: &Observed) -> Option<Refusal> {
 
 /// Decides about volumes, members and the rollout, once the volumes are identified and their claims are marked.
 fn converge(service: &Service, genesis: &Genesis, observed: &Observed, history: &History) -> Option<Decision> {
+    if let Some(problem) = sites::disagreement(service, observed) {
+        return Some(Decision::Refuse(Refusal::Sites(problem)));
+    }
     if let Some(replace) = volumes::replace_unusable(service, genesis, observed, history) {
         return Some(replace);
     }
@@ -325,7 +332,7 @@ fn converge(service: &Service, genesis: &Genesis, observed: &Observed, history: 
 fn remaining_wait(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Wait> {
     let not_ready = readiness::not_ready(service, observed, |ordinal| observed.is_ready(ordinal, genesis));
     if !not_ready.is_empty() {
-        let voters = observed.members(genesis).configuration.voters().len();
+        let (voters, _) = observed.own_members(service, genesis);
         let scaling_up = voters < service.replicas && observed.all_are_ready(genesis);
         return Some(if scaling_up { Wait::NewPods(voters, not_ready) } else { Wait::NotReady(not_ready) });
     }

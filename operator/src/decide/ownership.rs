@@ -59,13 +59,15 @@ pub fn is_inherited(service: &Service, observed: &Observed) -> bool {
 /// Returns the existing service that a resource without a genesis continues.
 ///
 /// Retained volumes alone must be [`named`], because their old data must not start serving by accident. An inherited
-/// StatefulSet is serving its data already, so the resource continues that service.
+/// StatefulSet is serving its data already, so the resource continues that service. The same holds for the replicas
+/// of other sites.
 pub fn service_to_adopt(service: &Service, observed: &Observed) -> Option<ServiceId> {
     named(service, observed).or_else(|| {
         // In a Byzantine service, only the claims can be trusted.
         let running = observed.replicas().find_map(|(_, replica)| replica.service);
         let running = running.filter(|_| service.fault_model == FaultModel::Crash);
-        running.or_else(|| marks(observed).next().map(|(_, id)| id)).filter(|_| is_inherited(service, observed))
+        let inherited = running.or_else(|| marks(observed).next().map(|(_, id)| id));
+        inherited.filter(|_| is_inherited(service, observed)).or_else(|| observed.sites.service())
     })
 }
 

@@ -10,6 +10,7 @@ use super::change::{Blocker, Member};
 use super::ownership::{is_inherited, service_to_adopt};
 use super::stop;
 use crate::model::observed::Observed;
+use crate::model::site::site_of;
 use crate::model::validate::Service;
 
 /// The voters, classified by what should happen to them, and the candidates for joining.
@@ -22,6 +23,8 @@ pub struct Placement {
     /// The voters in pods beyond `spec.replicas`, with their ordinals, in the order of removal: those that are not
     /// ready first, then by descending ordinal.
     pub surplus: Vec<(Member, usize)>,
+    /// The number of voters that this operator manages. The other fields, apart from the configuration, are about these.
+    pub own: usize,
     /// The number of voters that are neither lost nor surplus.
     pub remaining: usize,
     /// The empty replicas that were never members, in pods within `spec.replicas`, with their ordinals.
@@ -41,12 +44,13 @@ impl Placement {
         let mut surplus: Vec<_> = voters().filter(|voter| !lost.contains(voter)).filter_map(beyond).collect();
         let ready = |id: ReplicaId| observed.pod_of(id).is_some_and(|pod| observed.is_ready(pod, genesis));
         surplus.sort_by_key(|((_, id), ordinal)| (ready(*id), std::cmp::Reverse(*ordinal)));
-        let remaining = configuration.voters().len() - lost.len() - surplus.len();
+        let own = voters().filter(|(_, id)| observed.manages(service, *id)).count();
+        let remaining = own - lost.len() - surplus.len();
         let newcomers = newcomers(service, genesis, observed, &configuration);
-        Placement { configuration, lost, surplus, remaining, newcomers }
+        Placement { configuration, lost, surplus, own, remaining, newcomers }
     }
 
-    /// Returns the number of voters.
+    /// Returns the number of voters at all sites.
     pub fn voters(&self) -> usize {
         self.configuration.voters().len()
     }
@@ -59,16 +63,16 @@ impl Placement {
 
 /// Returns the pod that runs the replica `id`, or else the pod in which it was last seen.
 pub fn last_known_pod(service: &Service, observed: &Observed, id: ReplicaId) -> Option<usize> {
-    observed.pod_of(id).or_else(|| observed.claim_of(id)).or_else(|| {
-        let text = id.to_string();
-        let member = service.status.members.iter().find(|member| member.replica_id == text)?;
-        service.ordinal(member.pod.as_ref()?)
-    })
+    observed.pod_of(id).or_else(|| service.ordinal(&observed.last_pod_name(service, id)?))
 }
 
-/// Returns true if no pod runs this member: its last pod responds with another identity, or all pods do.
+/// Returns true if this member is ours and no pod runs it: its last pod responds with another identity, or all pods do.
 pub fn is_gone(service: &Service, observed: &Observed, id: ReplicaId) -> bool {
-    if observed.pod_of(id).is_some() || observed.claim_of(id).is_some() {
+    if observed.pod_of(id).is_some() || observed.claim_of(id).is_some() || !observed.manages(service, id) {
+        return false;
+    }
+    // The cluster that had a rebuilt site's addresses before may still be running.
+    if service.site.is_some() && observed.everywhere().any(|(_, replica)| replica.connected_peers.contains(&id)) {
         return false;
     }
     let is_identified = |ordinal| observed.replica(ordinal).is_some() || observed.recorded_identity(ordinal).is_some();
@@ -125,7 +129,7 @@ pub fn blocker(genesis: &Genesis, observed: &Observed) -> Option<Blocker> {
 }
 
 /// Returns true unless it is certain that this ordinal holds no member. Until then its pod and claim must stay.
-pub fn may_run_a_member(genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
+pub fn may_run_a_member(service: &Service, genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
     if blocker(genesis, observed).is_some() {
         return true;
     }
@@ -133,9 +137,10 @@ pub fn may_run_a_member(genesis: &Genesis, observed: &Observed, ordinal: usize) 
     match observed.replica(ordinal) {
         Some(replica) => configuration.slot_of(replica.id).is_some(),
         // The pod does not respond. It holds no member only if every member is known to be in another pod.
-        None => configuration
-            .members()
-            .any(|(_, id)| observed.pod_of(id).is_none() && observed.claim_of(id).is_none_or(|at| at == ordinal)),
+        None => configuration.members().any(|(_, id)| {
+            let is_remote = || observed.last_pod_name(service, id).is_some_and(|pod| site_of(&pod).is_some());
+            observed.pod_of(id).is_none() && observed.claim_of(id).is_none_or(|at| at == ordinal) && !is_remote()
+        }),
     }
 }
 
@@ -159,11 +164,11 @@ pub fn size(service: &Service, observed: &Observed) -> usize {
         }
         (Some(genesis), None) => wanted.max(marked(genesis.service)),
         // A stopped service starts with all its members, even if `spec.replicas` is lower than before.
-        (Some(genesis), Some(0)) => {
+        (Some(genesis), Some(0)) if !service.is_leaving() => {
             wanted.max(marked(genesis.service)).max(pods_for_members(service, genesis, observed))
         }
         (Some(genesis), Some(size)) => {
-            let stays = (wanted..size).rev().find(|ordinal| may_run_a_member(genesis, observed, *ordinal));
+            let stays = (wanted..size).rev().find(|ordinal| may_run_a_member(service, genesis, observed, *ordinal));
             let stays = stays.map_or(wanted, |ordinal| ordinal + 1);
             // If someone scaled the StatefulSet down by hand, restore the members' pods. Without them there may be no
             // quorum to remove anyone.

@@ -23,6 +23,8 @@ pub enum Refusal {
     },
     /// The service cannot use TLS as its spec asks.
     Tls(Problem),
+    /// Another site disagrees about the service or the list of sites.
+    Sites(Problem),
     /// The spec lowers the memory limit so far that the state or one call could exhaust it. This is the message.
     MemoryTooLow(String),
     /// The only replica would not start with the new template. This is what its trial has shown.
@@ -118,7 +120,7 @@ impl Refusal {
     pub fn reason(&self) -> Reason {
         match self {
             Refusal::NameTaken { .. } => Reason::NameTaken,
-            Refusal::Tls(problem) => problem.reason,
+            Refusal::Tls(problem) | Refusal::Sites(problem) => problem.reason,
             Refusal::MemoryTooLow(_) => Reason::MemoryLimitTooLow,
             Refusal::TrialFailed(_) => Reason::TrialFailed,
             Refusal::TokenMalformed => Reason::TokenMalformed,
@@ -161,7 +163,7 @@ impl Refusal {
                     names(objects.iter().map(ToString::to_string))
                 )
             }
-            Refusal::Tls(problem) => problem.message.clone(),
+            Refusal::Tls(problem) | Refusal::Sites(problem) => problem.message.clone(),
             Refusal::MemoryTooLow(shortage) => {
                 format!("the pods keep their memory limit, because with the new one {shortage}")
             }

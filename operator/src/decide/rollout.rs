@@ -22,6 +22,7 @@ use lockstep_types::Genesis;
 use super::decision::{Action, Decision};
 use super::readiness::not_ready;
 use super::refusal::Refusal;
+use super::sites;
 use super::wait::Wait;
 use crate::model::history::History;
 use crate::model::memory;
@@ -62,7 +63,7 @@ pub fn stuck(service: &Service, observed: &Observed) -> Option<Decision> {
 fn template_fails(genesis: &Genesis, observed: &Observed) -> bool {
     let members = observed.members(genesis).configuration;
     let votes = |replica: &Replica| !replica.retired && members.voters().values().any(|id| *id == replica.id);
-    let responding = observed.replicas().filter(|(_, replica)| votes(replica)).count();
+    let responding = observed.everywhere().filter(|(_, replica)| votes(replica)).count();
     let mut tried = observed.current();
     tried.retain(|ordinal| observed.replica(*ordinal).is_some_and(votes));
     responding >= members.quorum()
@@ -116,7 +117,8 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     }
     // Only voters count here. Pods that are not members yet may take long to start, and nothing depends on them.
     if !observed.all_are_ready(genesis) && straggler.is_none() {
-        return heal(service, genesis, observed, &unready).or(Some(Decision::Wait(Wait::Rolling(waiting))));
+        let wait = sites::absent_voters(service, genesis, observed).unwrap_or(Wait::Rolling(waiting));
+        return heal(service, genesis, observed, &unready).or(Some(Decision::Wait(wait)));
     }
     // All voters are ready, so the rest is not urgent. It can wait for a membership change and for other services.
     if !observed.members(genesis).settled {
@@ -145,6 +147,9 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if current.iter().any(untried) && !current.iter().any(|ordinal| observed.replica(*ordinal).is_some()) {
         return Some(Decision::Wait(Wait::Rolling(waiting)));
     }
+    if let Some(wait) = sites::before_restart(service, genesis, observed) {
+        return Some(Decision::Wait(wait));
+    }
     if let ([ordinal], 1) = (&ready[..], voters) {
         return Some(Decision::evict_pod(observed, *ordinal));
     }
@@ -159,9 +164,9 @@ pub fn next(service: &Service, genesis: &Genesis, observed: &Observed, history: 
     if let Some(follower) = follower {
         return Some(Decision::evict_pod(observed, *follower));
     }
-    // Only the leader is outdated. All other voters are updated and ready.
+    // Only the leader is outdated. All other voters are ready, and the local ones are updated.
     let ready = |ordinal: usize| ordinal != leader && observed.is_ready(ordinal, genesis);
-    let (to, replica) = observed.replicas().find(|(ordinal, _)| ready(*ordinal))?;
+    let (to, replica) = observed.everywhere().find(|(place, _)| ready(*place))?;
     Some(Decision::Act(Action::HandOver { leader, to, target: replica.id, plan: None }))
 }
 
@@ -199,7 +204,7 @@ fn heal(service: &Service, genesis: &Genesis, observed: &Observed, unready: &[us
         return Some(Decision::delete_pod(observed, ordinal, "it has never been ready, and its template is outdated"));
     }
     let ordinal = responding.next()?;
-    let rest = observed.replicas().filter(|(other, replica)| *other != ordinal && !replica.retired).count();
-    let spare = quorum_ready || (tried.is_empty() && rest >= quorum);
+    let rest = observed.everywhere().filter(|(other, replica)| *other != ordinal && !replica.retired).count();
+    let spare = (quorum_ready || (tried.is_empty() && rest >= quorum)) && sites::may_heal(service, observed);
     spare.then(|| Decision::delete_pod(observed, ordinal, "it has long been not ready, and its template is outdated"))
 }

@@ -121,9 +121,7 @@ pub fn replace_unusable(
     }
     let removed = removed(service, genesis, observed).find(|(ordinal, _)| is_known(genesis, observed, *ordinal));
     let quorum = observed.members(genesis).configuration.quorum();
-    let spare = |ordinal: usize| {
-        observed.pods.keys().filter(|other| **other != ordinal && observed.is_ready(**other, genesis)).count() >= quorum
-    };
+    let spare = |ordinal: usize| observed.ready_places(genesis).filter(|other| *other != ordinal).count() >= quorum;
     let unusable = removed
         .map(|(ordinal, _)| (ordinal, ReplaceReason::Removed))
         .or_else(|| interrupted(service, observed, history, spare))
@@ -183,7 +181,7 @@ fn replace(observed: &Observed, (ordinal, why): (usize, ReplaceReason)) -> Decis
     Decision::Act(Action::ReplaceVolume { ordinal, pod, claim, why })
 }
 
-/// Returns true if this volume holds no voter, or if no other voter has lost its volume.
+/// Returns true if this volume holds no voter, or if no other voter of this site has lost its volume.
 ///
 /// One lost voter is replaced completely before the next volume is deleted, even if the quorum could spare both.
 fn may_delete(service: &Service, genesis: &Genesis, observed: &Observed, ordinal: usize) -> bool {
@@ -195,8 +193,12 @@ fn may_delete(service: &Service, genesis: &Genesis, observed: &Observed, ordinal
         return true;
     }
     // The last known pods of the voters that do not respond.
-    let absent: Vec<Option<usize>> =
-        configuration.voters().values().filter(|id| observed.pod_of(**id).is_none()).map(at).collect();
+    let absent: Vec<Option<usize>> = configuration
+        .voters()
+        .values()
+        .filter(|id| observed.pod_of(**id).is_none() && observed.manages(service, **id))
+        .map(at)
+        .collect();
     let is_intact = |at: usize| marked(at) && observed.replica(at).is_none();
     // A claim that is being deleted counts as lost, even if its replica still responds.
     let deleting = observed.claims.iter().any(|(at, claim)| *at != ordinal && claim.terminating);
@@ -242,7 +244,7 @@ fn interrupted(
 /// next scale-up.
 pub fn delete_unused(service: &Service, genesis: &Genesis, observed: &Observed) -> Option<Decision> {
     let claims = unused(service, genesis, observed);
-    let of_removed = |ordinal: &usize| !may_run_a_member(genesis, observed, *ordinal);
+    let of_removed = |ordinal: &usize| !may_run_a_member(service, genesis, observed, *ordinal);
     let claims: Vec<_> =
         claims.filter(of_removed).map(|ordinal| (ordinal, observed.claims[&ordinal].uid.clone())).collect();
     (!claims.is_empty()).then_some(Decision::Act(Action::DeleteClaims { claims }))

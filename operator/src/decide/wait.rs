@@ -62,6 +62,12 @@ pub enum Wait {
     Stopping(Vec<(usize, bool)>),
     /// The service is stopped.
     Stopped,
+    /// Founding or a membership change needs another site. This is the message.
+    Sites(String),
+    /// A rollout needs this to be true of another site.
+    Turn(String),
+    /// The site has handed over its votes, and has no pod and no claim.
+    Left,
 }
 
 impl Wait {
@@ -80,6 +86,11 @@ impl Wait {
             Wait::Growing(_) => Some("check that the storage driver supports expansion"),
             _ => None,
         }
+    }
+
+    /// Returns true if the resource asks for no replicas, so that it is not expected to be ready.
+    pub fn is_absence(&self) -> bool {
+        matches!(self, Wait::Stopping(_) | Wait::Stopped | Wait::Left)
     }
 
     /// Returns true if the wait is for a pod that is stuck terminating, which may need an administrator.
@@ -103,6 +114,9 @@ impl Wait {
             | Wait::NewPods(..)
             | Wait::SurplusClaims(_)
             | Wait::Growing(_)
+            | Wait::Sites(_)
+            | Wait::Turn(_)
+            | Wait::Left
             | Wait::NotReady(_) => false,
         }
     }
@@ -123,6 +137,8 @@ impl Wait {
             Wait::ReplacementRejected(..) => Reason::PodsRejected,
             Wait::Stopping(_) => Reason::Stopping,
             Wait::Stopped => Reason::Stopped,
+            Wait::Sites(_) | Wait::Turn(_) => Reason::WaitingForSites,
+            Wait::Left => Reason::SiteLeft,
             Wait::RolloutLimit => Reason::WaitingForTurn,
             Wait::Members(plan, ..) => plan.reason(),
             Wait::NewPods(..) => Reason::ScalingUp,
@@ -181,6 +197,11 @@ impl Wait {
                     _ => "1, 3, 5 or 7".to_owned(),
                 };
                 format!("the service is stopped and keeps its volumes; to start it, set spec.replicas to {size}")
+            }
+            Wait::Sites(message) => message.clone(),
+            Wait::Turn(condition) => format!("replacing pods one by one; waiting until {condition}"),
+            Wait::Left => {
+                "this site has left; remove it from spec.site.sites elsewhere, and delete its resource".to_owned()
             }
             Wait::RolloutLimit => {
                 "pods are outdated; waiting for the rollouts of other services, because the operator limits how many \

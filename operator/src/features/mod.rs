@@ -15,6 +15,7 @@ mod labels;
 pub mod network_policy;
 mod quota;
 mod security;
+mod sites;
 pub mod tls;
 mod trial;
 mod web;
@@ -29,7 +30,7 @@ use crate::cluster::context::Context;
 use crate::cluster::error::Error;
 use crate::cluster::namespace::Cluster;
 use crate::decide::hold::Hold;
-use crate::decide::{self, Decision};
+use crate::decide::{self, Decision, Wait};
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
 use crate::model::proven;
@@ -47,6 +48,8 @@ pub struct Features {
     delivery: delivery::Delivery,
     backup: backup::State,
     zones: zones::Pace,
+    /// The delay after which a site looks at the others again.
+    sites_recheck: Option<Duration>,
     /// True if the code of the spec has just become active, so that its destinations are due.
     has_activated: bool,
 }
@@ -80,6 +83,7 @@ pub struct Advanced {
     pub delivery: Option<delivery::Progress>,
     pub backups: backup::Report,
     pub zones: zones::Placement,
+    pub sites: Option<sites::Progress>,
     pub security: security::Findings,
 }
 
@@ -118,6 +122,11 @@ impl Features {
         decision: &Decision,
         now: Instant,
     ) -> Advanced {
+        let sites = sites::step(&Cluster { context, service }, observed, decision).await;
+        self.sites_recheck = sites.as_ref().map(|sites| sites.recheck);
+        // For the other features, a site that has left is a stopped service.
+        let stopped = (*decision == Decision::Wait(Wait::Left)).then(|| Service { site: None, ..service.clone() });
+        let service = stopped.as_ref().unwrap_or(service);
         // A refusal is expected while replicas start or are upgraded.
         let quota = quota::step(service, observed).await.filter(|_| *decision == Decision::Converged);
         // From here on, the image and the pod settings are those that a replica has run with.
@@ -137,7 +146,7 @@ impl Features {
         // A change of the leader would interrupt an import or an upload.
         let is_idle = *decision == Decision::Converged && !is_restoring && !self.code.is_busy();
         let zones = zones::step(context, resource, service, observed, is_idle, &mut self.zones, now).await;
-        Advanced { quota, restore, code, delivery, backups, zones, security: security::step(&cluster).await }
+        Advanced { quota, restore, code, delivery, backups, zones, sites, security: security::step(&cluster).await }
     }
 
     /// Returns the delay after which a feature needs its next step, if no watch event marks its progress.
@@ -150,6 +159,7 @@ impl Features {
             self.backup.recheck,
             self.zones.recheck(),
             self.web.recheck(),
+            self.sites_recheck,
         ]
         .into_iter()
         .flatten()

@@ -9,6 +9,7 @@ use lockstep_client::Usage;
 use lockstep_types::Genesis;
 
 use crate::cluster::admin::Admin;
+use crate::decide::sites;
 use crate::model::observed::Observed;
 use crate::model::problem::Problem;
 use crate::model::validate::Service;
@@ -24,6 +25,9 @@ enum Plan {
 
 /// Sets what the service reports differently. Returns the first problem.
 pub async fn step(service: &Service, observed: &Observed) -> Option<Problem> {
+    if sites::settings_obstacle(service, observed).is_some() {
+        return None;
+    }
     let quota = set_quota(service, observed).await;
     quota.or(set_retention(service, observed).await)
 }
@@ -58,12 +62,12 @@ fn plan(service: &Service, observed: &Observed) -> Option<Plan> {
     (explicit_quota(usage) != service.quota).then_some(if usage.is_some() { Plan::Set(pod) } else { Plan::Unsupported })
 }
 
-/// Returns a pod that can take the call, and the usage as the leader reports it. In a Byzantine service, f+1 voters
+/// Returns a pod that can take the call, and the usage as that pod reports it. In a Byzantine service, f+1 voters
 /// must agree on it, and a quorum must be ready so that the call does not hold up the reconcile.
 fn reported(genesis: &Genesis, observed: &Observed) -> Option<(usize, Option<Usage>)> {
     let Some(facts) = &observed.byzantine else {
-        let leader = observed.leader(genesis)?;
-        return Some((leader, observed.details.reports.get(&leader)?.usage));
+        let pod = observed.contact(genesis)?;
+        return Some((pod, observed.details.reports.get(&pod)?.usage));
     };
     let has_quorum = observed.ready(genesis) >= observed.members(genesis).configuration.quorum();
     let (pod, _) = observed.replicas().next().filter(|_| has_quorum)?;

@@ -13,6 +13,7 @@ pub mod observed;
 pub mod problem;
 pub mod proven;
 pub mod restore;
+pub mod site;
 pub mod stranded;
 pub mod tls_settings;
 pub mod validate;

@@ -53,12 +53,14 @@ impl Settings {
         };
         let issued = Some(format!("{name}.lockstep-delivery"));
         let delivery_secret = spec.secrets.as_ref().map_or(issued, |secrets| secrets.delivery.clone());
+        let named = spec.service_name.as_deref().and_then(|it| it.split_once('/')).unwrap_or((namespace, name));
+        let service = ServiceName::new(named.0, named.1).map_err(|error| error.to_string())?;
         Ok(Settings {
             is_explicit: field.is_some(),
             is_issuer: spec.secrets.is_none(),
             clients_required: spec.clients == TlsMode::Required,
             peers_required: spec.peers == TlsMode::Required,
-            service: ServiceName::new(namespace, name).map_err(|error| error.to_string())?,
+            service,
             ca_secret: resource::ca_secret(name),
             replica_secret,
             admin_secret,

@@ -25,6 +25,7 @@ use thiserror::Error;
 
 use crate::model::code::Wanted;
 use crate::model::proven::{self, Transition};
+use crate::model::site::{REMOTE, Site};
 use crate::model::tls_settings;
 
 /// The values for fields that a resource leaves unset.
@@ -47,7 +48,8 @@ pub struct Service {
     pub owner: OwnerReference,
     /// The generation of the spec.
     pub generation: Option<i64>,
-    /// The desired number of voters, which is one of the fault model's sizes. 0 stops the service.
+    /// The desired number of voters, which is one of the fault model's sizes. 0 stops the service. A site counts only
+    /// its own, and has 0 while it is leaving.
     pub replicas: usize,
     /// The kind of failures that the service tolerates.
     pub fault_model: FaultModel,
@@ -113,6 +115,8 @@ pub struct Service {
     pub network_policy: Option<NetworkPolicySettings>,
     /// The settings of the web port. `None` if the service has none.
     pub web: Option<WebSettings>,
+    /// `None` if the service runs in one cluster.
+    pub site: Option<Site>,
     /// The genesis recorded in the status. `None` before bootstrap.
     pub recorded: Option<Genesis>,
     /// The status as last written.
@@ -127,7 +131,12 @@ impl Service {
 
     /// Returns true if the spec asks for no pods.
     pub fn is_stopped(&self) -> bool {
-        self.replicas == 0
+        self.replicas == 0 && !self.is_leaving()
+    }
+
+    /// Returns true if this is a site that hands its votes to the others.
+    pub fn is_leaving(&self) -> bool {
+        self.site.as_ref().is_some_and(|site| site.is_leaving)
     }
 
     /// Returns the ordinals that pods can have at the largest size of the fault model.
@@ -135,9 +144,12 @@ impl Service {
         0..self.fault_model.sizes().iter().copied().max().unwrap_or(0)
     }
 
-    /// Returns the name of the pod with this ordinal.
-    pub fn pod_name(&self, ordinal: usize) -> String {
-        format!("{}-{ordinal}", self.name)
+    /// Returns the name of the pod with this ordinal, or SITE/POD for a place at another site.
+    pub fn pod_name(&self, place: usize) -> String {
+        match self.site.iter().flat_map(Site::others).find(|(_, places)| places.contains(&place)) {
+            Some((site, _)) => format!("{}/{}-{}", site.name, self.name, place % REMOTE),
+            None => format!("{}-{place}", self.name),
+        }
     }
 
     /// Returns the ordinal of the pod with this name, if it can belong to this service.
@@ -268,6 +280,8 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
     let replicas = usize::try_from(spec.replicas)
         .map_err(|_| Invalid::Spec(vec![format!("spec.replicas: {}", rules::REPLICAS_ODD.1)]))?;
     let code = spec.state_machine.wasm.as_ref().map(Wanted::read).transpose();
+    let code = code.map_err(|wrong| Invalid::Spec(vec![wrong]))?;
+    let site = Site::read(spec, code.as_ref()).map_err(|wrong| Invalid::Spec(vec![wrong]))?;
     let client_limits = spec.client_limits.clone().unwrap_or_default();
     let pod = spec.pod.clone().unwrap_or_default();
     let name = meta.name.clone().ok_or_else(|| missing("name"))?;
@@ -283,13 +297,14 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         namespace,
         owner: resource.controller_owner_ref(&()).ok_or_else(|| missing("uid"))?,
         generation: meta.generation,
-        replicas,
+        replicas: if site.as_ref().is_some_and(|site| site.is_leaving) { 0 } else { replicas },
+        site,
         fault_model: match spec.fault_model {
             lockstep_api::resource::FaultModel::Byzantine => FaultModel::Byzantine,
             _ => FaultModel::Crash,
         },
         machine: spec.state_machine.builtin.clone(),
-        code: code.map_err(|wrong| Invalid::Spec(vec![wrong]))?,
+        code,
         destinations,
         transition,
         consensus: spec.consensus.clone().unwrap_or_default(),

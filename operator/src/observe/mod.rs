@@ -6,6 +6,7 @@
 pub mod byzantine;
 mod nodes;
 pub mod obstacles;
+mod sites;
 
 use std::collections::BTreeMap;
 
@@ -39,6 +40,9 @@ pub async fn observe(context: &Context, service: &Service, state: &mut ServiceSt
         let secret = secret(context, service, &service.admin_key_name()).await?;
         observed.admin_key = AdminKey::read(service, secret.as_deref());
         byzantine::examine(service, &mut observed, &mut state.epochs).await;
+    }
+    if let Some(site) = &service.site {
+        observed.sites = sites::observe(site, &observed).await;
     }
     Ok(observed)
 }
@@ -103,6 +107,7 @@ async fn as_reported(context: &Context, service: &Service, secrets: &mut tls::St
         details: Details { pods: own_pods, claims: raw_claims, reports },
         admin_key: AdminKey::Missing,
         byzantine: None,
+        sites: Default::default(),
         tls,
     })
 }

@@ -14,6 +14,7 @@ mod pod;
 mod restore;
 mod retention;
 mod service;
+mod site;
 mod spec;
 mod status;
 mod store;
@@ -36,12 +37,13 @@ pub use pod::{PodSettings, SecurityContext};
 pub use restore::{Restore, RestorePhase, RestoreStatus, SurvivingVolume};
 pub use retention::RetentionSettings;
 pub use service::ServiceSettings;
+pub use site::{Site, SiteService, SiteSettings, SiteStatus};
 pub use spec::{ReplicatedService, Spec, StateMachine};
 pub use status::{CodeStatus, ConsentStatus, ProvenStatus, Status};
 pub use store::{S3Encryption, S3Store, Store, VolumeStore, WorkloadIdentity};
 pub use tls::{
     BundleKind, ClientCertificate, NetworkPolicySettings, TlsLevel, TlsMode, TlsSecrets, TlsSettings, TlsStatus,
-    TrustBundle, admin_tls_secret, ca_secret, replica_tls_secret,
+    TrustBundle, admin_tls_secret, ca_secret, replica_hosts, replica_tls_secret,
 };
 pub use wasm::{ConfigMapKey, Limits, Oci, Wasm};
 pub use web::{IssuerStatus, WebIssuer, WebSettings, WebStatus};

@@ -85,6 +85,12 @@ use crate::{rules, schema};
     validation = rules::on_field(rules::ETCD_CERTIFICATES, ".spec.etcd"),
     validation = rules::on_field(rules::LEADER_ZONE_CRASH_ONLY, ".spec.consensus.preferredLeaderZone"),
     validation = rules::on_field(rules::web::WASM_ONLY, ".spec.web"),
+    validation = rules::on_field(rules::site::CRASH_ONLY, ".spec.site"),
+    validation = rules::on_field(rules::site::TLS, ".spec.site"),
+    validation = rules::on_field(rules::site::LISTED, ".spec.site"),
+    validation = rules::on_field(rules::site::ADDRESSES_KEPT, ".spec.site"),
+    validation = rules::on_field(rules::site::NO_RESTORE, ".spec.site"),
+    validation = rules::on_field(rules::site::NO_LEADER_ZONE, ".spec.site"),
     validation = rules::SIZE_GROWS,
     validation = rules::storage_class_fixed()
 )]
@@ -95,7 +101,7 @@ pub struct Spec {
     /// The number of voting replicas: 1, 3, 5 or 7 in the Crash fault model, and 4, 7 or 10 in the Byzantine one. It
     /// can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can
     /// never rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and
-    /// volumes are kept.
+    /// volumes are kept. With spec.site, it counts only this site's replicas, and the sum of all sites must be valid.
     pub replicas: i32,
 
     /// The kind of failure that the service tolerates. Crash: f of 2f+1 replicas may stop, but none is malicious.
@@ -217,6 +223,11 @@ pub struct Spec {
     /// in the crash model. A change within it restarts none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub web: Option<super::WebSettings>,
+
+    /// Makes this resource one site of a service that spans several clusters. `lockstep sites` writes the resources of
+    /// all sites. It needs the Crash fault model, and an image of release 0.1.3 or newer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<super::SiteSettings>,
 }
 
 impl Spec {

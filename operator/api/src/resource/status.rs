@@ -26,7 +26,8 @@ pub struct Status {
     #[serde(default)]
     pub replicas: i32,
 
-    /// The number of ready replicas: voters that have caught up and are in contact with a leader.
+    /// The number of ready replicas: voters that have caught up and are in contact with a leader. With spec.site, it
+    /// counts only this site's.
     #[serde(default)]
     pub ready_replicas: i32,
 
@@ -56,6 +57,11 @@ pub struct Status {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["replicaId".into()]))]
     pub members: Vec<Member>,
+
+    /// The sites of spec.site. The pod of a member at another site appears as SITE/POD.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
+    pub sites: Vec<super::SiteStatus>,
 
     /// The operation in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,7 +117,8 @@ pub struct Status {
     /// backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
     /// LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
     /// only with destinations: the worker runs and has what it needs for each of them. WebConfigured, only with
-    /// spec.web: the web port has its settings, and the current keys of every issuer. Three more are present only
+    /// spec.web: the web port has its settings, and the current keys of every issuer. SitesConnected and SitesAgree,
+    /// only with spec.site: all sites respond, and they state the same service and settings. Three more are present only
     /// while they are true. Reconciling: a part of the spec is not in force yet. Stalled: that needs an administrator.
     /// SecurityWarning: the service is exposed without authentication, or uses an object without its consent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

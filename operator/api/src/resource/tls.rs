@@ -2,6 +2,7 @@
 //! comments become the field descriptions in the CRD.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
@@ -30,10 +31,35 @@ pub fn admin_tls_secret(service: &str) -> String {
     format!("{service}.lockstep-admin")
 }
 
+/// Returns the names under which clients that check host names may reach a replica, including the `extra` ones.
+pub fn replica_hosts(
+    namespace: &str,
+    service: &str,
+    has_web_port: bool,
+    extra: impl IntoIterator<Item = String>,
+) -> Vec<String> {
+    let suffixes = [
+        String::new(),
+        format!(".{namespace}"),
+        format!(".{namespace}.svc"),
+        format!(".{namespace}.svc.cluster.local"),
+    ];
+    let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+    let web = has_web_port.then(|| format!("{service}-web"));
+    for name in [service.to_owned(), format!("*.{service}-peers"), format!("{service}-peers")].into_iter().chain(web) {
+        hosts.extend(suffixes.iter().map(|suffix| format!("{name}{suffix}")));
+    }
+    // A certificate stores an address as bytes, so only the canonical text compares as equal later.
+    hosts.extend(extra.into_iter().map(|host| host.parse::<IpAddr>().map_or(host, |ip| ip.to_string())));
+    hosts.sort();
+    hosts.dedup();
+    hosts
+}
+
 /// Settings for mutual TLS.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = rules::TLS_ISSUER, validation = rules::TRUST_BUNDLE)]
+#[x_kube(validation = rules::TLS_ISSUER, validation = rules::TRUST_BUNDLE, validation = rules::site::SERVICE_NAME_OWN)]
 #[non_exhaustive]
 pub struct TlsSettings {
     /// Optional: the client port also accepts plaintext, to which no roles apply. Required: every client needs a
@@ -54,6 +80,13 @@ pub struct TlsSettings {
     /// trust-manager. Adding or changing this field restarts the pods one at a time. New contents need no restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trust_bundle: Option<TrustBundle>,
+
+    /// The NAMESPACE/NAME in the URIs of the certificates in secrets, if it is not that of this resource. All sites of a
+    /// service need the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 128))]
+    #[x_kube(validation = rules::site::SERVICE_NAME)]
+    pub service_name: Option<String>,
 
     /// The lifetime of the certificates that the operator issues, from 1h to 8760h. It renews them after two thirds of
     /// that time.
@@ -110,6 +143,7 @@ impl Default for TlsSettings {
             peers: TlsMode::Required,
             secrets: None,
             trust_bundle: None,
+            service_name: None,
             certificate_lifetime: Self::lifetime_default(),
             ca_generation: Self::generation_default(),
             ca_overlap: Self::overlap_default(),
@@ -269,6 +303,12 @@ pub struct NetworkPolicySettings {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     pub web: Vec<NetworkPolicyPeer>,
+
+    /// The sources from which the other sites of spec.site reach the client and peer ports. If there are none, anyone
+    /// may, with a certificate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub sites: Vec<NetworkPolicyPeer>,
 }
 
 /// The service's use of TLS.

@@ -8,6 +8,7 @@
 
 pub mod backup;
 pub mod destination;
+pub mod site;
 pub mod web;
 
 /// A CEL expression that must hold, and the message shown when it does not.
@@ -65,9 +66,9 @@ pub const GENESIS_ONCE: Rule = (
 );
 
 /// Requires `spec.replicas` to be odd and at most 7, or 0, in the crash model. The rule applies to the whole object
-/// because it reads `spec.faultModel`.
+/// because it reads `spec.faultModel`. The operators check the sum of several sites.
 pub const REPLICAS_ODD: Rule = (
-    "self.spec.faultModel != 'Crash' || self.spec.replicas in [0, 1, 3, 5, 7]",
+    "self.spec.faultModel != 'Crash' || has(self.spec.site) || self.spec.replicas in [0, 1, 3, 5, 7]",
     "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; \
      0 stops the service",
 );

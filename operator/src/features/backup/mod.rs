@@ -95,8 +95,9 @@ pub async fn step(
     if service.backup.is_none() && service.status.backup.is_none() && !context.backups.has_unfinished(service) {
         return Report::default();
     }
-    let has_quorum = service.recorded.as_ref().is_some_and(|genesis| observed.has_quorum(genesis));
-    let is_available = has_quorum && !is_restoring && !service.is_stopped();
+    // The Jobs call the local replicas.
+    let serves = |genesis| observed.has_quorum(genesis) && observed.ready_here(genesis) > 0;
+    let is_available = service.recorded.as_ref().is_some_and(serves) && !is_restoring && !service.is_stopped();
     run(&Cluster { context, service }, is_available, &report::now(), state).await
 }
 

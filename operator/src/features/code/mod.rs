@@ -37,6 +37,8 @@ pub enum Progress {
     WaitingForUpload,
     /// The service does not know the destinations of the spec yet.
     WaitingForDestinations,
+    /// This site must not activate the code now, for this reason.
+    WaitingForSites(String),
     /// The operator is fetching the code from this source and uploading it.
     Fetching(Source),
     /// The replicas are compiling the code, and will then activate it.
@@ -53,6 +55,7 @@ impl Progress {
             Progress::Unknown => Reason::WaitingForReplicas,
             Progress::WaitingForUpload => Reason::WaitingForUpload,
             Progress::WaitingForDestinations => Reason::DestinationsNotDeclared,
+            Progress::WaitingForSites(_) => Reason::WaitingForSites,
             Progress::Fetching(_) => Reason::FetchingCode,
             Progress::Compiling => Reason::CompilingCode,
             Progress::Failed(problem) => problem.cause.reason(),
@@ -71,6 +74,7 @@ impl Progress {
             Progress::WaitingForDestinations => {
                 format!("code {id} waits for its destinations; see the condition Delivering")
             }
+            Progress::WaitingForSites(obstacle) => format!("code {id} is not active yet: {obstacle}"),
             Progress::Fetching(source) => format!("fetching code {id} from {source} and uploading it"),
             Progress::Compiling => format!("the replicas are compiling code {id}"),
             Progress::Failed(problem) => problem.message.clone(),

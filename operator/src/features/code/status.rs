@@ -32,7 +32,9 @@ impl Report for Progress {
         }
         let idle = !list.holds(PROGRESSING) && !list.holds(DEGRADED);
         match self {
-            Progress::WaitingForUpload | Progress::Fetching(_) | Progress::Compiling if idle => {
+            Progress::WaitingForUpload | Progress::WaitingForSites(_) | Progress::Fetching(_) | Progress::Compiling
+                if idle =>
+            {
                 list.push(PROGRESSING, true, reason, &message);
             }
             Progress::Failed(_) if !list.holds(DEGRADED) => {

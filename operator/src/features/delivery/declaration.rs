@@ -50,6 +50,12 @@ pub fn is_reported(service: &Service, observed: &Observed) -> bool {
     service.recorded.as_ref().is_some_and(|genesis| observed.voters_confirm(genesis, has_any))
 }
 
+/// Returns the destinations according to the local replica that has applied the most blocks, in the crash model.
+pub fn reported(observed: &Observed) -> Vec<Destination> {
+    let newest = observed.details.reports.values().max_by_key(|report| report.status.applied);
+    newest.and_then(|report| report.outbox.as_ref()).map(|it| it.declaration.destinations.clone()).unwrap_or_default()
+}
+
 /// Returns the calls that lead from the declaration that was `found` to that of the spec.
 pub fn plan(service: &Service, found: &Declaration, worker: Worker) -> Vec<Call> {
     let workers = match worker {

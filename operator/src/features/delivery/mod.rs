@@ -4,6 +4,8 @@
 //! [`worker`] with the URLs and the [`secrets`]. In a Byzantine service, the worker has a [`key`] of its own. Nothing
 //! here is part of the replicas' pod template, and nothing resumes a paused delivery.
 //!
+//! Of several sites, only the primary declares and runs a worker. The others check that they could take over.
+//!
 //! A service without destinations causes no request. The condition Delivering outlives the last destination until the
 //! worker and the declaration are gone, so that an operator that restarts in between still removes them.
 
@@ -20,9 +22,9 @@ use lockstep_types::outbox::DESTINATIONS_MAX;
 use serde_json::json;
 
 use crate::cluster::admin::Admin;
-use crate::cluster::error::Error;
-use crate::cluster::namespace::{Cluster, explain};
+use crate::cluster::namespace::Cluster;
 use crate::conditions::{DELIVERING, Draft, READY, Report};
+use crate::decide::sites;
 use crate::features::tls;
 use crate::model::drift;
 use crate::model::observed::Observed;
@@ -59,12 +61,17 @@ struct Check {
 pub struct Progress {
     pub(super) obstacles: Vec<Problem>,
     pub(super) is_declared: bool,
+    /// The site that runs the worker, if it is another one.
+    pub(super) elsewhere: Option<String>,
 }
 
 impl Report for Progress {
     fn write(&self, Draft { list, .. }: &mut Draft<'_>) {
         let Some((first, others)) = self.obstacles.split_first() else {
-            return list.push(DELIVERING, true, Reason::WorkerRunning, "the worker is running");
+            return match &self.elsewhere {
+                Some(site) => list.push(DELIVERING, true, Reason::DeliveredElsewhere, &format!("site {site} delivers")),
+                None => list.push(DELIVERING, true, Reason::WorkerRunning, "the worker is running"),
+            };
         };
         list.push(DELIVERING, false, first.reason, &first.message);
         others.iter().for_each(|other| list.amend(DELIVERING, None, &other.message));
@@ -72,12 +79,6 @@ impl Report for Progress {
         if !self.is_declared && list.holds(READY) {
             list.push(READY, false, Reason::DestinationsNotDeclared, &first.message);
         }
-    }
-}
-
-impl From<Error> for Problem {
-    fn from(error: Error) -> Self {
-        Problem { reason: Reason::ActionFailed, message: explain(&error) }
     }
 }
 
@@ -108,7 +109,10 @@ impl Delivery {
             return None;
         }
         let ready = service.recorded.as_ref().map_or(0, |genesis| observed.ready(genesis));
-        let in_force = drift::hash(&json!([service.generation, service.destinations, service.status.proven]));
+        let is_other = |name: &&str| service.site.as_ref().is_some_and(|site| site.name != *name);
+        let elsewhere = sites::primary(service, observed).filter(is_other).map(str::to_owned);
+        let in_force =
+            drift::hash(&json!([service.generation, service.destinations, service.status.proven, elsewhere]));
         let inputs = (in_force, ready, is_restoring);
         if let Some(last) = self.last.as_ref().filter(|it| it.inputs == inputs && now < it.time + it.interval) {
             return Some(last.progress.clone());
@@ -117,7 +121,7 @@ impl Delivery {
         let mut obstacles = Vec::from_iter(self.declare(cluster, observed, is_restoring).await.err());
         // The worker follows the spec also while the service is down.
         if service.recorded.is_some() && !is_restoring {
-            let result = worker::reconcile(cluster, certificates, &mut obstacles).await;
+            let result = worker::reconcile(cluster, certificates, elsewhere.is_none(), &mut obstacles).await;
             obstacles.extend(result.err());
         }
         obstacles.extend(withheld(service));
@@ -125,7 +129,7 @@ impl Delivery {
 
         let interval = if obstacles == [worker::starting()] { SOON } else { CHECK_INTERVAL };
         let is_gone = service.destinations.is_empty() && obstacles.is_empty();
-        let progress = Progress { obstacles, is_declared: self.is_declared(service) };
+        let progress = Progress { obstacles, is_declared: self.is_declared(service), elsewhere };
         self.last = (!is_gone).then_some(Check { time: now, interval, inputs, progress });
         self.last.as_ref().map(|last| last.progress.clone())
     }
@@ -133,6 +137,11 @@ impl Delivery {
     /// Brings the service's side in line with the spec. Fails unless the service then gives messages to the worker.
     async fn declare(&mut self, cluster: &Cluster<'_>, observed: &Observed, is_restoring: bool) -> Result<(), Problem> {
         let (service, wanted) = (cluster.service, declaration::destinations(cluster.service));
+        if let Some(obstacle) = sites::settings_obstacle(service, observed) {
+            self.declared = declaration::reported(observed);
+            let pending = || Err(waiting(&format!("the destinations are not declared yet: {obstacle}")));
+            return if self.is_declared(service) { Ok(()) } else { pending() };
+        }
         let admin = admin(service, observed)?;
         // A call without an answer may still have removed the others.
         self.declared.retain(|destination| wanted.contains(destination));
@@ -152,7 +161,7 @@ impl Delivery {
 /// Returns the means to call the service. Without a quorum, a call would only hold up the reconcile.
 fn admin(service: &Service, observed: &Observed) -> Result<Admin, Problem> {
     let genesis = service.recorded.as_ref().filter(|genesis| observed.has_quorum(genesis) && !service.is_stopped());
-    let pod = genesis.and_then(|genesis| observed.leader(genesis).or_else(|| Some(observed.replicas().next()?.0)));
+    let pod = genesis.and_then(|genesis| observed.contact(genesis).or_else(|| Some(observed.replicas().next()?.0)));
     let pod = pod.ok_or_else(|| waiting("the service is not available"))?;
     Admin::new(service, observed, pod).ok_or_else(|| waiting("the operator lacks the admin's credentials"))
 }

@@ -76,7 +76,7 @@ fn mounted(deployment: &Value) -> Vec<&str> {
 }
 
 fn status(obstacles: Vec<Problem>, is_declared: bool) -> Status {
-    let progress = Progress { obstacles, is_declared };
+    let progress = Progress { obstacles, is_declared, elsewhere: None };
     conditions::status(&sender(PAYMENTS), &observed(3), &Decision::Converged, None, &[&progress], &at(1))
 }
 

@@ -45,10 +45,12 @@ pub fn starting() -> Problem {
     waiting("the worker is starting")
 }
 
-/// Creates, updates or deletes the Deployment. Adds to the `obstacles` what the worker lacks.
+/// Creates, updates or deletes the Deployment. Adds to the `obstacles` what the worker lacks, even if it does not
+/// `run_here`.
 pub async fn reconcile(
     cluster: &Cluster<'_>,
     certificates: &tls::Secrets,
+    run_here: bool,
     obstacles: &mut Vec<Problem>,
 ) -> Result<(), Problem> {
     let (service, mut desired) = (cluster.service, None);
@@ -65,7 +67,7 @@ pub async fn reconcile(
             }
         }
     }
-    match WORKER.reconcile(cluster, desired, &report::now()).await? {
+    match WORKER.reconcile(cluster, desired.filter(|_| run_here), &report::now()).await? {
         Health::Absent | Health::Running => Ok(()),
         Health::Starting => Err(starting()),
         // What keeps the service from answering is the better explanation.

@@ -1,8 +1,6 @@
 //! The certificates that the operator issues for a service.
 
-use std::net::IpAddr;
-
-use lockstep_api::resource::{ClientCertificate, DELIVERY_WORKER};
+use lockstep_api::resource::{ClientCertificate, DELIVERY_WORKER, replica_hosts};
 use lockstep_tls::{Grant, Identity, IdentityError};
 
 use crate::model::validate::Service;
@@ -26,8 +24,9 @@ pub fn leaves(service: &Service) -> (Vec<Leaf>, Vec<String>) {
     let settings = &service.tls;
     let leaf =
         |secret: &str, name: &str, identity| Leaf { secret: secret.into(), name: name.into(), identity, hosts: vec![] };
+    let hosts = replica_hosts(&service.namespace, &service.name, service.has_web_port(), settings.extra_hosts.clone());
     let mut leaves = vec![
-        Leaf { hosts: hosts(service), ..leaf(&settings.replica_secret, &service.name, settings.replica_identity()) },
+        Leaf { hosts, ..leaf(&settings.replica_secret, &service.name, settings.replica_identity()) },
         leaf(&settings.admin_secret, &service.name, settings.admin_identity()),
     ];
     leaves.extend(settings.delivery_secret.iter().map(|it| leaf(it, DELIVERY_WORKER, settings.delivery_identity())));
@@ -48,22 +47,4 @@ pub fn leaves(service: &Service) -> (Vec<Leaf>, Vec<String>) {
 
 fn grant(entry: &ClientCertificate) -> Result<Grant, IdentityError> {
     Grant::new(entry.role.parse()?, entry.prefixes.iter().map(String::as_bytes))
-}
-
-/// Returns the names under which clients that check host names may reach a replica.
-fn hosts(service: &Service) -> Vec<String> {
-    let (namespace, peers) = (&service.namespace, service.peers_name());
-    let suffixes = ["".to_owned(), format!(".{namespace}"), format!(".{namespace}.svc")];
-    let suffixes = [&suffixes[..], &[format!(".{namespace}.svc.cluster.local")]].concat();
-    let mut hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-    let web = service.has_web_port().then(|| service.web_name());
-    for name in [service.name.clone(), format!("*.{peers}"), peers].into_iter().chain(web) {
-        hosts.extend(suffixes.iter().map(|suffix| format!("{name}{suffix}")));
-    }
-    // A certificate stores an address as bytes, so only the canonical text compares as equal later.
-    let canonical = |host: &String| host.parse::<IpAddr>().map_or_else(|_| host.clone(), |ip| ip.to_string());
-    hosts.extend(service.tls.extra_hosts.iter().map(canonical));
-    hosts.sort();
-    hosts.dedup();
-    hosts
 }

@@ -23,7 +23,7 @@ use crate::build;
 use crate::cluster::namespace::{Cluster, Namespaced};
 use crate::conditions::{Draft, Report, WEB_CONFIGURED};
 use crate::model::drift;
-use crate::model::object::{Object, Ownership, annotation};
+use crate::model::object::{Ownership, annotation};
 use crate::model::observed::{Details, Observed};
 use crate::model::problem::Problem;
 use follower::{Follower, Pace};
@@ -34,6 +34,8 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(10);
 /// The same during an issuer's first fetch, and the wait after a write.
 const SOON: Duration = Duration::from_secs(1);
 
+/// The field that asks for the objects.
+const FIELD: &str = "spec.web";
 /// The pod annotation with the hash of the file. The kubelet refreshes a pod's volumes when its annotations change, and
 /// otherwise only every 60 to 90 seconds.
 const FILE_HASH: &str = "lockstep.dev/web-hash";
@@ -125,7 +127,11 @@ impl Web {
         self.follow(cluster, spec);
         Some(match self.write_file(cluster, observed, spec).await {
             Ok(plan::Plan { issuers, mut problems, .. }) => {
-                let failure = if service.has_web_port() { write_service(cluster).await.err() } else { None };
+                let failure = if service.has_web_port() {
+                    cluster.keep_service(*build::web::service(service), FIELD).await.err()
+                } else {
+                    None
+                };
                 problems.extend(missing_port(observed).filter(|_| service.has_web_port()));
                 Progress::Wanted { issuers, gaps: problems, failure, is_withheld: false }
             }
@@ -153,7 +159,7 @@ impl Web {
         observed: &Observed,
         spec: &WebSettings,
     ) -> Result<plan::Plan, Problem> {
-        let found = claim::<ConfigMap>(cluster).await?;
+        let found = cluster.claim::<ConfigMap>(&cluster.service.web_name(), FIELD).await?;
         let latest: Vec<_> = self.followers.iter().map(Follower::latest).collect();
         let plan = plan::plan(cluster.service, spec, &latest, found.as_ref());
         self.store(cluster, observed, &plan.config_map, found.as_ref()).await?;
@@ -241,18 +247,6 @@ async fn refresh_volumes(cluster: &Cluster<'_>, observed: &Observed, hash: &str)
     }
 }
 
-async fn write_service(cluster: &Cluster<'_>) -> Result<(), Problem> {
-    let wanted = build::web::service(cluster.service);
-    let is_current = |found: KubernetesService| {
-        is_ours(cluster, &found)
-            && drift::difference(&Object::Service(wanted.clone()), &Object::Service(found.into()), false).is_none()
-    };
-    if !claim::<KubernetesService>(cluster).await?.is_some_and(is_current) {
-        cluster.apply(&*wanted).await?;
-    }
-    Ok(())
-}
-
 fn is_ours(cluster: &Cluster<'_>, object: &impl Namespaced) -> bool {
     Ownership::of(cluster.service, object.meta()) == Ownership::Ours
 }
@@ -261,23 +255,6 @@ fn is_ours(cluster: &Cluster<'_>, object: &impl Namespaced) -> bool {
 async fn own<K: Namespaced>(cluster: &Cluster<'_>) -> Result<Option<K>, Problem> {
     let found = cluster.get::<K>(&cluster.service.web_name()).await?;
     Ok(found.filter(|it| matches!(Ownership::of(cluster.service, it.meta()), Ownership::Ours | Ownership::Orphan)))
-}
-
-/// Reads the object of this kind. Fails if the operator must not write it.
-async fn claim<K: Namespaced>(cluster: &Cluster<'_>) -> Result<Option<K>, Problem> {
-    let (kind, name) = (K::kind(&()), cluster.service.web_name());
-    let found = cluster.get::<K>(&name).await?;
-    let (reason, message) = match found.as_ref().map(|found| Ownership::of(cluster.service, found.meta())) {
-        None | Some(Ownership::Ours | Ownership::Orphan) => return Ok(found),
-        Some(Ownership::Former) => {
-            (Reason::WaitingForDeletion, format!("waiting until the former {kind} {name} is gone"))
-        }
-        Some(Ownership::Foreign) => (
-            Reason::NameTaken,
-            format!("{kind} {name} exists and does not belong to this resource; rename it, or remove spec.web"),
-        ),
-    };
-    Err(Problem { reason, message })
 }
 
 #[cfg(test)]

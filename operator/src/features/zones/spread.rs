@@ -16,10 +16,10 @@ struct Voter<'a> {
     zone: Option<&'a str>,
 }
 
-/// Sets the condition, unless the service tolerates no failure wherever it runs.
+/// Sets the condition, unless the service tolerates no failure wherever it runs. A site compares sites instead.
 pub fn write(nodes: &Nodes, Draft { service, observed, status, list, .. }: &mut Draft<'_>) {
     let spare = service.replicas.saturating_sub(service.quorum());
-    if spare == 0 {
+    if spare == 0 || service.site.is_some() {
         return;
     }
     // The status also knows the pod of a voter that does not respond.

@@ -5,6 +5,7 @@
 
 mod details;
 pub mod proven;
+pub mod sites;
 pub mod tls;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +63,8 @@ pub struct Observed {
     pub byzantine: Option<Facts>,
     /// The pods' use of TLS, and the operator's certificate.
     pub tls: tls::Seen,
+    /// The replicas of other sites, and what all sites state.
+    pub sites: sites::Sites,
     /// The sources of the fields above.
     pub details: Details,
 }
@@ -361,9 +364,10 @@ impl Observed {
         deleting_claims.map(|(ordinal, _)| *ordinal).collect()
     }
 
-    /// Returns the replica of this ordinal if it responded and its pod is not terminating.
-    pub fn replica(&self, ordinal: usize) -> Option<&Replica> {
-        self.pods.get(&ordinal).filter(|pod| !pod.terminating).and_then(|pod| pod.replica.as_ref())
+    /// Returns the replica of this ordinal or remote place if it responded and its pod is not known to be terminating.
+    pub fn replica(&self, place: usize) -> Option<&Replica> {
+        let local = self.pods.get(&place).filter(|pod| !pod.terminating).and_then(|pod| pod.replica.as_ref());
+        local.or_else(|| self.sites.replicas.get(&place))
     }
 
     /// Returns true if the replica of this ordinal is retired. It responds but never becomes ready.
@@ -371,7 +375,7 @@ impl Observed {
         self.replica(ordinal).is_some_and(|replica| replica.retired)
     }
 
-    /// Returns the replicas that responded and whose pods are not terminating, with their ordinals.
+    /// Returns the local replicas that responded and whose pods are not terminating, with their ordinals.
     pub fn replicas(&self) -> impl Iterator<Item = (usize, &Replica)> {
         self.pods.keys().filter_map(|ordinal| Some((*ordinal, self.replica(*ordinal)?)))
     }
@@ -387,7 +391,7 @@ impl Observed {
         if let Some(members) = self.byzantine.as_ref().and_then(|facts| facts.members.clone()) {
             return members;
         }
-        self.replicas()
+        self.everywhere()
             .filter(|(_, replica)| replica.service == Some(genesis.service))
             .filter_map(|(_, replica)| replica.members.as_ref())
             .max_by_key(|members| (members.configuration.epoch(), members.settled))
@@ -400,7 +404,7 @@ impl Observed {
         if let Some(facts) = &self.byzantine {
             return facts.is_confirmed;
         }
-        self.replicas().any(|(_, replica)| replica.service == Some(genesis.service) && replica.members.is_some())
+        self.everywhere().any(|(_, replica)| replica.service == Some(genesis.service) && replica.members.is_some())
     }
 
     /// Returns true if no replica reports a membership yet, but one will once it has loaded its log.
@@ -418,9 +422,9 @@ impl Observed {
         })
     }
 
-    /// Returns the number of ready voters.
+    /// Returns the number of ready voters at all sites.
     pub fn ready(&self, genesis: &Genesis) -> usize {
-        self.pods.keys().filter(|ordinal| self.is_ready(**ordinal, genesis)).count()
+        self.ready_places(genesis).count()
     }
 
     /// Returns true if `claim` holds for the report of a voter. A Byzantine service needs f+1 of them.
@@ -438,7 +442,7 @@ impl Observed {
 
     /// Returns true if at most one voter is missing from the ready voters in pods other than `ordinal`.
     pub fn others_are_ready(&self, genesis: &Genesis, ordinal: usize) -> bool {
-        let ready = self.pods.keys().filter(|other| **other != ordinal && self.is_ready(**other, genesis)).count();
+        let ready = self.ready_places(genesis).filter(|other| *other != ordinal).count();
         ready + 1 >= self.members(genesis).configuration.voters().len()
     }
 
@@ -447,9 +451,9 @@ impl Observed {
         self.ready(genesis) == self.members(genesis).configuration.voters().len()
     }
 
-    /// Returns the ordinal of the leader with the highest view.
+    /// Returns the place of the leader with the highest view.
     pub fn leader(&self, genesis: &Genesis) -> Option<usize> {
-        self.replicas()
+        self.everywhere()
             .filter(|(_, replica)| replica.is_leader && replica.service == Some(genesis.service))
             .max_by_key(|(_, replica)| replica.view)
             .map(|(ordinal, _)| ordinal)

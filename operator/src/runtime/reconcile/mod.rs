@@ -126,7 +126,7 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     }
 
     // 8. Advance.
-    let Advanced { quota, restore, code, delivery, backups, zones, security } =
+    let Advanced { quota, restore, code, delivery, backups, zones, sites, security } =
         state.features.advance(context, &resource, &service, &observed, &decision, now).await;
 
     // 9. Report.
@@ -135,11 +135,11 @@ pub async fn reconcile(context: &Context, target: &Target, state: &mut ServiceSt
     let status = {
         let proven = proven::record(&service, decide::has_run(&service, &desired, &observed));
         let serving: [&dyn Report; 7] = [&code, &restore, &delivery, &backups, &obstacles, &observed.byzantine, &quota];
-        let objects: [&dyn Report; 7] = [&tls, &policy, &web, &labels, &zones, &security, &proven];
+        let objects: [&dyn Report; 8] = [&tls, &policy, &web, &labels, &zones, &sites, &security, &proven];
         let reports = [&serving[..], &objects].concat();
         conditions::status(&service, &observed, &subject, history.last_error.as_deref(), &reports, &report::now())
     };
-    if matches!(&*subject, Decision::Wait(Wait::Stopping(_) | Wait::Stopped)) {
+    if matches!(&*subject, Decision::Wait(wait) if wait.is_absence()) {
         // A stopped service must not raise the alert for services that are not ready.
         context.metrics.remove_resource(namespace, name);
     } else {
@@ -231,7 +231,7 @@ fn admit(context: &Context, uid: &str, service: &Service, observed: &Observed, d
         return false;
     }
     // A service that only waits for something else, such as growing volumes, must not hold up other rollouts.
-    if *decision == Decision::Converged || service.is_stopped() || decide::is_rolled_out(service, observed) {
+    if *decision == Decision::Converged || service.replicas == 0 || decide::is_rolled_out(service, observed) {
         rollouts.release(uid);
     }
     true

@@ -10,11 +10,12 @@
 //! An operator crash between two actions needs no transition, because the next operator observes the same state. A
 //! crash in the middle of replacing a volume has one: it leaves a claim that is being deleted under its pod.
 
+mod graph;
 mod liar;
 pub mod model;
 pub mod reports;
-
-use std::collections::{BTreeMap, VecDeque};
+mod sites;
+mod world;
 
 use lockstep_api::reason::Reason;
 use lockstep_types::{Change, Configuration, FaultModel};
@@ -333,55 +334,20 @@ fn explore(n: u8, most: u8, left: Bounds) {
 /// Explores the states reachable from `start`. A partial search stops after `partial` states.
 fn search(start: Model, partial: usize) {
     let (example, n, most, left) = (example(), start.initial_voters, start.instances.len(), start.left);
-    let mut visited = BTreeMap::from([(start.clone(), 0)]);
-    let mut open = VecDeque::from([(start, 0)]);
-    // For each state, its predecessors by fault-free transitions.
-    let mut before: Vec<Vec<usize>> = vec![vec![]];
-    let mut ends = vec![];
-    while let Some((model, number)) = open.pop_front() {
-        // Progress can be judged only on the complete graph.
-        if number == partial && !is_search_complete() {
-            return;
-        }
-        let mut good = model.recoveries();
-        let next = check(&example, &model);
+    let states = graph::search(start, if is_search_complete() { usize::MAX } else { partial }, |model| {
+        let (mut good, mut faults) = (model.recoveries(), model.faults());
+        let next = check(&example, model);
         match &next {
             Next::Decided(Decision::Act(action)) => good.push(model.act(action)),
             Next::Build { size, budget } => good.push(Model { size: *size, budget: *budget, ..model.clone() }),
             Next::Decided(Decision::Wait(_) | Decision::Refuse(_) | Decision::Converged) => {}
         }
-        if is_final(&model, &next) {
-            ends.push(number);
+        if let Next::Decided(Decision::Act(Action::ReplaceVolume { ordinal, claim: Some(_), .. })) = &next {
+            faults.push(model.interrupted(*ordinal));
         }
-        let faultless = good.len();
-        let interrupted = match &next {
-            Next::Decided(Decision::Act(Action::ReplaceVolume { ordinal, claim: Some(_), .. })) => {
-                Some(model.interrupted(*ordinal))
-            }
-            Next::Decided(_) | Next::Build { .. } => None,
-        };
-        for (index, next) in good.into_iter().chain(model.faults()).chain(interrupted).enumerate() {
-            let known = visited.get(&next).copied();
-            let to = known.unwrap_or(before.len());
-            if known.is_none() {
-                before.push(vec![]);
-                visited.insert(next.clone(), to);
-                open.push_back((next, to));
-            }
-            if index < faultless {
-                before[to].push(number);
-            }
-        }
-    }
-    // Search backwards from the final states. Every state must be reached.
-    let mut reached = vec![false; before.len()];
-    while let Some(number) = ends.pop() {
-        if !std::mem::replace(&mut reached[number], true) {
-            ends.extend(&before[number]);
-        }
-    }
-    println!("{n} replicas, at most {most}, {left:?}: {} states", visited.len());
-    assert_eq!(visited.iter().find(|(_, number)| !reached[**number]), None, "no final state is reachable");
+        graph::Successors { good, faults, is_final: is_final(model, &next) }
+    });
+    println!("{n} replicas, at most {most}, {left:?}: {states:?} states");
 }
 
 const ONE_UNRESPONSIVE: Bounds =

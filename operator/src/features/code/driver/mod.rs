@@ -11,6 +11,7 @@ use super::{Progress, reporter};
 use crate::cluster::admin::Admin;
 use crate::cluster::context::Context;
 use crate::conditions::CODE_ACTIVE;
+use crate::decide::sites;
 use crate::model::code::{Source, Wanted};
 use crate::model::observed::Observed;
 use crate::model::validate::Service;
@@ -74,6 +75,10 @@ impl Driver {
         if reporter.is_some_and(|(_, deployment)| wanted.is_active(deployment)) {
             *self = Driver { wanted: self.wanted.take(), ..Driver::default() };
             return Some(Progress::Active);
+        }
+        if let Some(obstacle) = sites::settings_obstacle(service, observed).filter(|_| reporter.is_some()) {
+            (self.task, self.recheck) = (None, None);
+            return Some(Progress::WaitingForSites(obstacle));
         }
         self.recheck = Some(SOON);
         if let Some(progress) = self.check_task(wanted, now) {

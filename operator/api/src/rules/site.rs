@@ -1,0 +1,75 @@
+//! The validation rules of `spec.site`.
+
+use super::Rule;
+
+/// Allows `spec.site` only in the crash model. The rule applies to the whole object, as do the next five.
+pub const CRASH_ONLY: Rule =
+    ("!has(self.spec.site) || self.spec.faultModel == 'Crash'", "spec.site needs faultModel Crash: remove it");
+/// Requires certificates that all sites can share, and no plaintext on the ports that they expose.
+pub const TLS: Rule = (
+    "!has(self.spec.site) || (has(self.spec.tls) && has(self.spec.tls.secrets) && \
+     self.spec.tls.clients == 'Required' && self.spec.tls.peers == 'Required')",
+    "spec.site needs spec.tls with clients and peers Required, and with secrets from a CA that all sites trust: \
+     lockstep sites writes both",
+);
+/// Requires the site to be listed, with an address for each pod.
+pub const LISTED: Rule = (
+    "!has(self.spec.site) || self.spec.site.sites.exists(site, site.name == self.spec.site.name && \
+     site.addresses.size() >= self.spec.replicas) && self.spec.replicas >= 0",
+    "spec.site.sites must list this site under spec.site.name, with an address for each of its spec.replicas",
+);
+/// Keeps the address of a pod that may still vote.
+pub const ADDRESSES_KEPT: Rule = (
+    "!has(self.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.replicas) || \
+     (has(oldSelf.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || \
+     self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.replicas)",
+    "each pod of this site needs its address: lower spec.replicas first, and remove the address once its pod is gone",
+);
+/// Forbids a restore, during which the replicas of other sites would accept clients.
+pub const NO_RESTORE: Rule = (
+    "!has(self.spec.site) || !has(self.spec.restore)",
+    "spec.site cannot be combined with spec.restore: restore the service in one cluster, and then replace the field",
+);
+/// Forbids a preferred zone, because zones of different clusters can share a name.
+pub const NO_LEADER_ZONE: Rule = (
+    "!has(self.spec.site) || !has(self.spec.consensus) || !has(self.spec.consensus.preferredLeaderZone)",
+    "spec.site cannot be combined with preferredLeaderZone: remove that, and move the leader with lockstep transfer",
+);
+/// Checks the name of a site.
+pub const NAME: Rule = (
+    "self.matches('^[a-z]([-a-z0-9]{0,30}[a-z0-9])?$')",
+    "the name of a site must be at most 32 lower-case letters, digits and '-', and start with a letter",
+);
+/// Makes `spec.site.name` immutable.
+pub const NAME_FIXED: Rule =
+    ("self == oldSelf", "the name of a site cannot change: the other sites know its members by it");
+/// Limits the number of sites, and requires them to differ.
+pub const SITES: Rule = (
+    "self.size() <= 8 && self.all(a, self.exists_one(b, a.name == b.name))",
+    "sites must have at most 8 entries with different names",
+);
+/// Requires all addresses to differ.
+pub const ADDRESSES_UNIQUE: Rule = (
+    "self.size() > 8 || self.all(a, a.addresses.all(x, a.addresses.exists_one(y, x == y) && \
+     self.all(b, b.name == a.name || !(x in b.addresses))))",
+    "an address is listed twice: each pod needs its own",
+);
+/// Checks the addresses of one site.
+pub const ADDRESSES: Rule = (
+    concat!(
+        r"self.size() >= 1 && self.size() <= 7 && self.all(it, it.matches('^([a-z0-9][-.a-z0-9]*|\\[[0-9a-f:]+\\])",
+        "(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}))?$'))",
+    ),
+    "addresses must be 1 to 7 lower-case hosts, such as kv-0.example or 192.0.2.7:30400, without a scheme and with a \
+     port below 65000",
+);
+/// Checks `spec.tls.serviceName`.
+pub const SERVICE_NAME: Rule = (
+    "self.matches('^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/[a-z]([-a-z0-9]{0,48}[a-z0-9])?$')",
+    "serviceName must be NAMESPACE/NAME, as in the URIs of the certificates",
+);
+/// Allows `spec.tls.serviceName` only with the user's own certificates.
+pub const SERVICE_NAME_OWN: Rule = (
+    "!has(self.serviceName) || has(self.secrets)",
+    "serviceName applies only to your own certificates: set secrets too, or remove it",
+);

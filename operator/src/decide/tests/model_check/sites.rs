@@ -1,0 +1,319 @@
+//! A model check of the operators of several sites, each with its own copy of the spec.
+//!
+//! An operator observes and decides in one step, and acts in a later one, so that the others can move in between. No
+//! state may have a second genesis, a change of another site's member, or two voters down because of a rollout.
+
+use lockstep_client::SiteStatement;
+use lockstep_types::Change;
+
+use super::super::*;
+use super::graph::{self, Successors};
+use super::world::{Kubernetes, Spec, World, origin};
+use crate::decide::sites;
+
+/// The random paths of each scenario, unless the search is complete.
+const WALKS: u64 = 12;
+const ONE: Spec = Spec { founder: 0, replicas: 1, is_leaving: false, is_new: false };
+
+/// The values that states refer to by their index.
+struct Search {
+    example: Service,
+    statements: Vec<SiteStatement>,
+    actions: Vec<Action>,
+}
+
+fn index_of<T: PartialEq>(known: &mut Vec<T>, value: T) -> usize {
+    known.iter().position(|other| *other == value).unwrap_or_else(|| {
+        known.push(value);
+        known.len() - 1
+    })
+}
+
+impl Search {
+    fn new() -> Self {
+        Search { example: example(), statements: vec![SiteStatement::default()], actions: vec![] }
+    }
+
+    /// Returns the state after one step of a site's operator, and its decision if it has made one.
+    fn reconcile(&mut self, world: &World, site: usize) -> (World, Option<Decision>) {
+        let (service, mut next) = (world.service(&self.example, site), world.clone());
+        if let Some(action) = next.sites[site].pending.take() {
+            next.act(&service, site, &self.actions[action]);
+            return (next, None);
+        }
+        let cluster = world.observe(&service, site, &self.statements);
+        let own = &mut next.sites[site];
+        own.size = size(&service, &cluster);
+        let decision = (own.size == world.sites[site].size).then(|| run_pods(&service, &cluster));
+        let statement = sites::statement(&service, &cluster, decision.as_ref().unwrap_or(&Decision::Converged));
+        let statement = index_of(&mut self.statements, statement.expect("a site"));
+        own.pods.iter_mut().filter_map(|pod| pod.1.as_mut()).for_each(|process| process.statement = statement);
+        let genesis = match &decision {
+            Some(Decision::Act(Action::RecordGenesis { genesis, .. })) => Some(genesis),
+            _ => service.recorded.as_ref(),
+        };
+        if let Some(genesis) = genesis.filter(|it| cluster.members_are_known(it) || own.members.is_empty()) {
+            let members = cluster.members(genesis).configuration;
+            own.members = members.members().map(|(_, id)| (id, cluster.last_pod_name(&service, id))).collect();
+            own.newcomer = None;
+        }
+        if let Some(Decision::Act(action)) = &decision {
+            check(world, &service, site, action);
+            if let Action::ChangeMembers { change: Change::AddStandby { replica }, .. } = action {
+                own.newcomer = Some((*replica, origin(*replica).1));
+            }
+            own.pending = Some(index_of(&mut self.actions, action.clone()));
+        }
+        (next, decision)
+    }
+
+    fn successors(&mut self, world: &World) -> Successors<World> {
+        let (mut good, mut decisions) = (world.recoveries(), vec![]);
+        for site in 0..world.sites.len() {
+            let (next, decision) = self.reconcile(world, site);
+            good.extend(Some(next).filter(|next| next != world));
+            decisions.extend(decision);
+        }
+        let is_final = good.is_empty() && is_acceptable(world, &decisions);
+        Successors { good, faults: world.faults(), is_final }
+    }
+
+    /// Returns the state in which the sites come to rest without a fault.
+    fn settle(&mut self, mut world: World) -> World {
+        while let Some(next) = self.successors(&world).good.pop() {
+            world = next;
+        }
+        world
+    }
+
+    fn explore(&mut self, name: &str, start: &World) {
+        for seed in 0..WALKS {
+            graph::walk(start.clone(), seed, |world| self.successors(world));
+        }
+        if is_search_complete() {
+            println!("{name}: {:?} states", graph::search(start.clone(), usize::MAX, |world| self.successors(world)));
+        }
+    }
+}
+
+/// Asserts that an action does no harm at the time of its decision.
+fn check(world: &World, service: &Service, site: usize, action: &Action) {
+    match action {
+        Action::ChangeMembers { change: change @ (Change::Promote { slot } | Change::Remove { slot }), .. } => {
+            let members = world.configuration();
+            let id = members.member(*slot).expect("a member");
+            let (home, ordinal) = origin(id);
+            assert_eq!(home, site, "{world:?}: {change} is about another site's member");
+            let has_volume = world.sites[home].pods[ordinal].0.is_some_and(|volume| volume.id == id);
+            if matches!(change, Change::Remove { .. }) && has_volume {
+                assert!(ordinal >= service.replicas, "{world:?}: {change} removes a replica that should stay");
+                let is_spare = members.voter(*slot).is_none() || members.voters().len() > wanted(world);
+                assert!(is_spare, "{world:?}: {change} leaves too few voters");
+            }
+        }
+        Action::ReplacePod { ordinal, by: Removal::Eviction, .. } => {
+            let is_restarting = |other: &Kubernetes| other.pods.iter().any(|(_, it)| it.is_none_or(|it| !it.is_stable));
+            assert!(!world.sites.iter().any(is_restarting), "{world:?}: site {site} restarts pod {ordinal} too");
+        }
+        _ => {}
+    }
+}
+
+fn wanted(world: &World) -> usize {
+    world.sites.iter().map(|site| site.next_spec).filter(|spec| !spec.is_leaving).map(|spec| spec.replicas).sum()
+}
+
+/// Returns true if the service is as the specs ask, or could not be saved.
+fn is_acceptable(world: &World, decisions: &[Decision]) -> bool {
+    let down = world.sites.iter().flat_map(|site| &site.pods[..site.size]).filter(|pod| pod.1.is_none()).count();
+    assert!(down <= usize::from(world.is_bad_image), "{world:?}: {down} pods are down");
+    if world.founders.is_empty() {
+        return false;
+    }
+    let members = world.configuration();
+
+    let is_done = |decision: &Decision| matches!(decision, Decision::Converged | Decision::Wait(Wait::Left));
+    let is_whole =
+        members.voters().values().all(|id| world.running(*id).is_some()) && members.voters().len() == wanted(world);
+    // Only a person removes a voter whose site and data no other site has seen.
+    let is_orphan = |id: &ReplicaId| world.sites.iter().all(|site| site.members.get(id).is_none_or(Option::is_none));
+    (is_whole && decisions.iter().all(is_done))
+        || world.is_bad_image
+        || world.leader(0).is_none()
+        || members.voters().values().any(is_orphan)
+}
+
+fn sites_with(specs: &[Spec]) -> World {
+    World::new(specs.iter().map(|spec| Kubernetes::empty(*spec, *spec)).collect())
+}
+
+/// Returns a running service with this number of voters at each site.
+fn running(search: &mut Search, replicas: &[usize]) -> World {
+    let world = search.settle(sites_with(&Vec::from_iter(replicas.iter().map(|&replicas| Spec { replicas, ..ONE }))));
+    assert!(world.leader(0).is_some(), "{world:?}");
+    world
+}
+
+#[test]
+fn sites_with_stale_lists_found_one_service() {
+    let mut search = Search::new();
+    for stale in [[0, 1, 0], [0, 0, 0], [1, 1, 0]] {
+        let sites =
+            stale.map(|founder| Kubernetes::empty(Spec { founder, ..ONE }, Spec { founder: 1 - stale[0], ..ONE }));
+        search.explore("stale lists", &World::new(sites.into()));
+    }
+}
+
+#[test]
+fn rebuilt_or_cut_site_never_founds_a_second_service() {
+    let mut search = Search::new();
+    search.explore("rebuilt while founding", &World { rebuilds: 1, ..sites_with(&[ONE; 3]) });
+    let world = running(&mut search, &[1, 1, 1]);
+    search.explore("rebuilt", &World { rebuilds: 1, cuts: 1, ..world });
+}
+
+#[test]
+fn each_site_replaces_only_its_own_voters() {
+    let mut search = Search::new();
+    let world = running(&mut search, &[2, 2, 1]);
+    search.explore("two losses", &World { losses: 2, ..world });
+}
+
+#[test]
+fn sites_restart_in_turn_and_a_bad_image_stops_at_one_pod() {
+    let mut search = Search::new();
+    let mut world = running(&mut search, &[1, 1, 1]);
+    world.sites.iter_mut().for_each(|site| site.next_spec.is_new = true);
+    search.explore("bad image", &World { is_bad_image: true, cuts: 1, ..world.clone() });
+    search.explore("good image", &World { cuts: 1, ..world.clone() });
+    let rolled = search.settle(world);
+    assert!(rolled.sites.iter().all(|site| site.pods[0].1.is_some_and(|process| process.is_new)), "{rolled:?}");
+}
+
+#[test]
+fn service_moves_only_once_the_old_site_leaves() {
+    let mut search = Search::new();
+    let mut world = running(&mut search, &[3, 3]);
+    let members = world.configuration();
+    assert!(members.voters().values().all(|id| origin(*id).0 == 0) && members.standbys().len() == 3, "{world:?}");
+    world.sites[0].next_spec.is_leaving = true;
+    search.explore("move", &World { cuts: 1, ..world.clone() });
+    let moved = search.settle(world);
+    assert_eq!(moved.sites[0].pods, [(None, None); 3]);
+    assert_eq!(search.reconcile(&moved, 0).1, Some(Decision::Wait(Wait::Left)));
+}
+
+#[test]
+fn service_moves_to_a_smaller_site_whichever_voter_leads() {
+    let mut search = Search::new();
+    for replicas in [[3, 1], [1, 1]] {
+        let mut world = running(&mut search, &replicas);
+        (world.favourite, world.sites[0].next_spec.is_leaving) = (world.founders.last().copied(), true);
+        search.explore("smaller site", &world);
+    }
+}
+
+#[test]
+fn sites_scale_down_together() {
+    let mut search = Search::new();
+    let mut world = running(&mut search, &[2, 2, 1]);
+    world.sites.iter_mut().for_each(|site| site.next_spec.replicas = 1);
+    search.explore("scale down", &world);
+}
+
+/// Returns the resource and the observation of site b in a running service of three.
+fn site_b() -> (Service, Cluster) {
+    let mut search = Search::new();
+    let world = running(&mut search, &[1, 1, 1]);
+    let service = world.service(&search.example, 1);
+    let cluster = world.observe(&service, 1, &search.statements);
+    assert_eq!(run_pods(&service, &cluster), Decision::Converged);
+    (service, cluster)
+}
+
+type Edit = fn(&mut SiteStatement);
+
+/// The places of the other sites' pods.
+const A: usize = 100;
+const C: usize = 300;
+
+#[test]
+fn disagreement_stops_a_replacement() {
+    let edits: [(Edit, _); 3] = [
+        (|it| it.sites.truncate(2), "site c has another spec.site.sites"),
+        (|it| it.name = "a".into(), "an address of site c leads to site a"),
+        (|it| it.service = OTHER.to_string(), "site c belongs to service 0707"),
+    ];
+    for (edit, expected) in edits {
+        let (service, mut cluster) = site_b();
+        cluster.pods.get_mut(&0).unwrap().replica = cluster_of_pods(&[(Empty, true)]).replica(0).cloned();
+        edit(cluster.sites.statements.get_mut(&C).unwrap());
+        let Decision::Refuse(refusal) = run_pods(&service, &cluster) else { panic!("{expected}") };
+        assert!(refusal.describe(&service).starts_with(expected), "{refusal:?}");
+    }
+}
+
+#[test]
+fn copy_of_a_site_that_nobody_reaches_changes_no_member() {
+    let (mut service, mut cluster) = site_b();
+    service.status.members.clear();
+    cluster.pods.get_mut(&0).unwrap().replica = cluster_of_pods(&[(Empty, true)]).replica(0).cloned();
+    cluster.sites.replicas.values_mut().for_each(|replica| replica.connected_peers.clear());
+    let expected = "waiting until the operator of another site reaches kv-0 at b0:7400";
+    assert_eq!(run_pods(&service, &cluster), Decision::Wait(Wait::Sites(expected.into())));
+}
+
+#[test]
+fn next_site_becomes_primary_and_the_budget_closes_while_one_is_unreachable() {
+    let (service, mut cluster) = site_b();
+    assert_eq!((sites::primary(&service, &cluster), min_available(&service, &cluster)), (Some("a"), 0));
+    assert_eq!(sites::settings_obstacle(&service, &cluster).as_deref(), Some("site a applies it"));
+    cluster.sites.replicas.remove(&A);
+    cluster.sites.statements.remove(&A);
+    assert_eq!((sites::primary(&service, &cluster), min_available(&service, &cluster)), (Some("b"), 1));
+    assert_eq!(sites::settings_obstacle(&service, &cluster), None);
+    assert_eq!(run_pods(&service, &cluster), Decision::Converged);
+
+    cluster.sites.statements.insert(C, SiteStatement::default());
+    assert_eq!(sites::settings_obstacle(&service, &cluster).as_deref(), Some("too few sites have confirmed it"));
+}
+
+#[test]
+fn settings_wait_until_the_sites_agree() {
+    let (mut service, mut cluster) = site_b();
+    service.site.as_mut().unwrap().settings.insert("quota".into(), "7".into());
+    cluster.sites.statements.get_mut(&C).unwrap().settings.insert("quota".into(), "8".into());
+    let obstacle = sites::settings_obstacle(&service, &cluster).expect("an obstacle");
+    assert!(obstacle.starts_with("site c has another spec.quota;"), "{obstacle}");
+}
+
+#[test]
+fn removing_the_field_does_not_remove_the_members_of_other_sites() {
+    let (service, mut cluster) = site_b();
+    cluster.sites = Default::default();
+    let (service, genesis) = (Service { site: None, ..service.clone() }, service.recorded.unwrap());
+    assert_eq!(placement::Placement::new(&service, &genesis, &cluster).lost, []);
+}
+
+#[test]
+fn voter_that_is_not_ready_gets_no_template_that_may_have_failed_elsewhere() {
+    let edits: [(usize, Edit, bool); 5] = [
+        (C, |_| {}, true),
+        (C, |it| it.healing = true, true),
+        (A, |it| it.healing = true, false),
+        (C, |it| it.failing = true, false),
+        (C, |it| it.name.clear(), false),
+    ];
+    let (service, mut cluster) = site_b();
+    let pod = cluster.pods.get_mut(&0).unwrap();
+    (pod.revision, pod.overdue) = ("old".into(), true);
+    for replica in pod.replica.iter_mut() {
+        replica.not_ready = Some(NotReadyCode::NoLeader);
+    }
+    cluster.sites.replicas.values_mut().for_each(|replica| replica.not_ready = Some(NotReadyCode::NoLeader));
+    for (number, (place, edit, is_replaced)) in edits.into_iter().enumerate() {
+        let mut cluster = cluster.clone();
+        edit(cluster.sites.statements.get_mut(&place).unwrap());
+        assert_eq!(matches!(run_pods(&service, &cluster), Decision::Act(_)), is_replaced, "{number}");
+    }
+}

@@ -1,0 +1,58 @@
+//! Makes a site known to the others, and shows them in the [`status`].
+//!
+//! The step exposes the local pods through their [`services`], and gives their replicas the site's
+//! [statement](crate::decide::sites). Neither changes a member or a pod, and both must continue during a refusal.
+
+mod services;
+mod status;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use crate::cluster::namespace::Cluster;
+use crate::cluster::{replicas, report};
+use crate::decide::{self, Decision};
+use crate::model::observed::Observed;
+use crate::model::site::REMOTE;
+pub use status::Progress;
+
+/// The interval of reconciles. No watch event marks a change at another site.
+const STEADY: Duration = Duration::from_secs(5);
+/// The same while this site is changing.
+const BUSY: Duration = Duration::from_secs(1);
+
+/// Takes the next steps. Returns `None` if the spec has no site and nothing is left of one.
+pub async fn step(cluster: &Cluster<'_>, observed: &Observed, decision: &Decision) -> Option<Progress> {
+    let service = cluster.service;
+    let has_announced = announce(cluster, observed, decision).await;
+    // `status.sites` outlives the field until the Services are gone.
+    if service.site.is_none()
+        && service.status.sites.is_empty()
+        && !service.status.members.iter().any(status::is_remote)
+    {
+        return None;
+    }
+    let failure =
+        if decide::owns_objects(service, observed) { services::reconcile(cluster, observed).await.err() } else { None };
+    let is_busy = has_announced || matches!(decision, Decision::Wait(wait) if !wait.is_absence());
+    Some(Progress { failure, now: report::now(), recheck: if is_busy { BUSY } else { STEADY } })
+}
+
+/// Updates the statement of each local replica. Returns true if one was outdated. A failure only makes the others wait.
+async fn announce(cluster: &Cluster<'_>, observed: &Observed, decision: &Decision) -> bool {
+    let Some(statement) = decide::sites::statement(cluster.service, observed, decision) else { return false };
+    let mut calls = Vec::new();
+    for (ordinal, _) in observed.sites.statements.range(..REMOTE).filter(|(_, shown)| **shown != statement) {
+        let (Some(link), statement) = (observed.link(*ordinal), statement.clone()) else { continue };
+        calls.push(async move {
+            if let Err(error) = replicas::announce(&link, statement).await {
+                tracing::warn!(%error, address = %link.address, "failed to give a replica the statement of its site");
+            }
+        });
+    }
+    !join_all(calls).await.is_empty()
+}
+
+#[cfg(test)]
+mod tests;

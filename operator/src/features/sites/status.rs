@@ -1,0 +1,141 @@
+//! Shows the sites in `status.sites`, and in the conditions SitesConnected, SitesAgree and Spread.
+
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use lockstep_api::reason::Reason;
+use lockstep_api::resource::SiteStatus;
+use lockstep_api::status::Member;
+use lockstep_client::ListedSite;
+
+use crate::conditions::{Draft, Report, SITES_AGREE, SITES_CONNECTED, SPREAD, count};
+use crate::decide::{Decision, Wait, sites};
+use crate::model::observed::OVERDUE_AFTER;
+use crate::model::problem::Problem;
+use crate::model::site::{Site, site_of};
+
+/// The result of a step.
+#[derive(Debug)]
+pub struct Progress {
+    /// Why a Service is not in place.
+    pub(super) failure: Option<Problem>,
+    pub(super) now: Time,
+    /// The delay after which the service should be reconciled again.
+    pub recheck: Duration,
+}
+
+impl Report for Progress {
+    fn write(&self, draft: &mut Draft<'_>) {
+        draft.problems.extend(self.failure.clone());
+        let service = draft.service;
+        let Some(site) = &service.site else {
+            draft.problems.extend(member_without_site(draft));
+            if self.failure.is_some() {
+                draft.status.sites.clone_from(&service.status.sites);
+            }
+            return;
+        };
+        draft.status.sites = summaries(site, draft);
+        if *draft.decision != Decision::Wait(Wait::Left) {
+            self.connection(site, draft);
+            self.agreement(site, draft);
+            spread(draft);
+            draft.problems.extend(member_without_site(draft));
+        }
+    }
+}
+
+impl Progress {
+    fn connection(&self, site: &Site, draft: &mut Draft<'_>) {
+        let sites = &draft.observed.sites;
+        let is_missed = |name: &str| {
+            draft.status.sites.iter().any(|it| it.name == name && !it.reachable && (it.voters > 0 || !it.leaving))
+        };
+        let silent = site.others().filter(|(listed, _)| is_missed(&listed.name));
+        let causes = silent.map(|(ListedSite { name, addresses }, places)| match sites.rejected.range(places).next() {
+            Some(_) => format!("site {name} and this one do not accept each other's certificates"),
+            None => format!("no replica of site {name} responds at {}", addresses.join(", ")),
+        });
+        let message = Vec::from_iter(causes).join("; ");
+        if message.is_empty() {
+            return draft.list.push(SITES_CONNECTED, true, Reason::SitesConnected, "all sites respond");
+        }
+        self.fail(draft, SITES_CONNECTED, Problem { reason: Reason::SiteUnreachable, message });
+    }
+
+    fn agreement(&self, site: &Site, draft: &mut Draft<'_>) {
+        if let Some(Problem { reason, message }) = sites::disagreement(draft.service, draft.observed) {
+            // The decision has made the service degraded.
+            draft.list.push(SITES_AGREE, false, reason, &message);
+        } else if let Some(problem) = sites::other_settings(site, draft.observed) {
+            self.fail(draft, SITES_AGREE, problem);
+        } else {
+            draft.list.push(SITES_AGREE, true, Reason::SitesAgree, "no site that responds differs from this one");
+        }
+    }
+
+    /// Makes a condition false. The service is degraded only if that outlasts a restart or a commit on its way.
+    fn fail(&self, draft: &mut Draft<'_>, type_: &str, problem: Problem) {
+        draft.list.push(type_, false, problem.reason, &problem.message);
+        let before = draft.service.status.condition(type_).filter(|before| before.status == "False");
+        let lasted = before.map(|before| self.now.0.duration_since(before.last_transition_time.0).unsigned_abs());
+        if lasted > Some(OVERDUE_AFTER) {
+            draft.problems.push(problem);
+        }
+    }
+}
+
+pub(super) fn is_remote(member: &Member) -> bool {
+    member.pod.as_deref().and_then(site_of).is_some()
+}
+
+/// Returns the site of a member, if it is known.
+fn home<'a>(site: &'a Site, member: &'a Member) -> Option<&'a str> {
+    member.pod.as_deref().map(|pod| site_of(pod).unwrap_or(&site.name))
+}
+
+fn summaries(site: &Site, Draft { service, observed, status, .. }: &Draft<'_>) -> Vec<SiteStatus> {
+    let ready: Vec<usize> = service.recorded.iter().flat_map(|genesis| observed.ready_places(genesis)).collect();
+    let primary = sites::primary(service, observed);
+    let summaries = site.all().map(|(ListedSite { name, .. }, places)| {
+        let mut summary = SiteStatus::default();
+        summary.name.clone_from(name);
+        summary.reachable = observed.everywhere().any(|(place, _)| places.contains(&place));
+        summary.voters = count(status.members.iter().filter(|it| !it.standby && home(site, it) == Some(name)).count());
+        summary.ready_voters = count(ready.iter().filter(|place| places.contains(place)).count());
+        summary.leaving = sites::wanted(service, observed, places.clone()) == Some(0);
+        summary.primary = primary == Some(name);
+        summary
+    });
+    summaries.collect()
+}
+
+/// Sets the condition Spread, unless the service tolerates no failure wherever it runs.
+fn spread(Draft { service, status, list, .. }: &mut Draft<'_>) {
+    let voters = status.members.iter().filter(|member| !member.standby).count();
+    let spare = count(voters.saturating_sub(service.fault_model.quorum(voters)));
+    match status.sites.iter().find(|site| site.voters > spare) {
+        _ if spare == 0 => {}
+        Some(SiteStatus { name, voters: held, .. }) => {
+            let message =
+                format!("site {name} holds {held} of the {voters} voters, but the service can lose only {spare}");
+            list.push(SPREAD, false, Reason::VotersShareSite, &message);
+        }
+        None => list.push(SPREAD, true, Reason::VotersSpread, "the service can lose any one site"),
+    }
+}
+
+fn member_without_site(Draft { service, status, .. }: &Draft<'_>) -> Option<Problem> {
+    let is_orphan = |member: &&Member| match &service.site {
+        Some(site) => !site.sites.iter().any(|listed| home(site, member) == Some(&listed.name)),
+        None => is_remote(member),
+    };
+    let Member { slot, pod, .. } = status.members.iter().find(is_orphan)?;
+    let (name, namespace) = (&service.name, &service.namespace);
+    let message = format!(
+        "member r{slot}{} belongs to no listed site; if it will not return, run: kubectl lockstep members remove r{slot} \
+         -s {name} -n {namespace}",
+        pod.as_ref().map(|pod| format!(" in {pod}")).unwrap_or_default()
+    );
+    Some(Problem { reason: Reason::MemberWithoutSite, message })
+}

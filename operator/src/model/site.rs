@@ -1,0 +1,101 @@
+//! `spec.site`, and the numbering of the pods at all sites.
+//!
+//! A *place* is a pod at any site. That of a local pod is its ordinal, and each other site has a range from [`REMOTE`]
+//! upwards. An action can therefore name a leader wherever it runs, while the maps of pods and claims never have an entry
+//! for another site.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use lockstep_api::resource::{SiteService, Spec};
+use lockstep_client::ListedSite;
+use serde_json::json;
+
+use crate::model::code::Wanted;
+
+/// The first place of another site, and the number of places that each has.
+pub const REMOTE: usize = 100;
+
+/// This resource's part in a service with several sites.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Site {
+    pub name: String,
+    pub is_leaving: bool,
+    /// All sites. Each address has a port.
+    pub sites: Vec<ListedSite>,
+    pub service: SiteService,
+    /// The parts of the spec that go into the replicated state or decide whether a message may be repeated, by field.
+    /// Every release must write the same.
+    pub settings: BTreeMap<String, String>,
+}
+
+impl Site {
+    /// Reads the field of a spec that has passed the CRD's rules.
+    pub fn read(spec: &Spec, code: Option<&Wanted>) -> Result<Option<Self>, String> {
+        let Some(site) = &spec.site else { return Ok(None) };
+        let sites = site.sites.iter().map(|site| ListedSite {
+            name: site.name.clone(),
+            addresses: site.endpoints().map(|(host, port)| format!("{host}:{port}")).collect(),
+        });
+        let mut destinations: Vec<String> = spec
+            .destinations()
+            .iter()
+            .map(|it| json!([it.name, it.is_lockstep(), it.idempotency]).to_string())
+            .collect();
+        destinations.sort();
+        let (keys, events) = spec.retention_seconds()?;
+        let settings = [
+            ("stateMachine.wasm.sha256", code.map(|it| it.id.to_string())),
+            ("stateMachine.wasm.limits", code.map(|it| format!("{},{}", it.limits.steps, it.limits.memory_bytes))),
+            ("stateMachine.wasm.destinations", Some(destinations.join(","))),
+            ("quota", spec.quota_bytes()?.map(|bytes| bytes.to_string())),
+            ("retention", Some(format!("{keys},{events}"))),
+        ];
+        Ok(Some(Site {
+            name: site.name.clone(),
+            is_leaving: site.leaving,
+            sites: sites.collect(),
+            service: site.service.clone().unwrap_or_default(),
+            settings: settings.map(|(field, value)| (field.to_owned(), value.unwrap_or_default())).into(),
+        }))
+    }
+
+    /// Returns all sites with their places, in the order of the list.
+    pub fn all(&self) -> impl Iterator<Item = (&ListedSite, Range<usize>)> {
+        self.sites.iter().enumerate().map(|(index, site)| {
+            let first = if site.name == self.name { 0 } else { REMOTE * (index + 1) };
+            (site, first..first + REMOTE)
+        })
+    }
+
+    /// Returns the other sites with their places.
+    pub fn others(&self) -> impl Iterator<Item = (&ListedSite, Range<usize>)> {
+        self.all().filter(|(site, _)| site.name != self.name)
+    }
+
+    /// Returns true if the site with this name is listed before this one.
+    pub fn is_after(&self, name: &str) -> bool {
+        self.sites.iter().take_while(|site| site.name != self.name).any(|site| site.name == name)
+    }
+
+    /// Returns the place and the client address of each pod that another site may have.
+    pub fn remote_addresses(&self) -> impl Iterator<Item = (usize, &String)> {
+        self.others().flat_map(|(site, places)| places.zip(&site.addresses))
+    }
+
+    /// Returns the client addresses of the local pods, in the order of their ordinals.
+    pub fn own_addresses(&self) -> &[String] {
+        self.sites.iter().find(|site| site.name == self.name).map_or(&[], |site| &site.addresses)
+    }
+}
+
+/// Splits an address of a [`Site`] into its host and its client port.
+pub fn host_and_port(address: &str) -> (&str, i32) {
+    let split = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    split.expect("`Site::read` gives each address a port")
+}
+
+/// Returns the site in the name of a pod, unless the pod is local.
+pub fn site_of(pod: &str) -> Option<&str> {
+    pod.split_once('/').map(|(site, _)| site)
+}
