@@ -107,9 +107,7 @@ fn issue(output: Output, args: &IssueArgs) -> Result<(), CliError> {
         return Err(CliError::Usage("--host needs --role replica".to_owned()));
     }
     certificates::check_replaceable(&args.directory, Some(&identity))?;
-    let (authority, now) = (certificates::read_authority(&args.ca)?, SystemTime::now());
-    let unusable = |error| CliError::Usage(format!("cannot use the CA in {}: {error}", args.ca.display()));
-    authority.info().check_time(now).map_err(unusable)?;
+    let (authority, now) = (certificates::read_usable_authority(&args.ca)?, SystemTime::now());
     let name = args.caller.as_deref().unwrap_or(args.name.name());
     let issued = authority.issue_named(name, &identity, &args.hosts, Validity::starting(now, args.lifetime));
     let pem = certificates::files_of(issued.map_err(|error| CliError::Usage(error.to_string()))?, &authority);
@@ -146,7 +144,8 @@ pub fn timestamp(time: SystemTime) -> String {
     jiff::Timestamp::try_from(time).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 
-fn lifetime(text: &str) -> Result<Duration, String> {
+/// Parses the lifetime of a certificate.
+pub fn lifetime(text: &str) -> Result<Duration, String> {
     let valid = |lifetime: &Duration| (Duration::from_secs(1)..=LIFETIME_MAX).contains(lifetime);
     Some(duration(text)?).filter(valid).ok_or_else(|| format!("expected 1s to {}h", LIFETIME_MAX.as_secs() / 3600))
 }

@@ -25,6 +25,7 @@ pub mod receipt;
 pub mod recover;
 pub mod replay;
 pub mod schedules;
+pub mod sites;
 pub mod snapshot;
 pub mod state;
 pub mod status;

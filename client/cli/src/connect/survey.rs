@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use lockstep_client::{AdminClient, AdminError, Epochs, Routes, Way};
+use lockstep_client::{AdminClient, AdminError, Epochs, Routes, StatusReport, Way};
 use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
 use tokio::task::JoinSet;
 
@@ -196,27 +196,58 @@ pub async fn query(routes: Routes, address: String, timeout: Duration) -> (Row, 
     let members = located.map(|located| [located.voters, located.standbys].concat()).unwrap_or_default();
     let members = members.into_iter().filter(|member| !member.address.is_empty());
     let row = match response {
-        Ok(report) => Row {
-            byzantine: report.byzantine.is_some(),
-            evidence: offences::verified(report.status.service, &report.byzantine.unwrap_or_default().evidence),
-            not_ready_code: report.not_ready_code,
-            outbox: report.outbox,
-            machine: report.machine,
-            usage: report.usage,
-            connections: report.connections,
-            corruption: report.corruption,
-            timer_failure: report.timer_failure,
-            restore: report.restore,
-            tls: report.tls,
-            warnings: report.warnings,
-            time: report.time,
-            ..Row::new(address, Some(report.status.replica), Ok(report.status))
-        },
+        Ok(report) => row_of(address, report),
         Err(error) => {
             Row { is_tls_failure: error.is_tls_failure(), ..Row::new(address, None, Err(error_message(error))) }
         }
     };
     (row, members.map(|member| (member.replica, member.address)).collect())
+}
+
+fn row_of(address: String, report: StatusReport) -> Row {
+    Row {
+        byzantine: report.byzantine.is_some(),
+        evidence: offences::verified(report.status.service, &report.byzantine.unwrap_or_default().evidence),
+        not_ready_code: report.not_ready_code,
+        outbox: report.outbox,
+        machine: report.machine,
+        usage: report.usage,
+        connections: report.connections,
+        corruption: report.corruption,
+        timer_failure: report.timer_failure,
+        restore: report.restore,
+        tls: report.tls,
+        warnings: report.warnings,
+        time: report.time,
+        site: report.site.filter(|statement| !statement.name.is_empty()),
+        ..Row::new(address, Some(report.status.replica), Ok(report.status))
+    }
+}
+
+/// Surveys a service for a command that only shows it. The members of sites that are not reachable from here report
+/// through a replica that is.
+///
+/// # Errors
+/// As for [`survey`].
+pub async fn survey_all_sites(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
+    let timeout = service.timeout.min(STATUS_TIMEOUT);
+    let mut rows = survey(service, timeout).await?;
+    let relay = rows.iter().filter(|row| row.site.is_some()).max_by_key(|row| row.status().map(|it| it.is_ready()));
+    let relay = relay.and_then(|row| AdminClient::connect_by(&service.routes, &row.address, None).ok());
+    let (Some(relay), Some(members)) = (relay, membership(&rows).map(|it| it.configuration.clone())) else {
+        return Ok(rows);
+    };
+    let relay = relay.with_timeout(timeout);
+    for row in rows.iter_mut().filter(|row| row.response.is_err()) {
+        let Some(slot) = row.replica.and_then(|replica| members.slot_of(replica)) else { continue };
+        match relay.relay_status(slot).await {
+            Ok(report) => *row = row_of(row.address.clone(), report),
+            Err(error) if service.routes.way(&row.address) == Way::Nowhere => row.response = Err(error_message(error)),
+            Err(_) => {}
+        }
+    }
+    dedup(&mut rows);
+    Ok(rows)
 }
 
 /// Returns an admin error's message without the address, for contexts that already show it.

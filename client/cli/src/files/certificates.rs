@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::time::SystemTime;
 
 use lockstep_tls::{Authority, CERTIFICATE_FILE, CertificateInfo, Identity, Issued, KEY_FILE, Pem};
 use tempfile::NamedTempFile;
@@ -19,6 +20,17 @@ pub fn read_authority(directory: &Path) -> Result<Authority, CliError> {
     let unusable = |cause: String| CliError::Usage(format!("cannot use the CA in {}: {cause}", directory.display()));
     let read = |name: &str| input::text(&directory.join(name)).map_err(|error| unusable(format!("{name}: {error}")));
     Authority::from_pem(&read(CERTIFICATE_FILE)?, &read(KEY_FILE)?).map_err(|error| unusable(error.to_string()))
+}
+
+/// Like [`read_authority`], but also fails if the CA is not valid now.
+///
+/// # Errors
+/// As above.
+pub fn read_usable_authority(directory: &Path) -> Result<Authority, CliError> {
+    let authority = read_authority(directory)?;
+    let unusable = |error| CliError::Usage(format!("cannot use the CA in {}: {error}", directory.display()));
+    authority.info().check_time(SystemTime::now()).map_err(unusable)?;
+    Ok(authority)
 }
 
 /// Returns the files of a holder that trusts only the CA that has issued its certificate.
@@ -63,7 +75,10 @@ pub fn check_replaceable(directory: &Path, identity: Option<&Identity>) -> Resul
 }
 
 /// Replaces each file atomically. Only the owner can read them.
-fn write(directory: &Path, files: &[(&str, &[u8])]) -> Result<(), CliError> {
+///
+/// # Errors
+/// Fails if the directory is not writable.
+pub fn write(directory: &Path, files: &[(&str, &[u8])]) -> Result<(), CliError> {
     let write_all = || -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         // All files are complete before the first one appears, so a full disk leaves the old ones usable.

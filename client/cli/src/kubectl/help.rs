@@ -10,8 +10,8 @@ use regex::Regex;
 use crate::program::help::grouped;
 
 /// The commands that only make sense without a cluster.
-const LOCAL: [&str; 9] =
-    ["bootstrap", "certificate", "completion", "deliver", "dev", "gateway", "replica", "token", "web-config"];
+const LOCAL: [&str; 10] =
+    ["bootstrap", "certificate", "completion", "deliver", "dev", "gateway", "replica", "sites", "token", "web-config"];
 /// The options that the plugin sets itself, each with the error for a user who passes it.
 const MANAGED_OPTIONS: [(&str, &str); 4] = [
     ("endpoints", "kubectl lockstep finds the pods itself; select the service with --service"),

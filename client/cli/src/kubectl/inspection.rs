@@ -92,6 +92,8 @@ pub fn known_pods(state: &ClusterState) -> Vec<String> {
 /// Returns the names of the existing pods, and of the members' pods that are missing and may return.
 pub fn pod_names(service: &ReplicatedService, pods: &[Pod]) -> Vec<String> {
     let members = service.status.iter().flat_map(|status| &status.members).filter_map(|member| member.pod.clone());
+    // The pods of other sites are named SITE/POD.
+    let members = members.filter(|pod| !pod.contains('/'));
     let replicas = pods.iter().filter(|pod| gather::is_replica(&service.name_any(), pod));
     let names: BTreeSet<String> = replicas.map(ResourceExt::name_any).chain(members).collect();
     names.into_iter().collect()

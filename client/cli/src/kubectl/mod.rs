@@ -104,6 +104,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Deliver(_)
         | Command::Dev(_)
         | Command::Gateway(_)
+        | Command::Sites(_)
         | Command::Token(_)
         | Command::WebConfig(_)
         | Command::Completion(_)

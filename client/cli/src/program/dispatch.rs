@@ -5,8 +5,8 @@ use lockstep_client::{Routes, genesis_to_json};
 
 use crate::commands::{
     backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
-    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, snapshot, state,
-    status, timers, token, transfer, watch, web_config, why,
+    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, sites, snapshot,
+    state, status, timers, token, transfer, watch, web_config, why,
 };
 use crate::connect::credentials::{self, Need};
 use crate::connect::genesis;
@@ -56,6 +56,7 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Transfer(args) => transfer::run(args).await,
         Command::Members(args) => members::run(args).await,
         Command::Certificate(args) => certificate::run(&args),
+        Command::Sites(args) => sites::run(&args),
         Command::Key(args) => key::run(args).await,
         Command::Genesis(service) => print_raw(genesis_to_json(&genesis::of(&service, "genesis").await?).as_bytes()),
         Command::Receipt(args) => receipt::run(&args),

@@ -13,7 +13,7 @@ pub const GROUPS: [(&str, &[&str]); 10] = [
     ("Debug a state machine", &["state", "timers", "schedules", "replay"]),
     (
         "Administer",
-        &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "bootstrap", "web-config"],
+        &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "sites", "bootstrap", "web-config"],
     ),
     ("Back up and recover", &["backup", "recover", "import"]),
     ("Byzantine services", &["key", "genesis", "gateway", "receipt", "chain", "evidence"]),

@@ -19,7 +19,7 @@ use crate::{CliError, Command};
 pub fn run(program: &str, command: Command) -> ExitCode {
     // A replica sets up its own logging and runtime.
     if let Command::Replica(args) = command {
-        return lockstep_replica::main(args);
+        return lockstep_replica::main(*args);
     }
     block_on(program, execute(command))
 }

@@ -5,8 +5,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use super::{arguments, help};
 use crate::commands::{
     backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
-    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, snapshot, state,
-    status, timers, token, transfer, watch, web_config, why,
+    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, sites, snapshot,
+    state, status, timers, token, transfer, watch, web_config, why,
 };
 use crate::connect::credentials::Need;
 use crate::connect::options::{ServiceOptions, TokenOptions};
@@ -218,6 +218,14 @@ Example:
     /// Use it for replicas that you run yourself. The operator and `lockstep dev` issue their own certificates.
     #[command(after_help = "Example:\n  lockstep certificate create-ca ca")]
     Certificate(certificate::CertificateArgs),
+    /// Write the manifests of a service that spans several clusters.
+    ///
+    /// For each site, the command writes SITE.yaml with its resource, and with --ca also SITE.secrets.yaml with new
+    /// certificates. It replaces earlier files, so run it again to change the service or to renew the certificates.
+    #[command(after_help = "\
+Example:
+  lockstep sites kv.yaml --site a=kv.a.example --site b=kv.b.example --site c=kv.c.example --ca site-ca")]
+    Sites(sites::SitesArgs),
     /// Create, authorize and revoke the keys of a Byzantine service.
     #[command(after_help = "Example:\n  lockstep key list")]
     Key(key::KeyArgs),
@@ -331,7 +339,7 @@ bash needs the bash-completion package. zsh needs ~/.zfunc in fpath before compi
     Completion(completion::CompletionArgs),
     /// Run a single replica. `lockstep dev` uses this command.
     #[command(hide = true)]
-    Replica(lockstep_replica::Args),
+    Replica(Box<lockstep_replica::Args>),
 }
 
 impl Command {
@@ -369,6 +377,7 @@ impl Command {
             Command::Chain(args) => args.service_mut(),
             Command::Evidence(args) => args.service_mut(),
             Command::Certificate(_)
+            | Command::Sites(_)
             | Command::Receipt(_)
             | Command::Dev(_)
             | Command::Token(_)
@@ -439,6 +448,7 @@ impl Command {
             | Command::Kv(_)
             | Command::Status(_)
             | Command::Certificate(_)
+            | Command::Sites(_)
             | Command::Key(_)
             | Command::Genesis(_)
             | Command::Receipt(_)

@@ -7,13 +7,14 @@ pub mod names;
 pub mod offences;
 pub mod replica_messages;
 pub mod restore_status;
+pub mod sites;
 
 use std::cmp::Reverse;
 
 use lockstep_client::proof::Evidence;
 use lockstep_client::{
     ConnectionsStatus, Corruption, MachineStatus, Membership, NotReadyCode, ReplicaStatus, RestoreStatus, Role,
-    TimerFailure, TlsStatus, Usage, Warning,
+    SiteStatement, TimerFailure, TlsStatus, Usage, Warning,
 };
 use lockstep_types::outbox::OutboxStatus;
 use lockstep_types::{Genesis, LogTime, ReplicaId, ServiceId, Slot};
@@ -60,6 +61,8 @@ pub struct Row {
     pub warnings: Vec<Warning>,
     /// The time that the replica would give to a call.
     pub time: Option<LogTime>,
+    /// What its operator has stated about its site, if anything.
+    pub site: Option<SiteStatement>,
 }
 
 impl Row {
@@ -85,6 +88,7 @@ impl Row {
             is_tls_failure: false,
             warnings: Vec::new(),
             time: None,
+            site: None,
         }
     }
 
@@ -165,6 +169,11 @@ pub fn leader(rows: &[Row]) -> Option<(&Row, &ReplicaStatus)> {
 /// Fails if there is no leader.
 pub fn require_leader(rows: &[Row]) -> Result<(&Row, &ReplicaStatus), CliError> {
     leader(rows).ok_or_else(|| {
+        if let Some(site) = sites::of_leader(rows) {
+            return CliError::Failed(format!(
+                "the leader is at site {site}, which is not reachable from here; run the command against that cluster"
+            ));
+        }
         let quorum = if agreement::is_byzantine(rows) { "more than two thirds" } else { "a majority" };
         CliError::Failed(format!(
             "there is no leader: {quorum} of the voters must be running and connected; run `lockstep why` for details"

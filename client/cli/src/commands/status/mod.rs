@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::CliError;
 use crate::connect::options::ServiceOptions;
-use crate::connect::survey::{STATUS_TIMEOUT, survey};
+use crate::connect::survey::survey_all_sites;
 use crate::output::{Output, OutputOptions, has_colours};
 use crate::values::duration;
 use crate::view::{self, Row, agreement, availability, check_reachable, offences};
@@ -62,7 +62,7 @@ pub async fn run(args: StatusArgs) -> Result<(), CliError> {
 
 /// Fetches the status of every member.
 async fn fetch(args: &StatusArgs) -> Result<Vec<Row>, CliError> {
-    let mut rows = survey(&args.service, args.service.timeout.min(STATUS_TIMEOUT)).await?;
+    let mut rows = survey_all_sites(&args.service).await?;
     rows.extend(missing_members(&rows));
     Ok(rows)
 }
@@ -77,6 +77,9 @@ pub(crate) fn values(rows: &[Row]) -> Value {
     let newest = view::membership(rows);
     let describe = |row: &Row| {
         let mut value = value::value(row, newest);
+        if let Some(site) = row.replica.and_then(|replica| view::sites::site_of(rows, replica)) {
+            value["site"] = site.into();
+        }
         if let Some(offence) = row.replica.and_then(|replica| offences::against(rows, replica)) {
             value["evidence"] = offence.value();
         }

@@ -38,6 +38,7 @@ pub(crate) fn table(rows: &[Row], colours: bool) -> String {
             let settled = if newest.settled { "" } else { ", not settled" };
             text += &format!("  epoch {}{settled}", newest.configuration.epoch().get());
         }
+        text.extend(view::sites::summary(rows).map(|summary| format!("\n{summary}")));
         text.extend(quota::newest_usage(rows).map(|usage| format!("\n{}", quota::describe(&usage))));
         text.extend(
             quota::newest_usage(rows).and_then(|it| quota::describe_retention(&it)).map(|it| format!("\n{it}")),

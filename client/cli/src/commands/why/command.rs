@@ -9,7 +9,7 @@ use super::{Context, Diagnosis, of_replicas};
 use crate::CliError;
 use crate::commands::status::missing_members;
 use crate::connect::options::ServiceOptions;
-use crate::connect::survey::{STATUS_TIMEOUT, survey};
+use crate::connect::survey::survey_all_sites;
 use crate::local::running::SERVICES_DIR;
 use crate::output::{Output, OutputOptions};
 use crate::view::{self, Row};
@@ -45,7 +45,7 @@ pub fn diagnose(rows: &[Row]) -> Diagnosis {
 /// # Errors
 /// Fails if an endpoint is not `host:port`.
 pub async fn fetch_statuses(service: &ServiceOptions) -> Result<Vec<Row>, CliError> {
-    let mut rows = survey(service, service.timeout.min(STATUS_TIMEOUT)).await?;
+    let mut rows = survey_all_sites(service).await?;
     rows.extend(missing_members(&rows));
     Ok(rows)
 }

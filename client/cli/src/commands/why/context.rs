@@ -73,6 +73,9 @@ impl Context {
 
     /// Returns a replica's display name: its pod, or its slot and address.
     pub(super) fn name(&self, row: &Row) -> String {
+        if let Some(pod) = row.replica.and_then(|replica| self.pods.get(&replica)).filter(|pod| pod.contains('/')) {
+            return pod.clone();
+        }
         match row.address.split_once('.') {
             Some((pod, _)) if self.has_operator => pod.to_owned(),
             _ => match row.status().and_then(|status| status.slot) {

@@ -13,7 +13,7 @@ use lockstep_types::{ReplicaId, Slot};
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use crate::local::replacement::{Replacement, removal};
-use crate::view::{Row, is_voter};
+use crate::view::{Row, is_voter, sites};
 
 /// The stage that the replacement of an unreachable member has reached.
 enum Stage<'a> {
@@ -133,6 +133,15 @@ impl<'a> Replacements<'a> {
         let message = format!("{role} {slot} is unreachable{why}");
         let problem =
             |message: String, next: &str| Finding::new(Severity::Wrong, Reason::ReplicaSilent, &about, message, next);
+        // A local pod has no site in its name.
+        let is_local = self.context.has_operator && !about.contains('/');
+        if let Some(site) = sites::site_of(self.rows, replica).filter(|_| !is_local) {
+            let next = format!(
+                "check site {site} and the network to it; its own operator repairs it; if the site will not return, see \
+                 docs/operations/sites.md#replace-a-lost-site"
+            );
+            return problem(format!("{role} {slot} at site {site} is unreachable{why}"), &next);
+        }
         if self.context.has_operator {
             return problem(message, &self.operator_advice(slot, stage));
         }

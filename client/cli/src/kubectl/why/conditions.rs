@@ -45,7 +45,12 @@ pub fn findings(state: &ClusterState, context: &Context, has_problem: bool) -> V
         let next = "see docs/reference/troubleshooting.md#security";
         Finding::new(Severity::Note, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
     });
-    degraded.into_iter().chain(backups).chain(security).chain(placement).chain(progressing).collect()
+    let sites = ["SitesConnected", "SitesAgree"].into_iter().filter_map(|type_| status.condition(type_));
+    let sites = sites.filter(|it| it.status == "False").map(|it| {
+        let next = "see docs/reference/troubleshooting.md#sites";
+        Finding::new(Severity::Wrong, Reason::Warned, &state.resource.name_any(), it.message.clone(), next)
+    });
+    degraded.into_iter().chain(sites).chain(backups).chain(security).chain(placement).chain(progressing).collect()
 }
 
 fn of_degraded(
@@ -67,7 +72,9 @@ fn of_degraded(
         "ActionFailed" => {
             (Reason::ActionFailed, "fix the cause in the message; the operator keeps retrying", on_resource("describe"))
         }
-        "MemoryLimitTooLow" | "ForeignPods" | "Stalled" => {
+        // These have a condition of their own.
+        "SiteUnreachable" | "SiteListsDiffer" | "SiteServicesDiffer" | "SiteSettingsDiffer" => return None,
+        "MemoryLimitTooLow" | "ForeignPods" | "MemberWithoutSite" | "Stalled" => {
             (Reason::Warned, "follow the message", on_resource("describe"))
         }
         // The findings about pods explain these in more detail.

@@ -39,6 +39,7 @@ function card(replica, processes) {
     h("code", { class: "muted", title: address }, visible(address)),
     h("p", { class: `status ${stopped ? "down" : ready ? "good" : "wrong"}`, title: status }, visible(status)),
     facts({
+      Site: replica.site && visible(replica.site),
       Lag: count(replica.lag),
       Applied: count(replica.applied),
       Uptime: uptime,

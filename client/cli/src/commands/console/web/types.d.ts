@@ -22,6 +22,7 @@ export interface Row {
 export interface Replica {
   address: string;
   error?: string;
+  site?: string;
   slot?: number | null;
   role?: string;
   view?: { round: number };
