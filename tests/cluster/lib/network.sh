@@ -100,3 +100,31 @@ network_disconnect() {
 }
 
 network_gone() { [[ ! -e /sys/class/net/$host_link ]]; }
+
+# Joins the control planes of this cluster and another with a cable, which ends
+# with either of them. Pods that run already get no route to the other cluster.
+network_link() { # ID
+  local own_id=$id own_net other_net other_pid
+  own_net=$(<"$state/net")
+  use_id "$1"
+  require_cluster
+  [[ $provider == local ]] || die "link needs two local clusters"
+  other_net=$(<"$state/net") other_pid=$(control_pid)
+  use_id "$own_id"
+  in_control_net ip link add "to-$1" type veth peer name "to-$own_id" netns "$other_pid"
+  network_route_to "$1" "$other_net"
+  use_id "$1"
+  network_route_to "$own_id" "$own_net"
+}
+
+network_route_to() { # ID NET: of the other cluster
+  local n
+  network_addresses "$(<"$state/net")"
+  in_control_net ip link set "to-$1" up
+  in_control_net ip route replace "$2.0.0/16" via "$2.0.1" dev "to-$1" onlink
+  for n in 1 2 3; do
+    node_exec "$n" ip route replace "$2.0.0/16" via "$control_ip"
+    sed -i "s|\"routes\": .*|\"routes\": [{\"dst\": \"$net.0.0/16\"}, {\"dst\": \"$2.0.0/16\"}]|" \
+      "$state/nodes/$n/cni/10-pods.conflist"
+  done
+}

@@ -109,6 +109,25 @@ impl ClientPod {
         Self::start_with_volumes(service, name, node, load, secrets.iter().map(|it| secret_volume(it)).collect()).await
     }
 
+    /// Starts a slow client with the certificate in `secret`, which also knows these `endpoints`.
+    pub async fn start_across(service: &Service, secret: &str, endpoints: &str) -> Result<Self> {
+        let (tls, node) = (format!("{SECRETS}/tls"), &service.scope.cluster.nodes().await?[0]);
+        let load = ["--concurrency", "2", "--rate", "20", "--tls", &tls, "--endpoints", endpoints];
+        Self::start_with_volumes(
+            service,
+            "load",
+            node,
+            &load,
+            vec![json!({"name": "tls", "secret": {"secretName": secret}})],
+        )
+        .await
+    }
+
+    /// Returns the pod's IP address.
+    pub async fn address(&self) -> Result<String> {
+        Ok(text(&self.scope.get(&["pod", &self.name]).await?, "/status/podIP"))
+    }
+
     /// Like [`Self::start_with`], with each of `volumes` mounted under [`SECRETS`] by its name.
     pub async fn start_with_volumes(
         service: &Service,

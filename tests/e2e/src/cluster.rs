@@ -1,8 +1,9 @@
 //! Access to the test cluster: kubectl and helm, and `tests/cluster/cluster` for fault injection.
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use lockstep_tidy::document::stand_in;
 use serde_json::Value;
 
 use crate::failure::Failure;
@@ -24,6 +25,8 @@ pub struct Cluster {
     kubectl: String,
     helm: String,
     control_script: String,
+    /// The path of the kubeconfig.
+    pub kubeconfig: String,
     /// The path of the API server's audit log.
     pub audit_log: PathBuf,
     /// The image of the operator and of client pods.
@@ -50,12 +53,13 @@ pub struct Node {
 impl Cluster {
     /// Reads the variables that `cluster env` sets.
     pub fn from_environment() -> Result<Self> {
-        variable("KUBECONFIG")?;
+        let kubeconfig = variable("KUBECONFIG")?;
         let repository = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
         Ok(Cluster {
             kubectl: variable("KUBECTL")?,
             helm: variable("HELM")?,
             control_script: variable("LOCKSTEP_CLUSTER")?,
+            kubeconfig,
             audit_log: variable("LOCKSTEP_AUDIT_LOG")?.into(),
             image_hash: variable("LOCKSTEP_IMAGE_HASH")?,
             image: IMAGE,
@@ -70,6 +74,26 @@ impl Cluster {
         let release = PathBuf::from(variable("LOCKSTEP_RELEASE")?);
         let (charts, bank) = (release.join("charts"), release.join("bank-go.wasm"));
         Ok(Cluster { image: RELEASED_IMAGE, charts, bank, image_hash: "released".to_owned(), ..self.clone() })
+    }
+
+    /// Starts a second cluster with the same image, whose new pods and those of this one reach each other's nodes. Its
+    /// tools are scripts in `folder`. The caller must take it `down`.
+    pub async fn start_neighbour(&self, folder: &Path) -> Result<Self> {
+        let id = format!("{:.7}2", variable("LOCKSTEP_CLUSTER_ID")?);
+        let kubeconfig = self.control(&["up", "--id", &id]).await?.trim().to_owned();
+        let tool = |name: &str, program: &str| -> Result<String> {
+            stand_in(
+                folder,
+                name,
+                &format!("KUBECONFIG='{kubeconfig}' LOCKSTEP_CLUSTER_ID={id} exec '{program}' \"$@\""),
+            )?;
+            Ok(folder.join(name).display().to_string())
+        };
+        let (kubectl, helm) = (tool("kubectl", &self.kubectl)?, tool("helm", &self.helm)?);
+        let control_script = tool("cluster", &self.control_script)?;
+        self.control(&["load-image", &variable("LOCKSTEP_IMAGE")?, "--id", &id]).await?;
+        self.control(&["link", &id]).await?;
+        Ok(Cluster { kubectl, helm, control_script, kubeconfig, ..self.clone() })
     }
 
     /// Returns the path of kubectl.

@@ -14,6 +14,7 @@ mod failure;
 mod forward;
 mod process;
 mod provider;
+mod reader;
 mod recovery;
 mod registry;
 mod s3;

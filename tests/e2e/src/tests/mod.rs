@@ -22,6 +22,7 @@ mod handled;
 mod invalid;
 mod kubectl;
 mod labels;
+mod moving;
 mod namespaced;
 mod node_lost;
 mod operator;
@@ -32,6 +33,7 @@ mod recover;
 mod retained_volumes;
 mod rollout;
 mod scale;
+mod sites;
 mod snapshot;
 mod sources;
 mod standby;
@@ -261,6 +263,34 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(zones::run(scope)),
+    },
+    Test {
+        name: "sites",
+        description: "three sites stop a bad image, and survive a cut, a rebuilt founder and a lost site under load",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(sites::run(scope, false)),
+    },
+    Test {
+        name: "sites-orders",
+        description: "code changes once all sites agree, and delivery and backups outlive the first site",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(sites::run(scope, true)),
+    },
+    Test {
+        name: "move",
+        description: "a service moves to another namespace under load, with its id and no failed call",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(moving::between_namespaces(scope)),
+    },
+    Test {
+        name: "move-clusters",
+        description: "the same between two clusters, each with its own operator",
+        suite: Suite::Long,
+        concurrent: false,
+        run: |scope, _| Box::pin(moving::between_clusters(scope)),
     },
     Test {
         name: "byzantine",

@@ -21,7 +21,7 @@ use crate::wasm::Code;
 use crate::{Result, ensure, fail, provider, shopper, wait};
 
 /// The variable in which `tests/e2e/run` passes the path of the example's code.
-const ORDERS: &str = "LOCKSTEP_ORDERS";
+pub const ORDERS: &str = "LOCKSTEP_ORDERS";
 const WITHIN: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 
