@@ -932,6 +932,131 @@ spec:
                       type: object
                     maxItems: 64
                     type: array
+                  sites:
+                    description: |-
+                      The sources from which the other sites of spec.site reach the client and peer ports. If there are none, anyone
+                      may, with a certificate.
+                    items:
+                      description: >-
+                        NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain
+                        combinations of fields are allowed
+                      properties:
+                        ipBlock:
+                          description: >-
+                            ipBlock defines policy on a particular IPBlock. If this field is set then
+                            neither of the other fields can be.
+                          properties:
+                            cidr:
+                              description: >-
+                                cidr is a string representing the IPBlock Valid examples are "192.168.1.0/24"
+                                or "2001:db8::/64"
+                              type: string
+                            except:
+                              description: >-
+                                except is a slice of CIDRs that should not be included within an IPBlock Valid
+                                examples are "192.168.1.0/24" or "2001:db8::/64" Except values will be rejected
+                                if they are outside the cidr range
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          description: |-
+                            namespaceSelector selects namespaces using cluster-scoped labels. This field follows standard label selector semantics; if present but empty, it selects all namespaces.
+
+                            If podSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the namespaces selected by namespaceSelector. Otherwise it selects all pods in the namespaces selected by namespaceSelector.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                        podSelector:
+                          description: |-
+                            podSelector is a label selector which selects pods. This field follows standard label selector semantics; if present but empty, it selects all pods.
+
+                            If namespaceSelector is also set, then the NetworkPolicyPeer as a whole selects the pods matching podSelector in the Namespaces selected by NamespaceSelector. Otherwise it selects the pods matching podSelector in the policy's own namespace.
+                          properties:
+                            matchExpressions:
+                              description: >-
+                                matchExpressions is a list of label selector requirements. The requirements are
+                                ANDed.
+                              items:
+                                description: >-
+                                  A label selector requirement is a selector that contains values, a key, and an
+                                  operator that relates the key and values.
+                                properties:
+                                  key:
+                                    description: key is the label key that the selector applies to.
+                                    type: string
+                                  operator:
+                                    description: >-
+                                      operator represents a key's relationship to a set of values. Valid operators
+                                      are In, NotIn, Exists and DoesNotExist.
+                                    type: string
+                                  values:
+                                    description: >-
+                                      values is an array of string values. If the operator is In or NotIn, the values
+                                      array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                      array must be empty. This array is replaced during a strategic merge patch.
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: >-
+                                matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                "key", the operator is "In", and the values array contains only "value". The
+                                requirements are ANDed.
+                              type: object
+                          type: object
+                      type: object
+                    maxItems: 64
+                    type: array
                   web:
                     description: >-
                       The sources that may reach the port of spec.web, such as an ingress controller.
@@ -2216,7 +2341,7 @@ spec:
                   The number of voting replicas: 1, 3, 5 or 7 in the Crash fault model, and 4, 7 or 10 in the Byzantine one. It
                   can be changed, also with kubectl scale; replicas are added or removed one at a time. A removed replica can
                   never rejoin, so its volume claim is deleted. 0 stops the service: its pods are deleted, and its members and
-                  volumes are kept.
+                  volumes are kept. With spec.site, it counts only this site's replicas, and the sum of all sites must be valid.
                 format: int32
                 type: integer
               restore:
@@ -2657,6 +2782,127 @@ spec:
                 x-kubernetes-validations:
                 - message: "serviceId must be 32 lower-case hexadecimal digits: copy it from the condition that reports the retained volumes, or from status.serviceId"
                   rule: self.matches('^[0-9a-f]{32}$')
+              site:
+                description: |-
+                  Makes this resource one site of a service that spans several clusters. `lockstep sites` writes the resources of
+                  all sites. It needs the Crash fault model, and an image of release 0.1.3 or newer.
+                nullable: true
+                properties:
+                  leaving:
+                    description: |-
+                      If true, this site hands its votes to the others, and then deletes its pods and volume claims. It waits unless
+                      the other sites ask for 1, 3, 5 or 7 voters together.
+                    type: boolean
+                  name:
+                    description: The name of this site in sites. Immutable.
+                    maxLength: 64
+                    type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        the name of a site must be at most 32 lower-case letters, digits and '-', and
+                        start with a letter
+                      rule: self.matches('^[a-z]([-a-z0-9]{0,30}[a-z0-9])?$')
+                    - message: "the name of a site cannot change: the other sites know its members by it"
+                      rule: self == oldSelf
+                  service:
+                    description: >-
+                      Settings for the Services NAME-site-0, NAME-site-1 and so on, each of which
+                      exposes one pod to the other sites.
+                    nullable: true
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: >-
+                          Additional annotations. In a value, $(HOST) stands for the host of the pod's
+                          address.
+                        maxProperties: 32
+                        nullable: true
+                        type: object
+                      loadBalancerClass:
+                        description: The implementation of the load balancer.
+                        maxLength: 317
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      loadBalancerSourceRanges:
+                        description: >-
+                          The networks, in CIDR notation, from which the load balancers accept
+                          connections.
+                        items:
+                          type: string
+                        maxItems: 64
+                        nullable: true
+                        type: array
+                      type:
+                        description: |-
+                          ClusterIP (the default), for a gateway or a network that joins the clusters; LoadBalancer; or NodePort, which
+                          takes its node ports from the pod's address.
+                        maxLength: 32
+                        nullable: true
+                        type: string
+                        x-kubernetes-validations:
+                        - message: type must be ClusterIP, NodePort or LoadBalancer
+                          rule: self in ['ClusterIP', 'NodePort', 'LoadBalancer']
+                    type: object
+                    x-kubernetes-validations:
+                    - message: service.annotations must not use the reserved prefix lockstep.dev/
+                      rule: "!has(self.annotations) || self.annotations.all(key, !key.contains('lockstep.dev/'))"
+                    - message: "loadBalancerClass and loadBalancerSourceRanges need the type LoadBalancer: set it, or remove them"
+                      rule: >-
+                        (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges)) ||
+                        (has(self.type) && self.type == 'LoadBalancer')
+                  sites:
+                    description: |-
+                      All sites, which must be the same in each resource. The first one founds the service. The first one that has a
+                      ready voter and is not leaving applies the code and the quota, and delivers messages. A change restarts the
+                      replicas one at a time.
+                    items:
+                      description: A cluster that runs some of the replicas.
+                      properties:
+                        addresses:
+                          description: |-
+                            The address at which all sites reach each pod, in the order of the ordinals, as HOST or HOST:PORT. The port,
+                            7400 by default, leads to the pod's client port, and the next one to its peer port. Nothing in between may
+                            terminate TLS.
+                          items:
+                            maxLength: 260
+                            type: string
+                          maxItems: 7
+                          type: array
+                          x-kubernetes-validations:
+                          - message: >-
+                              addresses must be 1 to 7 lower-case hosts, such as kv-0.example or
+                              192.0.2.7:30400, without a scheme and with a port below 65000
+                            rule: >-
+                              self.size() >= 1 && self.size() <= 7 && self.all(it,
+                              it.matches('^([a-z0-9][-.a-z0-9]*|\\[[0-9a-f:]+\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}))?$'))
+                        name:
+                          description: The name of the site.
+                          maxLength: 64
+                          type: string
+                          x-kubernetes-validations:
+                          - message: >-
+                              the name of a site must be at most 32 lower-case letters, digits and '-', and
+                              start with a letter
+                            rule: self.matches('^[a-z]([-a-z0-9]{0,30}[a-z0-9])?$')
+                      required:
+                      - addresses
+                      - name
+                      type: object
+                    maxItems: 8
+                    type: array
+                    x-kubernetes-validations:
+                    - message: sites must have at most 8 entries with different names
+                      rule: self.size() <= 8 && self.all(a, self.exists_one(b, a.name == b.name))
+                    - message: "an address is listed twice: each pod needs its own"
+                      rule: >-
+                        self.size() > 8 || self.all(a, a.addresses.all(x, a.addresses.exists_one(y, x
+                        == y) && self.all(b, b.name == a.name || !(x in b.addresses))))
+                required:
+                - name
+                - sites
+                type: object
               snapshots:
                 default:
                   everyBytes: 64Mi
@@ -3295,6 +3541,17 @@ spec:
                     - admin
                     - replica
                     type: object
+                  serviceName:
+                    description: |-
+                      The NAMESPACE/NAME in the URIs of the certificates in secrets, if it is not that of this resource. All sites of a
+                      service need the same.
+                    maxLength: 128
+                    nullable: true
+                    type: string
+                    x-kubernetes-validations:
+                    - message: serviceName must be NAMESPACE/NAME, as in the URIs of the certificates
+                      rule: >-
+                        self.matches('^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?/[a-z]([-a-z0-9]{0,48}[a-z0-9])?$')
                   trustBundle:
                     description: |-
                       The CA certificates to trust in place of the entry ca.crt of each Secret in secrets, such as a bundle of
@@ -3332,6 +3589,8 @@ spec:
                   rule: "!has(self.secrets) || ((!has(self.clientCertificates) || self.clientCertificates.size() == 0) && (!has(self.extraHosts) || self.extraHosts.size() == 0))"
                 - message: "trustBundle applies only to your own certificates: set secrets too, or remove it"
                   rule: "!has(self.trustBundle) || has(self.secrets)"
+                - message: "serviceName applies only to your own certificates: set secrets too, or remove it"
+                  rule: "!has(self.serviceName) || has(self.secrets)"
               web:
                 description: |-
                   If set, even to {}, the replicas serve users and guests on port 7403, behind the Service NAME-web. In the
@@ -3776,7 +4035,8 @@ spec:
                   backup is recent and verified. Spread: no node or zone holds more voters than the service can lose.
                   LeaderInPreferredZone, only with spec.consensus.preferredLeaderZone: the leader runs in that zone. Delivering,
                   only with destinations: the worker runs and has what it needs for each of them. WebConfigured, only with
-                  spec.web: the web port has its settings, and the current keys of every issuer. Three more are present only
+                  spec.web: the web port has its settings, and the current keys of every issuer. SitesConnected and SitesAgree,
+                  only with spec.site: all sites respond, and they state the same service and settings. Three more are present only
                   while they are true. Reconciling: a part of the spec is not in force yet. Stalled: that needs an administrator.
                   SecurityWarning: the service is exposed without authentication, or uses an object without its consent.
                 items:
@@ -3956,7 +4216,9 @@ spec:
                 type: object
               readyReplicas:
                 default: 0
-                description: "The number of ready replicas: voters that have caught up and are in contact with a leader."
+                description: |-
+                  The number of ready replicas: voters that have caught up and are in contact with a leader. With spec.site, it
+                  counts only this site's.
                 format: int32
                 type: integer
               replicas:
@@ -4019,6 +4281,42 @@ spec:
                   to adopt retained volumes.
                 nullable: true
                 type: string
+              sites:
+                description: The sites of spec.site. The pod of a member at another site appears as SITE/POD.
+                items:
+                  description: A site, as this resource's operator sees it.
+                  properties:
+                    leaving:
+                      description: True if it asked for no voters when it last responded.
+                      type: boolean
+                    name:
+                      description: The name of the site.
+                      type: string
+                    primary:
+                      default: false
+                      description: True for the site that applies the code and the quota, and delivers messages.
+                      type: boolean
+                    reachable:
+                      default: false
+                      description: True if one of its replicas responds.
+                      type: boolean
+                    readyVoters:
+                      default: 0
+                      description: The number of those that are ready.
+                      format: int32
+                      type: integer
+                    voters:
+                      default: 0
+                      description: The number of its voters.
+                      format: int32
+                      type: integer
+                  required:
+                  - name
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               storageClassName:
                 description: >-
                   The storage class of the volume claims. Absent if they have none, or different
@@ -4185,7 +4483,9 @@ spec:
           rule: "!has(self.spec.backup) || !has(self.spec.backup.chain) || !self.spec.backup.chain || (self.spec.faultModel == 'Byzantine' && has(self.spec.backup.archive) && self.spec.backup.archive)"
         - fieldPath: .spec.replicas
           message: "replicas must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd number below it; 0 stops the service"
-          rule: self.spec.faultModel != 'Crash' || self.spec.replicas in [0, 1, 3, 5, 7]
+          rule: >-
+            self.spec.faultModel != 'Crash' || has(self.spec.site) || self.spec.replicas in
+            [0, 1, 3, 5, 7]
         - fieldPath: .spec.replicas
           message: "replicas must be 4, 7 or 10 with faultModel Byzantine: it takes 3f+1 replicas to tolerate f faulty ones; 0 stops the service"
           rule: self.spec.faultModel != 'Byzantine' || self.spec.replicas in [0, 4, 7, 10]
@@ -4209,6 +4509,26 @@ spec:
         - fieldPath: .spec.web
           message: "spec.web needs a WebAssembly machine, because a built-in one opens no route to users: remove it"
           rule: "!has(self.spec.web) || has(self.spec.stateMachine.wasm)"
+        - fieldPath: .spec.site
+          message: "spec.site needs faultModel Crash: remove it"
+          rule: "!has(self.spec.site) || self.spec.faultModel == 'Crash'"
+        - fieldPath: .spec.site
+          message: "spec.site needs spec.tls with clients and peers Required, and with secrets from a CA that all sites trust: lockstep sites writes both"
+          rule: "!has(self.spec.site) || (has(self.spec.tls) && has(self.spec.tls.secrets) && self.spec.tls.clients == 'Required' && self.spec.tls.peers == 'Required')"
+        - fieldPath: .spec.site
+          message: >-
+            spec.site.sites must list this site under spec.site.name, with an address for
+            each of its spec.replicas
+          rule: "!has(self.spec.site) || self.spec.site.sites.exists(site, site.name == self.spec.site.name && site.addresses.size() >= self.spec.replicas) && self.spec.replicas >= 0"
+        - fieldPath: .spec.site
+          message: "each pod of this site needs its address: lower spec.replicas first, and remove the address once its pod is gone"
+          rule: "!has(self.spec.site) || !has(oldSelf.status) || !has(oldSelf.status.replicas) || (has(oldSelf.spec.site) && self.spec.site.sites == oldSelf.spec.site.sites) || self.spec.site.sites.all(site, site.name != self.spec.site.name || site.addresses.size() >= oldSelf.status.replicas)"
+        - fieldPath: .spec.site
+          message: "spec.site cannot be combined with spec.restore: restore the service in one cluster, and then replace the field"
+          rule: "!has(self.spec.site) || !has(self.spec.restore)"
+        - fieldPath: .spec.site
+          message: "spec.site cannot be combined with preferredLeaderZone: remove that, and move the leader with lockstep transfer"
+          rule: "!has(self.spec.site) || !has(self.spec.consensus) || !has(self.spec.consensus.preferredLeaderZone)"
         - message: "spec.storage.size cannot shrink: set it to at least its previous value, or to status.volumeSize"
           rule: "!(self.spec.storage.size != string(self.spec.storage.size) || isQuantity(self.spec.storage.size)) || !(oldSelf.spec.storage.size != string(oldSelf.spec.storage.size) || isQuantity(oldSelf.spec.storage.size)) || !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan((oldSelf.spec.storage.size == string(oldSelf.spec.storage.size) ? quantity(oldSelf.spec.storage.size) : quantity('0').add(oldSelf.spec.storage.size))) || (has(self.status) && has(self.status.unprovisioned) && self.status.unprovisioned) || (has(self.status) && has(self.status.volumeSize) && isQuantity(self.status.volumeSize) && !(self.spec.storage.size == string(self.spec.storage.size) ? quantity(self.spec.storage.size) : quantity('0').add(self.spec.storage.size)).isLessThan(quantity(self.status.volumeSize)))"
         - fieldPath: .spec.storage
