@@ -157,6 +157,8 @@ fn missing(state: &ClusterState, context: &Context, pods: &[Pod]) -> Vec<Finding
     let warning = state.warning("StatefulSet", &service);
     let members = state.resource.status.iter().flat_map(|status| &status.members);
     let mut expected: BTreeSet<String> = members.filter_map(|member| member.pod.clone()).collect();
+    // The pods of other sites are named SITE/POD.
+    expected.retain(|pod| !pod.contains('/'));
     if warning.is_some() {
         expected.extend((0..state.resource.spec.replicas).map(|ordinal| format!("{service}-{ordinal}")));
     }
