@@ -60,6 +60,7 @@ pub use kv::{CasOutcome, Kv};
 pub use lockstep_proof as proof;
 pub use lockstep_session::Ticket;
 pub use lockstep_tls as tls;
+pub use lockstep_types::council;
 pub use lockstep_types::kv::{
     Compare, Entry, Expected, KvOperation, OperationReply, Page, SCAN_ENTRIES_MAX, Scan, Transaction, TransactionReply,
     Versioned,
@@ -79,7 +80,7 @@ pub use machine::{Machine, MachineError, Marked, Watch, WatchError, WatchOptions
 pub use report_set::ReportSet;
 pub use routes::{Routes, Way};
 pub use signed::{
-    Blocks, Credentials, CredentialsError, Epochs, Proven, ReceiptError, SavedReceipt, SignedAdmin, SignedAdminError,
-    SigningOptions, genesis_from_json, genesis_to_json,
+    Blocks, Credentials, CredentialsError, Draft, Epochs, Proven, ReceiptError, SavedReceipt, SignedAdmin,
+    SignedAdminError, SigningOptions, genesis_from_json, genesis_to_json,
 };
 pub use tonic::Code;

@@ -8,6 +8,8 @@ use lockstep_types::attempt::{Reply, Report};
 use lockstep_types::codec::Reader;
 pub use lockstep_types::control::{BATCH_MAX, Cursor, Page};
 use lockstep_types::control::{Control, Inquiry};
+use lockstep_types::council::NOT_APPROVED;
+use lockstep_types::council::NOT_APPROVED;
 use lockstep_types::inspect::Repair;
 pub use lockstep_types::outbox::*;
 use lockstep_types::{Caller, CallerRole};
@@ -85,7 +87,12 @@ impl Outbox {
     /// Replaces the destinations and the workers. This raises the service to feature level 5, or to 6 if it can.
     pub async fn declare(&self, declaration: Declaration) -> Result<(), MachineError> {
         // Replicas cannot make a secret, and a machine can send as soon as it has a destination.
-        self.change(Control::SetSalt(rand::random())).await?;
+        match self.change(Control::SetSalt(rand::random())).await {
+            // A council approves both together, so it must hear of the declaration.
+            Err(MachineError::Failed(failure)) if failure.detail.starts_with(NOT_APPROVED.as_bytes()) => {}
+            Err(_) if self.client.draft().is_some() => {}
+            result => drop(result?),
+        }
         self.change(Control::Declare(declaration)).await.map(drop)
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lockstep_proof::{History, PublicKey, Request, decode_client_keys, decode_machine_status};
 use lockstep_session::signed::{Proof, Submission};
 use lockstep_session::{Outcome, Rejection};
+use lockstep_types::council::REQUESTED_SNAPSHOT_PAUSE_MS;
 use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
 use lockstep_types::{
     Change, CodeId, CodeLimits, Command, Epoch, FailedMigration, Failure, FailureCode, Genesis, Height, ImportReply,
@@ -21,6 +22,9 @@ use crate::{ACTIVATE_CODE_TIMEOUT, Activation, Client, ClientError};
 
 /// How long a membership change waits for the first receipt of its new epoch.
 const NEW_EPOCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time between two snapshots that clients of a council's service ask for.
+const SNAPSHOT_PAUSE: Duration = Duration::from_millis(REQUESTED_SNAPSHOT_PAUSE_MS);
 
 /// An application is also turned away until all members have the feature level that it needs.
 const BUSY: &str = "the service is busy, or a member runs a release that is too old for this code; repeat the call";
@@ -59,11 +63,11 @@ pub enum SignedAdminError {
 
 /// The admin calls of a service with the Byzantine fault model, obtained from [`Client::signed_admin`].
 ///
-/// Every result is verified, and every call is safe to repeat. The calls that change something need the admin key. They
-/// use the client's timeout for each request that they send.
+/// Every result is verified, and every call is safe to repeat. The calls that change something need the admin key, or
+/// the approval of the [council](crate::council). They use the client's timeout for each request that they send.
 #[derive(Clone, Debug)]
 pub struct SignedAdmin {
-    client: Client,
+    pub(super) client: Client,
     genesis: Genesis,
 }
 
@@ -192,7 +196,24 @@ impl SignedAdmin {
     /// # Errors
     /// See [`SignedAdminError`].
     pub async fn take_snapshot(&self) -> Result<Height, SignedAdminError> {
-        self.execute(Request::Command(Command::Snapshot)).await
+        // A council's service spaces snapshots out. Any that follows the first refusal is as good as a new one.
+        let (deadline, mut asked_at) = (Instant::now() + self.client.timeout() + SNAPSHOT_PAUSE, None);
+        loop {
+            let (result, proof) = self.send(Request::Command(Command::Snapshot), self.client.timeout()).await?;
+            let height = proof.receipt.statement.height;
+            match result {
+                Ok(()) => return Ok(height),
+                Err(failure) if failure.code == FailureCode::Busy && Instant::now() < deadline => {
+                    let last = str::from_utf8(&failure.detail).ok().and_then(|last| last.parse().ok()).map(Height::new);
+                    let asked_at = *asked_at.get_or_insert(height);
+                    if let Some(last) = last.filter(|last| *last >= asked_at) {
+                        return Ok(last);
+                    }
+                    tokio::time::sleep(SNAPSHOT_PAUSE / 20).await;
+                }
+                Err(failure) => return Err(SignedAdminError::Failed(failure)),
+            }
+        }
     }
 
     /// Executes one step of an import. Concurrent calls are sent in the order in which they start.
@@ -224,6 +245,10 @@ impl SignedAdmin {
         if is_stored().await? {
             return Ok(());
         }
+        if let Some(draft) = self.client.draft() {
+            Command::upload(id, &file, CODE_CHUNK_BYTES).for_each(|chunk| draft.add(chunk.encode()));
+            return Ok(());
+        }
         for chunk in Command::upload(id, &file, CODE_CHUNK_BYTES).collect::<Vec<_>>() {
             self.execute(Request::Command(chunk)).await?;
         }
@@ -245,10 +270,13 @@ impl SignedAdmin {
         if deployment.active.is_some_and(|active| active.id == id) && deployment.limits == limits {
             return Ok(Activation::Active);
         }
-        if deployment.stored(id).is_none() {
+        let is_drafted = self.client.draft().is_some_and(|draft| !draft.requests().is_empty());
+        if deployment.stored(id).is_none() && !is_drafted {
             return Ok(Activation::NotStored { message });
         }
-        if let Some(obstacle) = prepare(&self.client, &self.membership().await?.configuration, id, limits).await? {
+        if !is_drafted
+            && let Some(obstacle) = prepare(&self.client, &self.membership().await?.configuration, id, limits).await?
+        {
             return Ok(obstacle);
         }
         let request = Request::Command(Command::ActivateCode { id, limits, expected_version: deployment.version });
@@ -260,7 +288,9 @@ impl SignedAdmin {
         match failure.code {
             FailureCode::NoCode => Ok(Activation::NotStored { message }),
             FailureCode::Busy => Ok(Activation::Compiling { message: BUSY.to_owned() }),
-            FailureCode::Conflict | FailureCode::Unsupported => Err(SignedAdminError::Failed(failure)),
+            FailureCode::Conflict | FailureCode::Unsupported | FailureCode::NotAuthorized => {
+                Err(SignedAdminError::Failed(failure))
+            }
             _ => Ok(Activation::MigrationFailed { message: FailedMigration::explain(&failure) }),
         }
     }

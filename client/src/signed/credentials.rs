@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 use thiserror::Error;
 use tracing::warn;
 
-use crate::Epochs;
+use crate::{Draft, Epochs};
 
 /// The reason why credentials cannot be read or saved. It never quotes the key.
 #[derive(Debug, Error)]
@@ -53,6 +53,7 @@ pub struct Credentials {
     epochs: Arc<Mutex<Option<Epochs>>>,
     /// Where clients store the changes that they learn.
     directory: Option<Arc<Path>>,
+    draft: Option<Draft>,
 }
 
 impl PartialEq for Credentials {
@@ -73,7 +74,7 @@ impl Credentials {
 
     /// Combines a genesis from a trusted source with the admin key or an authorized client key.
     pub fn new(genesis: Genesis, key: SecretKey) -> Self {
-        Credentials { genesis, key, epochs: Arc::default(), directory: None }
+        Credentials { genesis, key, epochs: Arc::default(), directory: None, draft: None }
     }
 
     /// Makes clients start from these membership changes. Those of another service are ignored.
@@ -90,6 +91,18 @@ impl Credentials {
     pub fn storing_epochs_in(self, directory: impl AsRef<Path>) -> Self {
         let directory = std::path::absolute(Path::new(".").join(directory));
         Credentials { directory: directory.ok().map(Arc::from), ..self }
+    }
+
+    /// Makes clients add their admin requests to `draft` instead of sending them, in order to propose them to a
+    /// [council](crate::council). The calls then fail, except for an upload, so that its activation can follow.
+    #[must_use]
+    pub fn drafting(self, draft: Draft) -> Self {
+        Credentials { draft: Some(draft), ..self }
+    }
+
+    /// Returns the draft that was passed to [`Self::drafting`].
+    pub fn draft(&self) -> Option<&Draft> {
+        self.draft.as_ref()
     }
 
     /// Parses the content of `genesis.json` and `key.pem`.
@@ -173,7 +186,7 @@ impl Credentials {
         &self.key
     }
 
-    /// Returns true if the key is the service's admin key.
+    /// Returns true if the key is the service's admin key, even if a council has taken its rights.
     pub fn is_admin(&self) -> bool {
         AdminPin::of(&self.genesis).is_some_and(|admin| admin.matches(&self.key.public_key()))
     }

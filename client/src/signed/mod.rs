@@ -3,6 +3,7 @@
 mod admin;
 mod chain;
 mod compilation;
+mod council;
 mod credentials;
 mod epochs;
 mod receipt;
@@ -21,6 +22,7 @@ use lockstep_types::{DecodeError, Failure, FaultModel};
 
 pub use self::admin::{SignedAdmin, SignedAdminError};
 pub use self::chain::Blocks;
+pub use self::council::Draft;
 pub use self::credentials::{Credentials, CredentialsError, genesis_from_json, genesis_to_json};
 pub use self::epochs::Epochs;
 pub use self::receipt::{Proven, ReceiptError, SavedReceipt};
@@ -144,6 +146,10 @@ impl Client {
         self.signing.as_ref().map(|signing| SignedAdmin::new(self.clone(), signing.credentials.genesis().clone()))
     }
 
+    pub(crate) fn draft(&self) -> Option<&Draft> {
+        self.signing.as_ref()?.credentials.draft()
+    }
+
     /// Returns the number of invalid receipts from each endpoint that has sent any. A correct replica sends none.
     pub fn invalid_receipts(&self) -> BTreeMap<String, u64> {
         self.signing.as_ref().map(|signing| signing.invalid_receipts().clone()).unwrap_or_default()
@@ -194,13 +200,19 @@ impl Client {
         deadline: Instant,
         needs_proof: bool,
     ) -> Result<(Ticket, Reply), ClientError> {
-        if self.signing.is_none() {
+        let Some(signing) = &self.signing else {
             let reason = "receipts need a service with the Byzantine fault model, and a client with credentials";
             return Err(ClientError::Rejected { reason: reason.to_owned() });
+        };
+        let admin_request = council::admin_request(&submission);
+        if let Some((draft, request)) = signing.credentials.draft().zip(admin_request.clone()) {
+            draft.add(request);
+            return Err(ClientError::Rejected { reason: "the request was added to a draft instead".to_owned() });
         }
         let (ticket, submission) = (self.ticket(), Box::new(submission));
-        let reply =
+        let mut reply =
             self.send(ticket, |reply| Call::Signed { ticket, submission, needs_proof, deadline, reply }).await?;
+        admin_request.inspect(|request| council::explain_refusal(&mut reply, request));
         Ok((ticket, reply))
     }
 }

@@ -113,6 +113,15 @@ impl Admin {
         admin.client_keys().await.map_err(signed_error)
     }
 
+    /// Returns true if a council governs the service. A release without councils fails the inquiry.
+    pub async fn has_council(&self) -> Result<bool, Error> {
+        let Some(admin) = self.client()?.with_timeout(CONTROL_TIMEOUT).signed_admin() else { return Ok(false) };
+        match admin.council(0).await {
+            Err(SignedAdminError::Failed(_)) => Ok(false),
+            status => Ok(status.map_err(signed_error)?.council.is_some()),
+        }
+    }
+
     /// Authorizes or revokes a client key of a Byzantine service. Idempotent.
     pub async fn set_authorized(&self, key: PublicKey, is_authorized: bool) -> Result<(), Error> {
         let Connection::Signed(admin) = self.connect()? else { return Ok(()) };

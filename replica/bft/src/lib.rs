@@ -19,6 +19,7 @@
 //! | `voting`, `ballots` | Check, store and count proposals and votes in bounded memory, and decide blocks |
 //! | `journal` | Makes each own ballot durable before it is sent, and restores the driver after a restart |
 //! | `proposer` | Chooses the stable leader, builds its blocks and judges those of others |
+//! | `mandate` | Knows whether the admin key or a council may change the members |
 //! | `time`, `level` | State and check a block's timestamp and tick, and decide when blocks start to have ticks |
 //! | `pacemaker` | Runs timeouts only while there is work, and retransmits |
 //! | `mempool` | Holds signed frames until a block includes them, and notices censorship |
@@ -43,6 +44,7 @@ mod effects;
 mod frozen;
 mod journal;
 mod level;
+mod mandate;
 mod mempool;
 mod message;
 mod pacemaker;

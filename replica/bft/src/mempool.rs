@@ -288,7 +288,7 @@ impl Mempool {
 
 impl Replica {
     fn is_authorized(&self, key: &PublicKey) -> bool {
-        self.client_keys.contains(key) || self.admin.matches(key) || self.config().slot_of(key.replica_id()).is_some()
+        self.client_keys.contains(key) || self.is_admin(key) || self.config().slot_of(key.replica_id()).is_some()
     }
 
     /// Sets the keys whose frames are admitted, apart from those of the admin and the members.

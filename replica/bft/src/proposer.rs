@@ -8,8 +8,8 @@
 //! clock. It then prevotes nil, and still follows a quorum that accepts the block.
 
 use lockstep_consensus::{Chain, Moment};
-use lockstep_proof::{Ballot, Body, Frame, Step};
-use lockstep_types::{Block, BlockHeader, Change, Digest, Height, Slot, View, planted};
+use lockstep_proof::{Ballot, Body, Step};
+use lockstep_types::{Block, BlockHeader, Digest, Height, Slot, View, planted};
 
 use crate::{Fault, Replica};
 
@@ -105,8 +105,12 @@ impl Replica {
         if round == 0 && (self.is_busy() || !has_reason) {
             return;
         }
-        let frames = self.mempool.select(self.frame_budget(), |frame| self.change_in(frame).is_some());
-        let change = frames.first().and_then(|frame| self.change_in(frame));
+        let (time_of_change, _) = self.next_times(wall, round, false);
+        let frames = self.mempool.select(self.frame_budget(), |frame| self.change_in(frame, time_of_change).is_some());
+        if self.awaits_mandate(&frames) {
+            return;
+        }
+        let change = frames.first().and_then(|frame| self.change_in(frame, time_of_change));
         let body = Body { frames, snapshot: snapshot && change.is_none() };
         // A block with a membership change has no other entry.
         let raise = self.proposed_raise(round);
@@ -129,14 +133,6 @@ impl Replica {
         self.propose(ballot);
     }
 
-    /// Returns the membership change that a frame makes, if the admin has signed it for the current epoch.
-    fn change_in(&self, frame: &Frame) -> Option<Change> {
-        let (change, epoch) = frame.membership_change()?;
-        let configuration = self.chain.newest();
-        let is_authorized = self.admin.matches(&frame.signer()) || planted!("change-unauthorized");
-        (is_authorized && epoch == configuration.epoch() && configuration.apply(&change).is_ok()).then_some(change)
-    }
-
     /// Checks that a header extends the chain.
     pub(crate) fn check_header(&self, header: &BlockHeader) -> Result<(), Fault> {
         let (parent, builder) = (self.chain.head(), header.view.leader);
@@ -152,7 +148,7 @@ impl Replica {
     /// Checks that a proposed block is valid. It changes the membership exactly if one of its frames asks for that.
     pub(crate) fn check_block(&self, block: &Block, body: &Body) -> Result<(), Fault> {
         self.check_header(block.header())?;
-        let requested = body.frames.iter().find_map(|frame| self.change_in(frame));
+        let requested = body.frames.iter().find_map(|frame| self.change_in(frame, block.header().log_time));
         let is_valid = block.header().change == requested && block.body().len() <= self.options.block_bytes;
         is_valid.then_some(()).ok_or(Fault::InvalidBlock)
     }

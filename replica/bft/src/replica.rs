@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, Evidence, Frame, History, PublicKey, Signer, Verified};
+use lockstep_types::council::Mandate;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
 use lockstep_types::{Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
 
@@ -52,6 +53,8 @@ pub struct Timing {
 pub struct Replica {
     pub(crate) service: ServiceId,
     pub(crate) admin: AdminPin,
+    /// The newest known mandate, and the height after which it holds.
+    pub(crate) mandate: (Height, Mandate),
     pub(crate) me: Slot,
     pub(crate) key: PublicKey,
     pub(crate) signer: Arc<dyn Signer>,
@@ -124,6 +127,7 @@ impl Replica {
         let mut replica = Replica {
             service: genesis.service,
             admin: AdminPin::of(genesis).expect("the genesis is Byzantine"),
+            mandate: (Height::ZERO, Mandate::Admin),
             me,
             key: signer.public_key(),
             signer,

@@ -33,7 +33,7 @@ pub(crate) struct Voting {
     outputs: VecDeque<Output>,
     /// The proposals that the driver has received, by round.
     proposals: BTreeMap<u32, Vec<SignedBallot>>,
-    /// Each peer's last proposal for a round that has not started here, or that waits for disk space.
+    /// Each peer's last proposal for a round that has not started here, or that waits for disk space or execution.
     early_proposals: BTreeMap<Slot, Box<Proposal>>,
     /// Each voter's votes in its highest round, if that is beyond the next one.
     early_votes: BTreeMap<(Slot, Step), SignedBallot>,
@@ -78,7 +78,7 @@ impl Voting {
         self.driver.round()
     }
 
-    /// Returns true if a proposal of the current round waits for disk space.
+    /// Returns true if a proposal of the current round waits for disk space or execution.
     pub fn has_waiting_proposal(&self) -> bool {
         self.early_proposals.values().any(|proposal| proposal.signed.ballot.round == self.round())
     }
@@ -130,7 +130,8 @@ impl Replica {
         }
         proposal.polka.clone().map_or(Ok(()), |polka| self.on_polka(polka))?;
         let has_polka = || proposal.polka.is_some() || self.polka(round, signed.ballot.block).is_some();
-        if !(self.space.takes_block(&proposal.body, round) || (self.space.follows_quorum() && has_polka())) {
+        let has_space = self.space.takes_block(&proposal.body, round) || (self.space.follows_quorum() && has_polka());
+        if !has_space || self.awaits_mandate(&proposal.body.frames) {
             self.voting.early_proposals.insert(from, proposal);
             return Ok(());
         }
@@ -415,6 +416,7 @@ impl Replica {
             self.on_leader_changed();
         }
         self.chain.put(&header, hash);
+        self.carry_mandate(header.height, &body);
         self.space.on_decided(&body);
         self.mempool.on_decided(self.now, header.height, &body);
         self.barrier.on_decided(header.height, &body);

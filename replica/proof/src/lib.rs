@@ -10,6 +10,7 @@
 //! 4. A client signs a [`Frame`] of requests. After executing a block, each voter signs a [`Statement`] about its
 //!    replies. A [`Receipt`] proves a reply with the statements of a quorum, or of f+1 voters of the current epoch.
 //! 5. Two conflicting ballots of one voter are [`Evidence`] that the voter is faulty.
+//! 6. A [council](lockstep_types::council) can replace the admin key. Its members [`approve`] proposals.
 //!
 //! Verification has two halves. [`verify`] checks that the signatures are valid, which is slow but needs no state. The
 //! `check` methods test that the signers are the right ones, which is fast but needs the membership. A replica runs the
@@ -18,6 +19,7 @@
 // Programs depend on this crate, so a new public type must be able to grow.
 #![warn(clippy::exhaustive_structs, clippy::exhaustive_enums)]
 
+mod approval;
 mod ballot;
 mod ed25519;
 mod endorsement;
@@ -31,6 +33,7 @@ mod receipt;
 mod request;
 mod signature;
 
+pub use approval::{approve, forged_approval, proposal_digest};
 pub use ballot::{Ballot, Certificate, CertifiedBlock, SignedBallot, Step};
 pub use ed25519::{Ed25519, KeyError, SecretKey};
 pub use endorsement::{endorse, is_endorsed};

@@ -16,7 +16,7 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 /// The features that can be removed from a plan, in the order in which shrinking tries them. The names are the values
 /// of `--without`.
-pub const SIMPLIFICATIONS: [Simplification; 55] = [
+pub const SIMPLIFICATIONS: [Simplification; 56] = [
     ("spilling", |plan| plan.spills = false),
     ("machines", |plan| plan.machine = None),
     ("slow-tasks", |plan| plan.machine.iter_mut().for_each(|machine| machine.slow_tasks = 0)),
@@ -34,6 +34,7 @@ pub const SIMPLIFICATIONS: [Simplification; 55] = [
     ("background-tasks", |plan| plan.byzantine.task = None),
     ("timers", |plan| plan.byzantine.timers = 0),
     ("revocations", |plan| plan.byzantine.revokes = false),
+    ("council", |plan| plan.byzantine.has_council = false),
     ("partitions", |plan| plan.faults.partition = None),
     ("crashes", |plan| plan.faults.crash = None),
     ("blackouts", |plan| plan.faults.blackout = None),

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::attempt::Report;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::command::{CONTROL, INQUIRY};
+use crate::council::{Approval, COUNCIL_MEMBERS_MAX, Council, Proposal};
 use crate::feature::FeatureLevel;
 use crate::ids::Digest;
 use crate::inspect::{CANCEL_SCHEDULES, INDEXES, Inspection, Repair, SCHEDULES, SEARCH};
@@ -26,17 +27,19 @@ const REPAIR: u8 = 10;
 const REPORT: u8 = 11;
 const TRUST_GATEWAY: u8 = 12;
 const SET_RETENTION: u8 = 13;
+const SET_COUNCIL: u8 = 14;
+const PASS: u8 = 15;
 const INSPECT: u8 = 5;
 const HISTORY: u8 = 6;
 const GATEWAYS: u8 = 7;
 const SEQUENCE: u8 = 8;
+const COUNCIL: u8 = 9;
 
 /// Returns the feature level that a service needs for an encoded change or inquiry.
 pub fn required_level(request: &[u8]) -> FeatureLevel {
     match request {
-        [CONTROL, REPORT | TRUST_GATEWAY | SET_RETENTION, ..] | [INQUIRY, HISTORY | GATEWAYS | SEQUENCE, ..] => {
-            FeatureLevel::DEADLINES
-        }
+        [CONTROL, REPORT | TRUST_GATEWAY | SET_RETENTION | SET_COUNCIL | PASS, ..]
+        | [INQUIRY, HISTORY | GATEWAYS | SEQUENCE | COUNCIL, ..] => FeatureLevel::DEADLINES,
         [INQUIRY, INSPECT, INDEXES | SEARCH | SCHEDULES, ..] => FeatureLevel::DEADLINES,
         // The kind of a repair follows its nonce.
         [CONTROL, REPAIR, rest @ ..] if rest.get(16) == Some(&CANCEL_SCHEDULES) => FeatureLevel::DEADLINES,
@@ -47,6 +50,11 @@ pub fn required_level(request: &[u8]) -> FeatureLevel {
 /// Returns whether an encoded request declares destinations.
 pub(crate) fn is_declaration(request: &[u8]) -> bool {
     matches!(request, [CONTROL, DECLARE, ..])
+}
+
+/// Returns whether an encoded request sets the council.
+pub fn sets_council(request: &[u8]) -> bool {
+    matches!(request, [CONTROL, SET_COUNCIL, ..])
 }
 
 /// Who may make a request. Each kind includes the ones before it.
@@ -93,17 +101,28 @@ pub enum Control {
     TrustGateway([u8; 32], bool),
     /// Sets how long idempotency keys and events are kept.
     SetRetention(RetentionPeriods),
+    /// Gives the rights of a Byzantine service's admin key, or of its council, to this council.
+    SetCouncil(Council),
+    /// Submits a proposal and its approvals.
+    Pass(Proposal, Vec<Approval>),
 }
 
 impl Control {
     /// Returns who may make this request.
     pub fn authority(&self) -> Authority {
-        if matches!(self, Control::Answer(_) | Control::Report(_)) { Authority::Worker } else { Authority::Admin }
+        match self {
+            Control::Pass(..) => Authority::Client,
+            Control::Answer(_) | Control::Report(_) => Authority::Worker,
+            _ => Authority::Admin,
+        }
     }
 
     /// Returns whether only a user's machine accepts it. A built-in machine sends no messages, but it can receive some.
     pub fn needs_code(&self) -> bool {
-        !matches!(self, Control::ForgetSender(_) | Control::SetRetention(_))
+        !matches!(
+            self,
+            Control::ForgetSender(_) | Control::SetRetention(_) | Control::SetCouncil(_) | Control::Pass(..)
+        )
     }
 
     /// Returns the canonical encoding.
@@ -122,6 +141,8 @@ impl Control {
             (out, Control::Report(reports)) => out.u8(REPORT).list(reports, Report::write),
             (out, Control::TrustGateway(key, is_trusted)) => out.u8(TRUST_GATEWAY).raw(key).u8((*is_trusted).into()),
             (out, Control::SetRetention(periods)) => periods.write(out.u8(SET_RETENTION)),
+            (out, Control::SetCouncil(council)) => council.write(out.u8(SET_COUNCIL)),
+            (out, Control::Pass(proposal, approvals)) => proposal.write(out.u8(PASS)).list(approvals, Approval::write),
         })
     }
 
@@ -141,6 +162,11 @@ impl Control {
             REPORT => reader.list(BATCH_MAX, "the number of reports", Report::read).map(Control::Report),
             TRUST_GATEWAY => Ok(Control::TrustGateway(reader.array("client key")?, reader.flag("trust")?)),
             SET_RETENTION => RetentionPeriods::read(reader).map(Control::SetRetention),
+            SET_COUNCIL => Council::read(reader).map(Control::SetCouncil),
+            PASS => Ok(Control::Pass(
+                Proposal::read(reader)?,
+                reader.list(COUNCIL_MEMBERS_MAX, "the number of approvals", Approval::read)?,
+            )),
             tag => Err(DecodeError::UnknownTag { what: "control request", tag }),
         })
     }
@@ -166,6 +192,9 @@ pub enum Inquiry {
     Gateways,
     /// The reply is the number of the last call, in eight bytes. No query can have a new result without a new call.
     Sequence,
+    /// The reply is a [`CouncilStatus`](crate::council::CouncilStatus) with the resolution of this number, or the last
+    /// one for 0.
+    Council(u64),
 }
 
 impl Inquiry {
@@ -178,7 +207,9 @@ impl Inquiry {
     /// Returns who may make this request.
     pub fn authority(&self) -> Authority {
         match self {
-            Inquiry::Description | Inquiry::Status | Inquiry::Gateways | Inquiry::Sequence => Authority::Client,
+            Inquiry::Description | Inquiry::Status | Inquiry::Gateways | Inquiry::Sequence | Inquiry::Council(_) => {
+                Authority::Client
+            }
             Inquiry::Fetch(_) => Authority::Worker,
             Inquiry::List(_) | Inquiry::Inspect(_) | Inquiry::History(..) => Authority::Admin,
         }
@@ -191,6 +222,7 @@ impl Inquiry {
             (out, Inquiry::Status) => out.u8(2),
             (out, Inquiry::Gateways) => out.u8(GATEWAYS),
             (out, Inquiry::Sequence) => out.u8(SEQUENCE),
+            (out, Inquiry::Council(number)) => out.u8(COUNCIL).u64(*number),
             (out, Inquiry::Fetch(cursors)) => out.u8(3).list(cursors, Cursor::write),
             (out, Inquiry::List(cursor)) => cursor.write(out.u8(4)),
             (out, Inquiry::Inspect(inspection)) => inspection.write(out.u8(INSPECT)),
@@ -207,6 +239,7 @@ impl Inquiry {
             2 => Ok(Inquiry::Status),
             GATEWAYS => Ok(Inquiry::Gateways),
             SEQUENCE => Ok(Inquiry::Sequence),
+            COUNCIL => reader.u64("number of the resolution").map(Inquiry::Council),
             3 => reader.list(DESTINATIONS_MAX, "the number of cursors", Cursor::read).map(Inquiry::Fetch),
             4 => Cursor::read(reader).map(Inquiry::List),
             INSPECT => Inspection::read(reader).map(Inquiry::Inspect),

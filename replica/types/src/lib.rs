@@ -37,6 +37,7 @@ pub mod codec;
 pub mod command;
 pub mod config;
 pub mod control;
+pub mod council;
 pub mod failure;
 pub mod feature;
 pub mod ids;

@@ -185,6 +185,13 @@ pub const BUGS: &[Bug] = &[
     byzantine_bug("any-key-authorized", "a frame of an unknown key is executed", "rule: frames"),
     byzantine_bug("admin-frame-replayed", "an admin frame is executed again", "rule: frames"),
     byzantine_bug("change-unauthorized", "any key can change the membership", "rule: frames"),
+    byzantine_bug("admin-outlives-council", "the admin key keeps its rights beside a council", "rule: council"),
+    byzantine_bug("proposal-replayed", "a proposal passes again", "rule: council"),
+    byzantine_bug("foreign-proposal-passes", "a proposal for another service passes", "rule: council"),
+    byzantine_bug("expiry-ignored", "a proposal never expires", "rule: council"),
+    byzantine_bug("approval-counted-twice", "one member's approval counts twice", "rule: council"),
+    byzantine_bug("approval-unverified", "a forged approval counts", "rule: council"),
+    byzantine_bug("any-request-approved", "a resolution permits any request", "rule: council"),
     byzantine_bug("snapshot-of-one-peer", "a snapshot is installed on one peer's word", "rule: catch-up"),
     byzantine_bug("liar-halts", "one peer's false digest halts a replica", "rule: divergence"),
 ];

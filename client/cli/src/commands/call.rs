@@ -91,6 +91,10 @@ fn idempotency_key(key: &str) -> Result<String, String> {
 pub async fn call(CallArgs { request: args, idempotency_key }: CallArgs) -> Result<(), CliError> {
     let (body, client) = (args.read()?, args.service.client()?);
     require_wasm(&args.service, "call", Access::Write).await?;
+    if let Some(draft) = args.service.draft() {
+        draft.add(lockstep_types::Command::Plain { body }.encode());
+        return Ok(());
+    }
     let (client, receipt) = args.receipt.prepare(client)?;
     let (result, is_replayed) = match &idempotency_key {
         Some(key) => {

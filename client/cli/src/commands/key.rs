@@ -158,7 +158,7 @@ fn print_keys(output: Output, keys: &[String]) -> Result<(), CliError> {
 
 async fn set_trust(service: &ServiceOptions, key: PublicKey, trusted: bool, output: Output) -> Result<(), CliError> {
     let admin = require_admin(service).await?;
-    if service.credentials.as_ref().is_some_and(|credentials| credentials.key().public_key() == key) {
+    if is_governing(service, &admin, key).await {
         return Err(CliError::Usage("this is the admin key, which is always trusted".to_owned()));
     }
     let (machine, text) = (service.client()?.machine(), key.to_string());
@@ -172,6 +172,11 @@ async fn set_trust(service: &ServiceOptions, key: PublicKey, trusted: bool, outp
     machine.trust_gateway(&text, trusted).await?;
     let state = if trusted { "trusted" } else { "no longer trusted" };
     output.print(format!("key {key} is {state} as a gateway").as_bytes(), &json!({"key": text, "trusted": trusted}))
+}
+
+/// Returns true if `key` is the admin key, and no council has replaced it.
+async fn is_governing(service: &ServiceOptions, admin: &SignedAdmin, key: PublicKey) -> bool {
+    AdminPin::of(admin.genesis()).is_some_and(|pin| pin.matches(&key)) && !credentials::has_council(service).await
 }
 
 async fn require_admin(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
@@ -204,8 +209,10 @@ async fn create(args: &CreateArgs, output: Output) -> Result<(), CliError> {
 
 async fn revoke(service: &ServiceOptions, key: PublicKey, output: Output) -> Result<(), CliError> {
     let admin = require_admin(service).await?;
-    if service.credentials.as_ref().is_some_and(|credentials| credentials.key().public_key() == key) {
-        return Err(CliError::Usage("this is the admin key, which cannot be revoked".to_owned()));
+    if is_governing(service, &admin, key).await {
+        return Err(CliError::Usage(
+            "this is the admin key, which cannot be revoked; only a council can replace it".to_owned(),
+        ));
     }
     // A mistyped key must not look revoked while the real one still works.
     if !admin.client_keys().await.map_err(CliError::failed)?.contains(&key) {
@@ -233,7 +240,7 @@ fn check_same_service(directory: &Path, service: &ServiceOptions) -> Result<(), 
 }
 
 /// Resolves the argument KEY. The error does not quote it, because it may be a secret key.
-fn public_key(argument: &str) -> Result<PublicKey, CliError> {
+pub(super) fn public_key(argument: &str) -> Result<PublicKey, CliError> {
     match argument.parse() {
         Ok(key) => Ok(key),
         Err(_) if Path::new(argument).is_dir() => Ok(read_key(Path::new(argument))?.public_key()),

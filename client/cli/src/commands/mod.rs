@@ -9,6 +9,7 @@ pub mod certificate;
 pub mod chain;
 pub mod completion;
 pub mod console;
+pub mod council;
 pub mod deliver;
 pub mod dev;
 pub mod evidence;

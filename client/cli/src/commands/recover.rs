@@ -1,6 +1,5 @@
 //! `lockstep recover`: starts a new service from the surviving data directories of one that has lost its quorum.
 
-use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -17,7 +16,7 @@ use crate::connect::options::{ServiceOptions, TokenOptions};
 use crate::files::trust;
 use crate::output::completeness::with_completeness;
 use crate::output::report::ReportOptions;
-use crate::output::{OutputOptions, progress};
+use crate::output::{OutputOptions, confirm, progress};
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
@@ -116,7 +115,11 @@ async fn recover(args: &RecoverArgs) -> Result<(String, Value), CliError> {
     }
     eprintln!("{}\n", plan.explanation);
     if !args.yes {
-        confirm(&format!("Recover this state into the new service at {}?", args.service.endpoints().join(","))).await?;
+        confirm(
+            &format!("Recover this state into the new service at {}?", args.service.endpoints().join(",")),
+            "the recovery",
+        )
+        .await?;
     }
 
     let (survivor, loading) = (survivors.swap_remove(plan.chosen), progress::spinner("loading the state"));
@@ -161,22 +164,6 @@ pub fn target(service: &ServiceOptions, token: &TokenOptions) -> Result<Target, 
         Some(credentials) => target.with_credentials(Credentials::clone(credentials)),
         None => target.with_token(token.token()?),
     })
-}
-
-/// Asks a question on the terminal, and succeeds if the answer is `yes`.
-///
-/// # Errors
-/// Fails on any other answer, or if standard input is not a terminal.
-pub async fn confirm(question: &str) -> Result<(), CliError> {
-    if !stdin().is_terminal() {
-        return Err(CliError::Usage("standard input is not a terminal; confirm the recovery with --yes".to_owned()));
-    }
-    eprint!("{question} Type yes to continue: ");
-    let answer = spawn_blocking(|| stdin().lines().next()).await.map_err(CliError::failed)?;
-    match answer {
-        Some(Ok(answer)) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
-        _ => Err(CliError::Failed("the recovery was not confirmed; nothing was changed".to_owned())),
-    }
 }
 
 fn block_hash(text: &str) -> Result<Digest, &'static str> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use lockstep_client::Credentials;
 use lockstep_client::proof::Signer;
+use lockstep_types::council::NOT_APPROVED;
 use lockstep_types::{FailureCode, ServiceId};
 use tokio::task::JoinSet;
 
@@ -24,7 +25,7 @@ pub enum Need {
     Genesis,
     /// An authorized key.
     ClientKey,
-    /// The admin key.
+    /// The admin key. With a council, any client key may send what the council has approved.
     AdminKey,
 }
 
@@ -44,12 +45,18 @@ pub async fn attach(service: &mut ServiceOptions, need: Need) -> Result<(), CliE
         None => {}
     }
     match service.credentials.as_deref().filter(|credentials| need == Need::AdminKey && !credentials.is_admin()) {
-        Some(credentials) => Err(CliError::Usage(format!(
+        Some(credentials) if !has_council(service).await => Err(CliError::Usage(format!(
             "this command needs the admin key, but the credentials hold the client key {}",
             credentials.key().public_key()
         ))),
-        None => Ok(()),
+        _ => Ok(()),
     }
+}
+
+/// Returns true if the service confirms that a council governs it.
+pub async fn has_council(service: &ServiceOptions) -> bool {
+    let Ok(Some(admin)) = service.signed_admin() else { return false };
+    admin.council(0).await.is_ok_and(|status| status.council.is_some())
 }
 
 /// Reads a credentials directory.
@@ -80,7 +87,7 @@ pub fn missing() -> CliError {
 
 /// Adds the next step to an error message about a key that is not authorized. Any signed request can fail that way.
 pub fn with_remedy(message: String) -> String {
-    if !message.contains(FailureCode::NotAuthorized.description()) {
+    if !message.contains(FailureCode::NotAuthorized.description()) || message.contains(NOT_APPROVED) {
         return message;
     }
     format!("{message}; the admin can authorize the key with `lockstep key add`, and `lockstep key show DIR` prints it")

@@ -140,6 +140,11 @@ impl ServiceOptions {
         if self.credentials.is_some() { Ok(self.client()?.signed_admin()) } else { Ok(None) }
     }
 
+    /// Returns the draft that receives the admin requests, if the command is being proposed to a council.
+    pub fn draft(&self) -> Option<&lockstep_client::Draft> {
+        self.credentials.as_ref()?.draft()
+    }
+
     /// Creates a client for the outbox. It sends the token unless it has a key or a certificate.
     ///
     /// # Errors

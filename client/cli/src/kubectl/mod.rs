@@ -154,6 +154,7 @@ async fn run(Kubectl { cluster, command }: Kubectl) -> Result<(), CliError> {
         | Command::Transfer(_)
         | Command::Members(_)
         | Command::Key(_)
+        | Command::Council(_)
         | Command::Genesis(_)
         | Command::Receipt(_)
         | Command::Chain(_)

@@ -4,6 +4,7 @@
 
 pub mod completeness;
 pub mod progress;
+mod question;
 pub mod report;
 pub mod table;
 pub mod tools;
@@ -14,6 +15,7 @@ use anstream::{AutoStream, ColorChoice};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+pub use self::question::confirm;
 use crate::CliError;
 
 /// The output format.

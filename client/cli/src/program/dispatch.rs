@@ -1,15 +1,19 @@
 //! Gives a command its certificates, credentials and token, and executes it.
 
-use clap::CommandFactory;
+use std::ffi::OsString;
+
+use clap::{CommandFactory, Parser};
 use lockstep_client::{Routes, genesis_to_json};
 
+use crate::commands::council::{CouncilArgs, CouncilCommand};
 use crate::commands::{
-    backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
-    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, sites, snapshot,
-    state, status, timers, token, transfer, watch, web_config, why,
+    backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, council, deliver, dev, evidence,
+    gateway, import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, sites,
+    snapshot, state, status, timers, token, transfer, watch, web_config, why,
 };
 use crate::connect::credentials::{self, Need};
 use crate::connect::genesis;
+use crate::connect::options::ServiceOptions;
 use crate::local::running;
 use crate::output::print_raw;
 use crate::output::report::ReportOptions;
@@ -58,6 +62,11 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Certificate(args) => certificate::run(&args),
         Command::Sites(args) => sites::run(&args),
         Command::Key(args) => key::run(args).await,
+        Command::Council(CouncilArgs { output, command: CouncilCommand::Propose(args) }) => {
+            council::propose(&args, output.output, async |service| execute(proposed(&args.command, service)?).await)
+                .await
+        }
+        Command::Council(args) => council::run(args).await,
         Command::Genesis(service) => print_raw(genesis_to_json(&genesis::of(&service, "genesis").await?).as_bytes()),
         Command::Receipt(args) => receipt::run(&args),
         Command::Chain(args) => chain::run(args).await,
@@ -74,6 +83,28 @@ async fn dispatch(mut command: Command) -> Result<(), CliError> {
         Command::Completion(args) => completion::run(&args, Cli::command()),
         Command::Replica(_) => unreachable!("`run` starts replicas outside the runtime"),
     }
+}
+
+/// Parses the command that `council propose` names, and points it at the service of the proposal.
+fn proposed(words: &[OsString], service: ServiceOptions) -> Result<Command, CliError> {
+    let usage = |cause: &str| CliError::Usage(format!("cannot propose this command: {cause}"));
+    let locates = |word: &OsString| {
+        let name = word.to_string_lossy().split('=').next().unwrap_or_default().to_owned();
+        ["--endpoints", "--credentials", "--tls", "--service-id", "--timeout"].contains(&&*name)
+    };
+    if words.iter().any(locates) {
+        return Err(usage("put the options that locate the service before `--`"));
+    }
+    let line = std::iter::once("lockstep".into()).chain(words.iter().cloned());
+    let mut command = Cli::try_parse_from(line).unwrap_or_else(|error| error.exit()).command;
+    // Any other command would take effect at once.
+    let is_governed = match command {
+        Command::Call(_) => true,
+        Command::Snapshot(_) | Command::Backup(_) | Command::Recover(_) | Command::Replay(_) => false,
+        _ => command.need() == Need::AdminKey,
+    };
+    *command.service_mut().filter(|_| is_governed).ok_or_else(|| usage("it needs no approval"))? = service;
+    Ok(command)
 }
 
 /// Loads the given certificates, or else those of a service that `lockstep dev` runs from the current directory. With

@@ -16,7 +16,7 @@ pub const GROUPS: [(&str, &[&str]); 10] = [
         &["members", "transfer", "snapshot", "quota", "credentials", "certificate", "sites", "bootstrap", "web-config"],
     ),
     ("Back up and recover", &["backup", "recover", "import"]),
-    ("Byzantine services", &["key", "genesis", "gateway", "receipt", "chain", "evidence"]),
+    ("Byzantine services", &["key", "council", "genesis", "gateway", "receipt", "chain", "evidence"]),
     ("Measure", &["bench", "load"]),
     ("Other", &["completion"]),
 ];

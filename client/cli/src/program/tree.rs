@@ -4,9 +4,9 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use super::{arguments, help};
 use crate::commands::{
-    backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, deliver, dev, evidence, gateway,
-    import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, sites, snapshot,
-    state, status, timers, token, transfer, watch, web_config, why,
+    backup, bench, bootstrap, bundle, call, certificate, chain, completion, console, council, deliver, dev, evidence,
+    gateway, import, key, kv, load, machine, members, outbox, quota, receipt, recover, replay, schedules, sites,
+    snapshot, state, status, timers, token, transfer, watch, web_config, why,
 };
 use crate::connect::credentials::Need;
 use crate::connect::options::{ServiceOptions, TokenOptions};
@@ -229,6 +229,14 @@ Example:
     /// Create, authorize and revoke the keys of a Byzantine service.
     #[command(after_help = "Example:\n  lockstep key list")]
     Key(key::KeyArgs),
+    /// Govern a Byzantine service with a threshold of keys, instead of one admin key.
+    ///
+    /// Somebody proposes a change, the members approve it offline, and anybody submits it.
+    #[command(after_help = "\
+Examples:
+  lockstep council status
+  lockstep council propose keys.json -- key add app")]
+    Council(council::CouncilArgs),
     /// Print the genesis file of a Byzantine service.
     ///
     /// It contains no secret. Anyone who has it can verify the service's receipts, blocks and evidence.
@@ -372,6 +380,7 @@ impl Command {
             Command::Bundle(args) => Some(&mut args.service),
             Command::Bench(args) => Some(&mut args.service),
             Command::Key(args) => args.service_mut(),
+            Command::Council(args) => args.service_mut(),
             Command::Genesis(service) => Some(service),
             Command::Gateway(args) => Some(&mut args.service),
             Command::Chain(args) => args.service_mut(),
@@ -417,6 +426,7 @@ impl Command {
             Command::Outbox(_) => Need::ClientKey,
             Command::Recover(_) => Need::AdminKey,
             Command::Key(args) => args.need(),
+            Command::Council(args) => args.need(),
             Command::Genesis(_) | Command::Chain(_) => Need::Genesis,
             _ => Need::Nothing,
         }
@@ -450,6 +460,7 @@ impl Command {
             | Command::Certificate(_)
             | Command::Sites(_)
             | Command::Key(_)
+            | Command::Council(_)
             | Command::Genesis(_)
             | Command::Receipt(_)
             | Command::Evidence(_)

@@ -7,9 +7,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use lockstep_client::proof::Request;
 use lockstep_guests::{failing_migration, probe};
 use lockstep_tidy::{read, root};
 use lockstep_types::kv::KvRequest;
+use lockstep_types::{Change, Epoch, ReplicaId};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -388,4 +390,53 @@ fn long_byzantine_watch_from_before_a_restore_fails() {
     stream.write_all(b"GET /v1/events?after=2 HTTP/1.0\r\n\r\n").unwrap();
     let response = std::io::read_to_string(stream).unwrap();
     assert!(response.contains("compacted"), "{response}");
+}
+
+impl Service {
+    /// Has two of the three members approve a proposal, and submits it.
+    fn enact(&self, file: &str) -> String {
+        self.ok(&format!("cp {file} copy-{file}; lockstep council approve {file} --key a --yes"));
+        self.fails(&format!("lockstep council submit {file}"), 3, "has 1 of the 2 approvals");
+        self.ok(&format!("lockstep council approve copy-{file} --key c --yes"));
+        self.ok(&format!("lockstep council submit {file} copy-{file} --credentials b"))
+    }
+}
+
+#[test]
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_council_changes_the_code_and_the_members_across_a_restart() {
+    let service = Service::webassembly();
+    let mut dev = service.dev(&[]);
+    service.ok("for name in a b c; do lockstep key create $name; done");
+    let adopt = "lockstep council set --threshold 2 --member a=a --member b=b --member c=c";
+    service.fails(adopt, 2, "confirm the council with --yes");
+    service.ok(&format!("{adopt} --yes"));
+    service.fails("lockstep machine upload next.wasm", 1, "a council governs the service");
+    service.fails("lockstep council propose never.json -- kv put a b", 2, "it needs no approval");
+
+    let next = hash(&probe(2));
+    assert!(service.ok("lockstep council propose code.json -- machine upload next.wasm").contains(&next));
+    assert!(service.enact("code.json").contains("approved by a, c"));
+    service.fails("lockstep council submit code.json copy-code.json", 3, "has passed already");
+    until("the code is active", || service.ok("lockstep machine status").contains(&next[..12]).then_some(()));
+
+    // A refusal names its request, which is how an operator asks for an approval.
+    let refusal = String::from_utf8(service.run("lockstep quota set 1Gi").stderr).unwrap();
+    service.ok(&refusal.split('`').nth(1).expect("a command").replace("FILE", "quota.json"));
+    assert!(service.enact("quota.json").contains("Set the quota to 1073741824 bytes"));
+    service.ok("lockstep backup create --store backups && lockstep backup create --store backups");
+
+    let change = Change::AddStandby { replica: ReplicaId::from_bytes([5; 16]) };
+    let request = hex::encode(Request::ChangeMembers { change, epoch: Epoch::FIRST }.encode());
+    service.ok(&format!("lockstep council propose add.json --request {request}"));
+    service.enact("add.json");
+    until("the standby is listed", || service.ok("lockstep members list").contains("standby").then_some(()));
+    service.ok("lockstep council propose remove.json -- members remove r5");
+    service.enact("remove.json");
+
+    dev.signal(Signal::INT);
+    assert_eq!(dev.exit_code(), Some(0));
+    let _dev = service.dev(&[]);
+    assert_eq!(service.json("lockstep council status")["proposals"].as_array().unwrap().len(), 4);
+    service.fails("lockstep key revoke a", 1, "a council governs the service");
 }

@@ -147,6 +147,11 @@ fn long_case_tutorial_breaks_and_repairs_a_service_as_shown() {
 }
 
 #[test]
+fn council_guide_works_as_shown() {
+    follow_all(&document("docs/operations/council.md", "## Try it"), 4);
+}
+
+#[test]
 #[ignore = "slow: tests/run byzantine-cli"]
 fn long_byzantine_manual_works_as_shown() {
     follow_all(&document("docs/guides/byzantine.md", "## Run a service locally"), 4);

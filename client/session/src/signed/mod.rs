@@ -55,8 +55,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_proof::{
-    AdminPin, EpochChange, FRAME_REQUESTS_MAX, Frame, History, ProofError, Receipt, Request, Signature, Signer,
-    Statement, Verifier,
+    EpochChange, FRAME_REQUESTS_MAX, Frame, History, ProofError, Receipt, Request, Signature, Signer, Statement,
+    Verifier,
 };
 use lockstep_types::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REQUEST_BYTES_MAX};
 use lockstep_types::{DecodeError, Epoch, FailureCode, Genesis, Height, ServiceId};
@@ -275,7 +275,6 @@ pub struct SignedSession {
     service: ServiceId,
     signer: Arc<dyn Signer>,
     verifier: Arc<dyn Verifier + Send + Sync>,
-    is_admin: bool,
     history: History,
     targets: Vec<Target>,
     is_connecting: bool,
@@ -315,7 +314,6 @@ impl SignedSession {
             session,
             options,
             service: genesis.service,
-            is_admin: AdminPin::of(genesis).is_some_and(|admin| admin.matches(&signer.public_key())),
             signer,
             verifier,
             history: History::new(genesis),
@@ -456,15 +454,12 @@ impl SignedSession {
         self.admin_sequence
     }
 
-    /// Refuses what would not fit into a frame, and what the key may not do.
+    /// Refuses what would not fit into a frame.
     fn check(&self, submission: &Submission) -> Result<(), Rejection> {
         let invalid = |reason| Err(Rejection::Invalid { reason });
         let bytes = match submission {
             Submission::Write { key: Some(key), .. } if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) => {
                 return invalid(format!("an idempotency key has 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"));
-            }
-            Submission::Admin { .. } | Submission::Control { sequence: Some(_), .. } if !self.is_admin => {
-                return Err(not_authorized());
             }
             Submission::Write { body, .. } | Submission::Read(Request::Query(body)) => body.len(),
             Submission::Control { request, .. } => request.len(),

@@ -107,8 +107,7 @@ impl SignedSession {
         }
         let kind = if hint == Hint::Unavailable { RefusalKind::Unavailable } else { RefusalKind::Foreign };
         self.refuse_frame(now, number, kind);
-        // The admin key cannot be revoked.
-        if hint == Hint::Unauthorized && !self.is_admin && self.session.closing != Closing::Ended {
+        if hint == Hint::Unauthorized && self.session.closing != Closing::Ended {
             self.doubters.insert(target);
             let are_all = !self.is_connecting && self.targets.iter().all(|target| self.doubters.contains(target));
             let are_many = self.doubters.difference(&self.suggested).count() > self.history.newest().liars_max();

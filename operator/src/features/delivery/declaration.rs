@@ -86,9 +86,17 @@ pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed, admin: &Admin
         let secret = KeySecret::read(cluster).await?;
         let key = secret.key.clone().unwrap_or_else(SecretKey::generate);
         let public = key.public_key();
+        // A council takes its time, so it must be asked for the same key in each reconcile.
+        let has_council = admin.has_council().await?;
+        if has_council {
+            secret.store(cluster, observed, &key).await?;
+        }
         declare(if secret.key.is_some() { Worker::StoredKey(public) } else { Worker::NewKey(public) }).await?;
         secret.store(cluster, observed, &key).await?;
         if !admin.client_keys().await?.contains(&public) {
+            if has_council {
+                return carry_out(service, admin, vec![Call::Authorize(public)]).await.map(|()| None);
+            }
             let command = format!("kubectl delete secret {} -n {namespace}", service.delivery_key_name());
             let message = format!("the worker's key {public} is revoked; to get a new one, run: {command}");
             return Ok(Some(Problem { reason: Reason::WorkerKeyRevoked, message }));

@@ -18,6 +18,7 @@
 //! | `compact` | Drops the notes and the candidates that were written before. |
 //! | `space LARGE SMALL FREEING [low] [snapshot] [writing]` | Sets the bytes for `big…`, other and `delete…` frames. |
 //! | `timer MS`, `snapshot`, `fence`, `hand-over`, `dispute` | Make the corresponding call of the host. |
+//! | `council` | From now on, execution reports a council that permits nothing. The frame `council` asks for that. |
 //! | `resends` | Also prints the ballots that go to a single peer. |
 //! | `status` | Prints the height, the round and the leader. |
 //!
@@ -31,6 +32,8 @@ use std::sync::Arc;
 use goldenscript::{Argument, Command, Context, Runner};
 use lockstep_bft::{Classifier, FrameClass, LogSpace, Message, Proposal, Record, Recovered};
 use lockstep_proof::{Ballot, Body, Certificate, CertifiedBlock, Ed25519, Frame, Request, Step, verify};
+use lockstep_types::control::Control;
+use lockstep_types::council::{Council, Mandate, Member};
 use lockstep_types::{Block, BlockHeader, Change, Digest, Epoch, FeatureLevel, LogTime, ReplicaId, Slot, View};
 
 use crate::host::{ADMIN, Host, key};
@@ -157,6 +160,7 @@ impl Host {
             ("fence", []) => self.replica.set_fenced(true),
             ("hand-over", []) => self.replica.hand_over(),
             ("dispute", []) => self.replica.set_clock_disputed(true),
+            ("council", []) => self.mandate = Mandate::Council(None),
             ("resends", []) => self.shows_resends = true,
             ("status", []) => {
                 let (round, epoch) = (self.replica.round(), self.replica.history().newest().epoch());
@@ -217,6 +221,7 @@ impl Host {
     fn frame(&mut self, name: &str) -> Frame {
         let request = match name {
             "add" | "forged-add" => Request::ChangeMembers { change: CHANGE, epoch: Epoch::FIRST }.encode(),
+            "council" => Control::SetCouncil(Council::new(vec![Member::new("a", [1; 32])], 1).unwrap()).encode(),
             _ if name.starts_with("big") => format!("{name:60000}").into(),
             _ => name.to_owned().into(),
         };

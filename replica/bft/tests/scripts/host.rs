@@ -6,6 +6,7 @@ use std::sync::Arc;
 use lockstep_bft::{Effects, Message, Options, Record, Recovered, Replica, Status, verify_messages};
 use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, Ballot, Body, Ed25519, Encoding, Frame, SecretKey, Signer};
+use lockstep_types::council::Mandate;
 use lockstep_types::{Block, Digest, FaultModel, FeatureLevel, Genesis, LogTime, ServiceId, Slot};
 
 /// The admin's key has the number of no voter.
@@ -27,6 +28,7 @@ pub struct Host {
     unsynced: Vec<(RecordSeq, Record)>,
     pub is_disk_paused: bool,
     pub is_execution_paused: bool,
+    pub mandate: Mandate,
     pub shows_resends: bool,
     pub blocks: BTreeMap<String, Block>,
     pub frames: BTreeMap<String, Frame>,
@@ -57,6 +59,7 @@ impl Host {
             unsynced: Vec::new(),
             is_disk_paused: false,
             is_execution_paused: false,
+            mandate: Mandate::Admin,
             shows_resends: false,
             blocks: BTreeMap::new(),
             frames: BTreeMap::new(),
@@ -114,6 +117,7 @@ impl Host {
         for _ in 0..100 {
             if !self.is_execution_paused {
                 self.replica.on_applied(self.replica.chain().head().height);
+                self.replica.on_mandate(self.replica.chain().head().height, self.mandate);
             }
             self.replica.poll(self.now, self.wall());
             let Effects { send, persist, faults, serve, .. } = self.replica.take_effects();

@@ -33,15 +33,15 @@ pub(crate) struct Byzantine {
     pub(super) consensus: ByzantineConsensus,
     receipts: Receipts,
     boot_report: BootReport,
-    /// The admin sequence number of the state whose client keys consensus has.
-    admin_sequence: u64,
+    /// The revision of the client keys that consensus has.
+    keys_revision: (u64, u64),
     /// This replica's last executed capacity report. It is a copy, because a task may have the state.
     capacity: Option<Capacity>,
 }
 
 impl Byzantine {
     pub fn new(consensus: ByzantineConsensus, receipts: Receipts, boot_report: BootReport) -> Self {
-        Byzantine { consensus, receipts, boot_report, admin_sequence: 0, capacity: None }
+        Byzantine { consensus, receipts, boot_report, keys_revision: (0, 0), capacity: None }
     }
 
     pub fn replica(&self) -> &Replica {
@@ -87,15 +87,16 @@ impl Byzantine {
         }
     }
 
-    /// Tells consensus the feature level, and which keys are authorized if that may have changed.
+    /// Tells consensus the feature level and the mandate, and which keys are authorized if that may have changed.
     fn read_state(&mut self, state: &Executor) {
         let bft = &mut self.consensus.replica;
         self.capacity = bft.config().member(bft.me()).and_then(|me| state.capacity_report(me));
         bft.on_level(state.feature_level());
-        let sequence = state.admin_sequence();
-        if self.admin_sequence != sequence {
+        bft.on_mandate(state.applied(), state.mandate());
+        let revision = state.keys_revision();
+        if self.keys_revision != revision {
             bft.set_client_keys(state.client_keys().collect());
-            self.admin_sequence = sequence;
+            self.keys_revision = revision;
         }
     }
 

@@ -73,6 +73,14 @@ impl Run<'_> {
                 true
             }
             Control::TrustGateway(key, is_trusted) => self.system.trust_gateway(&PublicKey(*key), *is_trusted),
+            Control::SetCouncil(_) | Control::Pass(..) if !self.is_byzantine => {
+                return Err(Failure {
+                    code: FailureCode::Rejected,
+                    detail: "only a Byzantine service has a council".into(),
+                });
+            }
+            Control::SetCouncil(council) => self.system.set_council(council).map(|()| true)?,
+            Control::Pass(proposal, approvals) => self.pass(proposal, approvals).map(|()| true)?,
             Control::CancelBackfill(name) => self.system.end_backfill(name),
         };
         Ok(vec![u8::from(is_done)].into())

@@ -124,6 +124,8 @@ pub(super) struct Batch<'a> {
     pub work: Vec<Work<'a>>,
     pub owners: Vec<Option<(SessionId, u64)>>,
     pub callers: Callers,
+    /// The number of a resolution, and the index of the work that it permits.
+    pub step: Option<(u64, usize)>,
 }
 
 impl<'a> Batch<'a> {
@@ -133,6 +135,7 @@ impl<'a> Batch<'a> {
             work: Vec::with_capacity(capacity),
             owners: Vec::with_capacity(capacity),
             callers: Callers::default(),
+            step: None,
         }
     }
 

@@ -4,6 +4,7 @@ mod answers;
 mod callers;
 mod checkpoint;
 mod control;
+mod council;
 mod digest;
 mod filter;
 mod hints;
@@ -310,6 +311,12 @@ impl Executor {
         commands: &[impl AsRef<[u8]>],
     ) -> Applied {
         let (results, tally) = self.execute(header, hash, instances, &batch.work, batch.callers);
+        if let Some((resolution, index)) = batch.step
+            && matches!(results[index], Outcome::Replied { .. })
+        {
+            self.system.finish_step(resolution);
+            self.system.store.commit();
+        }
 
         // Cache the results, then evict. Evicting earlier would change how later commands of this block are filtered.
         let executed: Vec<(SessionId, u64)> = batch.owners.iter().flatten().copied().collect();
@@ -408,6 +415,7 @@ impl Executor {
             machine_name: &self.origin.machine,
             service: self.origin.service,
             runs_code: self.machine.runs_code(),
+            is_byzantine: self.origin.byzantine.is_some(),
             caller: Caller::ANONYMOUS,
             key_sources: callers.key_sources,
             is_importing: self.system.is_importing(),

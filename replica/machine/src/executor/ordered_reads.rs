@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use lockstep_proof::{Encoding, encode_machine_status};
+use lockstep_types::codec::Writer;
 use lockstep_types::control::Inquiry;
 use lockstep_types::{Caller, Failure, FailureCode, FeatureLevel, Height, Outcome};
 
@@ -116,6 +117,7 @@ impl Run<'_> {
             Inquiry::Inspect(inspection) => view.inspect(inspection, self.transaction.store()),
             Inquiry::Gateways => Ok(self.system.gateways().flat_map(|key| key.to_vec()).collect()),
             Inquiry::Sequence => Ok(self.context.sequence.to_be_bytes().to_vec().into()),
+            Inquiry::Council(number) => Ok(Writer::encode(|out| self.system.council_status(*number).write(out))),
             inquiry => view.inquire(inquiry),
         }
     }

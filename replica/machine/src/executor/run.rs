@@ -78,7 +78,12 @@ impl<'a> Work<'a> {
             Work::Read(read, _) => read.uses_machine(),
             Work::Control(control) => !matches!(
                 **control,
-                Control::Declare(_) | Control::SetSalt(_) | Control::TrustGateway(..) | Control::SetRetention(_)
+                Control::Declare(_)
+                    | Control::SetSalt(_)
+                    | Control::TrustGateway(..)
+                    | Control::SetRetention(_)
+                    | Control::SetCouncil(_)
+                    | Control::Pass(..)
             ),
             _ => true,
         }
@@ -116,6 +121,7 @@ pub(super) struct Run<'a> {
     pub machine_name: &'a str,
     pub service: ServiceId,
     pub runs_code: bool,
+    pub is_byzantine: bool,
     /// Whether an import was running at any point of this block. The block has no instance of the imported code, so
     /// calls resume only in the next one.
     pub is_importing: bool,
@@ -145,6 +151,8 @@ pub(super) struct Tally {
     pub import_began: bool,
     /// Whether a call has failed because the table of keys or of timers was full.
     pub met_full_table: bool,
+    /// The callers that have submitted an approval with an invalid signature.
+    pub forgers: Vec<Caller>,
 }
 
 impl Run<'_> {

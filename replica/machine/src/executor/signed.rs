@@ -4,6 +4,9 @@
 //! decided here. A proposer may be faulty, so nothing in a block but its timestamp, its tick, its feature level and
 //! its snapshot marker has an effect without an authorized signature.
 //!
+//! Under a [council](lockstep_types::council), the admin key is like any other. The state before a block decides which
+//! admin request the block may execute, because consensus must know that for a membership change.
+//!
 //! Frames never expire, so a faulty replica can fill a block with old reads and retries. From feature level 5 on, those
 //! have budgets apart from that of new writes. If one runs out, the *fresher* frames are served: those whose client had
 //! seen a later block. A client that is turned away has seen this block, so its next frame outranks every replay.
@@ -13,7 +16,9 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use lockstep_proof::{AdminPin, Body, Frame, FrameParts, PublicKey, Request};
+use lockstep_types::command::changes_execution;
 use lockstep_types::control::{self, Control, Inquiry};
+use lockstep_types::council::{Mandate, NOT_APPROVED};
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::source::Source;
 use lockstep_types::{
@@ -42,6 +47,8 @@ struct Authority {
     client: Option<u32>,
     /// Whether the frame's admin requests are executed.
     admin: Result<(), Failure>,
+    /// Whether a resolution permits the request.
+    is_step: bool,
 }
 
 impl Executor {
@@ -55,7 +62,17 @@ impl Executor {
         self.system.client_keys()
     }
 
-    /// Returns the number of the last admin frame that was executed. The client keys change only together with it.
+    /// Returns who may make admin requests in the next block.
+    pub fn mandate(&self) -> Mandate {
+        self.system.mandate()
+    }
+
+    /// Returns a value that changes whenever the client keys do.
+    pub fn keys_revision(&self) -> (u64, u64) {
+        (self.system.admin_sequence(), self.system.agenda().map_or(0, |agenda| agenda.revision))
+    }
+
+    /// Returns the number of the last admin frame that was executed.
     pub fn admin_sequence(&self) -> u64 {
         self.system.admin_sequence()
     }
@@ -76,11 +93,18 @@ impl Executor {
         let (frames, freshness): (Vec<_>, Vec<_>) = (entries.iter().map(AsRef::as_ref))
             .filter_map(|entry| Some((FrameParts::parse(entry).ok()?, freshness(entry, header))))
             .unzip();
-        // Only the admin can make the replicas wait for code.
-        let of_admin = frames.iter().filter(|frame| admin.matches(&frame.signature.signer));
-        let requests = of_admin.flat_map(|frame| frame.requests.iter().copied());
-        let activations: Vec<&[u8]> =
-            requests.filter(|request| matches!(Command::decode(*request), Ok(Command::ActivateCode { .. }))).collect();
+        let mut mandate = self.system.mandate();
+        // Only the admin or the council can make the replicas wait for code.
+        let requests = frames.iter().flat_map(|frame| frame.requests.iter().map(move |request| (frame, *request)));
+        let activations: Vec<&[u8]> = requests
+            .filter(|(_, request)| changes_execution(request))
+            .filter(|(frame, request)| {
+                (mandate == Mandate::Admin && admin.matches(&frame.signature.signer))
+                    || mandate.permits(request, header.log_time)
+            })
+            .map(|(_, request)| request)
+            .filter(|request| matches!(Command::decode(*request), Ok(Command::ActivateCode { .. })))
+            .collect();
         let level = Body::level_of_entries(entries.iter().map(AsRef::as_ref));
         check_level(level)?;
         let instances = self.instances_for(&activations)?;
@@ -91,24 +115,41 @@ impl Executor {
         let mut verdicts = vec![batch.push(Work::Tick { elapsed }, None)];
         if let Some(change) = &header.change {
             self.system.change_members(first, change);
+            if let Some(agenda) = self.system.agenda() {
+                self.system.finish_step(agenda.passed);
+                mandate = Mandate::Council(None);
+            }
         }
         let prefers_fresh = self.system.level() >= FeatureLevel::CLOCKS;
         let (mut recalled_bytes, mut retries) = (0, Vec::new());
         for (frame, freshness) in frames.iter().zip(freshness) {
-            let authority = self.authorize(admin, frame);
-            let signer = self.machine.runs_code().then(|| frame.signature.signer.to_string());
-            let role = if authority.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
+            let of_signer = self.authorize(admin, mandate, frame);
+            let key = &frame.signature.signer;
+            let signer = self.machine.runs_code().then(|| key.to_string());
+            let role = if of_signer.client == Some(ADMIN) { CallerRole::Admin } else { CallerRole::Write };
             let may_vouch = signer.is_some()
                 && self.system.level() >= FeatureLevel::DEADLINES
-                && (role == CallerRole::Admin || self.system.is_gateway(&frame.signature.signer));
+                && (role == CallerRole::Admin || self.system.is_gateway(key));
             for request in &frame.requests {
                 let at = Position { height: header.height, index: batch.first_index + verdicts.len() as u32 };
                 let mut decoded = Request::decode(*request);
                 let visitor = decoded.as_mut().ok().filter(|_| may_vouch).and_then(take_visitor);
                 batch.callers.vouched_client = visitor.map(|(client, _)| client);
-                if let Some((name, role)) =
-                    visitor.map(|(_, caller)| caller).or(signer.as_deref().map(|name| (name, role)))
-                {
+                let is_step = mandate != Mandate::Admin
+                    && of_signer.client.is_some()
+                    && decoded.as_ref().map_or(true, may_be_step)
+                    && mandate.permits(request, header.log_time);
+                let of_step = Authority { client: of_signer.client, admin: Ok(()), is_step };
+                let authority = if is_step { &of_step } else { &of_signer };
+                if is_step || decoded.is_err() {
+                    // Members may read what only an admin may. A built-in machine has callers for nothing else.
+                    let is_admin = is_step || (Inquiry::matches(request) && self.system.is_council_member(key));
+                    let has_caller = signer.is_some() || self.system.level() >= FeatureLevel::DEADLINES;
+                    let role = if is_admin { CallerRole::Admin } else { role };
+                    batch.set_caller(&key.to_string(), if has_caller { role } else { CallerRole::Anonymous });
+                } else {
+                    let caller = visitor.map(|(_, caller)| caller).or(signer.as_deref().map(|name| (name, role)));
+                    let (name, role) = caller.unwrap_or(("", CallerRole::Anonymous));
                     batch.set_caller(name, role);
                 }
                 let verdict = match decoded {
@@ -120,12 +161,21 @@ impl Executor {
                         let is_member = self.system.report_capacity(first, replica, sequence, report);
                         decided(is_member.then_some(()).ok_or(FailureCode::NotAuthorized))
                     }
-                    Ok(request) => self.filter_signed(at, request, &authority, freshness, header, &mut batch),
+                    Ok(Request::Command(Command::Snapshot))
+                        if mandate != Mandate::Admin && authority.client.is_some() =>
+                    {
+                        self.request_snapshot(header)
+                    }
+                    Ok(request) => self.filter_signed(at, request, authority, freshness, header, &mut batch),
                     Err(_) if self.system.level() >= control::required_level(request) => {
-                        filter_control(request, &authority, freshness, &mut batch)
+                        filter_control(request, authority, freshness, &mut batch)
                     }
                     Err(_) => MALFORMED,
                 };
+                if is_step {
+                    self.follow_step(&verdict, &mut batch);
+                    mandate = Mandate::Council(None);
+                }
                 match &verdict {
                     Verdict::Cached(outcome) if prefers_fresh => {
                         retries.push((Reverse(freshness.unwrap_or_default()), verdicts.len(), outcome_bytes(outcome)));
@@ -167,12 +217,41 @@ impl Executor {
         }
     }
 
+    /// Counts the request that a resolution permits as done, now or once it has been executed with success.
+    fn follow_step(&mut self, verdict: &Verdict, batch: &mut Batch<'_>) {
+        let resolution = self.system.agenda().map_or(0, |agenda| agenda.passed);
+        match verdict {
+            Verdict::Execute => batch.step = Some((resolution, batch.work.len() - 1)),
+            Verdict::Decided(Outcome::Replied { .. } | Outcome::SnapshotPoint { .. }) => {
+                self.system.finish_step(resolution);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes a snapshot for any client of a council's service, so that backups need no approval. A refusal names the
+    /// last such snapshot, which serves all clients that had asked before it.
+    fn request_snapshot(&mut self, header: &BlockHeader) -> Verdict {
+        Verdict::Decided(match self.system.claim_snapshot(header.height, header.log_time) {
+            Ok(()) => Outcome::SnapshotPoint { height: header.height },
+            Err(last) => {
+                Outcome::Failed { failure: Failure { code: FailureCode::Busy, detail: last.to_string().into() } }
+            }
+        })
+    }
+
     /// Determines what the signer of a frame may do, and consumes its admin sequence number.
-    fn authorize(&mut self, admin: AdminPin, frame: &FrameParts<&[u8]>) -> Authority {
+    fn authorize(&mut self, admin: AdminPin, mandate: Mandate, frame: &FrameParts<&[u8]>) -> Authority {
         let signer = &frame.signature.signer;
-        if !admin.matches(signer) {
+        let has_council = mandate != Mandate::Admin;
+        if !admin.matches(signer) || (has_council && !planted!("admin-outlives-council")) {
             let client = self.system.client_key_number(signer).or(planted!("any-key-authorized").then_some(u32::MAX));
-            return Authority { client, admin: Err(FailureCode::NotAuthorized.into()) };
+            let detail = Bytes::from_static(if has_council { NOT_APPROVED.as_bytes() } else { b"" });
+            return Authority {
+                client,
+                admin: Err(Failure { code: FailureCode::NotAuthorized, detail }),
+                is_step: false,
+            };
         }
         let last = self.system.admin_sequence();
         let admin = if frame.admin_sequence > last || planted!("admin-frame-replayed") {
@@ -181,7 +260,7 @@ impl Executor {
         } else {
             Err(Failure { code: FailureCode::Superseded, detail: last.to_string().into() })
         };
-        Authority { client: Some(ADMIN), admin }
+        Authority { client: Some(ADMIN), admin, is_step: false }
     }
 
     fn filter_signed<'a>(
@@ -221,7 +300,7 @@ impl Executor {
             Request::Command(
                 command @ (Command::CloseSession { .. } | Command::Execute { .. } | Command::Resolve { .. }),
             ) => self.filter_decoded(at, command, batch),
-            Request::Command(command) if needs_admin => self.filter_decoded(at, command, batch),
+            Request::Command(command) if needs_admin || authority.is_step => self.filter_decoded(at, command, batch),
             Request::Command(_) | Request::ReportCapacity(_) => MALFORMED,
             Request::Keyed { session, sequence, acknowledged, key, body } => {
                 match self.sessions.execute(at, session, sequence, acknowledged, batch.work.len()) {
@@ -234,6 +313,10 @@ impl Executor {
             Request::MachineStatus => batch.push(Work::Read(Box::new(Read::MachineStatus), freshness), None),
             Request::ClientKeys => batch.push(Work::Read(Box::new(Read::ClientKeys), freshness), None),
             Request::AddClientKey(key) => decided(self.system.add_client_key(&key)),
+            Request::RevokeClientKey(key) if self.system.is_council_member(&key) => {
+                let detail = "the key is that of a member of the council; change the council instead".into();
+                Verdict::Decided(Outcome::Failed { failure: Failure { code: FailureCode::PermissionDenied, detail } })
+            }
             Request::RevokeClientKey(key) => {
                 self.system.revoke_client_key(&key);
                 decided(Ok(()))
@@ -241,6 +324,11 @@ impl Executor {
             Request::ChangeMembers { .. } => decided(Err(FailureCode::ChangeRefused)),
         }
     }
+}
+
+/// Returns whether a resolution can permit a request. A plain call runs the machine with the role admin.
+fn may_be_step(request: &Request<&[u8]>) -> bool {
+    request.needs_admin() || matches!(request, Request::Command(Command::Plain { .. }))
 }
 
 /// Removes and returns the visitor for whom a request to the machine vouches.

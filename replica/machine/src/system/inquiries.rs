@@ -58,8 +58,8 @@ impl MachineView {
     ///
     /// # Errors
     /// The inquiry is for the description, and the machine failed to give one. An inspection fails too,
-    /// because only [`inspect`](Self::inspect) has the store for it. So do those of gateways, which only the Byzantine
-    /// model answers.
+    /// because only [`inspect`](Self::inspect) has the store for it. So do those of gateways and the council, which only
+    /// the Byzantine model answers.
     pub fn inquire(&self, inquiry: &Inquiry) -> Result<Bytes, Failure> {
         Ok(match inquiry {
             Inquiry::Description => match self.store.get(&[code::DESCRIPTION]).map(|it| Outcome::decode(it.to_bytes()))
@@ -68,7 +68,9 @@ impl MachineView {
                 Some(Ok(Outcome::Failed { failure })) => return Err(failure),
                 _ => Bytes::new(),
             },
-            Inquiry::Inspect(_) | Inquiry::Gateways | Inquiry::Sequence => return Err(FailureCode::Unsupported.into()),
+            Inquiry::Inspect(_) | Inquiry::Gateways | Inquiry::Sequence | Inquiry::Council(_) => {
+                return Err(FailureCode::Unsupported.into());
+            }
             Inquiry::Status => Writer::encode(|out| self.outbox_status().write(out)),
             Inquiry::Fetch(cursors) => Writer::encode(|out| self.fetch(cursors).write(out)),
             Inquiry::History(destination, ids) => {

@@ -13,6 +13,9 @@
 //! | `client_keys` | `G`, public key | Empty, if the key may vouch for visitors |
 //! | `code` | `c`, code id, offset | A chunk of packed code |
 //! | `code` | `g` | The outcome of the active code's `describe` |
+//! | `council` | `C` | The members and the threshold |
+//! | `council` | `P`, number | A resolution |
+//! | `council` | `Q` | The last number, the permitted request, and the last requested snapshot |
 //! | `deliveries` | `A`, destination, 0, id | Attempts, deadline and order key of a message |
 //! | `deliveries` | `O`, order key, id | Empty |
 //! | `deliveries` | `T` | The id of the last untracked message |
@@ -48,6 +51,7 @@
 mod capacity;
 mod client_keys;
 mod code;
+mod council;
 mod deliveries;
 mod events;
 mod idempotency;
@@ -247,6 +251,11 @@ impl System {
             Some((&code::DESCRIPTION, [])) => self.restore_description(value)?,
             Some((&client_keys::GATEWAYS, client)) if self.level() >= FeatureLevel::DEADLINES => {
                 client_keys::check_gateway(client, value)?
+            }
+            Some((&(council::COUNCIL | council::RESOLUTIONS | council::AGENDA), _))
+                if self.level() >= FeatureLevel::DEADLINES =>
+            {
+                council::check(key, value)?
             }
             Some((&inbox::RESULTS, rest)) => self.restore_result(rest, value)?,
             Some((&jobs::BACKFILLS, name)) => self.restore_backfill(name, value)?,

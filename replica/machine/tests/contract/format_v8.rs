@@ -141,6 +141,16 @@ fn v8_gateways_yield_the_frozen_state() {
 }
 
 #[test]
+fn v8_council_yields_the_frozen_state() {
+    let (frozen, (executor, controls)) = (Fixtures::of("v8", "council"), crate::council::with_resolutions());
+    check_snapshot(&frozen, &executor, visitors::restore_byzantine);
+    check_list(&frozen, "controls", controls, Control::encode, |bytes| Control::decode(&bytes).unwrap());
+    let inquiries = vec![Inquiry::Council(2)];
+    check_list(&frozen, "inquiries", inquiries, Inquiry::encode, |bytes| Inquiry::decode(&bytes).unwrap());
+    frozen.finish();
+}
+
+#[test]
 fn v8_retention_yields_the_frozen_state() {
     let frozen = Fixtures::of("v8", "retention");
     check_state(&frozen, crate::retention::with_marks().executor());

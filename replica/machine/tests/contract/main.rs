@@ -5,6 +5,7 @@ mod backfills;
 mod callers;
 mod calls;
 mod code;
+mod council;
 mod format_v2;
 mod format_v3;
 mod format_v4;

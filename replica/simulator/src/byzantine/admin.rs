@@ -2,7 +2,10 @@
 //!
 //! It works through a list of goals, and repeats its request in a new frame until the checkers have seen the effect.
 
+use bytes::Bytes;
 use lockstep_proof::{PublicKey, Request};
+use lockstep_types::control::Control;
+use lockstep_types::council::Council;
 use lockstep_types::{Change, Command};
 
 use super::*;
@@ -23,6 +26,9 @@ pub(super) struct Admin {
 #[derive(Clone)]
 enum Goal {
     Authorize(PublicKey, bool),
+    /// The admin key is also a client key.
+    Enrol,
+    Govern(Council),
     /// A replica with this key is a standby, and runs.
     Join(Arc<dyn Signer>),
     Promote(Arc<dyn Signer>),
@@ -42,13 +48,17 @@ impl Admin {
 
     /// Returns true if no membership change is planned.
     pub fn is_settled(&self) -> bool {
-        self.goals.iter().all(|goal| matches!(goal, Goal::Authorize(..)))
+        self.goals.iter().all(|goal| matches!(goal, Goal::Authorize(..) | Goal::Enrol | Goal::Govern(_)))
     }
 }
 
 impl World {
     pub(super) fn start_admin(&mut self) {
         self.admin.goals.extend(self.clients.iter().map(|client| Goal::Authorize(client.key.public_key(), true)));
+        if self.plan.byzantine.has_council {
+            let council = self.next_council();
+            self.admin.goals.extend([Goal::Enrol, Goal::Govern(council)]);
+        }
         if self.plan.faults.reconfigure.is_some() && self.random.percent(60) {
             if self.plan.replicas == 4 && self.random.percent(20) {
                 (0..3).for_each(|_| self.add_voter());
@@ -83,7 +93,10 @@ impl World {
             if !self.is_reached(&goal) {
                 if self.now >= self.admin.retry_at {
                     self.admin.retry_at = self.now + self.plan.consensus.election;
-                    self.request_for(&goal).into_iter().for_each(|request| self.send_as_admin(&request));
+                    if let Some(request) = self.request_for(&goal) {
+                        let request = self.way_to(request);
+                        self.send_encoded(request, true);
+                    }
                 }
                 break;
             }
@@ -100,7 +113,14 @@ impl World {
     fn do_chores(&mut self) {
         let revokes = self.plan.byzantine.revokes && self.admin.is_done();
         let last = self.clients.last().expect("there is a client").key.public_key();
+        let has_council = self.checkers.governance().council.is_some();
         match self.random.below(100) {
+            30..50 if has_council => self.subversion().into_iter().for_each(|it| self.send_encoded(it, true)),
+            50..65 if has_council => self.send_as_admin(&Request::ClientKeys),
+            65..72 if has_council && self.admin.is_done() => {
+                let council = self.next_council();
+                self.admin.goals.push_back(Goal::Govern(council));
+            }
             0..10 if revokes && last != self.admin.key.public_key() => {
                 self.admin.goals.extend([Goal::Authorize(last, false), Goal::Authorize(last, true)]);
             }
@@ -121,6 +141,11 @@ impl World {
         let slot_of = |key: &Arc<dyn Signer>| configuration.slot_of(key.public_key().replica_id());
         match goal {
             Goal::Authorize(key, is_authorized) => self.checkers.is_authorized(key) == *is_authorized,
+            Goal::Enrol => self.checkers.is_client(&self.admin.key.public_key()),
+            // A faulty member can hold the feature level down for an hour.
+            Goal::Govern(council) => {
+                self.checkers.governance().council.as_ref() == Some(council) || !self.checkers.allows_council()
+            }
             Goal::Join(key) => slot_of(key).is_some(),
             Goal::Promote(key) => slot_of(key).is_some_and(|slot| configuration.voter(slot).is_some()),
             Goal::Remove(slot) => configuration.is_removed(*slot),
@@ -136,22 +161,24 @@ impl World {
         }
     }
 
-    fn request_for(&self, goal: &Goal) -> Option<Request> {
+    fn request_for(&self, goal: &Goal) -> Option<Bytes> {
         let configuration = self.checkers.configuration();
         let change = match goal {
-            Goal::Authorize(key, true) => return Some(Request::AddClientKey(*key)),
-            Goal::Authorize(key, false) => return Some(Request::RevokeClientKey(*key)),
+            Goal::Authorize(key, true) => return Some(Request::AddClientKey(*key).encode()),
+            Goal::Enrol => return Some(Request::AddClientKey(self.admin.key.public_key()).encode()),
+            Goal::Govern(council) => return Some(Control::SetCouncil(council.clone()).encode()),
+            Goal::Authorize(key, false) => return Some(Request::RevokeClientKey(*key).encode()),
             Goal::Join(key) => Change::AddStandby { replica: key.public_key().replica_id() },
             Goal::Promote(key) => Change::Promote { slot: configuration.slot_of(key.public_key().replica_id())? },
             Goal::Remove(slot) => Change::Remove { slot: *slot },
             Goal::ShutDown(_) => return None,
         };
-        Some(Request::ChangeMembers { change, epoch: configuration.epoch() })
+        Some(Request::ChangeMembers { change, epoch: configuration.epoch() }.encode())
     }
 
     fn on_reached(&mut self, goal: Goal) -> Result<(), Violation> {
         match goal {
-            Goal::Authorize(..) => return Ok(()),
+            Goal::Authorize(..) | Goal::Enrol | Goal::Govern(_) => return Ok(()),
             Goal::Join(key) => {
                 self.counters.add(Kind::StandbyAdded);
                 let slot = self.checkers.configuration().slot_of(key.public_key().replica_id());
@@ -188,12 +215,18 @@ impl World {
     }
 
     fn send_as_admin(&mut self, request: &Request) {
+        self.send_encoded(request.encode(), request.needs_admin());
+    }
+
+    fn send_encoded(&mut self, request: Bytes, needs_admin: bool) {
         self.admin.sequence += 1;
-        let sequence = if request.needs_admin() { self.admin.sequence } else { 0 };
-        let frame =
-            Frame::sign(self.genesis.service, &*self.admin.key, self.random.bytes(), sequence, &[request.encode()]);
+        let sequence = if needs_admin { self.admin.sequence } else { 0 };
+        match Request::decode(request.clone()) {
+            Ok(request) => self.trace.line(self.now, format_args!("the admin signs {request:?} as number {sequence}")),
+            Err(_) => self.trace.line(self.now, format_args!("the admin signs {:?}", Control::decode(&request))),
+        }
+        let frame = Frame::sign(self.genesis.service, &*self.admin.key, self.random.bytes(), sequence, &[request]);
         let frame = frame.expect("the request is small");
-        self.trace.line(self.now, format_args!("the admin signs {request:?} as number {sequence}"));
         self.checkers.on_signed(&frame).expect("the frame has no session request");
         self.send_to_any(frame);
     }

@@ -38,7 +38,7 @@ impl SigningClient {
 impl World {
     pub(super) fn start_clients(&mut self) -> Result<(), Violation> {
         for client in 0..self.plan.clients.count {
-            let is_admin = client == 0 && self.random.percent(30);
+            let is_admin = client == 0 && self.random.percent(30) && !self.plan.byzantine.has_council;
             let key = if is_admin { Arc::clone(&self.admin.key) } else { self.scheme.new_key(&mut self.random) };
             let new = self.new_client(key, 0);
             self.clients.push(new);

@@ -9,7 +9,7 @@
 //! | `plan`, `keys`, `machine` | the parameters, the signature scheme and the state machine of a run |
 //! | `host`, `replicas` | machines, and the replica processes on them |
 //! | `network` | messages between replicas, and partitions that change with the round |
-//! | `clients`, `admin`, `frames` | signed requests, client keys and membership changes |
+//! | `clients`, `admin`, `council`, `frames` | signed requests, client keys and membership changes |
 //! | `old_epochs` | forged receipts of the first epoch, for new clients |
 //! | `faults` | crashes, partitions, clocks and damaged disks |
 //! | `liveness` | the checks after the fault phase |
@@ -18,6 +18,7 @@
 
 mod admin;
 mod clients;
+mod council;
 mod faults;
 mod frames;
 mod host;
@@ -129,6 +130,7 @@ pub(crate) struct World {
     network: Network,
     clients: Vec<SigningClient>,
     admin: Admin,
+    members: council::Members,
     timers: Timers,
     /// The members that count toward f.
     counted: BTreeSet<Slot>,
@@ -138,7 +140,7 @@ pub(crate) struct World {
 impl World {
     pub fn new(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Self {
         let mut random = Random::new(seed);
-        let plan = Plan::draw(scenario, &mut random).with_network(seed).without(without);
+        let plan = Plan::draw(scenario, &mut random).with_network(seed).with_council(seed).without(without);
         let scheme =
             if plan.byzantine.real_signatures { Scheme::Ed25519(Default::default()) } else { Scheme::KeyedHash };
         let keys: Vec<_> = (0..plan.replicas).map(|_| scheme.new_key(&mut random)).collect();
@@ -165,6 +167,7 @@ impl World {
             network: Network::new(random.number()),
             clients: Vec::new(),
             admin: Admin::new(admin),
+            members: council::Members::default(),
             timers: Timers::default(),
             counted: plan.byzantine.faulty.keys().copied().collect(),
             phase: Phase::Chaos,

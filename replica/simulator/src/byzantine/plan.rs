@@ -28,6 +28,8 @@ pub struct ByzantinePlan {
     pub timers: u64,
     /// Whether the admin revokes the key of the last client, and adds it again.
     pub revokes: bool,
+    /// Whether a council replaces the admin key.
+    pub has_council: bool,
     /// The maximum difference between two wall clocks, in milliseconds. It also applies after the fault phase.
     pub skew_ms: u64,
     /// Whether the run ends with the check that an idle service decides nothing.
@@ -86,6 +88,7 @@ impl Plan {
             task: random.pick(&[None, None, Some(2_000), Some(100_000)]),
             timers: random.pick(&[0, 0, 20]),
             revokes: random.percent(30),
+            has_council: false,
             skew_ms: random.pick(&[0, 100, 100, 1_500]),
             checks_idle: random.percent(20),
         };
@@ -104,6 +107,12 @@ impl Plan {
         self.clients.think /= 2;
         self.clients.count = random.between(1, 3) as usize;
         self.clients.attempt_timeout = random.pick(&[3 * self.consensus.election, SECOND]);
+        self
+    }
+
+    /// Gives some Byzantine runs a council. It has its own random numbers, so the other runs keep their history.
+    pub(crate) fn with_council(mut self, seed: u64) -> Self {
+        self.byzantine.has_council = self.scenario == Scenario::Byzantine && Random::new(!seed).percent(25);
         self
     }
 
@@ -129,6 +138,6 @@ impl fmt::Display for ByzantinePlan {
         }
         let ByzantinePlan { round_partitions, crash_after_ballot, skew_ms, .. } = self;
         write!(f, "{round_partitions} % of rounds partitioned, {crash_after_ballot} ‰ crashes after a ballot, ")?;
-        write!(f, "clock skew {skew_ms} ms")
+        write!(f, "clock skew {skew_ms} ms{}", if self.has_council { ", a council" } else { "" })
     }
 }

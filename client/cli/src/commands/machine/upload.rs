@@ -95,6 +95,9 @@ pub async fn upload(args: UploadArgs, operator: Option<Operator>, output: Output
     if operator.is_some() && args.options.steps.or(args.options.memory).is_some() {
         return Err(CliError::Usage("the operator sets the limits; change spec.stateMachine.wasm.limits".to_owned()));
     }
+    if args.no_activate && args.options.service.draft().is_some() {
+        return Err(CliError::Usage("a proposal both uploads and activates code; remove --no-activate".to_owned()));
+    }
     let path = args.file.map_or_else(project::module_file, Ok)?;
     let module = module::read(&path)?;
     let (deployer, deployment) = args.options.connect("machine upload").await?;

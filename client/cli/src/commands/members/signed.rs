@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use lockstep_client::proof::Request;
 use lockstep_client::{AdminClient, Membership, ReplicaStatus, SignedAdmin};
-use lockstep_types::{Change, Configuration, Genesis, Height, ReplicaId, Slot};
+use lockstep_types::{Change, Configuration, Epoch, Genesis, Height, ReplicaId, Slot};
 use tokio::time::{Instant, sleep};
 
 use super::change::{describe_tolerance, print_result, removal_advice};
@@ -54,8 +55,14 @@ impl Changer<'_> {
 
     pub async fn replace(&self, args: &ReplaceArgs) -> Result<(), CliError> {
         let (deadline, (old, _)) = (Instant::now() + args.wait, self.find(&args.replica).await?);
-        let (new, _) = self.join(&args.with, &args.token.token()?, Some(&old), deadline).await?;
-        self.change(Change::Promote { slot: new.slot }, deadline).await?;
+        let (new, joined) = self.join(&args.with, &args.token.token()?, Some(&old), deadline).await?;
+        let promoted = self.change(Change::Promote { slot: new.slot }, deadline).await;
+        // One proposal makes both changes.
+        if let Some(draft) = self.service.draft().filter(|draft| !draft.requests().is_empty()) {
+            let epoch = Epoch::new(joined.configuration.epoch().get() + 1);
+            draft.add(Request::ChangeMembers { change: Change::Remove { slot: old.slot }, epoch }.encode());
+        }
+        promoted?;
         let membership = self.change(Change::Remove { slot: old.slot }, deadline).await?;
         print_result(self.output, &new, &membership, &format!("; it has replaced {}", old.slot))
     }

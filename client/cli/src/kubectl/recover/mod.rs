@@ -19,9 +19,9 @@ use serde_json::json;
 use successor::Successor;
 
 use crate::CliError;
-use crate::commands::recover::confirm;
 use crate::kubectl::k8s::access::{Access, ClusterOptions, refused};
 use crate::kubectl::k8s::gather;
+use crate::output::confirm;
 use crate::output::print_raw;
 use crate::output::progress::spinner;
 use crate::text::one_line;
@@ -110,7 +110,8 @@ async fn recover(access: &Access, old: &ReplicatedService, args: &RecoverArgs) -
     }
     successor.notes.iter().try_for_each(|note| print(note))?;
     if !args.yes {
-        confirm(&format!("\nRecover this state as service {name} in namespace {}?", access.namespace)).await?;
+        confirm(&format!("\nRecover this state as service {name} in namespace {}?", access.namespace), "the recovery")
+            .await?;
     }
 
     // The quorum may have returned while the user was reading.

@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use lockstep_engine::AppliedBlock;
 use lockstep_proof::{Body, Frame, FrameParts, PublicKey, Receipt, Request};
-use lockstep_types::{BlockHeader, Command, Digest, Height, Outcome};
+use lockstep_types::control::Control;
+use lockstep_types::council::Step;
+use lockstep_types::{BlockHeader, Command, Digest, FeatureLevel, Height, Outcome};
 
 use super::SignedCheckers;
+use super::council::Governance;
 use crate::checkers::clients::Sequence;
 use crate::checkers::{Violation, require};
 use crate::counters::{Counters, Kind};
@@ -24,31 +27,73 @@ pub(super) struct Frames {
     signed_bytes: usize,
     largest_bytes: usize,
     decided: BTreeSet<Digest>,
-    /// The client keys after each block. A request for them sees all changes of its own block.
-    listings: BTreeMap<Height, Bytes>,
+    /// The lists of client keys that each block can return. A request for them sees all additions and revocations of its
+    /// own block, but only the earlier changes of the council.
+    listings: BTreeMap<Height, Vec<Bytes>>,
+    level: FeatureLevel,
+    governance: Governance,
 }
 
 impl Frames {
     pub fn new(admin: PublicKey) -> Self {
-        let (keys, signed, decided, listings) = Default::default();
-        Frames { admin, admin_sequence: 0, keys, signed, signed_bytes: 0, largest_bytes: 0, decided, listings }
+        let (keys, signed, decided, listings, level, governance) = Default::default();
+        Frames {
+            admin,
+            admin_sequence: 0,
+            keys,
+            signed,
+            signed_bytes: 0,
+            largest_bytes: 0,
+            decided,
+            listings,
+            level,
+            governance,
+        }
     }
 
-    /// Executes a frame of the admin.
-    fn execute_admin(&mut self, frame: &Frame, counters: &mut Counters) {
+    /// Returns whether a frame of the admin is new.
+    fn take_sequence(&mut self, frame: &Frame, counters: &mut Counters) -> bool {
         let parts = FrameParts::parse(&**frame.as_bytes()).expect("the frame was decoded");
         let is_new = parts.admin_sequence > self.admin_sequence;
         counters.add_many(Kind::AdminFrameReplayed, (!is_new && parts.admin_sequence > 0).into());
         self.admin_sequence = self.admin_sequence.max(parts.admin_sequence);
+        is_new
+    }
+
+    /// Executes the changes of client keys in a frame.
+    fn change_keys(&mut self, frame: &Frame, counters: &mut Counters) {
         for request in requests(frame) {
             match request {
-                Request::AddClientKey(key) if is_new => _ = self.keys.insert(key),
-                Request::RevokeClientKey(key) if is_new => {
-                    counters.add_many(Kind::KeyRevoked, self.keys.remove(&key).into());
+                Request::AddClientKey(key) => _ = self.keys.insert(key),
+                Request::RevokeClientKey(key) => counters.add_many(Kind::KeyRevoked, self.keys.remove(&key).into()),
+                _ => {}
+            }
+        }
+    }
+
+    /// Executes the requests that concern the council, which follow the other changes of their block.
+    fn govern(&mut self, header: &BlockHeader, controls: Vec<Control>, counters: &mut Counters) {
+        let mut listings = vec![self.listing()];
+        for control in controls.into_iter().filter(|_| self.level >= FeatureLevel::DEADLINES).collect::<Vec<_>>() {
+            match control {
+                Control::SetCouncil(council) => {
+                    let former = self.governance.council.replace(council.clone());
+                    former.iter().flat_map(|it| it.members()).for_each(|it| _ = self.keys.remove(&PublicKey(it.key)));
+                    self.keys.extend(council.members().iter().map(|member| PublicKey(member.key)));
+                    listings.push(self.listing());
+                    counters.add(Kind::CouncilSet);
+                }
+                Control::Pass(proposal, approvals) => {
+                    counters.add_many(Kind::ProposalPassed, self.governance.pass(header, &proposal, &approvals).into());
                 }
                 _ => {}
             }
         }
+        self.listings.insert(header.height, listings);
+    }
+
+    fn listing(&self) -> Bytes {
+        self.keys.iter().flat_map(|key| key.0).collect()
     }
 }
 
@@ -80,7 +125,20 @@ impl SignedCheckers {
     }
 
     pub fn is_authorized(&self, key: &PublicKey) -> bool {
-        *key == self.frames.admin || self.frames.keys.contains(key)
+        (*key == self.frames.admin && self.governance().council.is_none()) || self.is_client(key)
+    }
+
+    pub fn is_client(&self, key: &PublicKey) -> bool {
+        self.frames.keys.contains(key)
+    }
+
+    pub fn governance(&self) -> &Governance {
+        &self.frames.governance
+    }
+
+    /// Returns whether the service has the feature level of councils.
+    pub fn allows_council(&self) -> bool {
+        self.frames.level >= FeatureLevel::DEADLINES
     }
 
     /// Checks the frames of a block that is applied for the first time, and executes them on the models.
@@ -91,7 +149,8 @@ impl SignedCheckers {
         counters: &mut Counters,
     ) -> Result<(), Violation> {
         let (block, body) = (applied.block, Body::from_bytes(&applied.body).expect("a decided body is well-formed"));
-        let (mut authorized, mut change) = (BTreeSet::new(), None);
+        let (mut authorized, mut change, mut controls) = (BTreeSet::new(), None, Vec::new());
+        self.frames.level = self.frames.level.max(Body::level_of(&applied.body));
         for frame in &body.frames {
             let signer = frame.signer();
             let (configuration, id) = (self.configuration(), signer.replica_id());
@@ -109,12 +168,22 @@ impl SignedCheckers {
                 Request::Command(Command::Execute { session, sequence, .. }) => Some((session, sequence)),
                 _ => None,
             }));
-            if signer == self.frames.admin {
-                self.frames.execute_admin(frame, counters);
+            let is_admin = signer == self.frames.admin && self.governance().council.is_none();
+            let is_step = |(step, expires): &mut (Step, _)| {
+                frame.requests().iter().map(Step::of).eq([step.clone()]) && header.log_time <= *expires
+            };
+            let is_step = self.frames.governance.permitted.take_if(is_step).is_some();
+            let may_act = is_step || (is_admin && self.frames.take_sequence(frame, counters));
+            if may_act {
+                self.frames.change_keys(frame, counters);
+            }
+            if is_admin || is_step {
                 change = change.or(frame.membership_change().filter(|(_, epoch)| *epoch == header.epoch));
             }
+            let decoded = frame.requests().iter().filter_map(|request| Control::decode(request).ok());
+            controls.extend(decoded.filter(|control| may_act || matches!(control, Control::Pass(..))));
         }
-        self.frames.listings.insert(block.height, self.frames.keys.iter().flat_map(|key| key.0).collect());
+        self.frames.govern(header, controls, counters);
         let change = change.map(|(change, _)| change);
         require!(header.change == change, AUTHORIZED, "{block} makes {:?}, the admin signed {change:?}", header.change);
         for &(session, number) in &applied.executed {
@@ -132,8 +201,8 @@ impl SignedCheckers {
         }
         let height = receipt.statement.height;
         if requests(frame).next() == Some(Request::ClientKeys) {
-            let is_true =
-                receipt.replies[0].outcome == Outcome::Replied { reply: self.frames.listings[&height].clone() };
+            let mut listings = self.frames.listings[&height].iter().cloned();
+            let is_true = listings.any(|reply| receipt.replies[0].outcome == Outcome::Replied { reply });
             require!(is_true, AUTHORIZED, "the client keys at height {height} are not those that the admin has set");
             counters.add(Kind::KeysListed);
         }

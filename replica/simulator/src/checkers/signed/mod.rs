@@ -5,8 +5,10 @@
 //! | this one | agreement, timestamps, membership and installed snapshots |
 //! | `ballots` | conflicting ballots, locks, and the quorum behind each precommit and each decision |
 //! | `frames` | the signatures and the authority of the decided requests |
+//! | `council` | the proposals that pass |
 
 mod ballots;
+mod council;
 mod frames;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,176 @@
+//! The JSON file in which a proposal travels between the members.
+//!
+//! It holds the requests themselves, with all code, and no description. Whoever wrote it may be lying, so everything
+//! that a member reads is derived from the bytes that the member signs.
+
+use std::io::Write;
+use std::path::Path;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use jiff::Timestamp;
+use lockstep_client::proof::{Ed25519, PublicKey, forged_approval};
+use lockstep_types::LogTime;
+use lockstep_types::ServiceId;
+use lockstep_types::council::{Approval, COUNCIL_MEMBERS_MAX, Proposal};
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+
+use super::words;
+use crate::files::input;
+use crate::text::one_line;
+use crate::{CliError, values};
+
+/// The largest code in Base64 and UTF-16 fits.
+const FILE_BYTES_MAX: usize = 64 << 20;
+const FORMAT: u32 = 1;
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    format: u32,
+    service: String,
+    number: u64,
+    expires: String,
+    requests: Vec<String>,
+    approvals: Vec<StoredApproval>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct StoredApproval {
+    key: String,
+    signature: String,
+}
+
+/// A proposal whose requests are understood, and whose approvals are signatures on it.
+#[derive(Debug)]
+pub struct ProposalFile {
+    pub proposal: Proposal,
+    pub requests: Vec<Bytes>,
+    /// The requests in plain words.
+    pub changes: Vec<String>,
+    pub approvals: Vec<Approval>,
+}
+
+impl ProposalFile {
+    pub fn new(service: ServiceId, number: u64, expires: LogTime, requests: Vec<Bytes>) -> Result<Self, String> {
+        let proposal = Proposal::new(service, number, expires, &requests)?;
+        Ok(ProposalFile { proposal, changes: words::changes(&requests)?, requests, approvals: Vec::new() })
+    }
+
+    pub fn read(path: &Path) -> Result<Self, CliError> {
+        let name = input::name(path);
+        let bytes = input::bytes(path, FILE_BYTES_MAX);
+        let bytes = bytes.map_err(|error| CliError::Usage(format!("failed to read {name}: {error}")))?;
+        Self::parse(&encoding_rs::UTF_8.decode(&bytes).0)
+            .map_err(|cause| CliError::Usage(format!("{name} is not a valid proposal: {}", one_line(cause))))
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let stored: Stored = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        if stored.format != FORMAT {
+            return Err(format!("it has the format {}, but this release knows only {FORMAT}", stored.format));
+        }
+        let requests = stored.requests.iter().map(|request| BASE64_STANDARD.decode(request).map(Bytes::from));
+        let requests = requests.collect::<Result<_, _>>().map_err(|error| format!("requests: {error}"))?;
+        let expires = values::time(&stored.expires).map_err(|cause| format!("expires: {cause}"))?;
+        let mut file = Self::new(values::service_id(&stored.service)?, stored.number, expires, requests)?;
+        for StoredApproval { key, signature } in &stored.approvals {
+            let (key, mut bytes) = (key.parse::<PublicKey>().map_err(|error| format!("approvals: {error}"))?, [0; 64]);
+            hex::decode_to_slice(signature, &mut bytes).map_err(|error| format!("the signature of {key}: {error}"))?;
+            file.add_approval(Approval::new(key.0, bytes)).map_err(|error| error.to_string())?;
+        }
+        Ok(file)
+    }
+
+    /// Adds an approval, unless its key has given one.
+    pub fn add_approval(&mut self, approval: Approval) -> Result<(), CliError> {
+        if forged_approval(&Ed25519::default(), &self.proposal, &[approval]).is_some() {
+            let key = PublicKey(approval.key);
+            return Err(CliError::Usage(format!(
+                "{key} has not signed this proposal; it was changed after the approval"
+            )));
+        }
+        if self.approvals.iter().all(|known| known.key != approval.key) {
+            self.approvals.push(approval);
+        }
+        // Some may be those of former members.
+        if self.approvals.len() > 4 * COUNCIL_MEMBERS_MAX {
+            return Err(CliError::Usage("it has more approvals than a council has members".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Fails if the proposal has expired by this machine's clock.
+    pub fn check_expiry(&self) -> Result<(), CliError> {
+        let expires = self.proposal.expires;
+        if i128::from(expires.as_millis()) < Timestamp::now().as_millisecond().into() {
+            return Err(CliError::Unmet(format!("the proposal expired at {}", words::time(expires))));
+        }
+        Ok(())
+    }
+
+    /// Creates or replaces the file atomically.
+    pub fn write(&self, path: &Path) -> Result<(), CliError> {
+        if input::is_standard_input(path) {
+            return Err(CliError::Usage("FILE must be the name of a file, because the command writes it".to_owned()));
+        }
+        let approval =
+            |it: &Approval| StoredApproval { key: PublicKey(it.key).to_string(), signature: hex::encode(it.signature) };
+        let stored = Stored {
+            format: FORMAT,
+            service: self.proposal.service.to_string(),
+            number: self.proposal.number,
+            expires: words::time(self.proposal.expires),
+            requests: self.requests.iter().map(|request| BASE64_STANDARD.encode(request)).collect(),
+            approvals: self.approvals.iter().map(approval).collect(),
+        };
+        let text = serde_json::to_string_pretty(&stored).map_err(CliError::failed)?;
+        let written =
+            NamedTempFile::new_in(Path::new(".").join(path).parent().unwrap_or(Path::new("."))).and_then(|mut file| {
+                writeln!(file, "{text}")?;
+                file.as_file().sync_all()?;
+                Ok(file.persist(path)?)
+            });
+        written
+            .map(drop)
+            .map_err(|error| CliError::Failed(format!("failed to write {}: {}", path.display(), error.kind())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_client::proof::{Request, SecretKey, approve};
+
+    use super::*;
+
+    /// Returns the text of a proposal with one approval.
+    fn approved() -> String {
+        let requests = vec![Request::AddClientKey(PublicKey([7; 32])).encode()];
+        let expires = LogTime::from_millis(1_800_000_000_123);
+        let mut file = ProposalFile::new(ServiceId::from_bytes([1; 16]), 4, expires, requests).unwrap();
+        file.add_approval(approve(&SecretKey::from_seed([1; 32]), &file.proposal)).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        file.write(&directory.path().join("file")).unwrap();
+        std::fs::read_to_string(directory.path().join("file")).unwrap()
+    }
+
+    #[test]
+    fn edit_after_an_approval_is_detected() {
+        assert_eq!(ProposalFile::parse(&approved()).unwrap().approvals.len(), 1);
+        for (old, new) in
+            [("\"number\": 4", "\"number\": 5"), ("2027-", "2028-"), ("\"0101", "\"0201"), ("BwcH", "BwcI")]
+        {
+            let error = ProposalFile::parse(&approved().replacen(old, new, 1)).unwrap_err();
+            assert!(error.contains("was changed after the approval"), "{old}: {error}");
+        }
+    }
+
+    #[test]
+    fn file_cannot_describe_itself() {
+        let error = ProposalFile::parse(&approved().replacen('{', "{\"description\": \"harmless\",", 1)).unwrap_err();
+        assert!(error.contains("unknown field `description`"), "{error}");
+    }
+}

@@ -1,0 +1,259 @@
+//! `lockstep council`: governs a Byzantine service with a threshold of keys.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `file` | The file in which a proposal travels between the members |
+//! | `words` | Says what a request does |
+//! | `propose` | Turns an ordinary command into a proposal |
+//! | `submit` | Has a proposal passed and executed |
+
+mod file;
+mod propose;
+mod submit;
+mod words;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use lockstep_client::proof::{PublicKey, Signer, approve, proposal_digest};
+use lockstep_client::{Credentials, SignedAdmin};
+use lockstep_types::council::{Council, Member, Resolution};
+use serde_json::{Value, json};
+
+use self::file::ProposalFile;
+pub use self::propose::{ProposeArgs, propose};
+use super::key::public_key;
+use crate::CliError;
+use crate::connect::credentials::{self, Need};
+use crate::connect::options::ServiceOptions;
+use crate::connect::survey;
+use crate::files::keys::read_key;
+use crate::files::trust;
+use crate::output::{Output, OutputOptions, confirm};
+
+/// Arguments of `council`.
+#[derive(Debug, Args)]
+pub struct CouncilArgs {
+    #[command(flatten)]
+    pub(crate) output: OutputOptions,
+    #[command(subcommand)]
+    pub(crate) command: CouncilCommand,
+}
+
+/// The subcommands of `council`.
+#[derive(Debug, Subcommand)]
+pub enum CouncilCommand {
+    /// Replace the admin key with a council. This cannot be undone.
+    ///
+    /// The admin key remains as an ordinary client key. To change an existing council, propose this command.
+    #[command(
+        after_help = "Example:\n  lockstep council set --threshold 2 --member ada=ada --member bo=bo --member cy=cy"
+    )]
+    Set(SetArgs),
+    /// Print the members, the threshold and the last proposals that have passed, with who approved them.
+    #[command(after_help = "Example:\n  lockstep council status")]
+    Status(StatusArgs),
+    /// Write what an admin command would do into a proposal, or add it to one that nobody has approved yet.
+    ///
+    /// The command is one of `key`, `members`, `machine`, `quota`, `outbox`, `state`, `timers`, `schedules`, `call` and
+    /// `council set`. Nothing changes in the service.
+    #[command(after_help = "\
+Examples:
+  lockstep council propose keys.json -- key add app
+  lockstep council propose upgrade.json --expires 72h -- machine upload orders.wasm")]
+    Propose(ProposeArgs),
+    /// Print a proposal in plain words. It needs no connection.
+    #[command(after_help = "Example:\n  lockstep council show keys.json")]
+    Show {
+        /// The proposal.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
+    /// Print a proposal, and add your signature to it. It needs no connection.
+    #[command(after_help = "Example:\n  lockstep council approve keys.json --key ada")]
+    Approve(ApproveArgs),
+    /// Submit an approved proposal, and execute it. Any client key may do that.
+    ///
+    /// Repeat the command to continue after an interruption. Exits with 3 if the service refuses the proposal.
+    #[command(after_help = "Example:\n  lockstep council submit keys.json")]
+    Submit(submit::SubmitArgs),
+}
+
+/// Arguments of `council set`.
+#[derive(Debug, Args)]
+pub struct SetArgs {
+    /// A member's name, and its public key or credentials directory. Repeat the option for each member.
+    #[arg(long = "member", value_name = "NAME=KEY", required = true)]
+    members: Vec<String>,
+    /// The number of members that must approve a proposal.
+    #[arg(long, value_name = "COUNT")]
+    threshold: u8,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    service: ServiceOptions,
+}
+
+/// Arguments of `council status`.
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// The number of proposals to print.
+    #[arg(long, value_name = "COUNT", default_value = "10")]
+    last: u64,
+    #[command(flatten)]
+    service: ServiceOptions,
+}
+
+/// Arguments of `council approve`.
+#[derive(Debug, Args)]
+pub struct ApproveArgs {
+    /// The proposal.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// The credentials directory with your key.
+    #[arg(long, value_name = "DIR")]
+    key: PathBuf,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl CouncilArgs {
+    pub(crate) fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
+        match &mut self.command {
+            CouncilCommand::Set(SetArgs { service, .. })
+            | CouncilCommand::Status(StatusArgs { service, .. })
+            | CouncilCommand::Propose(ProposeArgs { service, .. })
+            | CouncilCommand::Submit(submit::SubmitArgs { service, .. }) => Some(service),
+            CouncilCommand::Show { .. } | CouncilCommand::Approve(_) => None,
+        }
+    }
+
+    pub(crate) fn need(&self) -> Need {
+        if matches!(self.command, CouncilCommand::Set(_)) { Need::AdminKey } else { Need::ClientKey }
+    }
+}
+
+/// Runs one `council` command. For [`propose`], the caller has to supply the command that is proposed.
+///
+/// # Errors
+/// Fails if a file is unusable, or the service refuses the request.
+pub async fn run(CouncilArgs { output: OutputOptions { output }, command }: CouncilArgs) -> Result<(), CliError> {
+    match command {
+        CouncilCommand::Set(args) => set(args, output).await,
+        CouncilCommand::Status(args) => status(&args, output).await,
+        CouncilCommand::Show { file } => print_proposal(&ProposalFile::read(&file)?, output, ""),
+        CouncilCommand::Approve(args) => sign(&args, output).await,
+        CouncilCommand::Submit(args) => submit::submit(&args, output).await,
+        CouncilCommand::Propose(_) => Err(CliError::Usage("a proposal cannot contain another one".to_owned())),
+    }
+}
+
+async fn connect(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
+    match service.signed_admin()? {
+        Some(admin) => Ok(admin),
+        None if survey::survey_service(service).await?.iter().any(|row| row.byzantine) => Err(credentials::missing()),
+        None => Err(credentials::not_byzantine("`council`")),
+    }
+}
+
+async fn set(SetArgs { members, threshold, yes, service }: SetArgs, output: Output) -> Result<(), CliError> {
+    let member = |text: &String| match text.split_once('=') {
+        Some((name, key)) => Ok(Member::new(name, public_key(key)?.0)),
+        None => Err(CliError::Usage("--member takes NAME=KEY".to_owned())),
+    };
+    let members = members.iter().map(member).collect::<Result<_, _>>()?;
+    let council = Council::new(members, threshold).map_err(|rule| CliError::Usage(rule.to_owned()))?;
+    let admin = connect(&service).await?;
+    let present = admin.council(0).await.map_err(CliError::failed)?.council;
+    let text = words::council(&council);
+    if let (None, Some(credentials)) = (&present, &service.credentials) {
+        if !yes {
+            let question = format!("{text}\nThe admin key loses its rights for ever. Give them to this council?");
+            confirm(&question, "the council").await?;
+        }
+        // The operator and `lockstep dev` need a key with which to read the service.
+        admin.add_client_key(credentials.key().public_key()).await.map_err(CliError::failed)?;
+    }
+    if present.as_ref() != Some(&council) {
+        admin.set_council(council.clone()).await.map_err(CliError::failed)?;
+    }
+    output.print(text.as_bytes(), &council_value(&council))
+}
+
+fn council_value(council: &Council) -> Value {
+    let member = |member: &Member| json!({"name": member.name, "key": PublicKey(member.key).to_string()});
+    json!({"threshold": council.threshold(), "members": council.members().iter().map(member).collect::<Vec<_>>()})
+}
+
+async fn status(args: &StatusArgs, output: Output) -> Result<(), CliError> {
+    let admin = connect(&args.service).await?;
+    let status = admin.council(0).await.map_err(CliError::failed)?;
+    let Some(council) = &status.council else {
+        let value = json!({"council": null, "proposals": []});
+        return output.print(b"the service has no council; its admin key governs it", &value);
+    };
+    let (mut text, mut proposals) = (words::council(council), Vec::new());
+    for number in status.passed.saturating_sub(args.last) + 1..=status.passed {
+        let resolution = admin.council(number).await.map_err(CliError::failed)?.resolution;
+        let resolution = resolution.ok_or_else(|| CliError::Failed(format!("the service lacks proposal {number}")))?;
+        text += &format!("\n\n{}", words::resolution(&resolution));
+        proposals.push(resolution_value(&resolution));
+    }
+    output.print(text.as_bytes(), &json!({"council": council_value(council), "proposals": proposals}))
+}
+
+fn resolution_value(Resolution { proposal, approvals, height, time, done, .. }: &Resolution) -> Value {
+    let approvals = approvals.iter().map(|(name, approval)| {
+        json!({"name": name, "key": PublicKey(approval.key).to_string(), "signature": hex::encode(approval.signature)})
+    });
+    json!({
+        "number": proposal.number,
+        "digest": hex::encode(proposal_digest(proposal).as_bytes()),
+        "height": height.get(),
+        "time": words::time(*time),
+        "requests": proposal.steps.iter().map(words::step).collect::<Vec<_>>(),
+        "done": done,
+        "approvals": approvals.collect::<Vec<_>>(),
+    })
+}
+
+fn print_proposal(file: &ProposalFile, output: Output, note: &str) -> Result<(), CliError> {
+    let value = json!({
+        "service": file.proposal.service.to_string(),
+        "number": file.proposal.number,
+        "expires": words::time(file.proposal.expires),
+        "digest": hex::encode(proposal_digest(&file.proposal).as_bytes()),
+        "changes": file.changes,
+        "approvals": file.approvals.iter().map(|it| PublicKey(it.key).to_string()).collect::<Vec<_>>(),
+    });
+    output.print(format!("{}{note}", words::proposal(file)).as_bytes(), &value)
+}
+
+async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliError> {
+    let (mut file, key) = (ProposalFile::read(&args.file)?, read_key(&args.key)?);
+    check_service(&args.key, &file)?;
+    file.check_expiry()?;
+    if !args.yes {
+        confirm(&format!("{}\nApprove this proposal?", words::proposal(&file)), "the approval").await?;
+    }
+    let approval = approve(&key, &file.proposal);
+    file.add_approval(approval)?;
+    file.write(&args.file)?;
+    print_proposal(&file, output, "")
+}
+
+/// Fails if a member's directory is for another service. One key may sit on several councils.
+fn check_service(directory: &Path, file: &ProposalFile) -> Result<(), CliError> {
+    let genesis = directory.join(Credentials::GENESIS_FILE);
+    match genesis.exists().then(|| trust::read(&genesis)).transpose()? {
+        Some(own) if own.service != file.proposal.service => Err(CliError::Unmet(format!(
+            "the proposal is for service {}, but {} is for {}",
+            file.proposal.service,
+            directory.display(),
+            own.service
+        ))),
+        _ => Ok(()),
+    }
+}

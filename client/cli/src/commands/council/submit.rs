@@ -1,0 +1,129 @@
+//! `lockstep council submit`: has a proposal passed, and sends its requests.
+//!
+//! Any client may do the same at any time, and a reply can be lost. So only the service's record of the resolution says
+//! how far it has come, and a failure counts only if that record has not moved.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::Args;
+use lockstep_client::proof::PublicKey;
+use lockstep_client::{SignedAdmin, SignedAdminError};
+use lockstep_types::Command;
+use lockstep_types::council::{Proposal, Resolution};
+
+use super::file::ProposalFile;
+use super::{connect, resolution_value, words};
+use crate::CliError;
+use crate::commands::machine::deploy::Deployer;
+use crate::connect::options::ServiceOptions;
+use crate::files::module::Target;
+use crate::output::Output;
+use crate::text::one_line;
+
+/// Arguments of `council submit`.
+#[derive(Debug, Args)]
+pub struct SubmitArgs {
+    /// The proposal. If the members have signed separate copies, name all of them.
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(super) service: ServiceOptions,
+}
+
+pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliError> {
+    let (file, admin) = (merge(&args.files)?, connect(&args.service).await?);
+    let count = file.requests.len();
+    let mut resolution = match recorded(&admin, &file.proposal).await? {
+        Some(earlier) if earlier.done as usize == count => {
+            let (number, height) = (earlier.proposal.number, earlier.height);
+            return Err(CliError::Unmet(format!(
+                "proposal {number} has passed already, in block {height}, and is done"
+            )));
+        }
+        Some(earlier) => earlier,
+        None => pass(&admin, &file).await?,
+    };
+    let mut replies = String::new();
+    while let Some(request) = file.requests.get(resolution.done as usize) {
+        let (done, result) = (resolution.done, execute(&admin, &args.service, request).await);
+        resolution = recorded(&admin, &file.proposal)
+            .await
+            .and_then(|it| it.ok_or_else(|| CliError::failed("the resolution is gone")))
+            .map_err(|error| {
+                CliError::Failed(format!("cannot read the result of request {} of {count}: {error}", done + 1))
+            })?;
+        match result {
+            Ok(Some(reply)) => replies += &format!("\nthe state machine replied: {}", one_line(reply)),
+            _ if resolution.done > done => {}
+            result => {
+                let cause = result.err().map_or_else(|| "it had no effect".to_owned(), |error| error.to_string());
+                return Err(CliError::Failed(format!(
+                    "the proposal has passed, but request {} of {count} failed: {cause}; repeat the command to try \
+                     again, until the proposal expires or another one passes",
+                    done + 1
+                )));
+            }
+        }
+    }
+    output.print(format!("{}{replies}", words::resolution(&resolution)).as_bytes(), &resolution_value(&resolution))
+}
+
+/// Reads copies of one proposal, and collects their approvals.
+fn merge(paths: &[PathBuf]) -> Result<ProposalFile, CliError> {
+    let mut merged = ProposalFile::read(&paths[0])?;
+    for path in &paths[1..] {
+        let copy = ProposalFile::read(path)?;
+        if copy.proposal != merged.proposal {
+            return Err(CliError::Usage(format!(
+                "{} and {} are different proposals",
+                paths[0].display(),
+                path.display()
+            )));
+        }
+        copy.approvals.into_iter().try_for_each(|approval| merged.add_approval(approval))?;
+    }
+    Ok(merged)
+}
+
+/// Returns the service's record of this proposal, if it has passed.
+async fn recorded(admin: &SignedAdmin, proposal: &Proposal) -> Result<Option<Resolution>, CliError> {
+    let status = admin.council(proposal.number).await.map_err(CliError::failed)?;
+    Ok(status.resolution.filter(|resolution| resolution.proposal == *proposal))
+}
+
+async fn pass(admin: &SignedAdmin, file: &ProposalFile) -> Result<Resolution, CliError> {
+    let council = admin.council(0).await.map_err(CliError::failed)?.council;
+    let is_member = |key| council.as_ref().is_some_and(|council| council.member(&key).is_some());
+    let (approvals, others): (Vec<_>, Vec<_>) = file.approvals.iter().copied().partition(|it| is_member(it.key));
+    for other in others {
+        eprintln!("lockstep: the approval of {} does not count, because it is not a member", PublicKey(other.key));
+    }
+    let result = admin.pass(file.proposal.clone(), approvals).await;
+    match (recorded(admin, &file.proposal).await?, result) {
+        (Some(resolution), _) => Ok(resolution),
+        (None, Err(SignedAdminError::Failed(failure))) => Err(CliError::Unmet(failure.to_string())),
+        (None, Err(error)) => Err(CliError::failed(error)),
+        (None, Ok(())) => Err(CliError::failed("the service has accepted the proposal, but does not report it")),
+    }
+}
+
+/// Sends one request. Returns the reply if it is a call to the state machine.
+async fn execute(admin: &SignedAdmin, service: &ServiceOptions, request: &Bytes) -> Result<Option<Bytes>, CliError> {
+    let command = Command::decode(request.clone());
+    if let Ok(Command::ActivateCode { id, limits, expected_version }) = command {
+        let deployment = admin.machine_status().await.map_err(CliError::failed)?.deployment;
+        let is_active = deployment.active.is_some_and(|active| active.id == id) && deployment.limits == limits;
+        if deployment.version == expected_version && !is_active {
+            let deployer = Deployer { admins: Vec::new(), signed: Some(admin.clone()), timeout: service.timeout };
+            let is_stored = deployer.activate(Target { id, limits }, |notice| eprintln!("lockstep: {notice}")).await?;
+            return if is_stored {
+                Ok(None)
+            } else {
+                Err(CliError::Failed(format!("the service lacks the code {id}")))
+            };
+        }
+    }
+    let reply = admin.execute_approved(request.clone()).await.map_err(CliError::failed)?;
+    Ok(matches!(command, Ok(Command::Plain { .. })).then_some(reply))
+}

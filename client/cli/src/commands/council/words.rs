@@ -1,0 +1,225 @@
+//! Says what the requests of a proposal do. Members sign on the strength of these words, so they omit no field that
+//! has an effect, and a request that has no words cannot be approved.
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use lockstep_client::proof::{PublicKey, Request, proposal_digest};
+use lockstep_types::control::Control;
+use lockstep_types::council::{Council, Resolution, Step};
+use lockstep_types::inspect::{Guard, Repair, Selection};
+use lockstep_types::limits::CODE_CHUNK_BYTES;
+use lockstep_types::{Change, CodeUpload, Command, LogTime};
+use lockstep_wasm::Module;
+
+use super::file::ProposalFile;
+use crate::text::one_line;
+
+pub fn time(time: LogTime) -> String {
+    let timestamp = i64::try_from(time.as_millis()).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
+    timestamp.unwrap_or(Timestamp::MAX).to_string()
+}
+
+pub fn council(council: &Council) -> String {
+    let width = council.members().iter().map(|member| member.name.len()).max().unwrap_or(0);
+    let members = council.members().iter().map(|it| format!("\n  {:width$}  {}", it.name, PublicKey(it.key)));
+    let (threshold, count) = (council.threshold(), council.members().len());
+    let warning = match threshold {
+        1 if count > 1 => "\nwarning: each member can change the service alone",
+        _ if threshold == count => "\nwarning: if one key is lost, nobody can ever change the service again",
+        _ => "",
+    };
+    format!("a proposal needs {threshold} of these {count} members:{}{warning}", members.collect::<String>())
+}
+
+pub fn proposal(ProposalFile { proposal, changes, approvals, .. }: &ProposalFile) -> String {
+    let mut text = format!("proposal {} for service {}", proposal.number, proposal.service);
+    text += &numbered(changes.iter().cloned());
+    text += &format!("\nexpires      {}", time(proposal.expires));
+    text += &format!("\ndigest       {}", hex::encode(proposal_digest(proposal).as_bytes()));
+    text.extend(approvals.iter().map(|approval| format!("\napproved by  {}", PublicKey(approval.key))));
+    text
+}
+
+pub fn resolution(Resolution { proposal, approvals, height, time: passed, done, .. }: &Resolution) -> String {
+    let names: Vec<&str> = approvals.iter().map(|(name, _)| &**name).collect();
+    let steps = (0..).zip(&proposal.steps).map(|(index, it)| step(it) + if index < *done { "" } else { " (not done)" });
+    let (number, names) = (proposal.number, names.join(", "));
+    format!("proposal {number}, approved by {names}, passed in block {height} at {}{}", time(*passed), numbered(steps))
+}
+
+fn numbered(lines: impl Iterator<Item = String>) -> String {
+    (1..).zip(lines).map(|(number, line)| format!("\n  {number}. {}", line.replace('\n', "\n     "))).collect()
+}
+
+/// Describes a step of a resolution.
+pub fn step(step: &Step) -> String {
+    match step {
+        Step::Request(encoded) => request(encoded).unwrap_or_else(|| format!("the request {}", hex::encode(encoded))),
+        _ => "Upload a chunk of code".to_owned(),
+    }
+}
+
+/// Describes the requests of a proposal. It checks that uploaded code is a state machine, and has the hash under which
+/// it is stored. Replicas would stall for ever at the activation of any other.
+pub fn changes(mut requests: &[Bytes]) -> Result<Vec<String>, String> {
+    let mut changes = Vec::new();
+    while let Some(first) = requests.first() {
+        let (count, change) = match Command::decode(first.clone()) {
+            Ok(Command::UploadCode { upload, .. }) => code(upload, requests)?,
+            _ => (1, request(first).ok_or_else(|| format!("request {} is not an admin request", changes.len() + 1))?),
+        };
+        changes.push(change);
+        requests = &requests[count..];
+    }
+    Ok(changes)
+}
+
+/// Describes the upload with which `requests` start, and returns the number of its chunks.
+fn code(upload: CodeUpload, requests: &[Bytes]) -> Result<(usize, String), String> {
+    let chunks = &requests[..(upload.size as usize).div_ceil(CODE_CHUNK_BYTES).clamp(1, requests.len())];
+    let mut packed = Vec::new();
+    for chunk in chunks {
+        if let Ok(Command::UploadCode { bytes, .. }) = Command::decode(&**chunk) {
+            packed.extend_from_slice(bytes);
+        }
+    }
+    let module = Module::from_file(&packed).map_err(|error| format!("its code is unusable: {error}"))?;
+    let expected =
+        Command::upload(module.id(), &module.packed(), CODE_CHUNK_BYTES).map(|it| it.encode()).collect::<Vec<_>>();
+    if expected != chunks {
+        return Err(format!("its code does not have the SHA-256 {} that it claims", upload.id));
+    }
+    Ok((chunks.len(), format!("Upload the code with the SHA-256 {}", upload.id)))
+}
+
+fn request(encoded: &Bytes) -> Option<String> {
+    let Ok(request) = Request::decode(encoded.clone()) else { return control(Control::decode(encoded).ok()?) };
+    Some(match request {
+        Request::AddClientKey(key) => format!("Authorize the client key {key}"),
+        Request::RevokeClientKey(key) => format!("Revoke the client key {key}"),
+        Request::ChangeMembers { change, epoch } => {
+            let change = match change {
+                Change::AddStandby { replica } => format!("Add the replica {replica} as a standby"),
+                Change::Promote { slot } => format!("Make the standby {slot} a voter"),
+                Change::Remove { slot } => format!("Remove the member {slot}"),
+            };
+            format!("{change}, in epoch {}", epoch.get())
+        }
+        Request::Command(Command::ActivateCode { id, limits, expected_version }) => format!(
+            "Activate the code with the SHA-256 {id}\nin place of version {expected_version}, with {} steps and {} bytes \
+             of memory for each call",
+            limits.steps, limits.memory_bytes
+        ),
+        Request::Command(Command::SetQuota { bytes: Some(bytes) }) => format!("Set the quota to {bytes} bytes"),
+        Request::Command(Command::SetQuota { bytes: None }) => "Make the quota automatic".to_owned(),
+        Request::Command(Command::Plain { body }) => {
+            format!("Call the state machine as an admin with {}", quoted(body))
+        }
+        _ => return None,
+    })
+}
+
+fn control(control: Control) -> Option<String> {
+    let period = |seconds| if seconds == 0 { "the default time".to_owned() } else { format!("{seconds} s") };
+    Some(match control {
+        Control::SetCouncil(new) => format!("Replace the council, so that {}", council(&new)),
+        Control::TrustGateway(key, true) => format!("Let the gateway with the key {} act as any user", PublicKey(key)),
+        Control::TrustGateway(key, false) => format!("Stop trusting the gateway with the key {}", PublicKey(key)),
+        Control::Declare(declaration) => {
+            let destinations = declaration.destinations.iter();
+            let destinations = destinations.map(|it| it.name.clone() + if it.is_lockstep { " (Lockstep)" } else { "" });
+            let workers = list(declaration.workers.iter().map(quoted));
+            format!("Declare the destinations {}\nand believe the answers of the workers {workers}", list(destinations))
+        }
+        Control::SetSalt(salt) => format!("Set the salt of the message keys to {}", hex::encode(salt)),
+        Control::Pause(true) => "Pause the delivery of messages".to_owned(),
+        Control::Pause(false) => "Resume the delivery of messages".to_owned(),
+        Control::Cancel(destination, id) => format!("Cancel the message {id} to {destination}"),
+        Control::Discard(destination, id) => {
+            format!("Discard the message {id} to {destination}, without telling the state machine")
+        }
+        Control::ForgetSender(stream) => format!("Forget the results for the sender {stream}"),
+        Control::AssignSender(stream, caller) => {
+            format!("Take the messages of the sender {stream} only from the caller {}", hex::encode(caller.as_bytes()))
+        }
+        Control::CancelBackfill(name) => format!("Cancel the backfill {name}"),
+        Control::SetRetention(periods) => {
+            let (keys, events) = periods.seconds();
+            format!("Keep idempotency keys for {}, and events for {}", period(keys), period(events))
+        }
+        Control::Repair(_, change) => repair(change)?,
+        Control::Answer(_) | Control::Report(_) | Control::Pass(..) => return None,
+    })
+}
+
+fn repair(repair: Repair) -> Option<String> {
+    let names = |names: Vec<Bytes>| list(names.iter().map(quoted));
+    Some(match repair {
+        Repair::Write(key, guard, value) => {
+            let guard = match guard {
+                Guard::Always => String::new(),
+                Guard::Absent => ", if it does not exist".to_owned(),
+                Guard::Value(digest) => format!(", if its value has the digest {}", hex::encode(digest.as_bytes())),
+                _ => return None,
+            };
+            match value {
+                Some(value) => format!("Set the key {} to {}{guard}", quoted(key), quoted(value)),
+                None => format!("Delete the key {}{guard}", quoted(key)),
+            }
+        }
+        Repair::CancelTimers(timers, Selection::All) => format!("Cancel the timers {}", names(timers)),
+        Repair::CancelTimers(timers, Selection::Failing) => {
+            format!("Cancel the timers {}, if they fail", names(timers))
+        }
+        Repair::RetryTimers(timers) => format!("Retry the timers {} now", names(timers)),
+        Repair::RetryMessages(destination, ids) => {
+            format!("Retry the messages {} to {destination} now", list(ids.iter().map(u64::to_string)))
+        }
+        Repair::CancelSchedules(schedules) => format!("Cancel the schedules {}", names(schedules)),
+        _ => return None,
+    })
+}
+
+fn list(items: impl Iterator<Item = String>) -> String {
+    Some(items.collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty()).unwrap_or_else(|| "(none)".to_owned())
+}
+
+/// Quotes a proposer's bytes, so that they cannot pass for the words around them.
+fn quoted(bytes: impl AsRef<[u8]>) -> String {
+    let escaped =
+        bytes.as_ref().iter().flat_map(|byte| b"\\'".contains(byte).then_some(b'\\').into_iter().chain([*byte]));
+    format!("'{}'", one_line(escaped.collect::<Vec<u8>>()))
+}
+
+#[cfg(test)]
+mod tests {
+    use lockstep_types::CodeId;
+
+    use super::*;
+
+    #[test]
+    fn text_of_a_proposer_stays_inside_its_quotes() {
+        let write = Repair::Write("a' to 'b\n  2. Nothing".into(), Guard::Always, Some("\u{202e}".into()));
+        let described = changes(&[Control::Repair([0; 16], write).encode()]).unwrap();
+        assert_eq!(described, [r"Set the key 'a\' to \'b\n  2. Nothing' to '\u{202e}'"]);
+    }
+
+    #[test]
+    fn request_without_words_cannot_be_approved() {
+        for request in [Request::ClientKeys.encode(), Command::Snapshot.encode(), Bytes::from_static(&[250])] {
+            assert_eq!(changes(&[request]).unwrap_err(), "request 1 is not an admin request");
+        }
+    }
+
+    #[test]
+    fn code_must_have_the_hash_that_it_claims() {
+        let module = Module::from_file(&lockstep_guests::probe(1)).unwrap();
+        let upload = |id, packed: &Bytes| {
+            Command::upload(id, packed, CODE_CHUNK_BYTES).map(|it| it.encode()).collect::<Vec<_>>()
+        };
+        let described = changes(&upload(module.id(), &module.packed())).unwrap();
+        assert_eq!(described, [format!("Upload the code with the SHA-256 {}", module.id())]);
+        assert!(changes(&upload(CodeId([1; 32]), &module.packed())).unwrap_err().contains("that it claims"));
+        assert!(changes(&upload(module.id(), &"garbage".into())).unwrap_err().contains("its code is unusable"));
+    }
+}

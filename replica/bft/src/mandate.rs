@@ -1,0 +1,51 @@
+//! Who may change the members: the admin key, or a council (`docs/internals/protocol-byzantine.md#council`).
+//!
+//! That is part of the state, which execution computes some time after a block is decided. Whether a block is valid
+//! must not depend on that delay, so a replica neither builds nor judges a block that asks for a change until it knows
+//! the mandate after the parent. No other block waits.
+
+use lockstep_proof::{Body, Frame, PublicKey};
+use lockstep_types::control::sets_council;
+use lockstep_types::council::Mandate;
+use lockstep_types::{Change, Height, LogTime, planted};
+
+use crate::Replica;
+
+impl Replica {
+    /// Notes the mandate in the state at `height`.
+    pub fn on_mandate(&mut self, height: Height, mandate: Mandate) {
+        if height >= self.mandate.0 {
+            self.mandate = (height, mandate);
+        }
+    }
+
+    /// Keeps the admin's mandate across a decided block that cannot end it. A service without a council thus changes
+    /// its members even while execution is stalled.
+    pub(crate) fn carry_mandate(&mut self, height: Height, body: &Body) {
+        let mut requests = body.frames.iter().flat_map(Frame::requests);
+        if self.mandate == (height.prev(), Mandate::Admin) && !requests.any(|request| sets_council(request)) {
+            self.mandate.0 = height;
+        }
+    }
+
+    /// Returns true if a block with these frames must wait for the execution of its parent.
+    pub(crate) fn awaits_mandate(&self, frames: &[Frame]) -> bool {
+        self.mandate.0 != self.chain.head().height && frames.iter().any(|frame| frame.membership_change().is_some())
+    }
+
+    /// Returns the membership change that a frame makes in a block with the time `now`, if it is authorized and for the
+    /// current epoch.
+    pub(crate) fn change_in(&self, frame: &Frame, now: LogTime) -> Option<Change> {
+        let (change, epoch) = frame.membership_change()?;
+        let configuration = self.chain.newest();
+        let is_authorized = self.is_admin(&frame.signer())
+            || self.mandate.1.permits(&frame.requests()[0], now)
+            || planted!("change-unauthorized");
+        (is_authorized && epoch == configuration.epoch() && configuration.apply(&change).is_ok()).then_some(change)
+    }
+
+    /// Returns true for the admin key, unless a council has replaced it.
+    pub(crate) fn is_admin(&self, key: &PublicKey) -> bool {
+        (self.mandate.1 == Mandate::Admin || planted!("admin-outlives-council")) && self.admin.matches(key)
+    }
+}

@@ -1,0 +1,132 @@
+//! The council of a Byzantine service, and its resolutions. See [`lockstep_types::council`].
+
+use bytes::Bytes;
+use lockstep_proof::PublicKey;
+use lockstep_types::codec::{Reader, Writer};
+use lockstep_types::council::{Council, CouncilStatus, Mandate, Permit, REQUESTED_SNAPSHOT_PAUSE_MS, Resolution};
+use lockstep_types::{DecodeError, FailureCode, Height, LogTime};
+
+use super::{CLIENT_KEYS_MAX, System, key};
+
+pub(super) const COUNCIL: u8 = b'C';
+pub(super) const RESOLUTIONS: u8 = b'P';
+pub(super) const AGENDA: u8 = b'Q';
+
+/// What each block needs to know about the council. It exists exactly if a council does.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Agenda {
+    /// The number of the last resolution.
+    pub passed: u64,
+    /// Rises with each resolution, and with each of its requests.
+    pub revision: u64,
+    permit: Option<Permit>,
+    /// The last block that a client has made a snapshot point.
+    snapshot: (Height, LogTime),
+}
+
+impl Agenda {
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.u64(self.passed).u64(self.revision).option(self.permit, |permit, out| permit.write(out));
+        out.height(self.snapshot.0).u64(self.snapshot.1.as_millis())
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Agenda {
+            passed: reader.u64("number of resolutions")?,
+            revision: reader.u64("revision")?,
+            permit: reader.option(Permit::read)?,
+            snapshot: (reader.height("snapshot height")?, reader.log_time("snapshot time")?),
+        })
+    }
+}
+
+impl System {
+    pub fn agenda(&self) -> Option<Agenda> {
+        self.decoded(&[AGENDA], Agenda::read)
+    }
+
+    pub fn mandate(&self) -> Mandate {
+        self.agenda().map_or(Mandate::Admin, |agenda| Mandate::Council(agenda.permit))
+    }
+
+    pub fn council(&self) -> Option<Council> {
+        self.decoded(&[COUNCIL], Council::read)
+    }
+
+    pub fn is_council_member(&self, client: &PublicKey) -> bool {
+        self.council().is_some_and(|council| council.member(&client.0).is_some())
+    }
+
+    fn resolution(&self, number: u64) -> Option<Resolution> {
+        self.decoded(&key(RESOLUTIONS, &[&number.to_be_bytes()]), Resolution::read)
+    }
+
+    /// Returns the council, and the resolution with this number. 0 stands for the last one.
+    pub fn council_status(&self, number: u64) -> CouncilStatus {
+        let mut status = CouncilStatus::default();
+        (status.council, status.passed) = (self.council(), self.agenda().unwrap_or_default().passed);
+        status.resolution = self.resolution(if number == 0 { status.passed } else { number });
+        status
+    }
+
+    /// Replaces the admin key or the council. A member is a client for as long as it is a member, so that a council can
+    /// never lock itself out.
+    pub fn set_council(&mut self, council: &Council) -> Result<(), FailureCode> {
+        let keys = || council.members().iter().map(|member| PublicKey(member.key));
+        let new = keys().filter(|key| self.client_key_number(key).is_none()).count();
+        if self.client_keys().count() + new > CLIENT_KEYS_MAX {
+            return Err(FailureCode::TooManyKeys);
+        }
+        keys().try_for_each(|key| self.add_client_key(&key))?;
+        for former in self.council().iter().flat_map(Council::members) {
+            if council.member(&former.key).is_none() {
+                self.revoke_client_key(&PublicKey(former.key));
+            }
+        }
+        self.store.put(&[COUNCIL], &Writer::encode(|out| council.write(out)));
+        self.set_agenda(self.agenda().unwrap_or_default());
+        Ok(())
+    }
+
+    /// Records a resolution, and permits its next request. The rest of any earlier one is void from then on.
+    pub fn put_resolution(&mut self, resolution: &Resolution) {
+        let (passed, agenda) = (resolution.proposal.number, self.agenda().unwrap_or_default());
+        self.store.put(&key(RESOLUTIONS, &[&passed.to_be_bytes()]), &Writer::encode(|out| resolution.write(out)));
+        self.set_agenda(Agenda { passed, revision: agenda.revision + 1, permit: resolution.permit(), ..agenda });
+    }
+
+    /// Notes that the permitted request of a resolution has succeeded. Another may have passed in the same block.
+    pub fn finish_step(&mut self, number: u64) {
+        let Some(mut resolution) = self.resolution(number) else { return };
+        resolution.done += 1;
+        let last = self.council_status(0).resolution.filter(|last| last.proposal.number != number);
+        self.put_resolution(&resolution);
+        last.iter().for_each(|last| self.put_resolution(last));
+    }
+
+    /// Lets a client make this block a snapshot point, or returns the height of one that is too recent.
+    pub fn claim_snapshot(&mut self, height: Height, now: LogTime) -> Result<(), Height> {
+        let agenda = self.agenda().unwrap_or_default();
+        let (last, time) = agenda.snapshot;
+        if last != height && now.as_millis().saturating_sub(time.as_millis()) < REQUESTED_SNAPSHOT_PAUSE_MS {
+            return Err(last);
+        }
+        self.set_agenda(Agenda { snapshot: (height, now), ..agenda });
+        Ok(())
+    }
+
+    fn set_agenda(&mut self, agenda: Agenda) {
+        self.store.put(&[AGENDA], &Writer::encode(|out| agenda.write(out)));
+    }
+}
+
+pub(super) fn check(key: &[u8], value: &Bytes) -> Result<(), &'static str> {
+    let is_valid = match key {
+        [COUNCIL] => Reader::decode(value.clone(), Council::read).is_ok(),
+        [AGENDA] => Reader::decode(value.clone(), Agenda::read).is_ok_and(|it| it.passed.max(it.revision) < 1 << 63),
+        [RESOLUTIONS, number @ ..] => Reader::decode(value.clone(), Resolution::read)
+            .is_ok_and(|it| number == it.proposal.number.to_be_bytes() && it.done as usize <= it.proposal.steps.len()),
+        _ => false,
+    };
+    if is_valid { Ok(()) } else { Err("malformed entry of the council") }
+}
