@@ -2783,13 +2783,20 @@ spec:
               site:
                 description: |-
                   Makes this resource one site of a service that spans several clusters. `lockstep sites` writes the resources of
-                  all sites. It needs the Crash fault model, and an image of release 0.1.3 or newer.
+                  all sites. It needs an image of release 0.1.3 or newer.
                 nullable: true
                 properties:
+                  genesis:
+                    description: |-
+                      For a Byzantine service, the genesis.json that all sites have agreed on. `lockstep council found` prints it. The
+                      replicas wait until it is set.
+                    maxLength: 4096
+                    nullable: true
+                    type: string
                   leaving:
                     description: |-
                       If true, this site hands its votes to the others, and then deletes its pods and volume claims. It waits unless
-                      the other sites ask for 1, 3, 5 or 7 voters together.
+                      the other sites ask for a valid number of voters together.
                     type: boolean
                   name:
                     description: The name of this site in sites. Immutable.
@@ -4284,6 +4291,12 @@ spec:
                 items:
                   description: A site, as this resource's operator sees it.
                   properties:
+                    clientKey:
+                      description: >-
+                        The public key with which that site's operator, backups and kubectl plugin sign
+                        their requests.
+                      nullable: true
+                      type: string
                     leaving:
                       description: True if it asked for no voters when it last responded.
                       type: boolean
@@ -4303,6 +4316,11 @@ spec:
                       description: The number of those that are ready.
                       format: int32
                       type: integer
+                    replicaIds:
+                      description: The ids of the replicas of this resource's own site, in a Byzantine service.
+                      items:
+                        type: string
+                      type: array
                     voters:
                       default: 0
                       description: The number of its voters.
@@ -4486,7 +4504,9 @@ spec:
             [0, 1, 3, 5, 7]
         - fieldPath: .spec.replicas
           message: "replicas must be 4, 7 or 10 with faultModel Byzantine: it takes 3f+1 replicas to tolerate f faulty ones; 0 stops the service"
-          rule: self.spec.faultModel != 'Byzantine' || self.spec.replicas in [0, 4, 7, 10]
+          rule: >-
+            self.spec.faultModel != 'Byzantine' || has(self.spec.site) ||
+            self.spec.replicas in [0, 4, 7, 10]
         - fieldPath: .spec.faultModel
           message: "the machine Etcd needs faultModel Crash: etcd clients cannot verify receipts, so a single faulty replica could deceive them; use Crash, or the machine KeyValue"
           rule: self.spec.stateMachine.builtin != 'Etcd' || self.spec.faultModel != 'Byzantine'
@@ -4508,8 +4528,8 @@ spec:
           message: "spec.web needs a WebAssembly machine, because a built-in one opens no route to users: remove it"
           rule: "!has(self.spec.web) || has(self.spec.stateMachine.wasm)"
         - fieldPath: .spec.site
-          message: "spec.site needs faultModel Crash: remove it"
-          rule: "!has(self.spec.site) || self.spec.faultModel == 'Crash'"
+          message: "spec.site.genesis needs faultModel Byzantine: remove it, because the first site founds a crash service"
+          rule: "!has(self.spec.site) || !has(self.spec.site.genesis) || self.spec.faultModel == 'Byzantine'"
         - fieldPath: .spec.site
           message: "spec.site needs spec.tls with clients and peers Required, and with secrets from a CA that all sites trust: lockstep sites writes both"
           rule: "!has(self.spec.site) || (has(self.spec.tls) && has(self.spec.tls.secrets) && self.spec.tls.clients == 'Required' && self.spec.tls.peers == 'Required')"

@@ -9,7 +9,6 @@ use lockstep_types::codec::Reader;
 pub use lockstep_types::control::{BATCH_MAX, Cursor, Page};
 use lockstep_types::control::{Control, Inquiry};
 use lockstep_types::council::NOT_APPROVED;
-use lockstep_types::council::NOT_APPROVED;
 use lockstep_types::inspect::Repair;
 pub use lockstep_types::outbox::*;
 use lockstep_types::{Caller, CallerRole};

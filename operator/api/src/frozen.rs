@@ -87,7 +87,7 @@ use crate::{resource, rules, schema};
     validation = rules::on_field(rules::ETCD_CERTIFICATES, ".spec.etcd"),
     validation = rules::on_field(rules::LEADER_ZONE_CRASH_ONLY, ".spec.consensus.preferredLeaderZone"),
     validation = rules::on_field(rules::web::WASM_ONLY, ".spec.web"),
-    validation = rules::on_field(rules::site::CRASH_ONLY, ".spec.site"),
+    validation = rules::on_field(rules::site::GENESIS, ".spec.site"),
     validation = rules::on_field(rules::site::TLS, ".spec.site"),
     validation = rules::on_field(rules::site::LISTED, ".spec.site"),
     validation = rules::on_field(rules::site::ADDRESSES_KEPT, ".spec.site"),

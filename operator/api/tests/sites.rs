@@ -36,7 +36,7 @@ fn each_mistake_violates_its_rule() {
         (":64999", ":65535", site::ADDRESSES),
         ("a0.example", "'https://a0.example'", site::ADDRESSES),
         ("['192.0.2.7:64999']", "[]", site::ADDRESSES),
-        ("faultModel: Crash", "faultModel: Byzantine", site::CRASH_ONLY),
+        ("    name: a", "    genesis: x\n    name: a", site::GENESIS),
         ("  site:", "  consensus: {preferredLeaderZone: z}\n  site:", site::NO_LEADER_ZONE),
         (
             "  site:",

@@ -27,7 +27,7 @@ impl Epochs {
     pub async fn update(&mut self, genesis: &Genesis, observed: &mut Observed) -> Configuration {
         self.0.take_if(|proven| proven.service() != genesis.service);
         let proven = self.0.get_or_insert_with(|| stored(genesis, &observed.admin_key));
-        let ahead = observed.details.reports.iter().filter(|(_, report)| is_ahead(report, proven.newest()));
+        let ahead = observed.details.all_reports().filter(|(_, report)| is_ahead(report, proven.newest()));
         let connect = |(ordinal, _): (&usize, _)| Some(observed.link(*ordinal)?.connect().ok()?.with_timeout(TIMEOUT));
         let replicas: Vec<_> = ahead.filter_map(connect).collect();
         if let Err(error) = proven.update(&replicas).await {
@@ -85,7 +85,14 @@ mod tests {
             let digits: String = change.encode().iter().map(|byte| format!("{byte:02x}")).collect();
             let json = Proven::new(&genesis).to_json().replace("[]", &format!("[\n    {digits:?}\n  ]"));
             let epochs = SecretEpochs { stored: Some(json.clone().into()), ..SecretEpochs::default() };
-            let secret = KeySecret { key: keys[0].clone(), genesis: None, epochs, is_owned: false, version: None };
+            let secret = KeySecret {
+                key: keys[0].clone(),
+                is_of_site: false,
+                genesis: None,
+                epochs,
+                is_owned: false,
+                version: None,
+            };
             let mut observed = Observed { admin_key: AdminKey::Present(Box::new(secret)), ..Observed::default() };
             assert_eq!(Epochs::default().update(&genesis, &mut observed).await.standbys().len(), standbys);
             let credentials = observed.admin_key.credentials(&genesis).expect("the admin key");

@@ -7,7 +7,7 @@
 //!
 //! If the volumes already hold a service, the operator adopts its genesis, but only if `spec.serviceId` names it,
 //! they were last used with the same `spec.restore`, or the resource has inherited the StatefulSet that runs it. A
-//! resource also takes the genesis of the service that its other [`sites`] run.
+//! resource also takes the genesis of the service that its other [`sites`] run, or the one in `spec.site.genesis`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +45,9 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
         volumes::cloned(observed).or_else(|| sites::disagreement(service, observed).map(Refusal::Sites))
     {
         return Decision::Refuse(refusal);
+    }
+    if service.is_sovereign() {
+        return take_agreed(service);
     }
     let retained: BTreeMap<usize, &Replica> =
         observed.replicas().filter(|(_, replica)| replica.service.is_some()).collect();
@@ -90,6 +93,23 @@ pub fn bootstrap(service: &Service, observed: &Observed, history: &History, fres
     }
 }
 
+/// Records the genesis in the spec of a Byzantine site. It would not believe one from a replica.
+fn take_agreed(service: &Service) -> Decision {
+    match service.site.as_ref().and_then(|site| site.genesis.clone()) {
+        Some(genesis) if fits(service, &genesis) => Decision::Act(Action::RecordGenesis { genesis, adopted: true }),
+        Some(genesis) => Decision::Refuse(Refusal::AdoptsDifferent { genesis }),
+        None => Decision::Wait(Wait::Sites(
+            "waiting for spec.site.genesis; `lockstep council found` makes it from the replicaIds in each site's status"
+                .to_owned(),
+        )),
+    }
+}
+
+fn fits(service: &Service, genesis: &Genesis) -> bool {
+    (genesis.fault_model, &genesis.machine, genesis.snapshot_bytes)
+        == (service.fault_model, &service.machine, service.snapshot_bytes)
+}
+
 /// Adopts the retained volumes if they hold a quorum of the service `wanted` and no other service.
 fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Replica>, wanted: ServiceId) -> Decision {
     let others: Vec<_> = retained
@@ -110,10 +130,7 @@ fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Rep
     let Some(genesis) = first.filter(|found| genesis.len() == 1 && found.service == wanted) else {
         return Decision::Refuse(Refusal::AdoptsNothing { wanted });
     };
-    if genesis.fault_model != service.fault_model
-        || genesis.machine != service.machine
-        || genesis.snapshot_bytes != service.snapshot_bytes
-    {
+    if !fits(service, &genesis) {
         return Decision::Refuse(Refusal::AdoptsDifferent { genesis });
     }
     // The quorum of a site's service is elsewhere.

@@ -14,7 +14,11 @@ use crate::model::observed::Observed;
 use crate::model::validate::Service;
 
 /// Stores the recorded genesis beside the admin key, and makes the Secret follow `spec.storage.onDelete`.
+/// A site creates its key whenever it has none, because the council can authorize any.
 pub fn store(service: &Service, observed: &Observed) -> Option<Decision> {
+    if service.is_sovereign() && observed.admin_key == AdminKey::Missing {
+        return Some(Decision::Act(Action::CreateAdminKey));
+    }
     let (AdminKey::Present(secret), Some(genesis)) = (&observed.admin_key, &service.recorded) else { return None };
     let is_stored = secret.genesis.as_ref() == Some(genesis) && secret.is_owned != service.keep_volumes;
     let store = || Decision::Act(Action::StoreAdminKey { genesis: genesis.clone() });

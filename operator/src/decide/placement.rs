@@ -72,7 +72,9 @@ pub fn is_gone(service: &Service, observed: &Observed, id: ReplicaId) -> bool {
         return false;
     }
     // The cluster that had a rebuilt site's addresses before may still be running.
-    if service.site.is_some() && observed.everywhere().any(|(_, replica)| replica.connected_peers.contains(&id)) {
+    let is_connected = observed.everywhere().any(|(_, replica)| replica.connected_peers.contains(&id))
+        || observed.byzantine.as_ref().is_some_and(|facts| facts.connected.contains(&id));
+    if service.site.is_some() && is_connected {
         return false;
     }
     let is_identified = |ordinal| observed.replica(ordinal).is_some() || observed.recorded_identity(ordinal).is_some();

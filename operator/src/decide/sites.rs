@@ -19,6 +19,9 @@
 //! - While a site that responds has another list or another service, no member changes and no ready pod restarts.
 //! - At most one site at a time restarts a ready voter, and the next waits until that voter has proved its template.
 //! - Scaling moves the number of voters only towards a valid sum of what all sites ask for.
+//!
+//! No site founds a Byzantine service: each takes the genesis from its own spec. It takes f+1 sites to make a difference
+//! count, or to say whose a member is. The service itself refuses any change that its council has not approved.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -85,12 +88,17 @@ pub(super) fn may_heal(service: &Service, observed: &Observed) -> bool {
     })
 }
 
-/// Returns the difference that keeps the sites from changing members and pods.
+/// Returns the difference that keeps this site from changing members and pods.
 pub fn disagreement(service: &Service, observed: &Observed) -> Option<Problem> {
-    let site = service.site.as_ref()?;
+    differences(service, observed).nth(observed.liars_max())
+}
+
+/// Returns a difference for each site that has another list or another service.
+pub fn differences<'a>(service: &'a Service, observed: &'a Observed) -> impl Iterator<Item = Problem> {
     let ours = service.recorded.as_ref().map(|genesis| genesis.service).or(service.adopt);
     let ours = ours.or_else(|| observed.everywhere().find_map(|(_, replica)| replica.service)).map(|id| id.to_string());
-    site.others().find_map(|(ListedSite { name, .. }, places)| {
+    let others = service.site.iter().flat_map(|site| site.others().map(move |other| (site, other)));
+    others.filter_map(move |(site, (ListedSite { name, .. }, places))| {
         let problem = |reason, message| Some(Problem { reason, message });
         let stated = || observed.sites.stated(places.clone());
         let running = observed.sites.replicas.range(places.clone()).filter_map(|(_, replica)| replica.service);
@@ -111,10 +119,10 @@ pub fn disagreement(service: &Service, observed: &Observed) -> Option<Problem> {
     })
 }
 
-/// Returns the first site whose spec would put other settings into the replicated state. A field that only one of two
+/// Returns each site whose spec would put other settings into the replicated state. A field that only one of two
 /// releases states does not count.
-pub fn other_settings(site: &Site, observed: &Observed) -> Option<Problem> {
-    site.others().find_map(|(ListedSite { name, .. }, places)| {
+pub fn other_settings(site: &Site, observed: &Observed) -> impl Iterator<Item = Problem> {
+    site.others().filter_map(|(ListedSite { name, .. }, places)| {
         let mut stated = observed.sites.stated(places).flat_map(|statement| &statement.settings);
         let (field, _) = stated.find(|(field, value)| site.settings.get(*field).is_some_and(|ours| ours != *value))?;
         let message = format!("site {name} has another spec.{field}; the value in force stays until all sites agree");
@@ -138,7 +146,9 @@ pub fn primary<'a>(service: &'a Service, observed: &Observed) -> Option<&'a str>
 /// other's changes, which would repeat migrations.
 pub fn settings_obstacle(service: &Service, observed: &Observed) -> Option<String> {
     let site = service.site.as_ref()?;
-    if let Some(problem) = disagreement(service, observed).or_else(|| other_settings(site, observed)) {
+    if let Some(problem) =
+        disagreement(service, observed).or_else(|| other_settings(site, observed).nth(observed.liars_max()))
+    {
         return Some(problem.message);
     }
     let has_consent = service.recorded.as_ref().is_some_and(|genesis| {
@@ -273,8 +283,9 @@ pub(super) fn target(service: &Service, site: &Site, observed: &Observed) -> Res
     if service.fault_model.sizes().contains(&sum) {
         return Ok(sum);
     }
+    let sizes = if service.is_sovereign() { "4, 7 or 10" } else { "1, 3, 5 or 7" };
     Err(Wait::Sites(format!(
-        "the sites ask for {sum} voters together, so the present ones stay; make the sum 1, 3, 5 or 7, or set \
+        "the sites ask for {sum} voters together, so the present ones stay; make the sum {sizes}, or set \
          spec.site.leaving at the site that hands over its votes"
     )))
 }

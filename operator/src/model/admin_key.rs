@@ -30,6 +30,8 @@ pub enum AdminKey {
 pub struct KeySecret {
     /// The key.
     pub key: SecretKey,
+    /// True at a site, where the key may be an ordinary client key.
+    pub is_of_site: bool,
     /// The genesis beside it.
     pub genesis: Option<Genesis>,
     /// The membership changes.
@@ -77,6 +79,7 @@ impl AdminKey {
         let epochs = SecretEpochs { stored, proven: None, is_immutable: *immutable == Some(true) };
         AdminKey::Present(Box::new(KeySecret {
             key,
+            is_of_site: service.is_sovereign(),
             genesis,
             epochs,
             is_owned,
@@ -99,9 +102,9 @@ impl AdminKey {
 }
 
 impl KeySecret {
-    /// Returns true if this is the admin key of `genesis`.
+    /// Returns true if this is the admin key of `genesis`, or a site's own key.
     pub fn signs_for(&self, genesis: &Genesis) -> bool {
-        AdminPin::of(genesis).is_some_and(|pin| pin.matches(&self.key.public_key()))
+        self.is_of_site || AdminPin::of(genesis).is_some_and(|pin| pin.matches(&self.key.public_key()))
     }
 
     /// Returns `genesis` with the service id that names this key.

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use lockstep_api::resource::{SiteService, Spec};
-use lockstep_client::ListedSite;
+use lockstep_client::{ListedSite, genesis_from_json};
+use lockstep_types::Genesis;
 use serde_json::json;
 
 use crate::model::code::Wanted;
@@ -24,6 +25,8 @@ pub struct Site {
     /// All sites. Each address has a port.
     pub sites: Vec<ListedSite>,
     pub service: SiteService,
+    /// The genesis on which the sites of a Byzantine service have agreed.
+    pub genesis: Option<Genesis>,
     /// The parts of the spec that go into the replicated state or decide whether a message may be repeated, by field.
     /// Every release must write the same.
     pub settings: BTreeMap<String, String>,
@@ -51,7 +54,10 @@ impl Site {
             ("quota", spec.quota_bytes()?.map(|bytes| bytes.to_string())),
             ("retention", Some(format!("{keys},{events}"))),
         ];
+        let genesis = site.genesis.as_ref().map(|json| genesis_from_json(json.as_bytes())).transpose();
+        let genesis = genesis.map_err(|error| format!("spec.site.genesis: {error}"))?;
         Ok(Some(Site {
+            genesis,
             name: site.name.clone(),
             is_leaving: site.leaving,
             sites: sites.collect(),

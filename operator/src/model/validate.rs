@@ -87,7 +87,7 @@ pub struct Service {
     pub replace_after: Option<Duration>,
     /// `replace_after` as written in the spec.
     pub replace_after_text: Option<String>,
-    /// The service whose retained volumes this resource adopts (`spec.serviceId`).
+    /// The service whose retained volumes this resource adopts (`spec.serviceId`), or that `spec.site.genesis` names.
     pub adopt: Option<ServiceId>,
     /// The settings for backups.
     pub backup: Option<lockstep_api::resource::BackupSettings>,
@@ -132,6 +132,11 @@ impl Service {
     /// Returns true if the spec asks for no pods.
     pub fn is_stopped(&self) -> bool {
         self.replicas == 0 && !self.is_leaving()
+    }
+
+    /// Returns true if this is a site of a Byzantine service, which believes no single other site.
+    pub fn is_sovereign(&self) -> bool {
+        self.site.is_some() && self.fault_model == FaultModel::Byzantine
     }
 
     /// Returns true if this is a site that hands its votes to the others.
@@ -297,6 +302,8 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         namespace,
         owner: resource.controller_owner_ref(&()).ok_or_else(|| missing("uid"))?,
         generation: meta.generation,
+        adopt: (site.as_ref().and_then(|site| Some(site.genesis.as_ref()?.service)))
+            .or(spec.service_id.as_deref().and_then(ServiceId::parse)),
         replicas: if site.as_ref().is_some_and(|site| site.is_leaving) { 0 } else { replicas },
         site,
         fault_model: match spec.fault_model {
@@ -325,7 +332,6 @@ fn read(resource: &ReplicatedService, defaults: &Defaults) -> Result<Service, In
         },
         replace_after: spec.storage.replace_after.as_deref().map(read_duration).transpose()?,
         replace_after_text: spec.storage.replace_after.clone(),
-        adopt: spec.service_id.as_deref().and_then(ServiceId::parse),
         backup: spec.backup.clone(),
         restore: spec.restore.clone(),
         backup_buckets: spec.backup_buckets.clone(),

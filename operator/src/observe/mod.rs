@@ -36,13 +36,11 @@ use crate::state::ServiceState;
 /// Observes everything that belongs to `service`. `state` holds what earlier observations have read and verified.
 pub async fn observe(context: &Context, service: &Service, state: &mut ServiceState) -> Result<Observed, Error> {
     let mut observed = as_reported(context, service, &mut state.features.tls).await?;
+    sites::observe(service, &mut observed).await;
     if service.fault_model == FaultModel::Byzantine {
         let secret = secret(context, service, &service.admin_key_name()).await?;
         observed.admin_key = AdminKey::read(service, secret.as_deref());
         byzantine::examine(service, &mut observed, &mut state.epochs).await;
-    }
-    if let Some(site) = &service.site {
-        observed.sites = sites::observe(site, &observed).await;
     }
     Ok(observed)
 }
@@ -104,7 +102,7 @@ async fn as_reported(context: &Context, service: &Service, secrets: &mut tls::St
         claims,
         addresses,
         lookalikes,
-        details: Details { pods: own_pods, claims: raw_claims, reports },
+        details: Details { pods: own_pods, claims: raw_claims, reports, ..Details::default() },
         admin_key: AdminKey::Missing,
         byzantine: None,
         sites: Default::default(),

@@ -3,32 +3,37 @@
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use lockstep_types::ReplicaId;
 
 use crate::cluster::link::classify;
 use crate::cluster::replicas::{self, Link};
 use crate::model::observed::Observed;
 use crate::model::observed::sites::Sites;
 use crate::model::observed::tls::Contact;
-use crate::model::site::Site;
+use crate::model::site::site_of;
+use crate::model::validate::Service;
 
 /// The local replicas must have been `observed` before, as the [decisions](crate::decide::sites) rely on that order.
-pub async fn observe(site: &Site, observed: &Observed) -> Sites {
+pub async fn observe(service: &Service, observed: &mut Observed) {
+    let Some(site) = &service.site else { return };
     let local = observed.replicas().map(|(ordinal, _)| ordinal);
     let local = local.filter_map(|ordinal| Some((ordinal, observed.details.reports.get(&ordinal)?.site.clone()?)));
     let mut sites = Sites { statements: local.collect(), ..Sites::default() };
-    let Some(admin) = &observed.tls.admin else { return sites };
     let mut calls = Vec::new();
     for (place, address) in site.remote_addresses() {
+        let Some(admin) = &observed.tls.admin else { break };
         let link = Link { address: address.clone(), certificates: Some(admin.clone()), token: None };
         calls.push(async move { (place, link.address.clone(), replicas::status(&link).await) });
     }
     let mut seen: BTreeSet<_> = observed.details.reports.values().map(|report| report.status.replica).collect();
     for (place, address, response) in join_all(calls).await {
         match response {
+            Ok(report) if service.is_sovereign() && is_elsewhere(service, observed, report.status.replica, place) => {}
             Ok(mut report) => {
                 sites.statements.extend(report.site.take().map(|statement| (place, statement)));
                 // Two addresses may lead to the same pod, whose vote must count once.
                 if seen.insert(report.status.replica) {
+                    observed.details.remote_reports.extend(service.is_sovereign().then(|| (place, report.clone())));
                     sites.replicas.insert(place, replicas::replica(report));
                     sites.addresses.insert(place, address);
                 }
@@ -39,5 +44,13 @@ pub async fn observe(site: &Site, observed: &Observed) -> Sites {
             Err(_) => {}
         }
     }
-    sites
+    observed.sites = sites;
+}
+
+/// Returns true if a replica is known to be at another site than `place`. A faulty site could answer in its name.
+fn is_elsewhere(service: &Service, observed: &Observed, id: ReplicaId, place: usize) -> bool {
+    let member = service.status.members.iter().find(|member| member.replica_id == id.to_string());
+    let recorded = member.and_then(|member| member.pod.as_deref());
+    observed.claims.values().any(|claim| claim.replica == Some(id))
+        || recorded.is_some_and(|pod| site_of(pod) != site_of(&service.pod_name(place)))
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use lockstep_consensus::Moment;
 use lockstep_proof::{Body, Frame, PublicKey, Request};
+use lockstep_types::council::Mandate;
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
 use lockstep_types::{Block, Capacity, Digest, Height, Slot};
 
@@ -287,15 +288,19 @@ impl Mempool {
 }
 
 impl Replica {
-    fn is_authorized(&self, key: &PublicKey) -> bool {
-        self.client_keys.contains(key) || self.is_admin(key) || self.config().slot_of(key.replica_id()).is_some()
+    fn is_authorized(&self, frame: &Frame) -> bool {
+        let key = &frame.signer();
+        self.client_keys.contains(key)
+            || self.is_admin(key)
+            || self.config().slot_of(key.replica_id()).is_some()
+            || self.admin.is_seated_by(key, frame.requests()) && self.mandate.1 == Mandate::Admin
     }
 
     /// Sets the keys whose frames are admitted, apart from those of the admin and the members.
     pub fn set_client_keys(&mut self, keys: BTreeSet<PublicKey>) {
         self.client_keys = keys;
         let frames = self.mempool.queue.values().map(|pending| &pending.frame);
-        let revoked: Vec<Digest> = frames.filter(|frame| !self.is_authorized(&frame.signer())).map(Frame::id).collect();
+        let revoked: Vec<Digest> = frames.filter(|frame| !self.is_authorized(frame)).map(Frame::id).collect();
         revoked.into_iter().for_each(|id| self.mempool.remove(id));
     }
 
@@ -318,7 +323,7 @@ impl Replica {
     }
 
     pub(crate) fn admit(&mut self, source: Slot, frame: Frame) -> Result<(), NotAdmitted> {
-        if !self.is_authorized(&frame.signer()) {
+        if !self.is_authorized(&frame) {
             return Err(NotAdmitted::Unauthorized);
         }
         if BODY_OVERHEAD + 4 + frame.as_bytes().len() > self.options.block_bytes {

@@ -1,5 +1,8 @@
 //! How a genesis names the admin key.
 
+use lockstep_types::codec::Writer;
+use lockstep_types::control::{Control, sets_council};
+use lockstep_types::council::Council;
 use lockstep_types::{Digest, FaultModel, Genesis, ServiceId};
 
 use crate::PublicKey;
@@ -29,10 +32,33 @@ impl AdminPin {
         Genesis { service: service_id(settings_digest(&genesis), admin), ..genesis }
     }
 
+    /// Like [`Self::seal`], for a service that `council` governs from the start. The digest of the council takes the
+    /// place of the admin key, so nobody ever has that key's secret.
+    pub fn seal_jointly(genesis: Genesis, council: &Council) -> Genesis {
+        Self::seal(genesis, &stand_in(council))
+    }
+
+    /// Returns true if the genesis names this council.
+    pub fn names(&self, council: &Council) -> bool {
+        self.matches(&stand_in(council))
+    }
+
+    /// Returns true if a frame only gives the service the council that its genesis names, and a member has signed it.
+    pub fn is_seated_by(&self, signer: &PublicKey, requests: &[impl AsRef<[u8]>]) -> bool {
+        let [request] = requests else { return false };
+        sets_council(request.as_ref())
+            && matches!(Control::decode(request.as_ref()), Ok(Control::SetCouncil(council))
+                if council.member(&signer.0).is_some() && self.names(&council))
+    }
+
     /// Returns true if `key` is the admin key.
     pub fn matches(&self, key: &PublicKey) -> bool {
         service_id(self.settings, key) == self.service
     }
+}
+
+fn stand_in(council: &Council) -> PublicKey {
+    PublicKey(*Digest::of_parts(&[b"lockstep founding council", &Writer::encode(|out| council.write(out))]).as_bytes())
 }
 
 fn settings_digest(genesis: &Genesis) -> Digest {

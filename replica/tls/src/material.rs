@@ -196,6 +196,11 @@ impl Material {
         self.chain[1..].iter().filter_map(expiry).chain([root]).min()
     }
 
+    /// Returns true if a caller's chain leads to the same trusted CA as the replica's own.
+    pub fn is_from_own_ca(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> bool {
+        self.any_holder.roots.have_same_issuer(&self.chain, chain, unix_time(now))
+    }
+
     /// Returns the configuration for accepting connections on a port.
     pub fn server_config(&self, port: Port) -> Arc<ServerConfig> {
         Arc::clone(if port == Port::Peers { &self.for_peers } else { &self.for_clients })

@@ -81,6 +81,22 @@ impl Roots {
         self.certificates.iter().filter(|trusted| vouches(trusted).is_some()).collect()
     }
 
+    /// Returns true if one of the trusted certificates vouches both for a server's chain and for a client's.
+    pub fn have_same_issuer(
+        &self,
+        server: &[CertificateDer<'_>],
+        client: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> bool {
+        let vouches = |trusted: &CertificateDer<'_>| {
+            let (leaf, intermediates) = client.split_first()?;
+            let anchor = TrustAnchor { name_constraints: None, ..webpki::anchor_from_trusted_cert(trusted).ok()? };
+            let (leaf, usage) = (webpki::EndEntityCert::try_from(leaf).ok()?, webpki::KeyUsage::client_auth());
+            leaf.verify_for_usage(self.algorithms.all, &[anchor], intermediates, now, usage, None, None).ok().map(drop)
+        };
+        self.issuers_of(server, now).into_iter().any(|trusted| vouches(trusted).is_some())
+    }
+
     /// Verifies a chain. This does not check whom the certificate names.
     pub fn verify(
         &self,

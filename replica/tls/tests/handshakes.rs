@@ -144,3 +144,16 @@ fn reload_keeps_the_old_certificates_until_the_new_ones_are_usable() {
         assert_eq!(fingerprint(), original);
     }
 }
+
+#[test]
+fn replica_tells_its_own_ca_from_the_others_that_it_trusts() {
+    let (own, other) = (authority(), authority());
+    let mut replica = files(&own, "kv/replica");
+    replica.ca.extend(files(&other, "kv/replica").ca);
+    let (replica, now) = (Material::new(&replica).unwrap(), SystemTime::now());
+    for (authority, is_own) in [(&own, true), (&other, false)] {
+        let admin = Material::new(&files(authority, "kv/admin")).unwrap();
+        replica.verify_caller(Port::Clients, admin.chain(), now).unwrap();
+        assert_eq!(replica.is_from_own_ca(admin.chain(), now), is_own);
+    }
+}

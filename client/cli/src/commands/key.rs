@@ -70,8 +70,8 @@ struct CreateArgs {
     /// Take the genesis from this file, and connect to no service.
     #[arg(long, value_name = "FILE")]
     genesis: Option<PathBuf>,
-    /// Create only a key, as the admin key for `lockstep bootstrap`.
-    #[arg(long, conflicts_with = "genesis")]
+    /// Create only a key, as the admin key for `lockstep bootstrap`, or for a member of a council.
+    #[arg(long, visible_alias = "key-only", conflicts_with = "genesis")]
     admin: bool,
     #[command(flatten)]
     service: ServiceOptions,

@@ -99,7 +99,7 @@ fn proposed(words: &[OsString], service: ServiceOptions) -> Result<Command, CliE
     let mut command = Cli::try_parse_from(line).unwrap_or_else(|error| error.exit()).command;
     // Any other command would take effect at once.
     let is_governed = match command {
-        Command::Call(_) => true,
+        Command::Call(_) | Command::Council(CouncilArgs { command: CouncilCommand::Set(_), .. }) => true,
         Command::Snapshot(_) | Command::Backup(_) | Command::Recover(_) | Command::Replay(_) => false,
         _ => command.need() == Need::AdminKey,
     };

@@ -408,6 +408,7 @@ impl Command {
             | Command::Gateway(_)
             | Command::Deliver(_)
             | Command::Console(_)
+            | Command::Council(_)
             | Command::Bench(_) => Need::ClientKey,
             Command::Snapshot(_)
             | Command::Backup(_)
@@ -426,7 +427,6 @@ impl Command {
             Command::Outbox(_) => Need::ClientKey,
             Command::Recover(_) => Need::AdminKey,
             Command::Key(args) => args.need(),
-            Command::Council(args) => args.need(),
             Command::Genesis(_) | Command::Chain(_) => Need::Genesis,
             _ => Need::Nothing,
         }

@@ -29,9 +29,15 @@ pub struct SiteSettings {
     pub sites: Vec<Site>,
 
     /// If true, this site hands its votes to the others, and then deletes its pods and volume claims. It waits unless
-    /// the other sites ask for 1, 3, 5 or 7 voters together.
+    /// the other sites ask for a valid number of voters together.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
+
+    /// For a Byzantine service, the genesis.json that all sites have agreed on. `lockstep council found` prints it. The
+    /// replicas wait until it is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 4096))]
+    pub genesis: Option<String>,
 
     /// Settings for the Services NAME-site-0, NAME-site-1 and so on, each of which exposes one pod to the other sites.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -117,4 +123,10 @@ pub struct SiteStatus {
     /// True for the site that applies the code and the quota, and delivers messages.
     #[serde(default)]
     pub primary: bool,
+    /// The ids of the replicas of this resource's own site, in a Byzantine service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replica_ids: Vec<String>,
+    /// The public key with which that site's operator, backups and kubectl plugin sign their requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_key: Option<String>,
 }

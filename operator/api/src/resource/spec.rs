@@ -85,7 +85,7 @@ use crate::{rules, schema};
     validation = rules::on_field(rules::ETCD_CERTIFICATES, ".spec.etcd"),
     validation = rules::on_field(rules::LEADER_ZONE_CRASH_ONLY, ".spec.consensus.preferredLeaderZone"),
     validation = rules::on_field(rules::web::WASM_ONLY, ".spec.web"),
-    validation = rules::on_field(rules::site::CRASH_ONLY, ".spec.site"),
+    validation = rules::on_field(rules::site::GENESIS, ".spec.site"),
     validation = rules::on_field(rules::site::TLS, ".spec.site"),
     validation = rules::on_field(rules::site::LISTED, ".spec.site"),
     validation = rules::on_field(rules::site::ADDRESSES_KEPT, ".spec.site"),
@@ -225,7 +225,7 @@ pub struct Spec {
     pub web: Option<super::WebSettings>,
 
     /// Makes this resource one site of a service that spans several clusters. `lockstep sites` writes the resources of
-    /// all sites. It needs the Crash fault model, and an image of release 0.1.3 or newer.
+    /// all sites. It needs an image of release 0.1.3 or newer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site: Option<super::SiteSettings>,
 }

@@ -74,7 +74,7 @@ pub const REPLICAS_ODD: Rule = (
 );
 /// Requires `spec.replicas` to be 3f+1 and at most 10, or 0, in the Byzantine model.
 pub const REPLICAS_BYZANTINE: Rule = (
-    "self.spec.faultModel != 'Byzantine' || self.spec.replicas in [0, 4, 7, 10]",
+    "self.spec.faultModel != 'Byzantine' || has(self.spec.site) || self.spec.replicas in [0, 4, 7, 10]",
     "replicas must be 4, 7 or 10 with faultModel Byzantine: it takes 3f+1 replicas to tolerate f faulty ones; \
      0 stops the service",
 );

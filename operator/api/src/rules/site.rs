@@ -2,9 +2,11 @@
 
 use super::Rule;
 
-/// Allows `spec.site` only in the crash model. The rule applies to the whole object, as do the next five.
-pub const CRASH_ONLY: Rule =
-    ("!has(self.spec.site) || self.spec.faultModel == 'Crash'", "spec.site needs faultModel Crash: remove it");
+/// Allows a genesis only in the Byzantine model. The rule applies to the whole object, as do the next five.
+pub const GENESIS: Rule = (
+    "!has(self.spec.site) || !has(self.spec.site.genesis) || self.spec.faultModel == 'Byzantine'",
+    "spec.site.genesis needs faultModel Byzantine: remove it, because the first site founds a crash service",
+);
 /// Requires certificates that all sites can share, and no plaintext on the ports that they expose.
 pub const TLS: Rule = (
     "!has(self.spec.site) || (has(self.spec.tls) && has(self.spec.tls.secrets) && \

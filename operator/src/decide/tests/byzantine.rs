@@ -1,7 +1,7 @@
 //! Tests for the admin key, the bootstrap, the adoption and the status of a Byzantine service.
 
 use lockstep_client::proof::{Ballot, Encoding, Evidence, SecretKey, Signer, Step};
-use lockstep_client::{Deployment, MachineStatus, ReplicaStatus, StatusReport, Usage};
+use lockstep_client::{Deployment, ListedSite, MachineStatus, ReplicaStatus, SiteStatement, StatusReport, Usage};
 use lockstep_types::{Change, Digest, FaultModel, Height};
 
 use super::model_check::model::{Bounds, Model};
@@ -10,6 +10,7 @@ use super::*;
 use crate::conditions::tests::at;
 use crate::conditions::{self, FAULT_TOLERANT, REPLICA_FAULTY};
 use crate::model::admin_key::AdminKey;
+use crate::model::site::{REMOTE, Site};
 use crate::model::validate::tests::byzantine;
 use crate::observe::byzantine::facts;
 
@@ -184,4 +185,70 @@ fn pods_get_the_fault_model_but_not_the_admin_key() {
     assert!(objects.contains("--fault-model=byzantine") && objects.contains("\"kv-9\""));
     assert!(!objects.contains("admin-key"));
     assert_eq!([4, 7, 10].map(|n| build::tests::initial_sizing(&byzantine(n)).min_available), [3, 5, 7]);
+}
+
+/// Returns the site a of four, with one replica of the running service at each, after `edit` has changed the reports.
+fn site_a(edit: impl FnOnce(&mut Cluster)) -> (Service, Cluster) {
+    let listed = |name: &str| ListedSite { name: name.to_owned(), addresses: vec![format!("{name}:7400")] };
+    let sites = ["a", "b", "c", "d"].map(listed).to_vec();
+    let site = Site { name: "a".to_owned(), sites: sites.clone(), genesis: Some(sealed(4)), ..Site::default() };
+    let cluster = running(|cluster| {
+        for (ordinal, ListedSite { name, .. }) in sites.iter().enumerate().skip(1) {
+            let (place, report) = (REMOTE * (ordinal + 1), cluster.details.reports.remove(&ordinal).expect("a report"));
+            cluster.pods.remove(&ordinal);
+            cluster.claims.remove(&ordinal);
+            cluster.details.remote_reports.insert(place, report);
+            let statement = SiteStatement { name: name.clone(), sites: sites.clone(), voters: 1, ..Default::default() };
+            cluster.sites.statements.insert(place, statement);
+        }
+        cluster.size = Some(1);
+        edit(cluster);
+    });
+    (Service { replicas: 1, site: Some(site), ..recorded() }, cluster)
+}
+
+#[test]
+fn site_takes_its_genesis_only_from_its_own_spec() {
+    let (mut service, mut cluster) = site_a(|_| {});
+    assert_eq!(summary(&run_pods(&service, &cluster)), "converged");
+    service.recorded = None;
+    assert_eq!(
+        run_pods(&service, &cluster),
+        Decision::Act(Action::RecordGenesis { genesis: sealed(4), adopted: true })
+    );
+    service.site.as_mut().expect("a site").genesis = None;
+    assert_eq!(summary(&run_pods(&service, &cluster)), "wait WaitingForSites");
+    cluster.admin_key = AdminKey::Missing;
+    assert_eq!(summary(&run_pods(&service, &cluster)), "create key");
+}
+
+#[test]
+fn one_site_is_one_witness_whatever_its_addresses_report() {
+    let (_, cluster) = site_a(|cluster| {
+        // Site b answers for c and d as well, and claims with all three that the local replica leads.
+        for (from, to) in [(300, 201), (400, 202)] {
+            let report = cluster.details.remote_reports.remove(&from).expect("a report");
+            cluster.details.remote_reports.insert(to, report);
+        }
+        cluster.details.remote_reports.values_mut().for_each(|report| report.status.leader = Some(id(0)));
+        report(cluster, 0).status.leader = Some(id(1));
+    });
+    assert_eq!((cluster.leader(&sealed(4)), cluster.members(&sealed(4)).settled), (None, false));
+}
+
+#[test]
+fn statements_count_only_from_more_than_f_sites() {
+    for (places, are_believed) in [(&[200][..], false), (&[200, 300], true)] {
+        let (service, cluster) = site_a(|cluster| {
+            cluster.details.remote_reports.remove(&400);
+            for place in places {
+                let statement = cluster.sites.statements.get_mut(place).expect("a statement");
+                statement.sites.pop();
+                statement.members.insert(id(3).to_string(), "a/kv-0".to_owned());
+            }
+        });
+        assert_eq!(crate::decide::sites::differences(&service, &cluster).count(), places.len());
+        assert_eq!(crate::decide::sites::disagreement(&service, &cluster).is_some(), are_believed);
+        assert_eq!(cluster.manages(&service, id(3)), are_believed);
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! The operator authorizes only a key that it has just generated, and stores it afterwards. A key that an
 //! administrator has revoked therefore stays revoked, whatever happens to the spec, the status or the operator. A new
-//! key is declared before it is authorized, so the attempt after an interrupted one finds and revokes it.
+//! key is declared before it is authorized, so the attempt after an interrupted one finds and revokes it. Under a
+//! council, the operator can only ask, so it stores the key first.
 
 use lockstep_api::reason::Reason;
 use lockstep_api::resource::DELIVERY_WORKER;
@@ -10,6 +11,7 @@ use lockstep_client::StatusReport;
 use lockstep_client::outbox::{Declaration, Destination};
 use lockstep_client::proof::{PublicKey, SecretKey, Signer};
 use lockstep_types::FaultModel;
+use lockstep_types::outbox::WORKERS_MAX;
 
 use super::key::KeySecret;
 use crate::cluster::admin::Admin;
@@ -74,7 +76,7 @@ pub fn plan(service: &Service, found: &Declaration, worker: Worker) -> Vec<Call>
 
 /// Carries out the [`plan`]. Returns the decision of an administrator that keeps the worker from delivering, if any.
 pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed, admin: &Admin) -> Result<Option<Problem>, Problem> {
-    let service @ Service { name, namespace, .. } = cluster.service;
+    let service @ Service { namespace, .. } = cluster.service;
     // Old replicas would reject the call. A report alone may be outdated or false.
     let has_outbox = observed.details.reports.values().any(|report| report.outbox.is_some());
     let status = if has_outbox { admin.outbox_status().await? } else { Default::default() };
@@ -86,17 +88,16 @@ pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed, admin: &Admin
         let secret = KeySecret::read(cluster).await?;
         let key = secret.key.clone().unwrap_or_else(SecretKey::generate);
         let public = key.public_key();
-        // A council takes its time, so it must be asked for the same key in each reconcile.
-        let has_council = admin.has_council().await?;
-        if has_council {
+        if admin.has_council().await? {
+            // A council takes its time, so it must be asked for the same key in each reconcile.
             secret.store(cluster, observed, &key).await?;
+            let is_authorized = admin.client_keys().await?.contains(&public);
+            carry_out(service, admin, petition(service, &status.declaration, public, is_authorized)).await?;
+            return Ok(paused(service, status.is_paused));
         }
         declare(if secret.key.is_some() { Worker::StoredKey(public) } else { Worker::NewKey(public) }).await?;
         secret.store(cluster, observed, &key).await?;
         if !admin.client_keys().await?.contains(&public) {
-            if has_council {
-                return carry_out(service, admin, vec![Call::Authorize(public)]).await.map(|()| None);
-            }
             let command = format!("kubectl delete secret {} -n {namespace}", service.delivery_key_name());
             let message = format!("the worker's key {public} is revoked; to get a new one, run: {command}");
             return Ok(Some(Problem { reason: Reason::WorkerKeyRevoked, message }));
@@ -104,11 +105,25 @@ pub async fn reconcile(cluster: &Cluster<'_>, observed: &Observed, admin: &Admin
     } else {
         declare(Worker::Named).await?;
     }
+    Ok(paused(service, status.is_paused))
+}
+
+/// Returns the calls for which a council is asked. The workers of other sites stay declared, so that one of them can
+/// take over without another approval.
+fn petition(service: &Service, found: &Declaration, key: PublicKey, is_authorized: bool) -> Vec<Call> {
+    let others = found.workers.iter().filter(|name| service.site.is_some() && **name != key.to_string());
+    let workers = others.take(WORKERS_MAX - 1).cloned().chain([key.to_string()]).collect();
+    let wanted = Declaration::new(destinations(service), workers);
+    let declare = (wanted != *found).then_some(Call::Declare(wanted));
+    declare.into_iter().chain((!is_authorized).then_some(Call::Authorize(key))).collect()
+}
+
+fn paused(Service { name, namespace, .. }: &Service, is_paused: bool) -> Option<Problem> {
     let message = format!(
         "delivery is paused, after a restore or by an administrator; review the messages, and run: kubectl lockstep \
          outbox resume -s {name} -n {namespace}"
     );
-    Ok(status.is_paused.then_some(Problem { reason: Reason::DeliveryPaused, message }))
+    is_paused.then_some(Problem { reason: Reason::DeliveryPaused, message })
 }
 
 async fn carry_out(service: &Service, admin: &Admin, calls: Vec<Call>) -> Result<(), Problem> {

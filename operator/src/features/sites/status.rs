@@ -7,9 +7,11 @@ use lockstep_api::reason::Reason;
 use lockstep_api::resource::SiteStatus;
 use lockstep_api::status::Member;
 use lockstep_client::ListedSite;
+use lockstep_client::proof::Signer;
 
 use crate::conditions::{Draft, Report, SITES_AGREE, SITES_CONNECTED, SPREAD, count};
 use crate::decide::{Decision, Wait, sites};
+use crate::model::admin_key::AdminKey;
 use crate::model::observed::OVERDUE_AFTER;
 use crate::model::problem::Problem;
 use crate::model::site::{Site, site_of};
@@ -64,10 +66,11 @@ impl Progress {
     }
 
     fn agreement(&self, site: &Site, draft: &mut Draft<'_>) {
+        let difference = sites::differences(draft.service, draft.observed).next();
         if let Some(Problem { reason, message }) = sites::disagreement(draft.service, draft.observed) {
             // The decision has made the service degraded.
             draft.list.push(SITES_AGREE, false, reason, &message);
-        } else if let Some(problem) = sites::other_settings(site, draft.observed) {
+        } else if let Some(problem) = difference.or_else(|| sites::other_settings(site, draft.observed).next()) {
             self.fail(draft, SITES_AGREE, problem);
         } else {
             draft.list.push(SITES_AGREE, true, Reason::SitesAgree, "no site that responds differs from this one");
@@ -105,6 +108,11 @@ fn summaries(site: &Site, Draft { service, observed, status, .. }: &Draft<'_>) -
         summary.ready_voters = count(ready.iter().filter(|place| places.contains(place)).count());
         summary.leaving = sites::wanted(service, observed, places.clone()) == Some(0);
         summary.primary = primary == Some(name);
+        if let (true, AdminKey::Present(secret)) = (*name == site.name, &observed.admin_key) {
+            let ids = observed.claims.values().filter_map(|claim| claim.replica);
+            summary.replica_ids = ids.map(|id| id.to_string()).collect();
+            summary.client_key = Some(secret.key.public_key().to_string());
+        }
         summary
     });
     summaries.collect()

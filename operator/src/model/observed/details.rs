@@ -14,4 +14,13 @@ pub struct Details {
     pub claims: BTreeMap<usize, PersistentVolumeClaim>,
     /// The reports of the replicas that responded.
     pub reports: BTreeMap<usize, StatusReport>,
+    /// Those of the other sites of a Byzantine service, by place.
+    pub remote_reports: BTreeMap<usize, StatusReport>,
+}
+
+impl Details {
+    /// Returns the local and the remote reports with their places.
+    pub fn all_reports(&self) -> impl Iterator<Item = (&usize, &StatusReport)> {
+        self.reports.iter().chain(&self.remote_reports)
+    }
 }

@@ -429,7 +429,12 @@ impl Observed {
 
     /// Returns true if `claim` holds for the report of a voter. A Byzantine service needs f+1 of them.
     pub fn voters_confirm(&self, genesis: &Genesis, claim: impl Fn(&StatusReport) -> bool) -> bool {
-        let reports = || self.details.reports.values().filter(|report| report.status.service == Some(genesis.service));
+        let reports = || {
+            self.details
+                .all_reports()
+                .map(|(_, report)| report)
+                .filter(|report| report.status.service == Some(genesis.service))
+        };
         let report_of = |id| reports().find(|report| report.status.replica == id);
         let voters = ReportSet::voters(&self.members(genesis).configuration, report_of);
         voters.confirm(claim)

@@ -6,6 +6,7 @@ use std::ops::Range;
 use lockstep_client::SiteStatement;
 use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
+use crate::model::observed::proven::Facts;
 use crate::model::observed::{Observed, Replica};
 use crate::model::site::{REMOTE, site_of};
 use crate::model::validate::Service;
@@ -47,6 +48,12 @@ impl Observed {
         self.replicas().chain(self.sites.replicas.iter().map(|(place, replica)| (*place, replica)))
     }
 
+    /// Returns the number of other sites that may lie. Each faulty one has at least one voter.
+    pub fn liars_max(&self) -> usize {
+        let members = |facts: &Facts| facts.members.as_ref().map_or(1, |it| it.configuration.liars_max());
+        self.byzantine.as_ref().map_or(0, members)
+    }
+
     /// Returns the place at which the replica `id` responded.
     pub fn place_of(&self, id: ReplicaId) -> Option<usize> {
         self.everywhere().find(|(_, replica)| replica.id == id).map(|(place, _)| place)
@@ -82,7 +89,12 @@ impl Observed {
             // The status names a new member before the log does.
             let added = status.operation.as_ref().filter(|operation| operation.newcomer.as_ref() == Some(&id));
             added.and_then(|operation| operation.pod.clone()).or_else(|| {
-                let told = self.sites.stated_elsewhere().find_map(|statement| statement.members.get(&id))?;
+                let tellers = |pod: &String| {
+                    let tells = |places| self.sites.stated(places).any(|it| it.members.get(&id) == Some(pod));
+                    site.others().filter(|(_, places)| tells(places.clone())).count()
+                };
+                let mut told = self.sites.stated_elsewhere().filter_map(|statement| statement.members.get(&id));
+                let told = told.find(|pod| tellers(pod) > self.liars_max())?;
                 let (name, pod) = told.split_once('/')?;
                 Some(if name == site.name { pod } else { told }.to_owned())
             })

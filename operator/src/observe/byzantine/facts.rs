@@ -6,9 +6,9 @@
 //! person replaces it: a faulty replica that got a new volume on its own node would hold two votes.
 //!
 //! A replica is believed if it says that it is not ready, because that affects only itself. Every other statement needs
-//! f+1 voters, one of which must be correct.
+//! f+1 voters, one of which must be correct. Another site counts as at most f of them, whatever its addresses report.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockstep_client::{ReplicaStatus, ReportSet, StatusReport, Usage};
 use lockstep_types::{Configuration, Epoch, Genesis, NotReadyCode, ReplicaId};
@@ -17,6 +17,7 @@ use super::evidence;
 use crate::cluster::replicas;
 use crate::model::observed::proven::Facts;
 use crate::model::observed::{Diverged, Members, Observed, Replica};
+use crate::model::site::REMOTE;
 
 /// The blocks by which a voter may see a standby behind itself. Peers announce their heads only with each heartbeat, so
 /// this exceeds the lag that the standby itself may report.
@@ -27,21 +28,29 @@ const WITNESSED_LAG: u64 = 512;
 pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configuration)>, aged: BTreeSet<usize>) {
     let mut facts = Facts { strangers: strangers(observed, service), aged, ..Facts::default() };
     if let Some((genesis, configuration)) = service {
-        facts.faulty = evidence::offenders(genesis.service, configuration, observed.details.reports.values());
+        facts.faulty = evidence::offenders(
+            genesis.service,
+            configuration,
+            observed.details.all_reports().map(|(_, report)| report),
+        );
     }
     // Without its claim, a pod's identity cannot be checked.
-    let Observed { details, claims, pods, .. } = observed;
+    let Observed { details, claims, pods, sites, .. } = observed;
     details.reports.retain(|ordinal, _| claims.contains_key(ordinal) && !facts.strangers.contains(ordinal));
     for (ordinal, pod) in pods.iter_mut() {
         pod.replica = details.reports.get(ordinal).map(self_report);
         pod.stable |= facts.aged.contains(ordinal);
     }
+    sites.replicas = details.remote_reports.iter().map(|(place, report)| (*place, self_report(report))).collect();
     if let Some((genesis, configuration)) = service {
-        let voters = ReportSet::voters(configuration, |id| details.reports.values().find(|it| it.status.replica == id));
+        keep_witnesses(&mut details.remote_reports, genesis, configuration);
+        let report_of = |id| details.all_reports().map(|(_, report)| report).find(|it| it.status.replica == id);
+        let voters = ReportSet::voters(configuration, report_of);
         record_agreed(&voters, configuration, &mut facts);
         let leader = voters.agree(|report| report.status.leader);
         let deployment = voters.agree(|report| Some(&report.machine.as_ref()?.deployment)).cloned().map(Box::new);
-        for replica in pods.values_mut().filter_map(|pod| pod.replica.as_mut()) {
+        let remote = sites.replicas.values_mut().filter(|it| it.service.is_none_or(|id| id == genesis.service));
+        for replica in pods.values_mut().filter_map(|pod| pod.replica.as_mut()).chain(remote) {
             replica.is_leader = Some(replica.id) == leader;
             replica.deployment = deployment.clone();
             replica.caught_up &= voters.confirm(|report| sees_caught_up(&report.status, replica.id));
@@ -52,6 +61,18 @@ pub fn establish(observed: &mut Observed, service: Option<(&Genesis, &Configurat
         }
     }
     observed.byzantine = Some(facts);
+}
+
+/// Keeps the reports of at most f voters of each other site.
+fn keep_witnesses(remote: &mut BTreeMap<usize, StatusReport>, genesis: &Genesis, configuration: &Configuration) {
+    let mut counts = BTreeMap::<usize, usize>::new();
+    remote.retain(|place, StatusReport { status, .. }| {
+        let count = counts.entry(place / REMOTE).or_default();
+        let votes =
+            status.service == Some(genesis.service) && configuration.voters().values().any(|id| *id == status.replica);
+        *count += usize::from(votes);
+        votes && *count <= configuration.liars_max()
+    });
 }
 
 fn strangers(observed: &Observed, service: Option<(&Genesis, &Configuration)>) -> BTreeSet<usize> {

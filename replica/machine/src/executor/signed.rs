@@ -35,6 +35,8 @@ use crate::sessions::{Position, Verdict};
 
 /// The key number of the admin, who is also a client.
 const ADMIN: u32 = 0;
+/// The name of the caller of the requests that a council has approved.
+const COUNCIL: &str = "council";
 /// The size of the replies that a block repeats from the session table, and again of those that it repeats from itself.
 /// Without a limit, retries of one large reply could fill the memory of every replica.
 const REPEATED_BYTES_MAX: usize = 16 << 20;
@@ -99,8 +101,9 @@ impl Executor {
         let activations: Vec<&[u8]> = requests
             .filter(|(_, request)| changes_execution(request))
             .filter(|(frame, request)| {
-                (mandate == Mandate::Admin && admin.matches(&frame.signature.signer))
-                    || mandate.permits(request, header.log_time)
+                let key = &frame.signature.signer;
+                (mandate == Mandate::Admin && admin.matches(key))
+                    || (mandate.permits(request, header.log_time) && self.system.client_key_number(key).is_some())
             })
             .map(|(_, request)| request)
             .filter(|request| matches!(Command::decode(*request), Ok(Command::ActivateCode { .. })))
@@ -146,7 +149,9 @@ impl Executor {
                     let is_admin = is_step || (Inquiry::matches(request) && self.system.is_council_member(key));
                     let has_caller = signer.is_some() || self.system.level() >= FeatureLevel::DEADLINES;
                     let role = if is_admin { CallerRole::Admin } else { role };
-                    batch.set_caller(&key.to_string(), if has_caller { role } else { CallerRole::Anonymous });
+                    // Whoever is first sends a permitted request, so the machine must not act for that client.
+                    let name = if is_step { COUNCIL.to_owned() } else { key.to_string() };
+                    batch.set_caller(&name, if has_caller { role } else { CallerRole::Anonymous });
                 } else {
                     let caller = visitor.map(|(_, caller)| caller).or(signer.as_deref().map(|name| (name, role)));
                     let (name, role) = caller.unwrap_or(("", CallerRole::Anonymous));
@@ -244,6 +249,10 @@ impl Executor {
     fn authorize(&mut self, admin: AdminPin, mandate: Mandate, frame: &FrameParts<&[u8]>) -> Authority {
         let signer = &frame.signature.signer;
         let has_council = mandate != Mandate::Admin;
+        // This takes no sequence number, or one member could use them up before the feature level has a council.
+        if !has_council && admin.is_seated_by(signer, &frame.requests) {
+            return Authority { client: Some(ADMIN), admin: Ok(()), is_step: false };
+        }
         if !admin.matches(signer) || (has_council && !planted!("admin-outlives-council")) {
             let client = self.system.client_key_number(signer).or(planted!("any-key-authorized").then_some(u32::MAX));
             let detail = Bytes::from_static(if has_council { NOT_APPROVED.as_bytes() } else { b"" });

@@ -122,7 +122,7 @@ impl System {
             Some(FailedMigration { id, limits, failure: Failure { code: *code, detail } });
     }
 
-    fn drop_staged(&mut self) {
+    pub(super) fn drop_staged(&mut self) {
         if let Some(staged) = self.registers.deployment.staged.take() {
             self.drop_chunks(staged.upload.id);
         }

@@ -17,7 +17,7 @@ pub(super) const AGENDA: u8 = b'Q';
 pub(crate) struct Agenda {
     /// The number of the last resolution.
     pub passed: u64,
-    /// Rises with each resolution, and with each of its requests.
+    /// Rises with each council, each resolution and each of its requests.
     pub revision: u64,
     permit: Option<Permit>,
     /// The last block that a client has made a snapshot point.
@@ -78,13 +78,18 @@ impl System {
             return Err(FailureCode::TooManyKeys);
         }
         keys().try_for_each(|key| self.add_client_key(&key))?;
+        // Nothing has checked that this code has its hash, and it would stand in for an approved upload of that hash.
+        if self.agenda().is_none() {
+            self.drop_staged();
+        }
         for former in self.council().iter().flat_map(Council::members) {
             if council.member(&former.key).is_none() {
                 self.revoke_client_key(&PublicKey(former.key));
             }
         }
         self.store.put(&[COUNCIL], &Writer::encode(|out| council.write(out)));
-        self.set_agenda(self.agenda().unwrap_or_default());
+        let agenda = self.agenda().unwrap_or_default();
+        self.set_agenda(Agenda { revision: agenda.revision + 1, ..agenda });
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lockstep_machine::Executor;
-use lockstep_proof::{Frame, Request, Signer, approve};
+use lockstep_proof::{AdminPin, Frame, Request, Signer, approve};
 use lockstep_types::block::decode_body;
 use lockstep_types::codec::Reader;
 use lockstep_types::control::{Control, Inquiry};
@@ -239,7 +239,7 @@ fn council_deploys_code_and_calls_it_as_an_admin() {
     requests.extend([activate("application", 0).encode(), plain("caller").encode()]);
     service.pass(&requests);
     let outcomes: Vec<_> = requests.into_iter().flat_map(|request| service.outcomes(&[(CLIENT, &[request])])).collect();
-    let reply = format!("{} admin", key(CLIENT).public_key()).into();
+    let reply = "council admin".into();
     assert_eq!(outcomes.last(), Some(&Outcome::Replied { reply }));
     let reply = format!("{} write", key(MEMBERS[0]).public_key()).into();
     assert_eq!(
@@ -300,4 +300,27 @@ fn built_in_machine_takes_the_control_requests_that_need_no_code() {
     let mut service = Service::with(service.executor);
     service.pass(std::slice::from_ref(&retention));
     assert_eq!(service.send(CLIENT, retention), "ok");
+}
+
+#[test]
+fn genesis_can_name_a_council_that_only_its_members_seat() {
+    let genesis = AdminPin::seal_jointly(genesis(), &council(&MEMBERS, 3));
+    let mut service = Service { executor: Executor::new(&genesis).unwrap(), now: START };
+    let seat = |threshold| Control::SetCouncil(council(&MEMBERS, threshold)).encode();
+    for (signer, requests) in [(21, vec![seat(1)]), (ADMIN, vec![seat(3)]), (21, vec![seat(3), add(30)])] {
+        assert!(service.block(&[(signer, &requests)]).iter().all(|outcome| outcome == "not_authorized "));
+    }
+    let revision = service.executor.keys_revision();
+    assert_eq!([seat(3), seat(3)].map(|request| service.send(22, request)), ["ok".into(), not_approved()]);
+    assert_eq!((service.executor.mandate(), service.executor.client_keys().count()), (Mandate::Council(None), 4));
+    assert_ne!(service.executor.keys_revision(), revision);
+}
+
+#[test]
+fn council_inherits_no_upload_of_the_admin() {
+    let executor = Executor::with_machine(&genesis(), Arc::new(Scripted { runs_code: true, ..Scripted::default() }));
+    let mut service = Service { executor, now: START };
+    service.block(&[(ADMIN, &upload("application").iter().map(Command::encode).collect::<Vec<_>>())]);
+    assert!(service.executor.machine_status().deployment.staged.is_some());
+    assert_eq!(Service::with(service.executor).executor.machine_status().deployment.staged, None);
 }

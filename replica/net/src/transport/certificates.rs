@@ -33,6 +33,8 @@ pub struct Tls {
     peers: PortState,
     /// Set once the client port is known to serve etcd's API.
     etcd: OnceLock<Guests>,
+    /// Whether the other trusted CAs are those of other organisations, whose admins are only clients here.
+    has_own_admins: bool,
     pub(super) leases: Leases,
     /// The reason why the current files are not in use.
     pub(super) reload_error: Mutex<Option<String>>,
@@ -58,9 +60,11 @@ struct PortState {
 
 impl Tls {
     /// Loads the certificates and starts to watch their files. `is_required` tells whether a port refuses plaintext.
+    /// With `has_own_admins`, only the CA of the replica's own certificate can grant the role admin.
     pub fn start(
         directory: &Path,
         is_required: impl Fn(Port) -> bool,
+        has_own_admins: bool,
         metrics: &TlsMetrics,
     ) -> Result<Arc<Tls>, TlsStartError> {
         let invalid = TlsStartError::Certificates;
@@ -75,6 +79,7 @@ impl Tls {
             clients: port(Port::Clients),
             peers: port(Port::Peers),
             etcd: OnceLock::new(),
+            has_own_admins,
             leases: Leases::default(),
             reload_error: Mutex::default(),
             is_valid: AtomicBool::new(true),
@@ -207,6 +212,8 @@ impl Tls {
     ) -> io::Result<Secured<S>> {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certified = chain.first().map(|leaf| Certified::from_der(leaf)).transpose().map_err(io::Error::other)?;
+        let is_foreign = || self.has_own_admins && !material.is_from_own_ca(chain, std::time::SystemTime::now());
+        let certified = certified.map(|it| if it.is_admin() && is_foreign() { it.demoted() } else { it });
         let leased =
             |certified, holder| Proof::Certificate(Arc::new(certified), self.leases.grant(holder, chain, material));
         let proof = match certified {

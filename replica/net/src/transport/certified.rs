@@ -23,6 +23,16 @@ impl Certified {
         Certified { identity: None, common_name: Bytes::new(), caller: Caller::ANONYMOUS }
     }
 
+    pub(crate) fn is_admin(&self) -> bool {
+        self.caller.role() == CallerRole::Admin
+    }
+
+    /// Returns the holder with the role write.
+    pub(crate) fn demoted(self) -> Self {
+        let identity = self.identity.map(|identity| Identity::client(identity.service, Role::Write));
+        Certified { identity, caller: Caller::new(self.caller.name(), CallerRole::Write), ..self }
+    }
+
     pub(crate) fn from_der(certificate: &[u8]) -> Result<Self, TlsError> {
         let info = CertificateInfo::from_der(certificate)?;
         let identity = match info.identity() {

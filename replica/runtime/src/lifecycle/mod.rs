@@ -137,8 +137,12 @@ async fn bind(purpose: &'static str, address: SocketAddr, option: &'static str) 
 /// Loads the certificates and starts to watch their files. Returns `None` without `--tls-dir`.
 fn start_tls(args: &Args, metrics: &Metrics) -> Result<Option<Arc<Tls>>, RunError> {
     let Some(directory) = &args.tls_dir else { return Ok(None) };
-    Tls::start(directory, |port| args.requires_tls(port), &metrics.tls).map(Some).map_err(|error| match error {
-        TlsStartError::Certificates(reason) => RunError::Option { option: "--tls-dir", reason },
-        TlsStartError::Thread(source) => system("start a thread")(source),
+    // Another site's admin could give an empty replica a false genesis, or keep a leader from leading.
+    let has_own_admins = args.is_byzantine() && !args.site_addresses.is_empty();
+    Tls::start(directory, |port| args.requires_tls(port), has_own_admins, &metrics.tls).map(Some).map_err(|error| {
+        match error {
+            TlsStartError::Certificates(reason) => RunError::Option { option: "--tls-dir", reason },
+            TlsStartError::Thread(source) => system("start a thread")(source),
+        }
     })
 }

@@ -27,6 +27,7 @@ mod namespaced;
 mod node_lost;
 mod operator;
 mod orders;
+mod organisations;
 mod quiet;
 mod ready;
 mod recover;
@@ -277,6 +278,13 @@ pub const TESTS: &[Test] = &[
         suite: Suite::Long,
         concurrent: true,
         run: |scope, _| Box::pin(sites::run(scope, true)),
+    },
+    Test {
+        name: "organisations",
+        description: "four sites found a Byzantine service; one changes nothing with all its keys, and one is replaced",
+        suite: Suite::Long,
+        concurrent: true,
+        run: |scope, _| Box::pin(organisations::run(scope)),
     },
     Test {
         name: "move",

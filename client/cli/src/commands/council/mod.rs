@@ -3,20 +3,24 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `file` | The file in which a proposal travels between the members |
+//! | `found` | Computes the genesis of a service that has a council from the start |
 //! | `words` | Says what a request does |
 //! | `propose` | Turns an ordinary command into a proposal |
+//! | `approve` | Checks and signs a proposal offline |
 //! | `submit` | Has a proposal passed and executed |
 
+mod approve;
 mod file;
+mod found;
 mod propose;
 mod submit;
 mod words;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use lockstep_client::proof::{PublicKey, Signer, approve, proposal_digest};
-use lockstep_client::{Credentials, SignedAdmin};
+use lockstep_client::SignedAdmin;
+use lockstep_client::proof::{AdminPin, PublicKey, Signer, proposal_digest};
 use lockstep_types::council::{Council, Member, Resolution};
 use serde_json::{Value, json};
 
@@ -24,11 +28,9 @@ use self::file::ProposalFile;
 pub use self::propose::{ProposeArgs, propose};
 use super::key::public_key;
 use crate::CliError;
-use crate::connect::credentials::{self, Need};
+use crate::connect::credentials;
 use crate::connect::options::ServiceOptions;
 use crate::connect::survey;
-use crate::files::keys::read_key;
-use crate::files::trust;
 use crate::output::{Output, OutputOptions, confirm};
 
 /// Arguments of `council`.
@@ -43,6 +45,14 @@ pub struct CouncilArgs {
 /// The subcommands of `council`.
 #[derive(Debug, Subcommand)]
 pub enum CouncilCommand {
+    /// Print the genesis of a service that has a council from the start, and never an admin key.
+    ///
+    /// It needs no connection. The same voters, members and resource yield the same genesis, so each organisation can
+    /// compute it for itself. Once the service runs, one member runs `council set` with the same members.
+    #[command(
+        after_help = "Example:\n  lockstep council found ledger.yaml --voter ID,ID,ID,ID --threshold 2 --member a=KEY --member b=KEY"
+    )]
+    Found(found::FoundArgs),
     /// Replace the admin key with a council. This cannot be undone.
     ///
     /// The admin key remains as an ordinary client key. To change an existing council, propose this command.
@@ -56,7 +66,7 @@ pub enum CouncilCommand {
     /// Write what an admin command would do into a proposal, or add it to one that nobody has approved yet.
     ///
     /// The command is one of `key`, `members`, `machine`, `quota`, `outbox`, `state`, `timers`, `schedules`, `call` and
-    /// `council set`. Nothing changes in the service.
+    /// `council set`. No admin request is sent.
     #[command(after_help = "\
 Examples:
   lockstep council propose keys.json -- key add app
@@ -71,7 +81,7 @@ Examples:
     },
     /// Print a proposal, and add your signature to it. It needs no connection.
     #[command(after_help = "Example:\n  lockstep council approve keys.json --key ada")]
-    Approve(ApproveArgs),
+    Approve(approve::ApproveArgs),
     /// Submit an approved proposal, and execute it. Any client key may do that.
     ///
     /// Repeat the command to continue after an interruption. Exits with 3 if the service refuses the proposal.
@@ -79,15 +89,35 @@ Examples:
     Submit(submit::SubmitArgs),
 }
 
-/// Arguments of `council set`.
+/// The options that describe a council.
 #[derive(Debug, Args)]
-pub struct SetArgs {
+struct Composition {
     /// A member's name, and its public key or credentials directory. Repeat the option for each member.
     #[arg(long = "member", value_name = "NAME=KEY", required = true)]
     members: Vec<String>,
     /// The number of members that must approve a proposal.
     #[arg(long, value_name = "COUNT")]
     threshold: u8,
+}
+
+impl Composition {
+    /// Returns the council. The order of the options does not matter.
+    fn council(&self) -> Result<Council, CliError> {
+        let member = |text: &String| match text.split_once('=') {
+            Some((name, key)) => Ok(Member::new(name, public_key(key)?.0)),
+            None => Err(CliError::Usage("--member takes NAME=KEY".to_owned())),
+        };
+        let mut members = self.members.iter().map(member).collect::<Result<Vec<_>, _>>()?;
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        Council::new(members, self.threshold).map_err(|rule| CliError::Usage(rule.to_owned()))
+    }
+}
+
+/// Arguments of `council set`.
+#[derive(Debug, Args)]
+pub struct SetArgs {
+    #[command(flatten)]
+    composition: Composition,
     /// Do not ask for confirmation.
     #[arg(long)]
     yes: bool,
@@ -105,20 +135,6 @@ pub struct StatusArgs {
     service: ServiceOptions,
 }
 
-/// Arguments of `council approve`.
-#[derive(Debug, Args)]
-pub struct ApproveArgs {
-    /// The proposal.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
-    /// The credentials directory with your key.
-    #[arg(long, value_name = "DIR")]
-    key: PathBuf,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    yes: bool,
-}
-
 impl CouncilArgs {
     pub(crate) fn service_mut(&mut self) -> Option<&mut ServiceOptions> {
         match &mut self.command {
@@ -126,12 +142,8 @@ impl CouncilArgs {
             | CouncilCommand::Status(StatusArgs { service, .. })
             | CouncilCommand::Propose(ProposeArgs { service, .. })
             | CouncilCommand::Submit(submit::SubmitArgs { service, .. }) => Some(service),
-            CouncilCommand::Show { .. } | CouncilCommand::Approve(_) => None,
+            CouncilCommand::Found(_) | CouncilCommand::Show { .. } | CouncilCommand::Approve(_) => None,
         }
-    }
-
-    pub(crate) fn need(&self) -> Need {
-        if matches!(self.command, CouncilCommand::Set(_)) { Need::AdminKey } else { Need::ClientKey }
     }
 }
 
@@ -141,10 +153,11 @@ impl CouncilArgs {
 /// Fails if a file is unusable, or the service refuses the request.
 pub async fn run(CouncilArgs { output: OutputOptions { output }, command }: CouncilArgs) -> Result<(), CliError> {
     match command {
+        CouncilCommand::Found(args) => found::found(&args),
         CouncilCommand::Set(args) => set(args, output).await,
         CouncilCommand::Status(args) => status(&args, output).await,
         CouncilCommand::Show { file } => print_proposal(&ProposalFile::read(&file)?, output, ""),
-        CouncilCommand::Approve(args) => sign(&args, output).await,
+        CouncilCommand::Approve(args) => approve::sign(&args, output).await,
         CouncilCommand::Submit(args) => submit::submit(&args, output).await,
         CouncilCommand::Propose(_) => Err(CliError::Usage("a proposal cannot contain another one".to_owned())),
     }
@@ -158,16 +171,15 @@ async fn connect(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
     }
 }
 
-async fn set(SetArgs { members, threshold, yes, service }: SetArgs, output: Output) -> Result<(), CliError> {
-    let member = |text: &String| match text.split_once('=') {
-        Some((name, key)) => Ok(Member::new(name, public_key(key)?.0)),
-        None => Err(CliError::Usage("--member takes NAME=KEY".to_owned())),
-    };
-    let members = members.iter().map(member).collect::<Result<_, _>>()?;
-    let council = Council::new(members, threshold).map_err(|rule| CliError::Usage(rule.to_owned()))?;
-    let admin = connect(&service).await?;
-    let present = admin.council(0).await.map_err(CliError::failed)?.council;
+async fn set(SetArgs { composition, yes, service }: SetArgs, output: Output) -> Result<(), CliError> {
+    let (council, admin) = (composition.council()?, connect(&service).await?);
     let text = words::council(&council);
+    // Until its founding council is seated, a service lets nobody read.
+    if AdminPin::of(admin.genesis()).is_some_and(|pin| pin.names(&council)) {
+        admin.set_council(council.clone()).await.map_err(CliError::failed)?;
+        return output.print(text.as_bytes(), &council_value(&council));
+    }
+    let present = admin.council(0).await.map_err(CliError::failed)?.council;
     if let (None, Some(credentials)) = (&present, &service.credentials) {
         if !yes {
             let question = format!("{text}\nThe admin key loses its rights for ever. Give them to this council?");
@@ -229,31 +241,4 @@ fn print_proposal(file: &ProposalFile, output: Output, note: &str) -> Result<(),
         "approvals": file.approvals.iter().map(|it| PublicKey(it.key).to_string()).collect::<Vec<_>>(),
     });
     output.print(format!("{}{note}", words::proposal(file)).as_bytes(), &value)
-}
-
-async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliError> {
-    let (mut file, key) = (ProposalFile::read(&args.file)?, read_key(&args.key)?);
-    check_service(&args.key, &file)?;
-    file.check_expiry()?;
-    if !args.yes {
-        confirm(&format!("{}\nApprove this proposal?", words::proposal(&file)), "the approval").await?;
-    }
-    let approval = approve(&key, &file.proposal);
-    file.add_approval(approval)?;
-    file.write(&args.file)?;
-    print_proposal(&file, output, "")
-}
-
-/// Fails if a member's directory is for another service. One key may sit on several councils.
-fn check_service(directory: &Path, file: &ProposalFile) -> Result<(), CliError> {
-    let genesis = directory.join(Credentials::GENESIS_FILE);
-    match genesis.exists().then(|| trust::read(&genesis)).transpose()? {
-        Some(own) if own.service != file.proposal.service => Err(CliError::Unmet(format!(
-            "the proposal is for service {}, but {} is for {}",
-            file.proposal.service,
-            directory.display(),
-            own.service
-        ))),
-        _ => Ok(()),
-    }
 }

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use clap::Args;
 use lockstep_api::resource::{self, ReplicatedService, Site};
+use lockstep_client::genesis_to_json;
+use lockstep_types::FaultModel;
 use serde_json::{Value, json};
 
 use crate::CliError;
 use crate::commands::certificate::{DEFAULT_NAMESPACE, lifetime};
-use crate::files::{certificates, input, resource::read_with_warnings};
+use crate::files::{certificates, input, resource::read_with_warnings, trust};
 
 /// Arguments of `sites`.
 #[derive(Debug, Args)]
@@ -40,6 +42,15 @@ pub struct SitesArgs {
     /// the option if the resource names your own certificates in spec.tls.secrets.
     #[arg(long, value_name = "DIR")]
     ca: Option<PathBuf>,
+    /// Write the Secrets of only this site. A Byzantine service needs it with --ca, because each site has its own CA.
+    #[arg(long, value_name = "NAME", requires = "ca")]
+    own: Option<String>,
+    /// The certificate of another site's CA, which these Secrets should trust too. May be repeated.
+    #[arg(long, value_name = "FILE", requires = "ca")]
+    trust: Vec<PathBuf>,
+    /// The genesis of a Byzantine service, once the sites have agreed on it.
+    #[arg(long, value_name = "FILE")]
+    genesis: Option<PathBuf>,
     /// The time for which the certificates are valid.
     #[arg(long, default_value = "8760h", value_parser = lifetime, value_name = "DURATION", requires = "ca")]
     lifetime: Duration,
@@ -61,9 +72,10 @@ impl SitesArgs {
 pub fn run(args: &SitesArgs) -> Result<(), CliError> {
     let service = read_with_warnings(Some(&args.file), None)?;
     check(args, &service).map_err(CliError::Usage)?;
-    let mut files = Vec::new();
+    let genesis = args.genesis.as_deref().map(trust::read).transpose()?.as_ref().map(genesis_to_json);
+    let (trusted, mut files) = (secrets::trusted(&args.trust)?, Vec::new());
     for site in &args.sites {
-        let manifest = yaml(&resource_of(args, &service, site))?;
+        let manifest = yaml(&resource_of(args, &service, site, genesis.as_deref()))?;
         let invalid = |errors: Vec<String>| CliError::Usage(format!("site {}: {}", site.name, errors.join("; ")));
         resource::parse(&manifest).map_err(invalid)?;
         files.push((format!("{}.yaml", site.name), manifest));
@@ -71,8 +83,9 @@ pub fn run(args: &SitesArgs) -> Result<(), CliError> {
     if let Some(directory) = &args.ca {
         let holders = secrets::holders(&service, &certificate_name(&service), &args.sites)?;
         let authority = secrets::authority(directory)?;
-        for site in &args.sites {
-            let documents = holders.iter().map(|holder| yaml(&holder.issue(&service, &authority, args.lifetime)?));
+        for site in args.sites.iter().filter(|site| args.own.as_ref().is_none_or(|own| *own == site.name)) {
+            let documents =
+                holders.iter().map(|holder| yaml(&holder.issue(&service, &authority, &trusted, args.lifetime)?));
             files
                 .push((format!("{}.secrets.yaml", site.name), documents.collect::<Result<Vec<_>, _>>()?.join("---\n")));
         }
@@ -85,7 +98,7 @@ pub fn run(args: &SitesArgs) -> Result<(), CliError> {
 
 /// Checks what no single resource shows.
 fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
-    let mut named = args.leaving.iter().chain(args.replicas.iter().map(|(name, _)| name));
+    let mut named = args.leaving.iter().chain(&args.own).chain(args.replicas.iter().map(|(name, _)| name));
     if let Some(unknown) = named.find(|name| args.sites.iter().all(|site| site.name != **name)) {
         return Err(format!("site {unknown:?} is not among --site"));
     }
@@ -96,6 +109,12 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
     if has_secrets == args.ca.is_some() {
         return Err("the sites need certificates from one CA: either pass --ca DIR, or set spec.tls.secrets".to_owned());
     }
+    let is_byzantine = service.spec.fault_model == resource::FaultModel::Byzantine;
+    if is_byzantine && args.ca.is_some() && args.own.is_none() {
+        return Err(
+            "whoever has a site's CA administers its replicas; pass --own SITE, and --trust for the others".into()
+        );
+    }
     let endpoints: Vec<_> = args.sites.iter().flat_map(Site::endpoints).collect();
     if let Some((host, port)) =
         endpoints.iter().find(|(host, port)| endpoints.contains(&(host, port.saturating_add(1))))
@@ -104,12 +123,23 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
     }
     let staying = || args.sites.iter().filter(|site| !args.leaving.contains(&site.name)).map(|it| args.replicas_at(it));
     let voters: usize = staying().sum();
-    if ![1, 3, 5, 7].contains(&voters) {
+    let (model, sizes) = match is_byzantine {
+        true => (FaultModel::Byzantine, "4, 7 or 10"),
+        false => (FaultModel::Crash, "1, 3, 5 or 7"),
+    };
+    if !model.sizes().contains(&voters) {
         eprintln!(
-            "lockstep: warning: the sites ask for {voters} voters; new replicas stay standbys until that is 1, 3, 5 or 7"
+            "lockstep: warning: the sites ask for {voters} voters; new replicas stay standbys until that is {sizes}"
         );
-    } else if staying().count() > 1 && staying().any(|here| 2 * here > voters) {
-        eprintln!("lockstep: warning: one site has most of the voters, so the service does not survive its loss");
+    } else if staying().any(|here| here > model.tolerated(voters)) {
+        if is_byzantine {
+            return Err(format!(
+                "one site could stop the service; give each at most {} of the {voters} voters",
+                model.tolerated(voters)
+            ));
+        } else if staying().count() > 1 {
+            eprintln!("lockstep: warning: one site has most of the voters, so the service does not survive its loss");
+        }
     }
     Ok(())
 }
@@ -120,12 +150,15 @@ fn certificate_name(service: &ReplicatedService) -> String {
     format!("{namespace}/{}", service.metadata.name.as_deref().unwrap_or_default())
 }
 
-fn resource_of(args: &SitesArgs, service: &ReplicatedService, site: &Site) -> Value {
+fn resource_of(args: &SitesArgs, service: &ReplicatedService, site: &Site, genesis: Option<&str>) -> Value {
     let mut spec = json!(service.spec);
     spec["replicas"] = args.replicas_at(site).into();
     spec["site"] = json!({"name": site.name, "sites": args.sites, "service": {"type": args.service_type}});
     if args.leaving.contains(&site.name) {
         spec["site"]["leaving"] = true.into();
+    }
+    if let Some(genesis) = genesis {
+        spec["site"]["genesis"] = genesis.into();
     }
     if !args.annotations.is_empty() {
         spec["site"]["service"]["annotations"] = args.annotations.iter().cloned().collect();

@@ -1,16 +1,16 @@
-//! The Secrets with the certificates of one site. No operator can issue them, because all sites need the same CA.
+//! The Secrets with the certificates of one site. No operator can issue them, because all sites must trust their CA.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use lockstep_api::resource::{DELIVERY_WORKER, ReplicatedService, Site, replica_hosts};
-use lockstep_tls::{Authority, Grant, Identity, IdentityError, Role, ServiceName, Validity};
+use lockstep_tls::{Authority, CertificateInfo, Grant, Identity, IdentityError, Role, ServiceName, Validity};
 use serde_json::{Value, json};
 
 use crate::CliError;
-use crate::files::certificates;
+use crate::files::{certificates, input};
 
 /// Ten years, as for `certificate create-ca`.
 const CA_LIFETIME: Duration = Duration::from_hours(87_600);
@@ -67,17 +67,33 @@ pub fn authority(directory: &Path) -> Result<Authority, CliError> {
     certificates::read_usable_authority(directory)
 }
 
+/// Reads the certificates of other CAs.
+pub fn trusted(files: &[PathBuf]) -> Result<String, CliError> {
+    let read = |file: &PathBuf| {
+        let unusable = |cause: String| CliError::Usage(format!("--trust {}: {cause}", file.display()));
+        let text = input::text(file).map_err(|error| unusable(error.to_string()))?;
+        if text.contains("PRIVATE KEY") {
+            return Err(unusable("it holds a private key; pass only the certificate".to_owned()));
+        }
+        CertificateInfo::from_pem("the file", text.as_bytes()).map_err(|error| unusable(error.to_string()))?;
+        Ok(format!("{}\n", text.trim()))
+    };
+    files.iter().map(read).collect()
+}
+
 impl Holder {
-    /// Returns the Secret, with a new key.
+    /// Returns the Secret, with a new key. It also trusts the CAs in `trusted`.
     pub fn issue(
         &self,
         service: &ReplicatedService,
         authority: &Authority,
+        trusted: &str,
         lifetime: Duration,
     ) -> Result<Value, CliError> {
         let validity = Validity::starting(SystemTime::now(), lifetime);
         let issued = authority.issue_named(&self.common_name, &self.identity, &self.hosts, validity);
-        let pem = certificates::files_of(issued.map_err(|error| CliError::Usage(error.to_string()))?, authority);
+        let mut pem = certificates::files_of(issued.map_err(|error| CliError::Usage(error.to_string()))?, authority);
+        pem.ca.extend(trusted.bytes());
         let data: Value = pem.files().into_iter().map(|(name, bytes)| (name, STANDARD.encode(bytes))).collect();
         let mut metadata = json!({"name": self.secret});
         if let Some(namespace) = &service.metadata.namespace {

@@ -26,6 +26,7 @@ pub fn sealed(voters: u8) -> Genesis {
 pub fn secret(genesis: Option<Genesis>) -> AdminKey {
     AdminKey::Present(Box::new(KeySecret {
         key: KEY.clone(),
+        is_of_site: false,
         genesis,
         epochs: Default::default(),
         is_owned: false,

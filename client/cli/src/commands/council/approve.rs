@@ -1,0 +1,98 @@
+//! `lockstep council approve`: checks a proposal with what a member has offline, and signs it.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use lockstep_client::Credentials;
+use lockstep_client::proof::{Request, approve};
+use lockstep_types::{Change, Command};
+use lockstep_wasm::{Module, Options, WasmMachine};
+
+use super::file::ProposalFile;
+use super::{print_proposal, words};
+use crate::CliError;
+use crate::files::keys::read_key;
+use crate::files::trust;
+use crate::output::{Output, confirm};
+
+/// Arguments of `council approve`.
+#[derive(Debug, Args)]
+pub struct ApproveArgs {
+    /// The proposal.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// The credentials directory with your key.
+    #[arg(long, value_name = "DIR")]
+    key: PathBuf,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliError> {
+    let (mut file, key) = (ProposalFile::read(&args.file)?, read_key(&args.key)?);
+    check_service(&args.key, &file)?;
+    file.check_expiry()?;
+    check_code(&file)?;
+    let slots = name_slots(&args.key, &file)?;
+    if !args.yes {
+        confirm(&format!("{}{slots}\nApprove this proposal?", words::proposal(&file)), "the approval").await?;
+    }
+    let approval = approve(&key, &file.proposal);
+    file.add_approval(approval)?;
+    file.write(&args.file)?;
+    print_proposal(&file, output, &slots)
+}
+
+/// Fails if a member's directory is for another service. One key may sit on several councils.
+fn check_service(directory: &Path, file: &ProposalFile) -> Result<(), CliError> {
+    let genesis = directory.join(Credentials::GENESIS_FILE);
+    match genesis.exists().then(|| trust::read(&genesis)).transpose()? {
+        Some(own) if own.service != file.proposal.service => Err(CliError::Unmet(format!(
+            "the proposal is for service {}, but {} is for {}",
+            file.proposal.service,
+            directory.display(),
+            own.service
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Compiles the code in a proposal. Once it has passed, any client can activate it, and replicas that cannot compile it
+/// would stall.
+fn check_code(file: &ProposalFile) -> Result<(), CliError> {
+    let mut packed = Vec::new();
+    for request in &file.requests {
+        match Command::decode(&**request) {
+            Ok(Command::UploadCode { offset, bytes, .. }) => {
+                packed.truncate(offset as usize);
+                packed.extend_from_slice(bytes);
+            }
+            Ok(Command::ActivateCode { limits, .. }) if !packed.is_empty() => {
+                let module = Module::from_file(&packed).map_err(CliError::failed)?;
+                let compiled = WasmMachine::new(Options::default().without_log()).load(&module.code(limits));
+                compiled.map_err(|error| CliError::Unmet(format!("the proposal cannot be executed: {error}")))?;
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Says which replica each slot in a proposal stands for, according to the member's own certified history.
+fn name_slots(directory: &Path, file: &ProposalFile) -> Result<String, CliError> {
+    let genesis = directory.join(Credentials::GENESIS_FILE);
+    let epochs = genesis.exists().then(|| trust::read_epochs(directory, &trust::read(&genesis)?)).transpose()?;
+    let name = |request: &bytes::Bytes| {
+        let Ok(Request::ChangeMembers { change: Change::Promote { slot } | Change::Remove { slot }, .. }) =
+            Request::decode(&**request)
+        else {
+            return None;
+        };
+        Some(match epochs.as_ref().and_then(|epochs| epochs.history().newest().member(slot)) {
+            Some(replica) => format!("\n{slot} is the replica {replica}"),
+            None => format!("\nwarning: your epochs.json does not know {slot}; look it up in `lockstep members list`"),
+        })
+    };
+    Ok(file.requests.iter().filter_map(name).collect())
+}

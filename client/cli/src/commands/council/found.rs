@@ -1,0 +1,52 @@
+//! `lockstep council found`: computes a genesis that names a council in place of an admin key.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use lockstep_client::genesis_to_json;
+use lockstep_client::proof::AdminPin;
+use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
+
+use super::{Composition, words};
+use crate::CliError;
+use crate::connect::credentials::not_byzantine;
+use crate::files::resource::read_with_warnings;
+use crate::output::print_raw;
+
+/// Arguments of `council found`.
+#[derive(Debug, Args)]
+pub struct FoundArgs {
+    /// The resource of the service, which decides its kind of state machine and its snapshots.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// The ids of the first voters, each from the organisation that runs it.
+    #[arg(long = "voter", value_name = "ID,...", required = true, value_delimiter = ',', value_parser = replica_id)]
+    voters: Vec<ReplicaId>,
+    #[command(flatten)]
+    composition: Composition,
+}
+
+fn replica_id(text: &str) -> Result<ReplicaId, &'static str> {
+    ReplicaId::parse(text.trim()).ok_or("expected 32 hexadecimal digits")
+}
+
+pub(super) fn found(FoundArgs { file, voters, composition }: &FoundArgs) -> Result<(), CliError> {
+    let (spec, council) = (read_with_warnings(Some(file), None)?.spec, composition.council()?);
+    if spec.fault_model != lockstep_api::resource::FaultModel::Byzantine {
+        return Err(not_byzantine("`council found`"));
+    }
+    let mut genesis = Genesis {
+        service: ServiceId::from_bytes([0; 16]),
+        fault_model: FaultModel::Byzantine,
+        voters: voters.clone(),
+        machine: spec.state_machine.builtin.clone(),
+        sessions_max: Genesis::SESSIONS_MAX,
+        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
+        snapshot_bytes: spec.snapshots.every().map_err(CliError::Usage)?,
+    };
+    genesis.voters.sort();
+    genesis.validate().map_err(|error| CliError::Usage(format!("--voter: {error}")))?;
+    let genesis = AdminPin::seal_jointly(genesis, &council);
+    eprintln!("founded service {}, in which {}", genesis.service, words::council(&council));
+    print_raw(genesis_to_json(&genesis).as_bytes())
+}

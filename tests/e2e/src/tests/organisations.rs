@@ -1,0 +1,132 @@
+//! A Byzantine service of four organisations, each a namespace, as docs/operations/organisations.md founds it.
+
+use std::time::Duration;
+
+use super::sites::with_scopes;
+use crate::cluster::text;
+use crate::reader::Reader;
+use crate::scope::Scope;
+use crate::service::Service;
+use crate::{Result, ensure, wait};
+
+const GUIDE: &str = "docs/operations/organisations.md";
+const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+const WITHIN: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_secs(1);
+const REFUSAL: &str = "a council governs the service, and has not approved this request";
+
+struct Organisations {
+    reader: Reader,
+    all: [Service; 4],
+}
+
+pub async fn run(scope: &Scope) -> Result {
+    let mut reader = Reader::new(scope).await?;
+    let scopes = NAMES.map(|name| Scope { namespace: format!("{}-{name}", scope.namespace), ..scope.clone() });
+    for (name, scope) in NAMES.iter().zip(&scopes) {
+        reader.add_context(name, scope).await?;
+        reader.names.push((format!("ledger.{name}.example"), format!("ledger-site-0.{}.svc", scope.namespace)));
+    }
+    let all = scopes.clone().map(|scope| Service { scope, name: "ledger".to_owned(), replicas: 1, is_byzantine: true });
+    let mut organisations = Organisations { reader, all };
+    with_scopes(&scopes.each_ref(), async {
+        for heading in ["## Start the replicas", "## Found the service", "## Make the first change"] {
+            organisations.reader.follow(GUIDE, heading).await?;
+        }
+        organisations.betray().await?;
+        organisations.replace_volume().await
+    })
+    .await
+}
+
+impl Organisations {
+    /// Site d uses its operator, its operator's key, its council key and its CA, and changes nothing.
+    async fn betray(&mut self) -> Result {
+        let before = self
+            .reader
+            .run("kubectl lockstep --context a council status; kubectl lockstep --context a key list")
+            .await?;
+        self.reader.run("lockstep key create intruder --genesis genesis.json").await?;
+        for key in ["", "--credentials d-key"] {
+            for command in
+                ["key add intruder", "key revoke $(cat a.operator)", "council set --threshold 1 --member d=d-key"]
+            {
+                self.fails(&format!("kubectl lockstep --context d {command} {key}"), REFUSAL).await?;
+            }
+        }
+        let propose = "kubectl lockstep --context d council propose coup.json -- key add intruder";
+        self.reader.run(&format!("{propose}; lockstep council approve coup.json --key d-key --yes")).await?;
+        self.fails("kubectl lockstep --context d council submit coup.json", "has 1 of the 3 approvals").await?;
+        self.fails("kubectl lockstep --context d council submit keys.json", "has passed already").await?;
+
+        let secret = "kubectl --context d get secret ledger.site-admin -o go-template";
+        let export = format!(r#"{secret}="{{{{index .data \"$file\" | base64decode}}}}" >d-admin/$file"#);
+        self.reader.run(&format!("mkdir d-admin; for file in tls.crt tls.key ca.crt; do {export}; done")).await?;
+        self.reader.run("kubectl lockstep --context a kv get owner --tls d-admin --credentials d-key").await?;
+        self.fails("kubectl lockstep --context a chain show --tls d-admin --credentials d-key", "admin").await?;
+
+        // Its operator asks for a quota that would refuse all writes, and then takes its replica away.
+        let patch =
+            |spec: &str| format!("kubectl --context d patch rsvc ledger --type merge --patch '{{\"spec\": {spec}}}'");
+        self.reader
+            .run(&patch(r#"{"quota": "1Mi", "site": {"sites": [{"name": "d", "addresses": ["d.example"]}]}}"#))
+            .await?;
+        self.until_condition(0, "SitesAgree", "site d has another").await?;
+        self.reader.run(&patch(r#"{"replicas": 0}"#)).await?;
+        self.until_condition(0, "Available", "3 of 4").await?;
+        self.reader.run("kubectl lockstep --context b kv put owner bob").await?;
+        let after = self
+            .reader
+            .run("kubectl lockstep --context a council status; kubectl lockstep --context a key list")
+            .await?;
+        ensure!(before == after, "the council and the keys were\n{before}\nand are\n{after}");
+        self.reader.run("kubectl --context d delete rsvc ledger; kubectl --context d apply -f sites/d.yaml").await?;
+        self.until_condition(0, "Ready", "all 4 replicas are ready").await
+    }
+
+    /// Site c loses its volume. Its operator asks the council for each step.
+    async fn replace_volume(&mut self) -> Result {
+        self.reader
+            .run("kubectl --context c delete pvc data-ledger-0 --wait=false; kubectl --context c delete pod ledger-0")
+            .await?;
+        let mut approved = String::new();
+        for (step, words) in ["Add the replica", "Make the standby", "Remove the member"].into_iter().enumerate() {
+            let request = wait::polling_every(POLL, words, WITHIN, async || {
+                let status = self.all[2].resource().await?["status"].to_string();
+                let request =
+                    status.split("--request ").nth(1).and_then(|rest| rest.split('`').next()).unwrap_or(&approved);
+                ensure!(request != approved, "the status is {status}");
+                Ok(request.to_owned())
+            });
+            approved = request.await?;
+            let commands = format!(
+                "kubectl lockstep --context a council propose {step}.json --request {approved}\n\
+                 for site in a b c; do lockstep council approve {step}.json --key $site-key --yes; done\n\
+                 kubectl lockstep --context a council submit {step}.json"
+            );
+            let output = self.reader.run(&commands).await?;
+            ensure!(output.contains(words), "step {step} is\n{output}");
+        }
+        self.until_condition(1, "Ready", "all 4 replicas are ready").await?;
+        let value = self.reader.run("kubectl lockstep --context c kv get owner").await?;
+        ensure!(value.trim() == "bob", "the new replica has {value}");
+        let members = self.all[1].resource().await?;
+        ensure!(text(&members, "/status/members/3/pod") == "c/ledger-0", "{}", members["status"]["members"]);
+        Ok(())
+    }
+
+    async fn fails(&mut self, command: &str, cause: &str) -> Result {
+        let output = self.reader.run(&format!("if {command} 2>&1; then echo succeeded; fi")).await?;
+        ensure!(output.contains(cause) && !output.contains("succeeded"), "{command} printed\n{output}");
+        Ok(())
+    }
+
+    async fn until_condition(&self, site: usize, type_: &str, expected: &str) -> Result {
+        wait::polling_every(POLL, expected, WITHIN, async || {
+            let (_, _, message) = self.all[site].condition(type_).await?;
+            ensure!(message.contains(expected), "{type_} says {message:?}");
+            Ok(())
+        })
+        .await
+    }
+}
