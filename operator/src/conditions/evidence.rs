@@ -23,8 +23,8 @@ impl Report for Facts {
             Some(Problem { reason, message }) => list.push(REPLICA_FAULTY, true, *reason, message),
             None => list.push(REPLICA_FAULTY, false, Reason::NoEvidence, "there is no evidence against a member"),
         }
-        let is_sound = |ordinal: usize, id| observed.is_ready(ordinal, genesis) && !self.faulty.contains(id);
-        let sound = observed.replicas().filter(|(ordinal, replica)| is_sound(*ordinal, &replica.id)).count();
+        let is_sound = |place: usize, id| observed.is_ready(place, genesis) && !self.faulty.contains(id);
+        let sound = observed.everywhere().filter(|(place, replica)| is_sound(*place, &replica.id)).count();
         if list.holds(FAULT_TOLERANT) && sound <= observed.members(genesis).configuration.quorum() {
             let message = format!("{sound} replicas are ready and not known to be faulty; none may fail");
             list.push(FAULT_TOLERANT, false, Reason::NoSpareReplica, &message);
@@ -34,6 +34,10 @@ impl Report for Facts {
 }
 
 fn describe(service: &Service, observed: &Observed, id: ReplicaId) -> String {
+    if !observed.manages(service, id) {
+        let pod = observed.last_pod_name(service, id).unwrap_or_else(|| "another site".to_owned());
+        return format!("replica {id} in {pod} signed conflicting votes; the council can replace it");
+    }
     let Some(ordinal) = observed.claim_of(id) else {
         return format!("replica {id} signed conflicting votes; its volume is gone, so the operator replaces it");
     };

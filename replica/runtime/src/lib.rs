@@ -8,6 +8,7 @@
 //! | `lifecycle` | The start of the process, the peer port, and shutdown |
 //! | `host` | What the ingress asks of the process |
 //! | `process` | The identity, the stages of shutdown, and the start of the engine |
+//! | `status`, `site` | What the replica reports about itself, and for the operator of its site |
 //! | `core` | The event loop that drives the engine |
 //! | `peers` | Streams to and from the other replicas |
 //! | `log_writer`, `job_runner` | The threads that sync the log and run slow disk jobs |
@@ -35,6 +36,7 @@ mod peers;
 mod process;
 mod resources;
 mod site;
+mod status;
 mod task_runner;
 mod trace;
 

@@ -13,7 +13,9 @@ const PROGRAMS: [(&str, &[&[&str]]); 3] = [
         &[
             &["lifecycle"],
             &["host"],
-            &["core disk_probe job_runner key log_writer machine measured peers process resources task_runner trace"],
+            &[
+                "core disk_probe job_runner key log_writer machine measured peers process resources status task_runner trace",
+            ],
             &["own_address", "site"],
             &["args", "metrics"],
             &["error"],

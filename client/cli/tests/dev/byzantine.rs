@@ -414,6 +414,13 @@ fn long_byzantine_council_changes_the_code_and_the_members_across_a_restart() {
     service.fails("lockstep machine upload next.wasm", 1, "a council governs the service");
     service.fails("lockstep council propose never.json -- kv put a b", 2, "it needs no approval");
 
+    service.fails("lockstep council propose never.json -- key revoke a", 3, "the key is that of a member");
+    let expiry = |line: &str| service.ok(line).lines().find(|line| line.starts_with("expires")).unwrap().to_owned();
+    assert_eq!(
+        expiry("lockstep council propose short.json --expires 1h -- quota set 2Gi"),
+        expiry("lockstep council propose short.json -- quota set 3Gi")
+    );
+
     let next = hash(&probe(2));
     assert!(service.ok("lockstep council propose code.json -- machine upload next.wasm").contains(&next));
     assert!(service.enact("code.json").contains("approved by a, c"));
@@ -436,7 +443,8 @@ fn long_byzantine_council_changes_the_code_and_the_members_across_a_restart() {
 
     dev.signal(Signal::INT);
     assert_eq!(dev.exit_code(), Some(0));
-    let _dev = service.dev(&[]);
+    let dev = service.dev(&[]);
+    assert!(dev.output.iter().any(|line| line.contains("a council governs the service")), "{:?}", dev.output);
     assert_eq!(service.json("lockstep council status")["proposals"].as_array().unwrap().len(), 4);
     service.fails("lockstep key revoke a", 1, "a council governs the service");
 }

@@ -252,3 +252,10 @@ fn statements_count_only_from_more_than_f_sites() {
         assert_eq!(cluster.manages(&service, id(3)), are_believed);
     }
 }
+
+#[test]
+fn site_counts_the_voters_of_the_others_toward_its_fault_tolerance() {
+    let (service, cluster) = site_a(|_| {});
+    let status = conditions::status(&service, &cluster, &Decision::Converged, None, &[&cluster.byzantine], &at(0));
+    assert_eq!(status.condition(FAULT_TOLERANT).expect("a condition").status, "True");
+}

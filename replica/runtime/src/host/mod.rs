@@ -2,14 +2,13 @@
 //!
 //! | Module | Subject |
 //! |---|---|
-//! | [`status`], [`warnings`] | The status, and the limits that are near |
+//! | [`warnings`] | The limits that are near |
 //! | [`leadership`], [`members`] | Leadership transfers and membership changes |
 //! | [`operations`] | Bootstrap, code and backups |
 
 mod leadership;
 mod members;
 mod operations;
-mod status;
 mod warnings;
 
 use std::sync::Arc;
@@ -38,7 +37,7 @@ use crate::core::{Control, summary};
 use crate::metrics::{QueuedBytes, Volume};
 use crate::peers::{fetch_report, serve_prepare};
 use crate::process::{Process, Running};
-pub(crate) use status::of_process as status_of_process;
+use crate::status;
 
 /// Creates the ingress of a process.
 pub(crate) fn ingress(process: &Arc<Process>, queue: ClientQueue, token: AdminToken, limits: ClientLimits) -> Ingress {
@@ -163,7 +162,9 @@ impl Replica for Host {
     }
 
     async fn report(&self, load: &ClientLoad, shows_keys: bool) -> StatusReport {
-        status::report(&self.process, load, shows_keys).await
+        let mut report = status::of_process(&self.process, shows_keys).await;
+        report.warnings = warnings::current(&self.process, load);
+        report
     }
 
     async fn report_of(&self, member: Slot) -> Result<StatusReport, Status> {

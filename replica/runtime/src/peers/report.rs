@@ -7,9 +7,9 @@ use lockstep_wire::{StatusReport, v1};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::host::status_of_process;
 use crate::peers::dial;
 use crate::process::{Process, Running};
+use crate::status;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -23,7 +23,7 @@ fn check_model(process: &Process) -> Result<(), Status> {
 
 pub(super) async fn serve(process: &Process) -> Result<v1::StatusResponse, Status> {
     check_model(process)?;
-    Ok(status_of_process(process, false).await.into())
+    Ok(status::of_process(process, false).await.into())
 }
 
 pub(crate) async fn fetch(process: &Process, running: &Running, member: Slot) -> Result<StatusReport, Status> {

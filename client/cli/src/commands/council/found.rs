@@ -47,6 +47,6 @@ pub(super) fn found(FoundArgs { file, voters, composition }: &FoundArgs) -> Resu
     genesis.voters.sort();
     genesis.validate().map_err(|error| CliError::Usage(format!("--voter: {error}")))?;
     let genesis = AdminPin::seal_jointly(genesis, &council);
-    eprintln!("founded service {}, in which {}", genesis.service, words::council(&council));
+    eprintln!("this is the genesis of service {}, in which {}", genesis.service, words::council(&council));
     print_raw(genesis_to_json(&genesis).as_bytes())
 }

@@ -104,7 +104,10 @@ impl Composition {
     /// Returns the council. The order of the options does not matter.
     fn council(&self) -> Result<Council, CliError> {
         let member = |text: &String| match text.split_once('=') {
-            Some((name, key)) => Ok(Member::new(name, public_key(key)?.0)),
+            Some((name, key)) => match public_key(key) {
+                Ok(key) => Ok(Member::new(name, key.0)),
+                Err(error) => Err(CliError::Usage(format!("--member {name:?}: {error}"))),
+            },
             None => Err(CliError::Usage("--member takes NAME=KEY".to_owned())),
         };
         let mut members = self.members.iter().map(member).collect::<Result<Vec<_>, _>>()?;

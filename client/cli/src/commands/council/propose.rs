@@ -21,20 +21,22 @@ use crate::connect::options::ServiceOptions;
 use crate::output::Output;
 use crate::{CliError, values};
 
+const LIFETIME: Duration = Duration::from_hours(168);
+
 /// Arguments of `council propose`.
 #[derive(Debug, Args)]
 pub struct ProposeArgs {
     /// The proposal.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The time within which the proposal must be approved and executed.
-    #[arg(long, value_name = "DURATION", default_value = "168h", value_parser = values::duration)]
-    expires: Duration,
+    /// The time within which the proposal must be approved and executed. A new proposal gets 168h.
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
+    expires: Option<Duration>,
     /// Propose this encoded request, as a refusal prints it, instead of a command.
-    #[arg(long, value_name = "HEX", conflicts_with = "command", required_unless_present = "command")]
+    #[arg(long, value_name = "HEX", conflicts_with = "command")]
     request: Option<String>,
     /// The command, without `lockstep` and without the options that locate the service.
-    #[arg(last = true, value_name = "COMMAND")]
+    #[arg(last = true, value_name = "COMMAND", required_unless_present = "request")]
     pub(crate) command: Vec<OsString>,
     #[command(flatten)]
     pub(crate) service: ServiceOptions,
@@ -51,16 +53,17 @@ pub async fn propose(
 ) -> Result<(), CliError> {
     let admin = connect(&args.service).await?;
     let (service, status) = (admin.genesis().service, admin.council(0).await.map_err(CliError::failed)?);
-    if status.council.is_none() {
+    let Some(council) = &status.council else {
         return Err(CliError::Unmet("the service has no council; `lockstep council set` gives it one".to_owned()));
-    }
+    };
     let (name, number) = (args.file.display(), status.passed + 1);
-    let mut requests = match args.file.exists().then(|| ProposalFile::read(&args.file)).transpose()? {
-        None => Vec::new(),
+    let (mut requests, expires) = match args.file.exists().then(|| ProposalFile::read(&args.file)).transpose()? {
+        None => (Vec::new(), None),
         Some(file)
             if file.approvals.is_empty() && (file.proposal.service, file.proposal.number) == (service, number) =>
         {
-            file.requests
+            file.check_expiry()?;
+            (file.requests, Some(file.proposal.expires))
         }
         Some(_) => {
             return Err(CliError::Usage(format!("{name} holds an approved or earlier proposal; choose another name")));
@@ -82,9 +85,16 @@ pub async fn propose(
     if new.iter().filter_map(epoch).any(|new| requests.iter().filter_map(epoch).any(|old| old == new)) {
         return Err(CliError::Usage(format!("{name} changes the members already; propose this after it has passed")));
     }
+    let revokes_member = |request: &Bytes| matches!(Request::decode(&**request), Ok(Request::RevokeClientKey(key)) if council.member(&key.0).is_some());
+    if new.iter().any(revokes_member) {
+        return Err(CliError::Unmet("the key is that of a member; propose `council set` without it".to_owned()));
+    }
     requests.extend(new);
-    let seconds = Timestamp::now().as_second().unsigned_abs().saturating_add(args.expires.as_secs());
-    let file = ProposalFile::new(service, number, LogTime::from_millis(seconds.saturating_mul(1000)), requests);
+    let seconds =
+        Timestamp::now().as_second().unsigned_abs().saturating_add(args.expires.unwrap_or(LIFETIME).as_secs());
+    let expires =
+        expires.filter(|_| args.expires.is_none()).unwrap_or(LogTime::from_millis(seconds.saturating_mul(1000)));
+    let file = ProposalFile::new(service, number, expires, requests);
     let file = file.map_err(|cause| CliError::Usage(format!("cannot propose this: {cause}")))?;
     file.write(&args.file)?;
     let note = format!("\nwrote {name}; each member signs it with `lockstep council approve`");

@@ -7,9 +7,10 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Args;
-use lockstep_client::proof::PublicKey;
+use lockstep_client::proof::{PublicKey, Request, Signer};
 use lockstep_client::{SignedAdmin, SignedAdminError};
 use lockstep_types::Command;
+use lockstep_types::control::Control;
 use lockstep_types::council::{Proposal, Resolution};
 
 use super::file::ProposalFile;
@@ -34,6 +35,21 @@ pub struct SubmitArgs {
 pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliError> {
     let (file, admin) = (merge(&args.files)?, connect(&args.service).await?);
     let count = file.requests.len();
+    let own = args.service.credentials.as_ref().map(|credentials| credentials.key().public_key());
+    if own.is_some_and(|own| file.requests.contains(&Request::RevokeClientKey(own).encode())) {
+        return Err(CliError::Usage("the proposal revokes your key; submit it with other --credentials".to_owned()));
+    }
+    if let Some((own, council)) = own.zip(admin.council(0).await.map_err(CliError::failed)?.council)
+        && council.member(&own.0).is_some()
+        && file
+            .requests
+            .iter()
+            .any(|it| matches!(Control::decode(it), Ok(Control::SetCouncil(new)) if new.member(&own.0).is_none()))
+    {
+        return Err(CliError::Usage(
+            "the proposal ends your membership; submit it with other --credentials".to_owned(),
+        ));
+    }
     let mut resolution = match recorded(&admin, &file.proposal).await? {
         Some(earlier) if earlier.done as usize == count => {
             let (number, height) = (earlier.proposal.number, earlier.height);

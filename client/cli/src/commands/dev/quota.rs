@@ -4,7 +4,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use lockstep_api::resource::Spec;
-use lockstep_client::{AdminClient, RetentionPeriods, SignedAdmin};
+use lockstep_client::{AdminClient, RetentionPeriods, SignedAdmin, SignedAdminError};
+use lockstep_types::FailureCode;
 use tokio::time::{Instant, sleep};
 
 use super::console::print_line;
@@ -33,6 +34,15 @@ impl Settings {
 pub async fn apply(fleet: &mut Fleet, leader: usize, settings: Settings) -> Result<(), StopReason> {
     let admin = fleet.replicas[leader].admin.clone().with_timeout(TIMEOUT);
     let (signed, state) = (fleet.signed_admin()?, fleet.state()?);
+    if let Some(signed) = &signed {
+        // The council may even have revoked this key.
+        let status = fleet.supervise_until(signed.council(0)).await?;
+        let is_revoked = matches!(&status, Err(SignedAdminError::Failed(it)) if it.code == FailureCode::NotAuthorized);
+        if is_revoked || status.is_ok_and(|status| status.council.is_some()) {
+            print_line!("a council governs the service, so spec.quota and spec.retention are not applied");
+            return Ok(());
+        }
+    }
     if let Err(error) = fleet.supervise_until(retry(|| reconcile(&admin, signed.as_ref(), settings.quota))).await? {
         print_line!("spec.quota was not applied: {error}; try again with `lockstep quota set`");
     }

@@ -115,9 +115,20 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
             "whoever has a site's CA administers its replicas; pass --own SITE, and --trust for the others".into()
         );
     }
+    if args.own.is_some() && args.trust.len() + 1 < args.sites.len() && is_byzantine {
+        return Err("pass the certificate of each other site's CA with --trust".to_owned());
+    }
+    let is_written = |site: &Site| args.output_dir.join(format!("{}.secrets.yaml", site.name)).exists();
+    let mut written = args.sites.iter().filter(|site| args.own.as_ref().is_none_or(|own| *own == site.name));
+    if let Some(ca) = args.ca.as_ref().filter(|ca| !ca.exists() && written.any(is_written)) {
+        return Err(format!(
+            "{} does not exist, and a new CA would not match the Secrets in {}; correct --ca, or remove them",
+            ca.display(),
+            args.output_dir.display()
+        ));
+    }
     let endpoints: Vec<_> = args.sites.iter().flat_map(Site::endpoints).collect();
-    if let Some((host, port)) =
-        endpoints.iter().find(|(host, port)| endpoints.contains(&(host, port.saturating_add(1))))
+    if let Some((host, port)) = endpoints.iter().find(|(host, port)| endpoints.contains(&(host, port.wrapping_add(1))))
     {
         return Err(format!("{host}:{port} also needs the next port, for its peers; leave a gap of two"));
     }

@@ -6,7 +6,6 @@ use lockstep_consensus::RoleName;
 use lockstep_engine as engine;
 use lockstep_engine::{Cause, DivergenceStatus, SnapshotStatus};
 use lockstep_proof::Encoding;
-use lockstep_replica_ingress::observe::ClientLoad;
 use lockstep_replica_ingress::replica::{Member, Overview, Stage};
 use lockstep_types::{Height, NotReadyCode};
 use lockstep_wire::{
@@ -14,16 +13,8 @@ use lockstep_wire::{
     StatusReport, Usage, v1,
 };
 
-use super::warnings;
 use crate::core::summary;
 use crate::process::{Process, Running};
-
-/// Returns the full status, apart from what the ingress adds.
-pub(super) async fn report(process: &Process, load: &ClientLoad, shows_keys: bool) -> StatusReport {
-    let mut report = of_process(process, shows_keys).await;
-    report.warnings = warnings::current(process, load);
-    report
-}
 
 /// Returns the status without the parts that depend on the clients.
 pub(crate) async fn of_process(process: &Process, shows_keys: bool) -> StatusReport {
@@ -37,7 +28,7 @@ pub(crate) async fn of_process(process: &Process, shows_keys: bool) -> StatusRep
     report
 }
 
-pub(super) async fn overview(process: &Process, running: &Running) -> Overview {
+pub(crate) async fn overview(process: &Process, running: &Running) -> Overview {
     let (status, args) = (running.core.fresh_status().await, &process.args);
     let member = |&engine::MemberStatus { slot, replica, votes, .. }| {
         let client_address = running.peers.locate(slot).map(|it| it.address).filter(|address| !address.is_empty());
@@ -58,7 +49,7 @@ pub(super) async fn overview(process: &Process, running: &Running) -> Overview {
 }
 
 /// Unless `shows_keys` is set, removes the key on which replicas diverged, also from the reason for not being ready.
-pub(super) fn redacted(mut status: engine::Status, shows_keys: bool) -> engine::Status {
+pub(crate) fn redacted(mut status: engine::Status, shows_keys: bool) -> engine::Status {
     if !shows_keys
         && let Some(divergence) = &mut status.divergence
         && let Cause::Differs { key, .. } = &mut divergence.cause
