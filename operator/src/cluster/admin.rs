@@ -41,7 +41,7 @@ impl Admin {
             return observed.link(ordinal).map(Admin::Direct);
         }
         let credentials = observed.admin_key.credentials(service.recorded.as_ref()?)?;
-        let running = observed.replicas().filter(|(_, replica)| replica.service.is_some());
+        let running = observed.everywhere().filter(|(_, replica)| replica.service.is_some());
         // A client has one transport. While the pods differ, it takes the larger group.
         let links = running.filter_map(|(ordinal, _)| observed.link(ordinal));
         let (tls, plain): (Vec<_>, Vec<_>) = links.partition(|link| link.certificates.is_some());

@@ -23,7 +23,12 @@ pub async fn observe(service: &Service, observed: &mut Observed) {
     for (place, address) in site.remote_addresses() {
         let Some(admin) = &observed.tls.admin else { break };
         let link = Link { address: address.clone(), certificates: Some(admin.clone()), token: None };
-        calls.push(async move { (place, link.address.clone(), replicas::status(&link).await) });
+        calls.push(async move {
+            let response = replicas::status(&link).await;
+            // A client that signs needs the IP address of each replica that it may use.
+            let resolved = if service.is_sovereign() && response.is_ok() { resolve(address).await } else { None };
+            (place, resolved.unwrap_or(link.address), response)
+        });
     }
     let mut seen: BTreeSet<_> = observed.details.reports.values().map(|report| report.status.replica).collect();
     for (place, address, response) in join_all(calls).await {
@@ -45,6 +50,10 @@ pub async fn observe(service: &Service, observed: &mut Observed) {
         }
     }
     observed.sites = sites;
+}
+
+async fn resolve(address: &str) -> Option<String> {
+    Some(tokio::net::lookup_host(address).await.ok()?.next()?.to_string())
 }
 
 /// Returns true if a replica is known to be at another site than `place`. A faulty site could answer in its name.

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use lockstep_client::tls::Certificates;
+use lockstep_client::{AdminClient, AdminError, Code, Routes, SiteStatement};
+
 use super::sites::with_scopes;
 use crate::cluster::text;
 use crate::reader::Reader;
@@ -63,7 +66,18 @@ impl Organisations {
         let export = format!(r#"{secret}="{{{{index .data \"$file\" | base64decode}}}}" >d-admin/$file"#);
         self.reader.run(&format!("mkdir d-admin; for file in tls.crt tls.key ca.crt; do {export}; done")).await?;
         self.reader.run("kubectl lockstep --context a kv get owner --tls d-admin --credentials d-key").await?;
-        self.fails("kubectl lockstep --context a chain show --tls d-admin --credentials d-key", "admin").await?;
+        let routes = Routes::default().with_tls(Certificates::from_directory(self.reader.folder().join("d-admin"))?);
+        let mut endpoints = Vec::new();
+        for (name, site) in NAMES.iter().zip(&self.all) {
+            let address = format!("{}:7400", site.pods().await?.remove(0).ip);
+            let call = AdminClient::connect_by(&routes, &address, None)?.announce_site(SiteStatement::default()).await;
+            let is_denied = matches!(call, Err(AdminError::Refused { code: Code::PermissionDenied, .. }));
+            ensure!(if *name == "d" { call.is_ok() } else { is_denied }, "the admin of d gets {call:?} at site {name}");
+            endpoints.push(address);
+        }
+        let options = format!("--endpoints {} --tls d-admin --credentials d-key", endpoints.join(","));
+        self.reader.run(&format!("lockstep status {options}; lockstep why {options}")).await?;
+        self.fails(&format!("lockstep quota set 1Mi {options}"), REFUSAL).await?;
 
         // Its operator asks for a quota that would refuse all writes, and then takes its replica away.
         let patch =
