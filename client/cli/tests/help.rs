@@ -62,7 +62,11 @@ fn usage_lists_positionals_in_the_order_of_parsing() {
         positionals.sort_by_key(|positional| positional.get_index());
         let names = positionals.iter().map(|positional| &positional.get_value_names().expect("a name")[0]);
         let names: Vec<String> = names.map(ToString::to_string).collect();
-        let words: Vec<&str> = usage.split(' ').map(|word| word.trim_matches(['<', '>', '[', ']', '.'])).collect();
+        let words: Vec<&str> = usage
+            .split(' ')
+            .map(|word| word.trim_matches(['<', '>', '[', ']', '.']))
+            .filter(|word| *word != "--")
+            .collect();
         assert_eq!(words[words.len() - names.len()..], names, "{path}: {usage}");
         checked += names.len();
     }

@@ -7,6 +7,8 @@ use lockstep_api::resource::{Destination, Parsed, ReplicatedService, parse, pars
 use crate::CliError;
 use crate::files::input;
 
+const DEFAULT_HINT: &str = "; omit the file to run the default service";
+
 /// The service that runs when no file is given.
 const DEFAULT_SERVICE: &str = include_str!("../../../../examples/kv.yaml");
 
@@ -16,10 +18,17 @@ const DEFAULT_SERVICE: &str = include_str!("../../../../examples/kv.yaml");
 /// Fails if the file is unreadable or invalid.
 pub fn read_service(file: &Path, name: Option<&str>) -> Result<Parsed, CliError> {
     let shown = input::name(file);
-    let yaml = input::text(file).map_err(|error| {
-        CliError::Usage(format!("failed to read {shown}: {error}; omit the file to run the default service"))
-    })?;
+    let yaml =
+        input::text(file).map_err(|error| CliError::Usage(format!("failed to read {shown}: {error}{DEFAULT_HINT}")))?;
     parse_file(&yaml, name).map_err(|errors| CliError::Usage(format!("{shown}: {}", errors.join("; "))))
+}
+
+/// Like [`read_with_warnings`], for a command that has no default service.
+pub fn read_required(file: &Path) -> Result<ReplicatedService, CliError> {
+    read_with_warnings(Some(file), None).map_err(|error| match error {
+        CliError::Usage(message) => CliError::Usage(message.trim_end_matches(DEFAULT_HINT).to_owned()),
+        other => other,
+    })
 }
 
 /// Returns the service to run, and prints the warnings about its file.

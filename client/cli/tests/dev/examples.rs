@@ -30,6 +30,7 @@ fn is_runnable(example: &str) -> bool {
         "lockstep bootstrap ",
         "lockstep import ",
         "lockstep key ",
+        "lockstep council ",
         "lockstep gateway",
         "lockstep genesis",
         "lockstep receipt ",
@@ -73,6 +74,7 @@ fn help_examples_work_against_a_service() {
     let mut dev = Dev::start(&dir, base);
     dev.wait_for("ready after");
     fs::write(dir.path().join("photo.jpg"), [0xff, 0xd8, 0xff]).unwrap();
+    fs::copy(lockstep_tidy::root().join("examples/kv.yaml"), dir.path().join("kv.yaml")).unwrap();
     let mut examples: Vec<String> = examples(&Cli::command()).into_iter().filter(|line| is_runnable(line)).collect();
     examples.sort_by_key(|example| phase(example));
     assert!(examples.len() > 20, "{examples:?}");

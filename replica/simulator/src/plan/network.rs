@@ -25,8 +25,10 @@ impl Plan {
         self.consensus.election.max(4 * self.round_trip)
     }
 
-    /// Returns the time that the distance adds to the deadline of a phase, which has many exchanges in turn.
+    /// Returns the time that slow links add to the deadline of a phase, which has many exchanges in turn.
     pub(crate) fn phase_delay(&self) -> Micros {
-        100 * self.round_trip
+        // A faulty leader can make the replicas test their links with 1 MiB. Their timeouts then cover three such tests.
+        let has_tests = self.scenario.is_byzantine() && self.has_express_lanes;
+        100 * self.round_trip + if has_tests { 20 * 3 * 1024 * self.micros_per_kib } else { 0 }
     }
 }

@@ -10,7 +10,7 @@ use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
 use super::{Composition, words};
 use crate::CliError;
 use crate::connect::credentials::not_byzantine;
-use crate::files::resource::read_with_warnings;
+use crate::files::resource::read_required;
 use crate::output::print_raw;
 
 /// Arguments of `council found`.
@@ -31,7 +31,7 @@ fn replica_id(text: &str) -> Result<ReplicaId, &'static str> {
 }
 
 pub(super) fn found(FoundArgs { file, voters, composition }: &FoundArgs) -> Result<(), CliError> {
-    let (spec, council) = (read_with_warnings(Some(file), None)?.spec, composition.council()?);
+    let (spec, council) = (read_required(file)?.spec, composition.council()?);
     if spec.fault_model != lockstep_api::resource::FaultModel::Byzantine {
         return Err(not_byzantine("`council found`"));
     }

@@ -49,9 +49,11 @@ pub enum CouncilCommand {
     ///
     /// It needs no connection. The same voters, members and resource yield the same genesis, so each organisation can
     /// compute it for itself. Once the service runs, one member runs `council set` with the same members.
-    #[command(
-        after_help = "Example:\n  lockstep council found ledger.yaml --voter ID,ID,ID,ID --threshold 2 --member a=KEY --member b=KEY"
-    )]
+    #[command(after_help = "\
+Example:
+  lockstep council found ledger.yaml --threshold 2 --member ada=ada --member bo=bo --member cy=cy \
+--voter 0a35ce0aada1d906f9c2063ce6b53531,2009d709977b09952b9a634d247ab54a,\
+5efa33484c48d9c5fa167398417e55cb,fd4cb133d0377d9ebd672a7fe9fc37cb")]
     Found(found::FoundArgs),
     /// Replace the admin key with a council. This cannot be undone.
     ///

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::CliError;
 use crate::commands::certificate::{DEFAULT_NAMESPACE, lifetime};
-use crate::files::{certificates, input, resource::read_with_warnings, trust};
+use crate::files::{certificates, input, resource::read_required, trust};
 
 /// Arguments of `sites`.
 #[derive(Debug, Args)]
@@ -70,7 +70,7 @@ impl SitesArgs {
 /// # Errors
 /// Fails without writing anything if the resource, a site or the CA is invalid.
 pub fn run(args: &SitesArgs) -> Result<(), CliError> {
-    let service = read_with_warnings(Some(&args.file), None)?;
+    let service = read_required(&args.file)?;
     check(args, &service).map_err(CliError::Usage)?;
     let genesis = args.genesis.as_deref().map(trust::read).transpose()?.as_ref().map(genesis_to_json);
     let (trusted, mut files) = (secrets::trusted(&args.trust)?, Vec::new());
