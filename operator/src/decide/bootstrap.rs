@@ -135,7 +135,8 @@ fn adopt(service: &Service, observed: &Observed, retained: &BTreeMap<usize, &Rep
     }
     // The quorum of a site's service is elsewhere.
     if service.site.is_some() {
-        return Decision::Act(Action::RecordGenesis { genesis, adopted: true });
+        let wait = sites::before_joining(observed, wanted).filter(|_| retained.is_empty());
+        return wait.map_or(Decision::Act(Action::RecordGenesis { genesis, adopted: true }), Decision::Wait);
     }
     // The genesis lists only the initial voters. The current ones are known once the replicas have loaded their logs.
     let loading = retained.iter().filter(|(_, replica)| replica.is_loading());

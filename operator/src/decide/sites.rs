@@ -5,9 +5,9 @@
 //! runs the usual decision for its own members, and counts quorums over all sites. The log serializes concurrent
 //! membership changes, because each names its epoch.
 //!
-//! Founding and restarting must exclude the same step at another site. Both follow one pattern: an operator first states
-//! its side, then observes that its replicas show it, and only then reads the other sites. Of two operators that do so,
-//! at least one sees the other, whatever their clocks and the ages of their specs.
+//! Founding, joining and restarting must exclude a step at another site. They follow one pattern: an operator first
+//! states its side, then observes that its replicas show it, and only then reads the other sites. Of two operators that
+//! do so, at least one sees the other, whatever their clocks and the ages of their specs.
 //!
 //! # Invariants
 //!
@@ -28,7 +28,7 @@ use std::ops::Range;
 
 use lockstep_api::reason::Reason;
 use lockstep_client::{ListedSite, SiteStatement};
-use lockstep_types::{Genesis, ReplicaId};
+use lockstep_types::{Genesis, ReplicaId, ServiceId};
 
 use super::decision::Decision;
 use super::placement::last_known_pod;
@@ -48,11 +48,13 @@ pub fn statement(service: &Service, observed: &Observed, decision: &Decision) ->
         Some((member.replica_id.clone(), pod))
     });
     let (unready, outdated) = (unready_voters(service, observed), observed.outdated());
+    let seen = observed.sites.service().filter(|_| !service.is_sovereign());
+    let joined = service.recorded.as_ref().map(|genesis| genesis.service).or(seen);
     let count = |number: usize| u32::try_from(number).expect("a site has few pods");
     Some(SiteStatement {
         name: site.name.clone(),
         sites: site.sites.clone(),
-        service: service.recorded.as_ref().map(|genesis| genesis.service.to_string()).unwrap_or_default(),
+        service: joined.map(|id| id.to_string()).unwrap_or_default(),
         voters: count(service.replicas),
         pods: count(observed.size.unwrap_or(0).max(service.replicas)),
         settings: site.settings.clone(),
@@ -187,6 +189,14 @@ pub(super) fn before_founding(service: &Service, observed: &Observed) -> Option<
                 .filter(|_| stated.is_empty() || !is_empty)
         })
         .or_else(|| not_reached(service, observed, None).filter(|_| site.sites.len() > 1))
+}
+
+/// Returns the reason why a resource must not take the genesis from another site's replica yet. That replica may be the
+/// only one, and its site may be rebuilt at once. It must then learn of the service from this site's statement.
+pub(super) fn before_joining(observed: &Observed, id: ServiceId) -> Option<Wait> {
+    let is_known = is_announced(observed, |statement| statement.service == id.to_string());
+    (!is_known)
+        .then(|| Wait::Sites("waiting until the local replicas show the service that this site joins".to_owned()))
 }
 
 /// Returns the other sites that have voters. A voter's site is known while it responds.

@@ -13,6 +13,8 @@ use crate::decide::sites;
 
 /// The random paths of each scenario, unless the search is complete.
 const WALKS: u64 = 12;
+/// The states after which the complete search of a scenario stops, and prints `None`. Two lost volumes have far more.
+const STATES_MAX: usize = 100_000;
 const ONE: Spec = Spec { founder: 0, replicas: 1, is_leaving: false, is_new: false };
 
 /// The values that states refer to by their index.
@@ -91,7 +93,7 @@ impl Search {
             graph::walk(start.clone(), seed, |world| self.successors(world));
         }
         if is_search_complete() {
-            println!("{name}: {:?} states", graph::search(start.clone(), usize::MAX, |world| self.successors(world)));
+            println!("{name}: {:?} states", graph::search(start.clone(), STATES_MAX, |world| self.successors(world)));
         }
     }
 }
@@ -170,6 +172,22 @@ fn rebuilt_or_cut_site_never_founds_a_second_service() {
     search.explore("rebuilt while founding", &World { rebuilds: 1, ..sites_with(&[ONE; 3]) });
     let world = running(&mut search, &[1, 1, 1]);
     search.explore("rebuilt", &World { rebuilds: 1, cuts: 1, ..world });
+}
+
+#[test]
+fn site_states_the_service_before_it_records_its_genesis() {
+    let (mut search, mut world) = (Search::new(), sites_with(&[ONE; 3]));
+    while !world.sites[1].has_genesis {
+        world = search.successors(&world).good.pop().expect("a step");
+    }
+    let (_, Some(process)) = world.sites[1].pods[0] else { panic!("{world:?}") };
+    assert_eq!(search.statements[process.statement].service, FRESH.to_string());
+
+    let (service, mut cluster) = site_b();
+    cluster.pods.get_mut(&0).expect("a pod").replica = cluster_of_pods(&[(Fresh, true)]).replica(0).cloned();
+    cluster.claims.get_mut(&0).expect("a claim").service = None;
+    cluster.sites.statements.get_mut(&0).expect("a statement").service.clear();
+    assert_eq!(summary(&run_pods(&Service { recorded: None, ..service }, &cluster)), "wait WaitingForSites");
 }
 
 #[test]
