@@ -23,7 +23,8 @@ pub struct Placement {
     /// The voters in pods beyond `spec.replicas`, with their ordinals, in the order of removal: those that are not
     /// ready first, then by descending ordinal.
     pub surplus: Vec<(Member, usize)>,
-    /// The number of voters that this operator manages. The other fields, apart from the configuration, are about these.
+    /// The number of voters that this operator manages. The other fields, apart from the configuration, are about
+    /// these.
     pub own: usize,
     /// The number of voters that are neither lost nor surplus.
     pub remaining: usize,

@@ -20,8 +20,9 @@
 //! - At most one site at a time restarts a ready voter, and the next waits until that voter has proved its template.
 //! - Scaling moves the number of voters only towards a valid sum of what all sites ask for.
 //!
-//! No site founds a Byzantine service: each takes the genesis from its own spec. It takes f+1 sites to make a difference
-//! count, or to say whose a member is. The service itself refuses any change that its council has not approved.
+//! No site founds a Byzantine service: each takes the genesis from its own spec. It takes f+1 sites to make a
+//! difference count, or to say whose a member is. The service itself refuses any change that its council has not
+//! approved.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -349,8 +350,8 @@ pub(super) fn has_left(service: &Service, observed: &Observed) -> bool {
         && !service.status.members.iter().any(|member| is_local(&member.pod))
 }
 
-/// Returns true if every local replica shows a statement with this property. One of an earlier release shows none, which
-/// makes the other sites wait.
+/// Returns true if every local replica shows a statement with this property. One of an earlier release shows none,
+/// which makes the other sites wait.
 fn is_announced(observed: &Observed, holds: impl Fn(&SiteStatement) -> bool) -> bool {
     observed.sites.statements.range(..REMOTE).all(|(_, statement)| holds(statement))
 }

@@ -1,8 +1,8 @@
 //! `spec.site`, and the numbering of the pods at all sites.
 //!
 //! A *place* is a pod at any site. That of a local pod is its ordinal, and each other site has a range from [`REMOTE`]
-//! upwards. An action can therefore name a leader wherever it runs, while the maps of pods and claims never have an entry
-//! for another site.
+//! upwards. An action can therefore name a leader wherever it runs, while the maps of pods and claims never have an
+//! entry for another site.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
