@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use lockstep_client::Credentials;
 use lockstep_client::proof::{Request, approve};
-use lockstep_types::{Change, Command};
+use lockstep_client::{Credentials, Epochs};
+use lockstep_types::{Change, Command, Genesis};
 use lockstep_wasm::{Module, Options, WasmMachine};
 
 use super::file::ProposalFile;
@@ -31,10 +31,13 @@ pub struct ApproveArgs {
 
 pub(super) async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliError> {
     let (mut file, key) = (ProposalFile::read(&args.file)?, read_key(&args.key)?);
-    check_service(&args.key, &file)?;
+    let genesis = args.key.join(Credentials::GENESIS_FILE);
+    let genesis = genesis.exists().then(|| trust::read(&genesis)).transpose()?;
+    check_service(&args.key, genesis.as_ref(), &file)?;
     file.check_expiry()?;
     check_code(&file)?;
-    let slots = name_slots(&args.key, &file)?;
+    let epochs = genesis.map(|genesis| trust::read_epochs(&args.key, &genesis)).transpose()?;
+    let slots = name_slots(epochs.as_ref(), &file);
     if !args.yes {
         confirm(&format!("{}{slots}\nApprove this proposal?", words::proposal(&file)), "the approval").await?;
     }
@@ -45,9 +48,8 @@ pub(super) async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliEr
 }
 
 /// Fails if a member's directory is for another service. One key may sit on several councils.
-fn check_service(directory: &Path, file: &ProposalFile) -> Result<(), CliError> {
-    let genesis = directory.join(Credentials::GENESIS_FILE);
-    match genesis.exists().then(|| trust::read(&genesis)).transpose()? {
+fn check_service(directory: &Path, genesis: Option<&Genesis>, file: &ProposalFile) -> Result<(), CliError> {
+    match genesis {
         Some(own) if own.service != file.proposal.service => Err(CliError::Unmet(format!(
             "the proposal is for service {}, but {} is for {}",
             file.proposal.service,
@@ -80,19 +82,17 @@ fn check_code(file: &ProposalFile) -> Result<(), CliError> {
 }
 
 /// Says which replica each slot in a proposal stands for, according to the member's own certified history.
-fn name_slots(directory: &Path, file: &ProposalFile) -> Result<String, CliError> {
-    let genesis = directory.join(Credentials::GENESIS_FILE);
-    let epochs = genesis.exists().then(|| trust::read_epochs(directory, &trust::read(&genesis)?)).transpose()?;
+fn name_slots(epochs: Option<&Epochs>, file: &ProposalFile) -> String {
     let name = |request: &bytes::Bytes| {
         let Ok(Request::ChangeMembers { change: Change::Promote { slot } | Change::Remove { slot }, .. }) =
             Request::decode(&**request)
         else {
             return None;
         };
-        Some(match epochs.as_ref().and_then(|epochs| epochs.history().newest().member(slot)) {
+        Some(match epochs.and_then(|epochs| epochs.history().newest().member(slot)) {
             Some(replica) => format!("\n{slot} is the replica {replica}"),
             None => format!("\nwarning: your epochs.json does not know {slot}; look it up in `lockstep members list`"),
         })
     };
-    Ok(file.requests.iter().filter_map(name).collect())
+    file.requests.iter().filter_map(name).collect()
 }

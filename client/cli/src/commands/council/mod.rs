@@ -65,7 +65,7 @@ Example:
     /// Print the members, the threshold and the last proposals that have passed, with who approved them.
     #[command(after_help = "Example:\n  lockstep council status")]
     Status(StatusArgs),
-    /// Write what an admin command would do into a proposal, or add it to one that nobody has approved yet.
+    /// Write what an admin command would do into a proposal, or add it to one that has no approval yet.
     ///
     /// The command is one of `key`, `members`, `machine`, `quota`, `outbox`, `state`, `timers`, `schedules`, `call` and
     /// `council set`. No admin request is sent.
@@ -179,7 +179,7 @@ async fn connect(service: &ServiceOptions) -> Result<SignedAdmin, CliError> {
 async fn set(SetArgs { composition, yes, service }: SetArgs, output: Output) -> Result<(), CliError> {
     let (council, admin) = (composition.council()?, connect(&service).await?);
     let text = words::council(&council);
-    // Until its founding council is seated, a service lets nobody read.
+    // No key may read the service before its founding council is set.
     if AdminPin::of(admin.genesis()).is_some_and(|pin| pin.names(&council)) {
         admin.set_council(council.clone()).await.map_err(CliError::failed)?;
         return output.print(text.as_bytes(), &council_value(&council));

@@ -11,7 +11,7 @@ use lockstep_client::proof::{PublicKey, Request, Signer};
 use lockstep_client::{SignedAdmin, SignedAdminError};
 use lockstep_types::Command;
 use lockstep_types::control::Control;
-use lockstep_types::council::{Proposal, Resolution};
+use lockstep_types::council::{Council, Proposal, Resolution};
 
 use super::file::ProposalFile;
 use super::{connect, resolution_value, words};
@@ -39,7 +39,8 @@ pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliE
     if own.is_some_and(|own| file.requests.contains(&Request::RevokeClientKey(own).encode())) {
         return Err(CliError::Usage("the proposal revokes your key; submit it with other --credentials".to_owned()));
     }
-    if let Some((own, council)) = own.zip(admin.council(0).await.map_err(CliError::failed)?.council)
+    let council = admin.council(0).await.map_err(CliError::failed)?.council;
+    if let Some((own, council)) = own.zip(council.as_ref())
         && council.member(&own.0).is_some()
         && file
             .requests
@@ -58,7 +59,7 @@ pub(super) async fn submit(args: &SubmitArgs, output: Output) -> Result<(), CliE
             )));
         }
         Some(earlier) => earlier,
-        None => pass(&admin, &file).await?,
+        None => pass(&admin, council.as_ref(), &file).await?,
     };
     let mut replies = String::new();
     while let Some(request) = file.requests.get(resolution.done as usize) {
@@ -108,9 +109,8 @@ async fn recorded(admin: &SignedAdmin, proposal: &Proposal) -> Result<Option<Res
     Ok(status.resolution.filter(|resolution| resolution.proposal == *proposal))
 }
 
-async fn pass(admin: &SignedAdmin, file: &ProposalFile) -> Result<Resolution, CliError> {
-    let council = admin.council(0).await.map_err(CliError::failed)?.council;
-    let is_member = |key| council.as_ref().is_some_and(|council| council.member(&key).is_some());
+async fn pass(admin: &SignedAdmin, council: Option<&Council>, file: &ProposalFile) -> Result<Resolution, CliError> {
+    let is_member = |key| council.is_some_and(|council| council.member(&key).is_some());
     let (approvals, others): (Vec<_>, Vec<_>) = file.approvals.iter().copied().partition(|it| is_member(it.key));
     for other in others {
         eprintln!("lockstep: the approval of {} does not count, because it is not a member", PublicKey(other.key));

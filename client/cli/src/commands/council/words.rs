@@ -25,7 +25,7 @@ pub fn council(council: &Council) -> String {
     let (threshold, count) = (council.threshold(), council.members().len());
     let warning = match threshold {
         1 if count > 1 => "\nwarning: each member can change the service alone",
-        _ if threshold == count => "\nwarning: if one key is lost, nobody can ever change the service again",
+        _ if threshold == count => "\nwarning: if one key is lost, the service can never be changed again",
         _ => "",
     };
     format!("a proposal needs {threshold} of these {count} members:{}{warning}", members.collect::<String>())

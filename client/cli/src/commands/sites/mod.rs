@@ -60,6 +60,10 @@ pub struct SitesArgs {
 }
 
 impl SitesArgs {
+    fn sites_with_secrets(&self) -> impl Iterator<Item = &Site> {
+        self.sites.iter().filter(|site| self.own.as_ref().is_none_or(|own| *own == site.name))
+    }
+
     fn replicas_at(&self, site: &Site) -> usize {
         self.replicas.iter().rfind(|(name, _)| *name == site.name).map_or(site.addresses.len(), |(_, count)| *count)
     }
@@ -83,7 +87,7 @@ pub fn run(args: &SitesArgs) -> Result<(), CliError> {
     if let Some(directory) = &args.ca {
         let holders = secrets::holders(&service, &certificate_name(&service), &args.sites)?;
         let authority = secrets::authority(directory)?;
-        for site in args.sites.iter().filter(|site| args.own.as_ref().is_none_or(|own| *own == site.name)) {
+        for site in args.sites_with_secrets() {
             let documents =
                 holders.iter().map(|holder| yaml(&holder.issue(&service, &authority, &trusted, args.lifetime)?));
             files
@@ -112,15 +116,14 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
     let is_byzantine = service.spec.fault_model == resource::FaultModel::Byzantine;
     if is_byzantine && args.ca.is_some() && args.own.is_none() {
         return Err(
-            "whoever has a site's CA administers its replicas; pass --own SITE, and --trust for the others".into()
+            "a site's CA grants admin access to its replicas; pass --own SITE, and --trust for the others".into()
         );
     }
     if args.own.is_some() && args.trust.len() + 1 < args.sites.len() && is_byzantine {
         return Err("pass the certificate of each other site's CA with --trust".to_owned());
     }
     let is_written = |site: &Site| args.output_dir.join(format!("{}.secrets.yaml", site.name)).exists();
-    let mut written = args.sites.iter().filter(|site| args.own.as_ref().is_none_or(|own| *own == site.name));
-    if let Some(ca) = args.ca.as_ref().filter(|ca| !ca.exists() && written.any(is_written)) {
+    if let Some(ca) = args.ca.as_ref().filter(|ca| !ca.exists() && args.sites_with_secrets().any(is_written)) {
         return Err(format!(
             "{} does not exist, and a new CA would not match the Secrets in {}; correct --ca, or remove them",
             ca.display(),
