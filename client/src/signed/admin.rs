@@ -209,6 +209,7 @@ impl SignedAdmin {
                     if let Some(last) = last.filter(|last| *last >= asked_at) {
                         return Ok(last);
                     }
+                    // The service sends no event when the pause between snapshots ends, so the client polls.
                     tokio::time::sleep(SNAPSHOT_PAUSE / 20).await;
                 }
                 Err(failure) => return Err(SignedAdminError::Failed(failure)),

@@ -63,7 +63,7 @@ fn may_vote(service: &Service, observed: &Observed, configuration: &Configuratio
     let behind = |id: &ReplicaId| {
         observed.place_of(*id).and_then(|ordinal| observed.replica(ordinal)).is_some_and(|standby| !standby.caught_up)
     };
-    // The site of a silent standby may be gone for good.
+    // The site of a silent standby may be permanently lost.
     let mut promotable =
         standbys.values().filter(|id| observed.place_of(**id).is_some() || observed.manages(service, **id));
     !alone && promotable.any(|id| observed.byzantine.is_some() || !behind(id))

@@ -1,4 +1,4 @@
-//! Who may change the members: the admin key, or a council (`docs/internals/protocol-byzantine.md#council`).
+//! The authority to change membership: the admin key, or a council (`docs/internals/protocol-byzantine.md#council`).
 //!
 //! That is part of the state, which execution computes some time after a block is decided. Whether a block is valid
 //! must not depend on that delay, so a replica neither builds nor judges a block that asks for a change until it knows

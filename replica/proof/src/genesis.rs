@@ -33,7 +33,7 @@ impl AdminPin {
     }
 
     /// Like [`Self::seal`], for a service that `council` governs from the start. The digest of the council takes the
-    /// place of the admin key, so nobody ever has that key's secret.
+    /// place of the admin key, so no party ever holds its secret key.
     pub fn seal_jointly(genesis: Genesis, council: &Council) -> Genesis {
         Self::seal(genesis, &stand_in(council))
     }

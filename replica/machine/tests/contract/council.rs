@@ -181,7 +181,7 @@ fn flawed_proposal_is_refused_with_its_cause() {
         assert!(refusal.starts_with("permission_denied") && refusal.contains(cause), "{refusal}");
         assert_eq!(service.send(CLIENT, add(30)), not_approved());
     }
-    // A forger is turned away for the rest of the block, and nobody else is.
+    // Only the forger is rejected for the rest of the block.
     let outcomes = service.block(&[(CLIENT, &[spliced.clone(), spliced]), (MEMBERS[0], &[signed(&MEMBERS[..3])])]);
     assert_eq!(outcomes[1..], ["busy ", "ok"]);
 }
