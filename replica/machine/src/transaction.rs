@@ -72,7 +72,9 @@ impl Effects {
 }
 
 /// The size that each write, event and timer change counts for, in addition to its content.
-const CHANGE_OVERHEAD: usize = 64;
+pub const CHANGE_OVERHEAD: usize = 64;
+/// The further size that a message counts for.
+pub const SEND_OVERHEAD: usize = 3 * CHANGE_OVERHEAD;
 
 impl Transaction {
     /// The maximum size of the writes, events and timers of a request or a timer.
@@ -222,7 +224,7 @@ impl Transaction {
         if tag.len().max(order_key.len()) > TAG_BYTES_MAX {
             return Err(invalid("the tag or the order key is larger than 4 KiB"));
         }
-        self.charge(3 * CHANGE_OVERHEAD + request.bytes() + order_key.len() + tag.len())?;
+        self.charge(SEND_OVERHEAD + request.bytes() + order_key.len() + tag.len())?;
         self.effects.messages.push(message);
         Ok(self.last_message + self.effects.messages.len() as u64)
     }

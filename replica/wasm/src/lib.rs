@@ -65,6 +65,7 @@ pub use lockstep_machine::STACK_BYTES;
 pub use log::{LogKind, LogLine};
 pub use machine::{Options, Preparation, WasmMachine};
 pub use module::Module;
+pub use rules::{SCAN_BYTES, SCAN_ENTRY_BYTES};
 pub use source_map::{GoLayout, SourceFrame, SourceMap, SourceRow};
 
 /// The text of the world that every state machine implements.

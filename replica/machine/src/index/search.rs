@@ -39,6 +39,13 @@ struct Search {
 }
 
 impl Store {
+    /// The limit of a [search](Self::search) that has none.
+    pub const SEARCH_LIMIT_DEFAULT: usize = LIMIT_DEFAULT;
+    /// The highest limit of a search.
+    pub const SEARCH_LIMIT_MAX: usize = LIMIT_MAX;
+    /// The page of a search ends after the record that takes it above this size.
+    pub const SEARCH_PAGE_BYTES: usize = PAGE_BYTES;
+
     /// Returns a page of the records in an index. `search` is a JSON object, in which each member is optional:
     ///
     /// | Member | Meaning |

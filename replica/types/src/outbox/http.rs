@@ -2,6 +2,7 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -14,10 +15,17 @@ pub const PATH_BYTES_MAX: usize = 4 << 10;
 pub const HEADERS_MAX: usize = 64;
 /// The maximum total size of their names and values.
 pub const HEADER_BYTES_MAX: usize = 16 << 10;
+/// The size that each header adds to the [content](HttpRequest::bytes), apart from its name and value.
+pub const HEADER_OVERHEAD: usize = 8;
+/// The status codes that an answer may have.
+pub const STATUSES: RangeInclusive<u16> = 100..=999;
 
-const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
+/// The methods that a message may have.
+pub const METHODS: &[&str] = &["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
+/// The methods that only read.
+pub const SAFE_METHODS: &[&str] = &["GET", "HEAD"];
 /// The headers that frame or route a request, and the one that the worker sets.
-const RESERVED: [&str; 13] = [
+pub const RESERVED_HEADERS: &[&str] = &[
     "connection",
     "content-length",
     "expect",
@@ -32,7 +40,8 @@ const RESERVED: [&str; 13] = [
     "x-original-url",
     "x-rewrite-url",
 ];
-const RESERVED_PREFIXES: [&str; 2] = ["proxy-", "x-forwarded-"];
+/// The prefixes of further reserved headers.
+pub const RESERVED_PREFIXES: &[&str] = &["proxy-", "x-forwarded-"];
 
 /// Names and values.
 pub type Headers = Vec<(String, String)>;
@@ -72,7 +81,7 @@ impl HttpRequest {
 
     /// Returns whether the method only reads, so that no attempt leaves an effect to be uncertain about.
     pub fn is_safe(&self) -> bool {
-        matches!(&*self.method, "GET" | "HEAD")
+        SAFE_METHODS.contains(&&*self.method)
     }
 
     /// Checks the request. The error becomes the failure of a call, so no release may change these rules or texts.
@@ -120,7 +129,7 @@ impl HttpResponse {
 
     /// Checks that a service would accept the response.
     pub fn check(&self) -> Result<(), &'static str> {
-        require((100..=999).contains(&self.status), "the status must be from 100 to 999")?;
+        require(STATUSES.contains(&self.status), "the status must be from 100 to 999")?;
         require(fit(&self.headers), "an answer may have 64 headers of 16 KiB in total")?;
         require(self.body.len() <= BODY_BYTES_MAX, "the answer is larger than 256 KiB")
     }
@@ -161,7 +170,7 @@ fn check_header(name: &str, value: &str) -> Result<(), &'static str> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     require(!name.is_empty() && name.bytes().all(is_token), "a header has an invalid name")?;
     let name = name.to_ascii_lowercase();
-    let is_reserved = RESERVED.contains(&&*name) || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let is_reserved = RESERVED_HEADERS.contains(&&*name) || RESERVED_PREFIXES.iter().any(|it| name.starts_with(it));
     require(!is_reserved, "a header is reserved, such as Host, Content-Length or Idempotency-Key")?;
     let is_text = value.bytes().all(|byte| byte == b'\t' || !byte.is_ascii_control());
     require(is_text, "a header's value has a line break or another control character")
@@ -172,11 +181,11 @@ fn require(condition: bool, problem: &'static str) -> Result<(), &'static str> {
 }
 
 fn fit(headers: &Headers) -> bool {
-    headers.len() <= HEADERS_MAX && encoded_bytes(headers) - 8 * headers.len() <= HEADER_BYTES_MAX
+    headers.len() <= HEADERS_MAX && encoded_bytes(headers) - HEADER_OVERHEAD * headers.len() <= HEADER_BYTES_MAX
 }
 
 fn encoded_bytes(headers: &Headers) -> usize {
-    headers.iter().map(|(name, value)| 8 + name.len() + value.len()).sum()
+    headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + value.len()).sum()
 }
 
 fn write_headers<'a>(headers: &Headers, out: &'a mut Writer) -> &'a mut Writer {

@@ -7,7 +7,10 @@ mod status;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-pub use http::{HEADER_BYTES_MAX, HEADERS_MAX, Headers, HttpRequest, HttpResponse, PATH_BYTES_MAX};
+pub use http::{
+    HEADER_BYTES_MAX, HEADER_OVERHEAD, HEADERS_MAX, Headers, HttpRequest, HttpResponse, METHODS, PATH_BYTES_MAX,
+    RESERVED_HEADERS, RESERVED_PREFIXES, SAFE_METHODS, STATUSES,
+};
 pub use key::{DeliveryKey, LANES, Salt, Stream};
 pub use status::{Backfill, Backlog, MessageState, OutboxStatus, Sender};
 
