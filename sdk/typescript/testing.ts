@@ -14,6 +14,15 @@ import { Answer, type Content, encodeContent } from "./messages.ts";
 import { completeInNode } from "./node.ts";
 import { denial, GUEST, type TestCaller, user } from "./testing/callers.ts";
 import * as deliveries from "./testing/delivery.ts";
+import {
+  BACKFILLS_MAX,
+  MIGRATION_BYTES_MAX,
+  REPLY_BYTES_MAX,
+  RETRY_DOUBLINGS_MAX,
+  RETRY_MS,
+  START_MS,
+  WRITE_BYTES_MAX,
+} from "./testing/limits.ts";
 import { type Message, problemOfResponse } from "./testing/message.ts";
 import {
   answerJob,
@@ -29,13 +38,6 @@ import {
 
 export { type Event, Failure, GUEST, type Message, type Schedule, type TestCaller, user };
 
-const START_MS = Date.UTC(2030, 0);
-const RETRY_MS = 5_000;
-const RETRY_DOUBLINGS_MAX = 6;
-const BACKFILLS_MAX = 16;
-const REPLY_BYTES_MAX = 1056 << 10;
-const WRITE_BYTES_MAX = 4 << 20;
-const MIGRATION_BYTES_MAX = 64 << 20;
 const SYSTEM: Caller = { name: "", role: "system" };
 
 /**

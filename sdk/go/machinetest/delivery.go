@@ -4,6 +4,7 @@ package machinetest
 
 import (
 	"fmt"
+	"slices"
 
 	"lockstep.dev/lockstep"
 )
@@ -51,7 +52,7 @@ func (d *delivery) begin() {
 }
 
 // lose ends an attempt on which the destination may have acted.
-func (d *delivery) lose() { d.running, d.uncertain = false, d.Method != "GET" && d.Method != "HEAD" }
+func (d *delivery) lose() { d.running, d.uncertain = false, !slices.Contains(safeMethods, d.Method) }
 
 // respond ends the delivery with a response. A status other than 2xx may speak only for the last attempt.
 func (d *delivery) respond(response lockstep.Answer) {

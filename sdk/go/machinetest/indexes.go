@@ -41,6 +41,13 @@ func typeOf(value any) int {
 	return nestedType
 }
 
+func nestedKind(value any) string {
+	if _, isArray := value.([]any); isArray {
+		return "an array"
+	}
+	return "an object"
+}
+
 func compareValues(left, right any) int {
 	if typeOf(left) == numberType && typeOf(right) == numberType {
 		a, _ := new(big.Rat).SetString(fmt.Sprint(left))
@@ -90,8 +97,7 @@ func (t *transaction) checkIndexes(key string) {
 	for name, index := range t.indexes {
 		r := rowOf(index, key, t.store[key])
 		if at := slices.IndexFunc(r, func(value any) bool { return typeOf(value) == nestedType }); at >= 0 {
-			_, isArray := r[at].([]any)
-			kind := map[bool]string{true: "an array", false: "an object"}[isArray]
+			kind := nestedKind(r[at])
 			t.trap(fmt.Sprintf("the index %s cannot hold a record: its field %s is %s", name, index.Fields[at], kind))
 		}
 		if index.Unique && r != nil && !slices.Contains(r, nil) && len(t.rows(index, r[:len(r)-1])) > 1 {
@@ -114,10 +120,10 @@ func (t *transaction) Search(name string, request []byte) (page []lockstep.Entry
 	var search lockstep.Search
 	index, isDeclared := t.indexes[name]
 	if !isDeclared || decodeExactly(request, &search) != nil {
-		t.trap(fmt.Sprintf("cannot search the index: the machine declares no index %q", name))
+		t.trap(fmt.Sprintf(`cannot search the index: the machine declares no index "%s"`, shown(name)))
 	}
-	if search.Limit < 0 || search.Limit > 1000 {
-		t.trap(fmt.Sprintf("cannot search the index %s: limit must be from 1 to 1,000", name))
+	if problem := checkSearch(index, search); problem != "" {
+		t.trap(fmt.Sprintf("cannot search the index %s: %s", name, problem))
 	}
 	var last row
 	if text, err := hex.DecodeString(search.Cursor); err != nil || (len(text) > 0 && decodeExactly(text, &last) != nil) {
@@ -129,16 +135,39 @@ func (t *transaction) Search(name string, request []byte) (page []lockstep.Entry
 		return !isWithin(r[len(search.Equal)], search) || (last != nil && sign*compareRows(r, last) <= 0)
 	})
 	slices.SortFunc(rows, func(left, right row) int { return sign * compareRows(left, right) })
-	if limit := cmp.Or(search.Limit, 100); len(rows) > limit {
-		text, _ := json.Marshal(rows[limit-1])
-		rows, cursor = rows[:limit], hex.EncodeToString(text)
-	}
-	for _, r := range rows {
+	size := 0
+	for at, r := range rows {
+		if at == cmp.Or(search.Limit, searchLimitDefault) || size > searchPageBytes {
+			text, _ := json.Marshal(rows[at-1])
+			return page, hex.EncodeToString(text)
+		}
 		key, _ := hex.DecodeString(fmt.Sprint(r[len(r)-1]))
 		page = append(page, lockstep.Entry{Key: string(key), Value: []byte(t.store[string(key)])})
+		size += len(key) + len(t.store[string(key)])
 	}
-	return page, cursor
+	return page, ""
 }
+
+// checkSearch returns why Lockstep would refuse a search, or "".
+func checkSearch(index lockstep.Index, search lockstep.Search) string {
+	values := slices.Concat(search.Equal, slices.DeleteFunc([]any{search.GT, search.GTE, search.LT, search.LTE}, isNull))
+	if search.Prefix != "" {
+		values = append(values, search.Prefix)
+	}
+	for at, value := range values {
+		// All bounds apply to the same field.
+		position := min(at, len(search.Equal))
+		if position >= len(index.Fields) {
+			return "the search has more values than the index has fields"
+		}
+		if typeOf(value) == nestedType {
+			return fmt.Sprintf("the value for %s is %s", index.Fields[position], nestedKind(value))
+		}
+	}
+	return unless(search.Limit >= 0 && search.Limit <= searchLimitMax, "limit must be from 1 to 1,000")
+}
+
+func isNull(value any) bool { return value == nil }
 
 func isWithin(value any, search lockstep.Search) bool {
 	holds := func(bound any, orders ...int) bool {

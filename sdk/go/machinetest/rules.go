@@ -14,30 +14,19 @@ import (
 	"lockstep.dev/lockstep"
 )
 
-const (
-	pathBytesMax   = 4 << 10
-	tagBytesMax    = 4 << 10
-	headersMax     = 64
-	headerBytesMax = 16 << 10
-	bodyBytesMax   = 256 << 10
-)
-
 var (
-	isBackfillName = regexp.MustCompile(`^[\w.-]{1,63}$`).MatchString
-	isMethod       = regexp.MustCompile(`^(GET|HEAD|POST|PUT|PATCH|DELETE)$`).MatchString
-	isRelative     = regexp.MustCompile(`^(/?$|/[^/]|\?)`).MatchString
-	needsEncoding  = regexp.MustCompile(`[^!-~]|[#\\]`).MatchString
-	hasDots        = regexp.MustCompile(`[/\\;?#\x00]\.\.?($|[/\\;?#\x00])`).MatchString
-	isToken        = regexp.MustCompile("^[\\w!#$%&'*+.^`|~-]+$").MatchString
-	hasControl     = regexp.MustCompile(`[\x00-\x08\x0a-\x1f\x7f]`).MatchString
-	isReserved     = regexp.MustCompile(`(?i)^(connection|content-length|expect|forwarded|host|idempotency-key|` +
-		`keep-alive|te|trailer|transfer-encoding|upgrade|x-original-url|x-rewrite-url|proxy-.*|x-forwarded-.*)$`).MatchString
+	isPlain       = regexp.MustCompile(`^[\w.-]+$`).MatchString
+	isRelative    = regexp.MustCompile(`^(/?$|/[^/]|\?)`).MatchString
+	needsEncoding = regexp.MustCompile(`[^!-~]|[#\\]`).MatchString
+	hasDots       = regexp.MustCompile(`[/\\;?#\x00]\.\.?($|[/\\;?#\x00])`).MatchString
+	isToken       = regexp.MustCompile("^[\\w!#$%&'*+.^`|~-]+$").MatchString
+	hasControl    = regexp.MustCompile(`[\x00-\x08\x0a-\x1f\x7f]`).MatchString
 	percentEscape = regexp.MustCompile(`%[[:xdigit:]]{2}`)
 )
 
 func checkMessage(m lockstep.Message) string {
 	return cmp.Or(
-		unless(isMethod(m.Method), "the method must be GET, HEAD, POST, PUT, PATCH or DELETE"),
+		unless(slices.Contains(methods, m.Method), "the method must be GET, HEAD, POST, PUT, PATCH or DELETE"),
 		unless(len(m.Path) <= pathBytesMax, "the path is longer than 4 KiB"),
 		unless(isRelative(m.Path), "the path must be empty, or start with one / or with ?"),
 		unless(!needsEncoding(m.Path), "the path has a character that must be percent-encoded"),
@@ -64,10 +53,21 @@ func checkHeaders(headers [][2]string) string {
 
 func checkAnswer(status int, body string, headers [][2]string) string {
 	return cmp.Or(
-		unless(status >= 100 && status <= 999, "the status must be from 100 to 999"),
+		unless(status >= statusMin && status <= statusMax, "the status must be from 100 to 999"),
 		unless(fit(headers), "an answer may have 64 headers of 16 KiB in total"),
 		unless(len(body) <= bodyBytesMax, "the answer is larger than 256 KiB"),
 	)
+}
+
+func isReserved(header string) bool {
+	name := strings.ToLower(header)
+	isPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+	return slices.Contains(reservedHeaders, name) || slices.ContainsFunc(reservedPrefixes, isPrefix)
+}
+
+// shown returns the start of an unknown name, as a failure shows it.
+func shown(name string) string {
+	return strings.ToValidUTF8(name[:min(len(name), nameBytesMax+1)], "")
 }
 
 func unless(condition bool, problem string) string {

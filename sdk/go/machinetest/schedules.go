@@ -29,14 +29,13 @@ func (s *Service) FireSchedule(name string) error {
 }
 
 func (t *transaction) SetSchedule(name, cron, zone string) {
-	t.CancelSchedule(name)
 	defer t.lock()()
+	t.changeTimer(name, len(cron)+len(zone))
 	t.schedules[name] = Schedule{name, cron, zone}
 }
 
 func (t *transaction) CancelSchedule(name string) {
 	defer t.lock()()
-	t.change(len(name))
-	t.require(len(name) <= timerNameBytesMax, "key_too_large")
+	t.changeTimer(name, 0)
 	delete(t.schedules, name)
 }

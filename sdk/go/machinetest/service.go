@@ -15,8 +15,6 @@ import (
 	"lockstep.dev/lockstep"
 )
 
-const startMillis = 1_893_456_000_000 // The start of the year 2030.
-
 // A Failure is the error of a call that changed nothing.
 type Failure struct {
 	// Code is the name that clients see, such as "rejected", "trapped" or "read_only".
@@ -165,7 +163,7 @@ func (s *Service) execute(
 	t := &transaction{clock: s.clock, store: maps.Clone(s.Store), pending: s.pending.clone(), bytesMax: bytesMax}
 	t.caller, t.destinations, t.failed = caller, s.destinations, make(chan struct{})
 	t.indexes, t.claims = s.machine.Indexes, s.Claims
-	ctx := s.machine.NewContext(t, s.sequence, startMillis+s.clock/1000, s.sequence, version)
+	ctx := s.machine.NewContext(t, s.sequence, startMs+s.clock/1000, s.sequence, version)
 	s.running.Store(t)
 	defer s.running.Store(nil)
 	var reply []byte

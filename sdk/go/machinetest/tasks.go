@@ -12,8 +12,6 @@ import (
 	"lockstep.dev/lockstep"
 )
 
-const retryMicros, retryDoublingsMax = 5_000_000, 6
-
 const (
 	timerTask = iota
 	answerTask
@@ -122,7 +120,7 @@ func (s *Service) perform(key taskKey, due task) error {
 	s.sequence++
 	err := s.run(writeBytesMax, s.version, handler)
 	if err != nil {
-		due.deadline = s.clock + retryMicros<<min(due.failures, retryDoublingsMax)
+		due.deadline = s.clock + (1000*retryMs)<<min(due.failures, retryDoublingsMax)
 		due.failures++
 		s.tasks[key] = due
 	} else if key.kind == answerTask {

@@ -12,20 +12,6 @@ import (
 	"lockstep.dev/lockstep"
 )
 
-const (
-	keyBytesMax       = 4 << 10
-	valueBytesMax     = 1028 << 10
-	replyBytesMax     = 1056 << 10
-	writeBytesMax     = 4 << 20
-	migrationBytesMax = 64 << 20
-	changeOverhead    = 64
-	scanBytesMax      = 1 << 20
-	topicBytesMax     = 128
-	payloadBytesMax   = 256 << 10
-	timerNameBytesMax = 1 << 10
-	backfillsMax      = 16
-)
-
 // A transaction is the host of one call. It works on a copy of the state.
 type transaction struct {
 	// Goroutines take turns in a component, but run in parallel here.
@@ -57,9 +43,10 @@ func (t *transaction) Get(key string) ([]byte, bool) {
 
 func (t *transaction) Put(key string, value []byte) {
 	defer t.lock()()
-	t.change(len(key) + len(value))
+	t.requireWritable()
 	t.require(len(key) <= keyBytesMax, "key_too_large")
 	t.require(len(value) <= valueBytesMax, "value_too_large")
+	t.change(len(key) + len(value))
 	t.store[key] = string(value)
 	t.checkIndexes(key)
 }
@@ -83,9 +70,9 @@ func (t *transaction) scan(start string, end *string, limit uint32, sign int) (p
 	size := 0
 	order := func(left, right string) int { return sign * strings.Compare(left, right) }
 	for _, key := range slices.SortedFunc(maps.Keys(t.store), order) {
-		if key >= start && (end == nil || key < *end) && len(page) < int(limit) && size <= scanBytesMax {
+		if key >= start && (end == nil || key < *end) && len(page) < int(limit) && size <= scanBytes {
 			page = append(page, lockstep.Entry{Key: key, Value: []byte(t.store[key])})
-			size += len(key) + len(t.store[key])
+			size += scanEntryBytes + len(key) + len(t.store[key])
 		}
 	}
 	return page
@@ -93,9 +80,10 @@ func (t *transaction) scan(start string, end *string, limit uint32, sign int) (p
 
 func (t *transaction) Emit(topic string, payload []byte) {
 	defer t.lock()()
-	t.change(len(topic) + len(payload))
+	t.requireWritable()
 	visible := !strings.ContainsFunc(topic, func(r rune) bool { return r < '!' || r > '~' })
 	t.require(visible && topic != "" && len(topic) <= topicBytesMax && len(payload) <= payloadBytesMax, "invalid_event")
+	t.change(len(topic) + len(payload))
 	t.events = append(t.events, Event{topic, string(payload)})
 }
 
@@ -107,8 +95,7 @@ func (t *transaction) SetTimer(name string, delayMillis uint64) {
 
 func (t *transaction) CancelTimer(name string) {
 	defer t.lock()()
-	t.change(len(name))
-	t.require(len(name) <= timerNameBytesMax, "key_too_large")
+	t.changeTimer(name, 0)
 	delete(t.tasks, taskKey{kind: timerTask, name: name})
 }
 
@@ -116,15 +103,15 @@ func (t *transaction) Caller() lockstep.Caller { return t.caller }
 
 func (t *transaction) Send(destination string, m lockstep.Message) uint64 {
 	defer t.lock()()
-	t.require(t.bytesMax > 0, "read_only")
+	t.requireWritable()
 	if !slices.Contains(t.destinations, destination) {
-		t.trap(fmt.Sprintf("cannot send: unknown destination %q", destination))
+		t.trap(fmt.Sprintf(`cannot send: unknown destination "%s"`, shown(destination)))
 	}
 	if problem := checkMessage(m); problem != "" {
 		t.trap("cannot send: " + problem)
 	}
-	requestBytes := len(m.Method) + len(m.Path) + 8*len(m.Headers) + headerBytes(sortedHeaders(m)) + len(m.Body)
-	t.change(3*changeOverhead + requestBytes + len(m.OrderKey) + len(m.Tag))
+	requestBytes := len(m.Method) + len(m.Path) + headerOverhead*len(m.Headers) + headerBytes(sortedHeaders(m)) + len(m.Body)
+	t.change(sendOverhead + requestBytes + len(m.OrderKey) + len(m.Tag))
 	m.Headers, m.Body = maps.Clone(m.Headers), slices.Clone(m.Body)
 	t.lastID++
 	t.deliveries = append(t.deliveries, delivery{Message: Message{t.lastID, destination, m}})
@@ -147,11 +134,12 @@ func (t *transaction) stop(id, delayMicros uint64, reason string) {
 
 func (t *transaction) StartBackfill(name, prefix string) {
 	defer t.lock()()
-	t.change(len(name) + len(prefix))
-	if !isBackfillName(name) {
+	t.requireWritable()
+	if !isPlain(name) || len(name) > nameBytesMax {
 		t.trap("cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or .")
 	}
 	t.require(len(prefix) <= keyBytesMax, "key_too_large")
+	t.change(len(name) + len(prefix))
 	t.tasks[taskKey{kind: backfillTask, name: name}] = task{deadline: t.clock + 1, prefix: prefix}
 }
 
@@ -165,8 +153,17 @@ func (t *transaction) lock() (unlock func()) {
 	return t.mutex.Unlock
 }
 
+func (t *transaction) requireWritable() { t.require(t.bytesMax > 0, "read_only") }
+
+// changeTimer counts the change of a timer or a schedule, which has this size apart from its name.
+func (t *transaction) changeTimer(name string, size int) {
+	t.requireWritable()
+	t.require(len(name) <= timerNameBytesMax, "key_too_large")
+	t.change(len(name) + size)
+}
+
 func (t *transaction) change(size int) {
-	t.require(t.bytesMax > 0, "read_only")
+	t.requireWritable()
 	t.bytes += changeOverhead + size
 	t.require(t.bytes <= t.bytesMax, "writes_too_large")
 }

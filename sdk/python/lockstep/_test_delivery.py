@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from . import _test_limits as limits
 from ._encoding import from_json
 from ._messages import Answer
 
@@ -52,7 +53,7 @@ class Delivery:
 
     def lose(self) -> "Delivery":
         """Ends an attempt on which the destination may have acted."""
-        return replace(self, is_running=False, is_uncertain=self.message.method not in ("GET", "HEAD"))
+        return replace(self, is_running=False, is_uncertain=self.message.method not in limits.SAFE_METHODS)
 
     def respond(self, status: int, headers: list[tuple[str, str]], body: bytes) -> "Delivery":
         """Ends the delivery with a response. A status other than 2xx may speak only for the last attempt."""

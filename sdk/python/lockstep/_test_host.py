@@ -8,19 +8,13 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from . import _test_indexes
+from . import _test_limits as limits
 from ._messages import Caller, Role
 from ._test_callers import claims_of
 from ._test_delivery import Delivery, Message
-from ._test_rules import header_bytes, request_problems
+from ._test_rules import header_bytes, request_problems, shown
 
 DELAY_MIN_MS = 0.001  # A timer without a delay is due as soon as any time has passed.
-_TIMER_NAME_BYTES_MAX = 1 << 10
-_KEY_BYTES_MAX = 4 << 10
-_VALUE_BYTES_MAX = 1028 << 10
-_PAYLOAD_BYTES_MAX = 256 << 10
-_TAG_BYTES_MAX = 4 << 10
-_SCAN_BYTES_MAX = 1 << 20
-_CHANGE_OVERHEAD = 64
 
 
 class Event(NamedTuple):
@@ -85,9 +79,10 @@ class Transaction:
         return self.store.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
+        self._require_writable()
+        self.require(len(key) <= limits.KEY_BYTES_MAX, "key_too_large")
+        self.require(len(value) <= limits.VALUE_BYTES_MAX, "value_too_large")
         self._change(len(key) + len(value))
-        self.require(len(key) <= _KEY_BYTES_MAX, "key_too_large")
-        self.require(len(value) <= _VALUE_BYTES_MAX, "value_too_large")
         self.store[key] = value
         self.check_indexes(key)
 
@@ -100,8 +95,8 @@ class Transaction:
         keys = (key for key in self.store if key >= start and (end is None or key < end))
         for key in sorted(keys, reverse=reverse)[:limit]:
             page.append((key, self.store[key]))
-            size += len(key) + len(self.store[key])
-            if size > _SCAN_BYTES_MAX:
+            size += limits.SCAN_ENTRY_BYTES + len(key) + len(self.store[key])
+            if size > limits.SCAN_BYTES:
                 break
         return page
 
@@ -116,11 +111,11 @@ class Transaction:
             self.require(False, code, detail)
 
     def search(self, index: str, search: bytes) -> tuple[list[tuple[bytes, bytes]], str]:
-        problem = f'cannot search the index: the machine declares no index "{index}"'
+        problem = f'cannot search the index: the machine declares no index "{shown(index)}"'
         self.require(index in self.indexes, "trapped", problem)
         wanted = json.loads(search)
-        problem = f"cannot search the index {index}: limit must be from 1 to 1,000"
-        self.require(wanted["limit"] is None or wanted["limit"] in range(1, 1001), "trapped", problem)
+        for problem in _test_indexes.search_problems(self.indexes[index], wanted):
+            self.require(False, "trapped", f"cannot search the index {index}: {problem}")
         try:
             keys, cursor = _test_indexes.search(self.indexes[index], self.store, wanted)
         except (TypeError, ValueError):
@@ -128,8 +123,10 @@ class Transaction:
         return [(key, self.store[key]) for key in keys], cursor
 
     def emit(self, topic: str, payload: bytes) -> None:
+        self._require_writable()
+        is_topic = re.fullmatch("[!-~]+", topic) and len(topic) <= limits.TOPIC_BYTES_MAX
+        self.require(is_topic and len(payload) <= limits.PAYLOAD_BYTES_MAX, "invalid_event")
         self._change(len(topic) + len(payload))
-        self.require(re.fullmatch("[!-~]{1,128}", topic) and len(payload) <= _PAYLOAD_BYTES_MAX, "invalid_event")
         self.events.append(Event(topic, payload))
 
     def set_timer(self, name: bytes, delay_ms: int) -> None:
@@ -137,8 +134,7 @@ class Transaction:
         self.tasks["timer", name] = Due(self.clock + max(delay_ms, DELAY_MIN_MS))
 
     def cancel_timer(self, name: bytes) -> None:
-        self._change(len(name))
-        self.require(len(name) <= _TIMER_NAME_BYTES_MAX, "key_too_large")
+        self._change_timer(name)
         self.tasks.pop(("timer", name), None)
 
     def caller(self) -> tuple[str, Role]:
@@ -152,12 +148,11 @@ class Transaction:
         return hmac.digest(key, data, hash)
 
     def set_schedule(self, name: bytes, cron: str, zone: str) -> None:
-        self.cancel_schedule(name)
+        self._change_timer(name, len((cron + zone).encode()))
         self.schedules[name] = Schedule(name.decode(), cron, zone)
 
     def cancel_schedule(self, name: bytes) -> None:
-        self._change(len(name))
-        self.require(len(name) <= _TIMER_NAME_BYTES_MAX, "key_too_large")
+        self._change_timer(name)
         self.schedules.pop(name, None)
 
     def send(
@@ -170,14 +165,17 @@ class Transaction:
         order_key: bytes,
         tag: bytes,
     ) -> int:
-        self.require(self.bytes_max > 0, "read_only")
-        self.require(destination in self.destinations, "trapped", f'cannot send: unknown destination "{destination}"')
+        self._require_writable()
+        is_known = destination in self.destinations
+        self.require(is_known, "trapped", f'cannot send: unknown destination "{shown(destination)}"')
         problem = next(request_problems(method, path, headers, body), None)
         self.require(not problem, "trapped", f"cannot send: {problem}")
-        fits = max(len(order_key), len(tag)) <= _TAG_BYTES_MAX
+        fits = max(len(order_key), len(tag)) <= limits.TAG_BYTES_MAX
         self.require(fits, "trapped", "cannot send: the tag or the order key is larger than 4 KiB")
         content = (method + path).encode() + body + order_key + tag
-        self._change(3 * _CHANGE_OVERHEAD + len(content) + header_bytes(headers) + 8 * len(headers))
+        self._change(
+            limits.SEND_OVERHEAD + len(content) + header_bytes(headers) + limits.HEADER_OVERHEAD * len(headers)
+        )
         id = self.last_id = self.last_id + 1
         message = Message(
             id, destination, method, path, headers, body, order_key.decode(errors="surrogateescape"), tag.decode()
@@ -192,10 +190,11 @@ class Transaction:
         self._stop(id, 0, "the machine cancelled the message")
 
     def start_backfill(self, name: str, prefix: bytes) -> None:
-        self._change(len(name) + len(prefix))
+        self._require_writable()
         problem = "cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or ."
-        self.require(re.fullmatch("[A-Za-z0-9_.-]{1,63}", name), "trapped", problem)
-        self.require(len(prefix) <= _KEY_BYTES_MAX, "key_too_large")
+        self.require(re.fullmatch("[A-Za-z0-9_.-]+", name) and len(name) <= limits.NAME_BYTES_MAX, "trapped", problem)
+        self.require(len(prefix) <= limits.KEY_BYTES_MAX, "key_too_large")
+        self._change(len(name) + len(prefix))
         self.backfills[name] = Cursor(prefix, prefix)
         self.tasks["backfill", name] = Due(self.clock + DELAY_MIN_MS)
 
@@ -215,7 +214,16 @@ class Transaction:
             self.deliveries[id] = replace(delivery, stop_at=self.clock + delay_ms, stop_reason=reason)
             self.tasks["answer", id] = Due(self.clock + max(delay_ms, DELAY_MIN_MS))
 
-    def _change(self, size: int) -> None:
+    def _require_writable(self) -> None:
         self.require(self.bytes_max > 0, "read_only")
-        self._bytes += _CHANGE_OVERHEAD + size
+
+    def _change_timer(self, name: bytes, size: int = 0) -> None:
+        """Counts the change of a timer or a schedule, which has this size apart from its name."""
+        self._require_writable()
+        self.require(len(name) <= limits.TIMER_NAME_BYTES_MAX, "key_too_large")
+        self._change(len(name) + size)
+
+    def _change(self, size: int) -> None:
+        self._require_writable()
+        self._bytes += limits.CHANGE_OVERHEAD + size
         self.require(self._bytes <= self.bytes_max, "writes_too_large")

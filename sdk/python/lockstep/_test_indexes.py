@@ -5,6 +5,8 @@ from collections.abc import Iterator, Mapping
 from operator import ge, gt, le, lt
 from typing import Any
 
+from . import _test_limits as limits
+
 Row = list[tuple[int, Any]]
 """The type and the value of each field of a record, and then of its key in hexadecimal."""
 
@@ -15,6 +17,10 @@ _BOUNDS: dict[str, Any] = {"gt": gt, "gte": ge, "lt": lt, "lte": le, "prefix": s
 
 def _ordered(value: object) -> tuple[int, Any]:
     return _TYPES.get(type(value), _NESTED), value
+
+
+def _nested(value: object) -> str:
+    return "an array" if isinstance(value, list) else "an object"
 
 
 def _row(index: Any, key: bytes, value: bytes) -> Row:
@@ -42,16 +48,28 @@ def problems(indexes: Mapping[str, Any], store: Mapping[bytes, bytes], key: byte
         row = _row(index, key, store[key])
         for path, (kind, value) in zip(index["fields"], row, strict=False):
             if kind == _NESTED:
-                what = "an array" if isinstance(value, list) else "an object"
-                yield "trapped", f"the index {name} cannot hold a record: its field {path} is {what}"
+                yield "trapped", f"the index {name} cannot hold a record: its field {path} is {_nested(value)}"
         must_be_unique = index["unique"] and row and all(kind != _NULL for kind, _ in row)
         if must_be_unique and any(other[:-1] == row[:-1] and other != row for other in _rows(index, store)):
             yield "rejected", f"the unique index {name} already has a record with this {' and '.join(index['fields'])}"
 
 
+def search_problems(index: Any, wanted: Any) -> Iterator[str]:
+    """Yields the problems of a search. Lockstep reports the first."""
+    equal, fields = wanted["equal"], index["fields"]
+    bounds = [(len(equal), wanted[name]) for name in _BOUNDS if wanted[name] is not None]
+    for position, value in [*enumerate(equal), *bounds]:
+        if position >= len(fields):
+            yield "the search has more values than the index has fields"
+        elif _ordered(value)[0] == _NESTED:
+            yield f"the value for {fields[position]} is {_nested(value)}"
+    if wanted["limit"] is not None and wanted["limit"] not in range(1, limits.SEARCH_LIMIT_MAX + 1):
+        yield "limit must be from 1 to 1,000"
+
+
 def search(index: Any, store: Mapping[bytes, bytes], wanted: Any) -> tuple[list[bytes], str]:
     """Returns the keys of a page, and the next cursor. Raises `ValueError` or `TypeError` for a bad cursor."""
-    equal, limit = [_ordered(value) for value in wanted["equal"]], wanted["limit"] or 100
+    equal, limit = [_ordered(value) for value in wanted["equal"]], wanted["limit"] or limits.SEARCH_LIMIT_DEFAULT
     rows = sorted((row for row in _rows(index, store) if row[: len(equal)] == equal), reverse=wanted["reverse"])
     for name, holds in _BOUNDS.items():
         kind, bound = _ordered(wanted[name])
@@ -60,5 +78,11 @@ def search(index: Any, store: Mapping[bytes, bytes], wanted: Any) -> tuple[list[
     if wanted["cursor"]:
         last = [_ordered(value) for value in json.loads(bytes.fromhex(wanted["cursor"]))]
         rows = [row for row in rows if (row < last if wanted["reverse"] else row > last)]
-    cursor = json.dumps([value for _, value in rows[limit - 1]]).encode().hex() if len(rows) > limit else ""
-    return [bytes.fromhex(row[-1][1]) for row in rows[:limit]], cursor
+    keys: list[bytes] = []
+    size = 0
+    for row in rows:
+        if len(keys) == limit or size > limits.SEARCH_PAGE_BYTES:
+            return keys, json.dumps([value for _, value in rows[len(keys) - 1]]).encode().hex()
+        keys.append(bytes.fromhex(row[-1][1]))
+        size += len(keys[-1]) + len(store[keys[-1]])
+    return keys, ""

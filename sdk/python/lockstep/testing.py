@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from . import _routes, _stdlib, _work
+from . import _test_limits as limits
 from ._context import Context, Headers, http_content
 from ._encoding import Data, from_json, to_bytes, to_message
 from ._machine import AsyncHandler, Machine, run_backfill, run_migration
@@ -22,14 +23,6 @@ from ._test_host import DELAY_MIN_MS, Cursor, Due, Event, Schedule, Task, Transa
 from ._test_rules import check_response
 
 __all__ = ["GUEST", "Event", "Failure", "Message", "Schedule", "Service", "user"]
-
-_START_MS = 1_893_456_000_000  # The start of the year 2030.
-_RETRY_MS = 5_000
-_RETRY_DOUBLINGS_MAX = 6
-_BACKFILLS_MAX = 16
-_REPLY_BYTES_MAX = 1056 << 10
-_WRITE_BYTES_MAX = 4 << 20
-_MIGRATION_BYTES_MAX = 64 << 20
 
 _stdlib.install_clock_in_tests()
 _work.install()
@@ -82,7 +75,7 @@ class Service:
         """Executes a request."""
         self._admit("calls", request)
         self._sequence += 1
-        return self._request(self._machine.apply, request, _WRITE_BYTES_MAX)
+        return self._request(self._machine.apply, request, limits.WRITE_BYTES_MAX)
 
     def query(self, request: object) -> Any:
         """Answers a read-only JSON request, and returns the decoded reply."""
@@ -96,7 +89,9 @@ class Service:
     def upgrade(self, machine: Machine) -> None:
         """Activates other code. If its migration fails, the previous code stays active."""
         self._sequence += 1
-        self._run(_MIGRATION_BYTES_MAX, self._version + 1, machine, lambda context: run_migration(machine, context))
+        self._run(
+            limits.MIGRATION_BYTES_MAX, self._version + 1, machine, lambda context: run_migration(machine, context)
+        )
         self._machine = machine
         self._version += 1
         for task, due in self._tasks.items():
@@ -215,7 +210,8 @@ class Service:
                 case "backfill", name:
                     self._visit_next_key(name)
         except Failure:
-            self._tasks[task] = Due(self._clock + (_RETRY_MS << min(failures, _RETRY_DOUBLINGS_MAX)), failures + 1)
+            delay = limits.RETRY_MS << min(failures, limits.RETRY_DOUBLINGS_MAX)
+            self._tasks[task] = Due(self._clock + delay, failures + 1)
             raise
 
     def _pass_answer(self, id: int) -> None:
@@ -242,7 +238,7 @@ class Service:
 
     def _run_task(self, handler: Callable[[Context], object]) -> None:
         self._sequence += 1
-        self._run(_WRITE_BYTES_MAX, self._version, self._machine, handler)
+        self._run(limits.WRITE_BYTES_MAX, self._version, self._machine, handler)
 
     def _request(self, handler: AsyncHandler, request: Data, bytes_max: int) -> bytes:
         return self._run(
@@ -266,14 +262,16 @@ class Service:
             indexes=self._indexes,
             schedules=dict(self._schedules),
         )
-        context = Context(transaction, self._sequence, _START_MS + self._clock, self._sequence, version, code.backfills)
+        context = Context(
+            transaction, self._sequence, limits.START_MS + self._clock, self._sequence, version, code.backfills
+        )
         try:
             result = _work.complete(context, handler)
             reply = to_bytes(result) if replies else b""
-            transaction.require(len(reply) <= _REPLY_BYTES_MAX, "reply_too_large")
+            transaction.require(len(reply) <= limits.REPLY_BYTES_MAX, "reply_too_large")
             for key in transaction.store if transaction.indexes != self._indexes else ():
                 transaction.check_indexes(key)
-            fits = len(self._backfills | transaction.backfills) <= _BACKFILLS_MAX
+            fits = len(self._backfills | transaction.backfills) <= limits.BACKFILLS_MAX
             transaction.require(fits, "trapped", "cannot start the backfill: only 16 may run at once")
         except KeyboardInterrupt:
             raise

@@ -2,6 +2,7 @@
 
 import { toBytes } from "../encoding.ts";
 import type { Answered, Details, Header } from "../messages.ts";
+import { SAFE_METHODS } from "./limits.ts";
 import type { Message } from "./message.ts";
 
 type Response = [status: number, headers: Header[], body: Uint8Array];
@@ -41,7 +42,7 @@ export function begin(delivery: Delivery): Delivery {
 
 /** Ends an attempt on which the destination may have acted. */
 export function lose(delivery: Delivery): Delivery {
-  return { ...delivery, isRunning: false, isUncertain: !["GET", "HEAD"].includes(delivery.message.method) };
+  return { ...delivery, isRunning: false, isUncertain: !SAFE_METHODS.includes(delivery.message.method) };
 }
 
 /** Ends the delivery with a response. A status other than 2xx may speak only for the last attempt. */

@@ -2,6 +2,7 @@
 
 import type { Index, Scalar, Search } from "../indexes.ts";
 import { fromJson, toJson } from "../json.ts";
+import { SEARCH_LIMIT_DEFAULT, SEARCH_LIMIT_MAX, SEARCH_PAGE_BYTES } from "./limits.ts";
 
 /** The values of a record's fields, and then its key in hexadecimal. */
 type Row = (Scalar | null)[];
@@ -30,6 +31,7 @@ function parse(json: Uint8Array): unknown {
 }
 
 const isObject = (value: unknown) => typeof value === "object" && value !== null && !Array.isArray(value);
+const nestedKind = (value: unknown) => (Array.isArray(value) ? "an array" : isObject(value) ? "an object" : undefined);
 
 function rowOf({ prefix, fields }: Index, key: string, value: Uint8Array): Row | undefined {
   const record = key.startsWith(hex(prefix)) ? parse(value) : undefined;
@@ -46,9 +48,9 @@ function rowsOf(index: Index, store: Store): Row[] {
 export function check(indexes: Record<string, Index>, store: Store, key: string, fail: Fail): void {
   for (const [name, index] of Object.entries(indexes)) {
     const values = rowOf(index, key, store.get(key) as Uint8Array)?.slice(0, -1) ?? [null];
-    const nested = values.findIndex((value) => typeof value === "object" && value !== null);
+    const nested = values.findIndex(nestedKind);
     if (nested >= 0) {
-      const kind = Array.isArray(values[nested]) ? "an array" : "an object";
+      const kind = nestedKind(values[nested]);
       fail("trapped", `the index ${name} cannot hold a record: its field ${index.fields[nested]} is ${kind}`);
     }
     const isDuplicate = (row: Row) => row.at(-1) !== key && compare(values, row) === 0;
@@ -58,9 +60,23 @@ export function check(indexes: Record<string, Index>, store: Store, key: string,
   }
 }
 
+/** Returns why Lockstep would refuse a search. */
+export function problemOfSearch({ fields }: Index, wanted: Search): string | undefined {
+  const [equal, limit] = [wanted.equal ?? [], wanted.limit ?? SEARCH_LIMIT_DEFAULT];
+  const bounds = [wanted.gt, wanted.gte, wanted.lt, wanted.lte, wanted.prefix].filter((it) => (it ?? null) !== null);
+  for (const [position, value] of [...equal, ...bounds].entries()) {
+    // All bounds apply to the same field.
+    const field = fields[Math.min(position, equal.length)];
+    if (field === undefined) return "the search has more values than the index has fields";
+    if (nestedKind(value)) return `the value for ${field} is ${nestedKind(value)}`;
+  }
+  const isLimit = Number.isInteger(limit) && limit >= 1 && limit <= SEARCH_LIMIT_MAX;
+  return isLimit ? undefined : "limit must be from 1 to 1,000";
+}
+
 /** Returns the keys of a page in hexadecimal, and the next cursor. */
 export function search(index: Index, store: Store, wanted: Search, fail: Fail): [keys: string[], cursor: string] {
-  const [equal, limit, sign] = [[...(wanted.equal ?? [])], wanted.limit ?? 100, wanted.reverse ? -1 : 1];
+  const [equal, sign] = [[...(wanted.equal ?? [])], wanted.reverse ? -1 : 1];
   const last = wanted.cursor ? parse(Buffer.from(String(wanted.cursor), "hex")) : [];
   if (!Array.isArray(last)) fail("rejected", "invalid cursor");
   const isWithin = (row: Row) => {
@@ -76,6 +92,14 @@ export function search(index: Index, store: Store, wanted: Search, fail: Fail): 
     return compare(equal, row) === 0 && hasPrefix && isBounded && (last.length === 0 || sign * compare(row, last) > 0);
   };
   const rows = rowsOf(index, store).filter(isWithin);
-  const page = rows.sort((a, b) => sign * compare(a, b)).slice(0, limit);
-  return [page.map((row) => row.at(-1) as string), rows.length > limit ? hex(toJson(page.at(-1))) : ""];
+  const keys: string[] = [];
+  let size = 0;
+  for (const row of rows.sort((a, b) => sign * compare(a, b))) {
+    const isFull = keys.length === (wanted.limit ?? SEARCH_LIMIT_DEFAULT) || size > SEARCH_PAGE_BYTES;
+    if (isFull) return [keys, hex(toJson(rows[keys.length - 1]))];
+    const key = row.at(-1) as string;
+    keys.push(key);
+    size += key.length / 2 + (store.get(key) as Uint8Array).length;
+  }
+  return [keys, ""];
 }

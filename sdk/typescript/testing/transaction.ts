@@ -9,16 +9,11 @@ import type { Sent } from "../messages.ts";
 import type { TestCaller } from "./callers.ts";
 import { type Delivery, isStopped } from "./delivery.ts";
 import * as indexes from "./indexes.ts";
-import { Message, problemOfMessage, sizeOfMessage } from "./message.ts";
+import * as limits from "./limits.ts";
+import { Message, problemOfMessage, shown, sizeOfMessage } from "./message.ts";
 
 /** A timer without a delay is due as soon as any time has passed. */
 export const DELAY_MIN_MS = 0.001;
-const TIMER_NAME_BYTES_MAX = 1 << 10;
-const KEY_BYTES_MAX = 4 << 10;
-const VALUE_BYTES_MAX = 1028 << 10;
-const PAYLOAD_BYTES_MAX = 256 << 10;
-const SCAN_BYTES_MAX = 1 << 20;
-const CHANGE_OVERHEAD = 64;
 
 /** The error of a call that changed nothing. */
 export class Failure extends Error {
@@ -121,9 +116,10 @@ export class Transaction implements WebHost, State {
   }
 
   put(key: Uint8Array, value: Uint8Array): void {
+    this.#requireWritable();
+    this.require(key.length <= limits.KEY_BYTES_MAX, "key_too_large");
+    this.require(value.length <= limits.VALUE_BYTES_MAX, "value_too_large");
     this.#change(key.length + value.length);
-    this.require(key.length <= KEY_BYTES_MAX, "key_too_large");
-    this.require(value.length <= VALUE_BYTES_MAX, "value_too_large");
     this.store.set(toHex(key), new Uint8Array(value));
     indexes.check(this.indexes, this.store, toHex(key), this.#fail);
   }
@@ -139,9 +135,9 @@ export class Transaction implements WebHost, State {
     const page: Entry[] = [];
     let size = 0;
     for (const [key, value] of entries.sort(([a], [b]) => (a < b ? -sign : sign))) {
-      if (page.length === limit || size > SCAN_BYTES_MAX) break;
+      if (page.length === limit || size > limits.SCAN_BYTES) break;
       page.push([fromHex(key), value.slice()]);
-      size += key.length / 2 + value.length;
+      size += limits.SCAN_ENTRY_BYTES + key.length / 2 + value.length;
     }
     return page;
   }
@@ -161,19 +157,19 @@ export class Transaction implements WebHost, State {
 
   search(name: string, search: Uint8Array): [entries: Entry[], cursor: string] {
     const index = Object.hasOwn(this.indexes, name) ? this.indexes[name] : undefined;
-    if (!index) return this.#fail("trapped", `cannot search the index: the machine declares no index "${name}"`);
+    if (!index) return this.#fail("trapped", `cannot search the index: the machine declares no index "${shown(name)}"`);
     const wanted = fromJson(search) as Search;
-    const limit = wanted.limit ?? 1;
-    if (!Number.isInteger(limit) || limit < 1 || limit > 1000) {
-      return this.#fail("trapped", `cannot search the index ${name}: limit must be from 1 to 1,000`);
-    }
+    const problem = indexes.problemOfSearch(index, wanted);
+    this.require(!problem, "trapped", `cannot search the index ${name}: ${problem}`);
     const [keys, cursor] = indexes.search(index, this.store, wanted, this.#fail);
     return [keys.map((key) => [fromHex(key), (this.store.get(key) as Uint8Array).slice()]), cursor];
   }
 
   emit(topic: string, payload: Uint8Array): void {
+    this.#requireWritable();
+    const isTopic = /^[!-~]+$/.test(topic) && topic.length <= limits.TOPIC_BYTES_MAX;
+    this.require(isTopic && payload.length <= limits.PAYLOAD_BYTES_MAX, "invalid_event");
     this.#change(topic.length + payload.length);
-    this.require(/^[!-~]{1,128}$/.test(topic) && payload.length <= PAYLOAD_BYTES_MAX, "invalid_event");
     this.events.push({ topic, payload: new Uint8Array(payload) });
   }
 
@@ -184,8 +180,7 @@ export class Transaction implements WebHost, State {
   }
 
   cancelTimer(name: Uint8Array): void {
-    this.#change(name.length);
-    this.require(name.length <= TIMER_NAME_BYTES_MAX, "key_too_large");
+    this.#changeTimer(name);
     this.jobs.delete(`timer ${toHex(name)}`);
   }
 
@@ -203,13 +198,12 @@ export class Transaction implements WebHost, State {
   }
 
   setSchedule(name: Uint8Array, cron: string, zone: string): void {
-    this.cancelSchedule(name);
+    this.#changeTimer(name, Buffer.byteLength(cron + zone));
     this.schedules.set(toHex(name), { name: toText(name), cron, zone });
   }
 
   cancelSchedule(name: Uint8Array): void {
-    this.#change(name.length);
-    this.require(name.length <= TIMER_NAME_BYTES_MAX, "key_too_large");
+    this.#changeTimer(name);
     this.schedules.delete(toHex(name));
   }
 
@@ -217,7 +211,7 @@ export class Transaction implements WebHost, State {
     this.#requireWritable();
     const problem = problemOfMessage(sent, this.#setting.destinations);
     this.require(!problem, "trapped", `cannot send: ${problem}`);
-    this.#change(3 * CHANGE_OVERHEAD + sizeOfMessage(sent));
+    this.#change(limits.SEND_OVERHEAD + sizeOfMessage(sent));
     const id = ++this.lastMessage;
     this.outbox.set(id, { message: new Message(id, sent), attempts: 0 });
     return BigInt(id);
@@ -241,13 +235,14 @@ export class Transaction implements WebHost, State {
   }
 
   startBackfill(name: string, bytes: Uint8Array): void {
-    this.#change(name.length + bytes.length);
+    this.#requireWritable();
     this.require(
-      /^[\w.-]{1,63}$/.test(name),
+      /^[\w.-]+$/.test(name) && name.length <= limits.NAME_BYTES_MAX,
       "trapped",
       "cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or .",
     );
-    this.require(bytes.length <= KEY_BYTES_MAX, "key_too_large");
+    this.require(bytes.length <= limits.KEY_BYTES_MAX, "key_too_large");
+    this.#change(name.length + bytes.length);
     const [prefix, deadline] = [new Uint8Array(bytes), this.#setting.clock + DELAY_MIN_MS];
     this.jobs.set(`backfill ${name}`, { kind: "backfill", name, prefix, next: prefix, deadline, failures: 0 });
   }
@@ -270,9 +265,16 @@ export class Transaction implements WebHost, State {
     this.require(this.#setting.bytesMax > 0, "read_only");
   }
 
+  /** Counts the change of a timer or a schedule, which has this size apart from its name. */
+  #changeTimer(name: Uint8Array, size = 0): void {
+    this.#requireWritable();
+    this.require(name.length <= limits.TIMER_NAME_BYTES_MAX, "key_too_large");
+    this.#change(name.length + size);
+  }
+
   #change(size: number): void {
     this.#requireWritable();
-    this.#bytes += CHANGE_OVERHEAD + size;
+    this.#bytes += limits.CHANGE_OVERHEAD + size;
     this.require(this.#bytes <= this.#setting.bytesMax, "writes_too_large");
   }
 }

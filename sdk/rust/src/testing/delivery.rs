@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Sent;
+use super::limits::SAFE_METHODS;
 use crate::Answer;
 
 /// A message, until its handler has succeeded.
@@ -58,7 +59,7 @@ impl Delivery {
     /// Ends an attempt on which the destination may have acted.
     pub fn lose(&mut self) {
         self.is_running = false;
-        self.is_uncertain = !matches!(&*self.sent.message.method, "GET" | "HEAD");
+        self.is_uncertain = !SAFE_METHODS.contains(&&*self.sent.message.method);
     }
 
     /// Ends the delivery with a response. A status other than 2xx may speak only for the last attempt.

@@ -7,19 +7,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::delivery::Delivery;
+use super::limits::{
+    CHANGE_OVERHEAD, HEADER_OVERHEAD, KEY_BYTES_MAX, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX, SCAN_BYTES, SCAN_ENTRY_BYTES,
+    SEND_OVERHEAD, TIMER_NAME_BYTES_MAX, TOPIC_BYTES_MAX, VALUE_BYTES_MAX,
+};
 use super::tasks::{Cursor, Pending, SOON, Task};
-use super::{Event, Schedule, Sent, Service, indexes, require, rules, trap};
+use super::{Event, Schedule, Sent, Service, indexes, require, rules, shown, trap};
 use crate::context::Entry;
 use crate::{Caller, Hash, Index, Message};
-
-const KEY_BYTES_MAX: usize = 4 << 10;
-const VALUE_BYTES_MAX: usize = 1028 << 10;
-const CHANGE_OVERHEAD: usize = 64;
-const SCAN_BYTES_MAX: usize = 1 << 20;
-const TOPIC_BYTES_MAX: usize = 128;
-const PAYLOAD_BYTES_MAX: usize = 256 << 10;
-const TIMER_NAME_BYTES_MAX: usize = 1 << 10;
-const BACKFILL_NAME_BYTES_MAX: usize = 63;
 
 #[derive(Default)]
 pub(super) struct Transaction {
@@ -77,7 +72,7 @@ impl Host {
         let Transaction { store, indexes, .. } = &*self.0.borrow();
         match indexes.iter().find(|index| index.name == name) {
             Some(index) => indexes::search(index, store, search),
-            None => trap(format!("cannot search the index: the machine declares no index {name:?}")),
+            None => trap(format!("cannot search the index: the machine declares no index \"{}\"", shown(name))),
         }
     }
 
@@ -91,10 +86,10 @@ impl Host {
         let mut range = store.range::<[u8], _>((Bound::Included(start), end));
         let entries = std::iter::from_fn(|| if is_reverse { range.next_back() } else { range.next() });
         for (key, value) in entries.take(limit as usize) {
-            if size > SCAN_BYTES_MAX {
+            if size > SCAN_BYTES {
                 break;
             }
-            size += key.len() + value.len();
+            size += SCAN_ENTRY_BYTES + key.len() + value.len();
             page.push((key.clone(), value.clone()));
         }
         page
@@ -135,9 +130,9 @@ impl Host {
     }
 
     pub fn set_schedule(&self, name: &str, cron: &str, zone: &str) {
-        self.cancel_schedule(name);
+        require(name.len() <= TIMER_NAME_BYTES_MAX, "key_too_large");
         let schedule = Schedule { name: name.into(), cron: cron.into(), zone: zone.into() };
-        self.0.borrow_mut().pending.schedules.insert(name.into(), schedule);
+        self.change(name.len() + cron.len() + zone.len()).pending.schedules.insert(name.into(), schedule);
     }
 
     pub fn cancel_schedule(&self, name: &str) {
@@ -147,14 +142,15 @@ impl Host {
 
     pub fn send(&self, destination: &str, message: Message) -> u64 {
         if !self.0.borrow().destinations.iter().any(|name| name == destination) {
-            trap(format!("cannot send: unknown destination {destination:?}"));
+            trap(format!("cannot send: unknown destination \"{}\"", shown(destination)));
         }
         if let Err(problem) = rules::check_message(&message) {
             trap(format!("cannot send: {problem}"));
         }
         let Message { method, path, headers, body, order_key, tag, .. } = &message;
-        let request_bytes = method.len() + path.len() + 8 * headers.len() + rules::header_bytes(headers) + body.len();
-        let pending = &mut self.change(3 * CHANGE_OVERHEAD + request_bytes + order_key.len() + tag.len()).pending;
+        let header_bytes = HEADER_OVERHEAD * headers.len() + rules::header_bytes(headers);
+        let request_bytes = method.len() + path.len() + header_bytes + body.len();
+        let pending = &mut self.change(SEND_OVERHEAD + request_bytes + order_key.len() + tag.len()).pending;
         pending.last_id += 1;
         let sent = Sent { id: pending.last_id, destination: destination.to_owned(), message };
         pending.deliveries.insert(sent.id, Delivery::new(sent));
@@ -178,7 +174,7 @@ impl Host {
 
     pub fn start_backfill(&self, name: &str, prefix: &[u8]) {
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-        if !is_plain || !(1..=BACKFILL_NAME_BYTES_MAX).contains(&name.len()) {
+        if !is_plain || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
             trap("cannot start the backfill: its name must be 1 to 63 letters, digits, -, _ or .");
         }
         require(prefix.len() <= KEY_BYTES_MAX, "key_too_large");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::limits::{SEARCH_LIMIT_DEFAULT, SEARCH_LIMIT_MAX, SEARCH_PAGE_BYTES};
 use super::{reject, trap};
 use crate::Index;
 use crate::context::Entry;
@@ -15,6 +16,10 @@ type Row = (Vec<Value>, Vec<u8>);
 
 fn type_of(value: &Value) -> usize {
     [value.is_null(), value.is_boolean(), value.is_number(), value.is_string()].iter().take_while(|is| !**is).count()
+}
+
+fn nested_kind(value: &Value) -> Option<&'static str> {
+    value.is_array().then_some("an array").or(value.is_object().then_some("an object"))
 }
 
 fn compare(left: &Value, right: &Value) -> Ordering {
@@ -49,8 +54,7 @@ fn rows(index: &Index, store: &Store, start: &[Value]) -> Vec<Row> {
 pub(super) fn check(indexes: &[Index], store: &Store, key: &[u8]) {
     for index @ Index { name, fields, .. } in indexes {
         let Some((values, _)) = row(index, key, &store[key]) else { continue };
-        if let Some((path, value)) = fields.iter().zip(&values).find(|(_, it)| it.is_array() || it.is_object()) {
-            let kind = if value.is_array() { "an array" } else { "an object" };
+        if let Some((path, kind)) = fields.iter().zip(&values).find_map(|(path, it)| Some((path, nested_kind(it)?))) {
             trap(format!("the index {name} cannot hold a record: its field {path} is {kind}"));
         }
         if index.is_unique && !values.contains(&Value::Null) && rows(index, store, &values).len() > 1 {
@@ -59,9 +63,27 @@ pub(super) fn check(indexes: &[Index], store: &Store, key: &[u8]) {
     }
 }
 
+/// Ends the call unless the index has a field for each value of a search, and the values are scalars.
+fn check_search(index: &Index, equal: &[Value], search: &Value) {
+    let bounds = ["gt", "gte", "lt", "lte", "prefix"].map(|name| (equal.len(), &search[name]));
+    for (position, value) in equal.iter().enumerate().chain(bounds.into_iter().filter(|(_, it)| !it.is_null())) {
+        let problem = match (index.fields.get(position), nested_kind(value)) {
+            (None, _) => "the search has more values than the index has fields".to_owned(),
+            (Some(path), Some(kind)) => format!("the value for {path} is {kind}"),
+            (Some(_), None) => continue,
+        };
+        trap(format!("cannot search the index {}: {problem}", index.name));
+    }
+}
+
 pub(super) fn search(index: &Index, store: &Store, search: &[u8]) -> (Vec<Entry>, String) {
     let search: Value = serde_json::from_slice(search).expect("the SDK has made the search");
     let equal = search["equal"].as_array().expect("the SDK has made the search");
+    check_search(index, equal, &search);
+    let limit = search["limit"].as_u64().map_or(SEARCH_LIMIT_DEFAULT, |limit| limit as usize);
+    if !(1..=SEARCH_LIMIT_MAX).contains(&limit) {
+        trap(format!("cannot search the index {}: limit must be from 1 to 1,000", index.name));
+    }
     let order = |left: &Row, right: &Row| {
         let order = compare_all(&left.0, &right.0).then(left.1.cmp(&right.1));
         if search["reverse"] == true { order.reverse() } else { order }
@@ -83,10 +105,14 @@ pub(super) fn search(index: &Index, store: &Store, search: &[u8]) -> (Vec<Entry>
             && last.as_ref().is_none_or(|last| order(row, last) == Greater)
     });
     rows.sort_by(order);
-    let limit = search["limit"].as_u64().unwrap_or(100) as usize;
-    if !(1..=1000).contains(&limit) {
-        trap(format!("cannot search the index {}: limit must be from 1 to 1,000", index.name));
+    let (mut page, mut size) = (Vec::new(), 0);
+    for (_, key) in &rows {
+        if page.len() == limit || size > SEARCH_PAGE_BYTES {
+            let cursor = json!(rows[page.len() - 1]).to_string();
+            return (page, cursor);
+        }
+        size += key.len() + store[key].len();
+        page.push((key.clone(), store[key].clone()));
     }
-    let cursor = if rows.len() > limit { json!(rows[limit - 1]).to_string() } else { String::new() };
-    (rows.into_iter().take(limit).map(|(_, key)| (key.clone(), store[&key].clone())).collect(), cursor)
+    (page, String::new())
 }

@@ -7,6 +7,7 @@ mod callers;
 mod delivery;
 mod host;
 mod indexes;
+mod limits;
 mod outbox;
 mod rules;
 mod tasks;
@@ -17,19 +18,14 @@ use std::time::Duration;
 
 pub use callers::{GUEST, user};
 pub(crate) use host::Host;
+use limits::{BACKFILLS_MAX, MIGRATION_BYTES_MAX, NAME_BYTES_MAX, REPLY_BYTES_MAX, START_MS, WRITE_BYTES_MAX};
 pub use outbox::Sent;
 pub use tasks::Schedule;
 use tasks::{Pending, SOON};
 
 use crate::{Answer, Backfill, Caller, Context, Index, Machine, Rejection, Role};
 
-/// The start of the year 2030.
-const START_MS: u64 = 1_893_456_000_000;
 const SYSTEM: Caller = Caller { name: String::new(), role: Role::System, claims: None };
-const BACKFILLS_MAX: usize = 16;
-const REPLY_BYTES_MAX: usize = 1056 << 10;
-const WRITE_BYTES_MAX: usize = 4 << 20;
-const MIGRATION_BYTES_MAX: usize = 64 << 20;
 
 /// The error of a call that changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -224,6 +220,11 @@ fn failure(code: &'static str, detail: impl Into<String>) -> Failure {
 
 fn text(bytes: Vec<u8>) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Returns the start of an unknown name, as a failure shows it.
+fn shown(name: &str) -> &str {
+    (0..=NAME_BYTES_MAX + 1).rev().find_map(|end| name.get(..end)).unwrap_or_default()
 }
 
 fn check_reply(reply: &[u8]) {

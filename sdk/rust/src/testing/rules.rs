@@ -1,30 +1,10 @@
 //! The rules that Lockstep has for messages and answers, with the same errors.
 
+use super::limits::{
+    BODY_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, METHODS, PATH_BYTES_MAX, RESERVED_HEADERS, RESERVED_PREFIXES,
+    STATUS_MAX, STATUS_MIN, TAG_BYTES_MAX,
+};
 use crate::{Answer, Message};
-
-const PATH_BYTES_MAX: usize = 4 << 10;
-const TAG_BYTES_MAX: usize = 4 << 10;
-const HEADERS_MAX: usize = 64;
-const HEADER_BYTES_MAX: usize = 16 << 10;
-const BODY_BYTES_MAX: usize = 256 << 10;
-const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
-/// The headers that frame or route a request, and the one that the worker sets.
-const RESERVED: [&str; 13] = [
-    "connection",
-    "content-length",
-    "expect",
-    "forwarded",
-    "host",
-    "idempotency-key",
-    "keep-alive",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-    "x-original-url",
-    "x-rewrite-url",
-];
-const RESERVED_PREFIXES: [&str; 2] = ["proxy-", "x-forwarded-"];
 
 pub fn check_message(message: &Message) -> Result<(), &'static str> {
     require(METHODS.contains(&&*message.method), "the method must be GET, HEAD, POST, PUT, PATCH or DELETE")?;
@@ -37,7 +17,7 @@ pub fn check_message(message: &Message) -> Result<(), &'static str> {
 }
 
 pub fn check_answer(answer: &Answer) -> Result<(), &'static str> {
-    require((100..=999).contains(&answer.status), "the status must be from 100 to 999")?;
+    require((STATUS_MIN..=STATUS_MAX).contains(&answer.status), "the status must be from 100 to 999")?;
     require(fit(&answer.headers), "an answer may have 64 headers of 16 KiB in total")?;
     require(answer.body.len() <= BODY_BYTES_MAX, "the answer is larger than 256 KiB")
 }
@@ -67,7 +47,7 @@ fn check_header(name: &str, value: &str) -> Result<(), &'static str> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
     require(!name.is_empty() && name.bytes().all(is_token), "a header has an invalid name")?;
     let name = name.to_ascii_lowercase();
-    let is_reserved = RESERVED.contains(&&*name) || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let is_reserved = RESERVED_HEADERS.contains(&&*name) || RESERVED_PREFIXES.iter().any(|it| name.starts_with(it));
     require(!is_reserved, "a header is reserved, such as Host, Content-Length or Idempotency-Key")?;
     let is_text = value.bytes().all(|byte| byte == b'\t' || !byte.is_ascii_control());
     require(is_text, "a header's value has a line break or another control character")

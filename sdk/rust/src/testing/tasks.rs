@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::delivery::Delivery;
-use super::{Failure, SYSTEM, Sent, Service, WRITE_BYTES_MAX};
+use super::limits::{RETRY_DOUBLINGS_MAX, RETRY_MS, WRITE_BYTES_MAX};
+use super::{Failure, SYSTEM, Sent, Service};
 use crate::{Context, backfill};
 
-const RETRY: Duration = Duration::from_secs(5);
-const RETRY_DOUBLINGS_MAX: u32 = 6;
 /// A task with this delay is due as soon as any time has passed.
 pub const SOON: Duration = Duration::from_micros(1);
 
@@ -122,7 +121,7 @@ impl Service {
             }
         };
         if result.is_err() {
-            let at = self.clock + RETRY * (1 << failures.min(RETRY_DOUBLINGS_MAX));
+            let at = self.clock + Duration::from_millis(RETRY_MS << failures.min(RETRY_DOUBLINGS_MAX));
             self.pending = before;
             self.pending.tasks.insert(task, Due { at, failures: failures + 1 });
         }

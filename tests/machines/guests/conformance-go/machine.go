@@ -83,6 +83,8 @@ func write(ctx *lockstep.Context, name, a, b string) bool {
 		ctx.Put(a, []byte(b))
 	case "zeros":
 		ctx.Put(a, make([]byte, number(b)))
+	case "record":
+		ctx.Put(a, []byte("{}"+strings.Repeat(" ", int(number(b))-2)))
 	case "fill":
 		for n := range number(b) {
 			ctx.Put(a+strconv.Itoa(n), nil)

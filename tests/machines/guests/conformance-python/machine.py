@@ -97,6 +97,7 @@ def caller(context: Context) -> str:
 OPERATIONS: dict[str, Callable[..., object]] = {
     "put": Context.put,
     "zeros": lambda context, key, size: context.put(key, bytes(int(size))),
+    "record": lambda context, key, size: context.put(key, "{}".ljust(int(size))),
     "fill": fill,
     "delete": Context.delete,
     "clear": clear,

@@ -21,6 +21,7 @@ const keys = (entries: Iterable<[Uint8Array, Uint8Array]>): string[] => [...entr
 const OPERATIONS: Record<string, (context: Context, a: string, b: string) => unknown> = {
   put: (context, key, value) => context.put(key, value),
   zeros: (context, key, size) => context.put(key, new Uint8Array(Number(size))),
+  record: (context, key, size) => context.put(key, "{}".padEnd(Number(size))),
   fill(context, prefix, count) {
     for (let n = 0; n < Number(count); n++) context.put(`${prefix}${n}`, "");
   },

@@ -153,6 +153,7 @@ fn write(context: &mut Context, op: [&str; 3]) -> Result<Option<String>> {
     match op {
         ["put", key, value] => context.put(key, value),
         ["zeros", key, size] => context.put(key, vec![0; size.parse()?]),
+        ["record", key, size] => context.put(key, "{}".to_owned() + &" ".repeat(size.parse::<usize>()? - 2)),
         ["fill", prefix, count] => (0..count.parse()?).for_each(|n: u32| context.put(format!("{prefix}{n}"), "")),
         ["delete", key, _] => context.delete(key),
         ["clear", prefix, _] => context.prefix(prefix).for_each(|(key, _)| context.delete(key)),
