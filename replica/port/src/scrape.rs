@@ -1,4 +1,8 @@
 //! The server on the metrics port, for Prometheus and the kubelet.
+//!
+//! The kubelet's probes are gRPC calls, so this port needs HTTP/2 and streams that last, which
+//! [`lockstep_telemetry::SmallServer`] leaves out for the operator's sake. Like the peer port, it runs tonic's server
+//! on [`listen::connections`]. All three accept and displace connections with the same code.
 
 use std::sync::Arc;
 

@@ -1,22 +1,33 @@
-//! What the replica, the operator and the delivery worker share for their metrics: build information, the resource
-//! usage of the process, the declaration of metrics, the listener, a small HTTP server, and the golden-file check for
-//! their pages.
+//! What Lockstep's programs share for their metrics and their ports. The operator depends on it, so it has neither TLS
+//! nor HTTP/2.
+//!
+//! | Module | Subject |
+//! |---|---|
+//! | `declare`, `process` | The declaration of metrics, and the resource usage of the process |
+//! | `page` | The golden-file check for a page of metrics |
+//! | `listen`, `seats` | Opening a port, accepting its connections, and limiting their number |
+//! | `small_server` | The HTTP/1 server for small pages |
+//! | `server` | The metrics and probes of the operator and the delivery worker |
 
 mod declare;
 mod listen;
 mod page;
 #[cfg(target_os = "linux")]
 mod process;
+mod seats;
 mod server;
+mod small_server;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 pub use declare::{Labels, Rows, seconds, signed, unexported};
-pub use listen::listen;
+pub use listen::{accept, listen};
 pub use page::assert_matches_golden;
+pub use seats::{Seat, Seats};
 pub use server::{Readiness, Server};
+pub use small_server::SmallServer;
 
 /// The media type of the output of [`prometheus_client::encoding::text::encode`].
 pub const MEDIA_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

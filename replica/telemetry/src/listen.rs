@@ -2,11 +2,14 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
 /// The connections that may wait to be accepted. All clients of a failed replica reconnect at the same time.
 const BACKLOG: i32 = 1024;
+/// The pause after a failed accept. The most likely cause is the limit on open files. No event announces a free one.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Opens a non-blocking listener. Both wildcard addresses, `0.0.0.0` and `[::]`, stand for all IPv4 and IPv6 addresses
 /// of the host, as they do in Go.
@@ -35,6 +38,19 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
+}
+
+/// Waits for the next connection. This function is cancel safe.
+pub async fn accept(listener: &tokio::net::TcpListener) -> (tokio::net::TcpStream, SocketAddr) {
+    loop {
+        match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
 }
 
 #[cfg(test)]

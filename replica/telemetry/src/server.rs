@@ -1,7 +1,7 @@
-//! The HTTP server for `/metrics`, `/healthz` and `/readyz` of the operator and the delivery worker.
+//! The pages `/metrics`, `/healthz` and `/readyz` of the operator and the delivery worker.
 //!
 //! The port is unauthenticated, so the number of connections and the lifetime of each are limited. A connection serves
-//! one request. `axum::serve` has no such limits, and would add an HTTP/2 server to the programs.
+//! one request.
 
 use std::future::ready;
 use std::io;
@@ -10,20 +10,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper::header::{ALLOW, CONTENT_TYPE};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, http};
-use hyper_util::rt::TokioIo;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+
+use crate::SmallServer;
 
 /// The time that a client has to send its request and read the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a failure to accept, such as a lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -47,24 +42,19 @@ impl Readiness {
 pub struct Server {
     readiness: Readiness,
     listener: TcpListener,
-    connections_max: usize,
-    connection_timeout: Duration,
+    http: SmallServer,
 }
 
 impl Server {
-    /// Opens the port, as [`listen`](crate::listen) does. It needs a Tokio runtime. Clients beyond `connections_max`
-    /// wait in the listen backlog.
+    /// Opens the port, as [`listen`](crate::listen) does. It needs a Tokio runtime. A connection beyond
+    /// `connections_max` displaces the oldest.
     ///
     /// # Errors
     /// The address is not available.
     pub fn bind(address: SocketAddr, connections_max: usize) -> io::Result<Self> {
         let listener = TcpListener::from_std(crate::listen(address)?)?;
-        Ok(Server {
-            readiness: Readiness::default(),
-            listener,
-            connections_max,
-            connection_timeout: CONNECTION_TIMEOUT,
-        })
+        let http = SmallServer::new(connections_max).one_request_within(CONNECTION_TIMEOUT);
+        Ok(Server { readiness: Readiness::default(), listener, http })
     }
 
     /// Makes `/readyz` follow this state.
@@ -83,20 +73,8 @@ impl Server {
 
     /// Serves requests until the process exits.
     pub async fn serve(self, registry: Registry) {
-        let (registry, mut connections) = (Arc::new(registry), JoinSet::new());
-        loop {
-            if connections.len() == self.connections_max {
-                connections.join_next().await;
-            }
-            let Ok((stream, _)) = self.listener.accept().await else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let (registry, readiness) = (Arc::clone(&registry), self.readiness.clone());
-            let service = service_fn(move |request| ready(respond(&request, &registry, &readiness)));
-            let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
-            connections.spawn(timeout(self.connection_timeout, connection));
-        }
+        let (Server { readiness, listener, http }, registry) = (self, Arc::new(registry));
+        match http.serve(listener, move |request, _| ready(respond(&request, &registry, &readiness))).await {}
     }
 }
 
@@ -129,15 +107,19 @@ mod tests {
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
+    use tokio::time::timeout;
 
     use super::*;
 
+    /// Starts a server on which only the timeout ends a slow connection.
     fn start(connections_max: usize, connection_timeout: Duration) -> SocketAddr {
         let mut registry = Registry::default();
         crate::register(&mut registry, "test", "1.2.3");
-        let server = Server::bind(([127, 0, 0, 1], 0).into(), connections_max).expect("a free port");
+        let mut server = Server::bind(([127, 0, 0, 1], 0).into(), connections_max).expect("a free port");
         let address = server.address().expect("an address");
-        tokio::spawn(Server { connection_timeout, ..server }.serve(registry));
+        server.http = server.http.one_request_within(connection_timeout);
+        server.http.grace = Duration::from_secs(3600);
+        tokio::spawn(server.serve(registry));
         address
     }
 
@@ -189,5 +171,17 @@ mod tests {
         assert!(started.elapsed() >= 2 * lifetime, "only one connection is served at a time");
         assert_eq!(read_until_closed(idle).await, "");
         assert_eq!(read_until_closed(partial).await, "");
+    }
+
+    #[tokio::test]
+    async fn idle_connections_do_not_keep_a_probe_out() {
+        let mut server = Server::bind(([127, 0, 0, 1], 0).into(), 2).expect("a free port");
+        let (address, mut idle) = (server.address().expect("an address"), Vec::new());
+        server.http = server.http.one_request_within(Duration::from_secs(3600));
+        tokio::spawn(server.serve(Registry::default()));
+        for _ in 0..8 {
+            idle.push(send(address, "").await);
+        }
+        assert!(request(address, "GET /healthz").await.starts_with("HTTP/1.1 200"));
     }
 }

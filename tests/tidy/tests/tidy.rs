@@ -208,6 +208,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "lockstep-machine",
             "lockstep-project",
             "lockstep-replica",
+            "lockstep-telemetry",
             "lockstep-tester",
             "lockstep-tls",
             "lockstep-types",

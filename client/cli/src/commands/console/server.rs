@@ -7,20 +7,16 @@
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use lockstep_telemetry::{Seat, SmallServer};
 use lockstep_types::Digest;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 use super::session::Session;
 use super::{Faults, Site, api, assets};
@@ -28,8 +24,8 @@ use crate::CliError;
 
 /// The size limit of a request's body. It has room for two values of which every byte is escaped.
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// The pause after a connection could not be accepted, as for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The maximum number of connections. A browser needs six, and macOS allows a process only 256 open files by default.
+const CONNECTIONS_MAX: usize = 128;
 
 /// The page can load nothing from elsewhere, and cannot turn text into markup even by mistake.
 const HEADERS: [(HeaderName, &str); 4] = [
@@ -76,25 +72,12 @@ impl Console {
 
     /// Serves requests until the future is dropped.
     pub async fn serve(self, site: Box<dyn Site>, faults: Option<Faults>) -> Infallible {
-        let (shared, mut connections) = (Arc::new((self.gate, Session::new(site, faults))), JoinSet::new());
-        loop {
-            let Ok((stream, _)) = self.listener.accept().await else {
-                // No event announces a free file descriptor, and retrying at once would spin.
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
+        let shared = Arc::new((self.gate, Session::new(site, faults)));
+        let served = SmallServer::new(CONNECTIONS_MAX).serve(self.listener, move |request, seat| {
             let shared = Arc::clone(&shared);
-            connections.spawn(async move {
-                let service =
-                    service_fn(async |request| Ok::<_, Infallible>(respond(&shared.0, &shared.1, request).await));
-                // An error means that the browser has gone.
-                let _ = http1::Builder::new()
-                    .timer(TokioTimer::new())
-                    .serve_connection(TokioIo::new(stream), service)
-                    .await;
-            });
-            while connections.try_join_next().is_some() {}
-        }
+            async move { Ok(respond(&shared.0, &shared.1, request, &seat).await) }
+        });
+        served.await
     }
 }
 
@@ -123,13 +106,15 @@ impl Gate {
     }
 }
 
-async fn respond(gate: &Gate, session: &Session, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn respond(gate: &Gate, session: &Session, request: Request<Incoming>, seat: &Seat) -> Response<Full<Bytes>> {
     let (request, body) = request.into_parts();
     let text = |status, message: &'static str| response(status, "text/plain; charset=utf-8", message.into());
     let path = match gate.admit(&request.headers, request.uri.path()) {
         Ok(path) => path,
         Err(reason) => return text(StatusCode::FORBIDDEN, reason),
     };
+    // Other users of this machine can connect, but must not displace the browser's calls.
+    seat.pin();
     match (&request.method, path.strip_prefix("/api/"), assets::find(path)) {
         (&Method::POST, Some(name), _) => {
             let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {
@@ -172,7 +157,50 @@ fn response(status: StatusCode, content_type: &'static str, body: Bytes) -> Resp
 
 #[cfg(test)]
 mod tests {
+    use std::pin::Pin;
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+    use tokio::time::timeout;
+
+    use super::super::Sight;
     use super::*;
+
+    struct Nowhere;
+
+    impl Site for Nowhere {
+        fn look(&self) -> Pin<Box<dyn Future<Output = Result<Sight, CliError>> + Send + '_>> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    /// Returns the status of a page, or fails if the console has closed the connection.
+    async fn status(stream: &mut TcpStream, path: &str) -> std::io::Result<String> {
+        let request = format!("HEAD {path} HTTP/1.1\r\nhost: {}\r\n\r\n", stream.peer_addr()?);
+        stream.write_all(request.as_bytes()).await?;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head.push(timeout(Duration::from_secs(20), stream.read_u8()).await.expect("in time")?.into());
+        }
+        Ok(head[9..12].to_owned())
+    }
+
+    #[tokio::test]
+    async fn callers_without_the_token_displace_only_each_other() {
+        let console = Console::bind(0).await.unwrap();
+        let (address, page) = (console.gate.address, format!("/{}/", console.gate.token));
+        tokio::spawn(console.serve(Box::new(Nowhere), None));
+        let (mut browser, mut strangers) = (TcpStream::connect(address).await.unwrap(), Vec::new());
+        assert_eq!(status(&mut browser, &page).await.unwrap(), "200");
+        for _ in 0..CONNECTIONS_MAX {
+            let mut stranger = TcpStream::connect(address).await.unwrap();
+            assert_eq!(status(&mut stranger, "/").await.unwrap(), "403");
+            strangers.push(stranger);
+        }
+        assert!(status(&mut strangers[0], "/").await.is_err());
+        assert_eq!(status(&mut browser, &page).await.unwrap(), "200");
+    }
 
     #[test]
     fn request_needs_the_host_the_origin_and_the_token() {

@@ -1,8 +1,6 @@
 //! TCP listeners with limits. A connection that does not start speaking HTTP or stops reading is closed after a
 //! timeout. A busy connection yields regularly to the others on its thread.
 
-mod seats;
-
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -20,7 +18,7 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
-pub use seats::{Seat, Seats};
+pub use lockstep_telemetry::{Seat, Seats, accept};
 
 use crate::transport::Certified;
 
@@ -29,7 +27,7 @@ pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The length of the HTTP/2 client preface. After the preface, keepalive pings detect dead connections.
 pub const PREFACE_BYTES: usize = 24;
 /// The longest time for which a write may block, unless the owner [decides](Connection::judge_blocked_writes).
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval at which a blocked write is judged.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 /// The bytes read from one connection before it yields. Tokio's own budget would allow megabytes, which delays other
@@ -37,21 +35,6 @@ const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 const YIELD_BYTES: usize = 64 << 10;
 /// The size of a read whose [`ReadLimit`] is at most this.
 pub const SHORT_READ_BYTES: usize = 1 << 10;
-/// The pause after a failed accept. The most likely cause is the limit on open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// Waits for the next connection. This function is cancel safe.
-pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => return accepted,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
 
 /// Returns the stream of the connections that get a seat.
 pub fn connections(listener: TcpListener, seats: Seats) -> impl Stream<Item = io::Result<Connection>> {

@@ -57,7 +57,7 @@ impl Seat {
     }
 
     /// Returns whether the connection must close. If not, the task is woken when it must.
-    pub(super) fn is_displaced(&self, cx: &Context<'_>) -> bool {
+    pub fn is_displaced(&self, cx: &Context<'_>) -> bool {
         if !self.is_pinned() {
             self.connection.register(cx.waker());
         }
@@ -77,7 +77,12 @@ pub struct Seats {
 impl Seats {
     /// Creates `count` seats. `closed` counts the connections that are closed for lack of one.
     pub fn new(count: usize, closed: Counter) -> Self {
-        Seats { permits: Arc::new(Semaphore::new(count)), taken: VecDeque::new(), closed }
+        Seats::of(Arc::new(Semaphore::new(count)), closed)
+    }
+
+    /// The same with a seat for each permit, so that the caller can see how many are free.
+    pub fn of(permits: Arc<Semaphore>, closed: Counter) -> Self {
+        Seats { permits, taken: VecDeque::new(), closed }
     }
 
     /// Returns a seat for a new connection, or `None` if all seats are pinned.
