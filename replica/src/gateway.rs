@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use lockstep_client::Client;
 use lockstep_replica_http::{FrontEnds, Web};
@@ -10,7 +11,7 @@ use lockstep_replica_ingress::backend::Backend;
 use lockstep_replica_ingress::gateway;
 use lockstep_types::{Genesis, MachineStatus};
 use tokio::net::TcpListener;
-use tonic::transport::Error;
+use tokio::time::error::Elapsed;
 
 /// Offers the plain gRPC calls and the HTTP API of a service with the Byzantine fault model.
 #[derive(Debug)]
@@ -50,29 +51,27 @@ impl Gateway {
     /// Serves calls until `shutdown` completes and the calls in flight have ended.
     ///
     /// # Errors
-    /// The server fails.
-    pub fn serve(self, listener: TcpListener, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), Error>> {
+    /// Some connections were still open after the timeout for the shutdown, and the gateway has closed them.
+    pub fn serve(self, listener: TcpListener, shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), Elapsed>> {
         self.serve_ports(Some(listener), shutdown)
     }
 
     /// Serves the port of [`Self::with_web`], and no port for clients, until the future is dropped.
-    ///
-    /// # Errors
-    /// The server fails.
-    pub fn serve_only_web(self) -> BoxFuture<'static, Result<(), Error>> {
-        self.serve_ports(None, Box::pin(std::future::pending()))
+    pub fn serve_only_web(self) -> BoxFuture<'static, ()> {
+        self.serve_ports(None, Box::pin(std::future::pending())).map(drop).boxed()
     }
 
     fn serve_ports(
         self,
         listener: Option<TcpListener>,
         shutdown: BoxFuture<'_, ()>,
-    ) -> BoxFuture<'_, Result<(), Error>> {
-        let (grpc, (web_listener, settings)) = (lockstep_replica_grpc::gateway_routes(&self.backend), self.web.unzip());
+    ) -> BoxFuture<'_, Result<(), Elapsed>> {
+        let (web_listener, settings) = self.web.unzip();
+        let grpc = || lockstep_replica_grpc::gateway_front_end(&self.backend);
         let FrontEnds { for_clients, for_web } =
             FrontEnds::new(Backend::Gateway(Arc::clone(&self.backend)), settings.unwrap_or_default());
-        let web = web_listener.map(|listener| (for_web, listener));
-        let clients = listener.map(|listener| (for_clients, listener));
-        lockstep_replica_port::gateway::serve(self.backend, grpc, clients, web, shutdown)
+        let web = web_listener.map(|listener| (grpc(), for_web, listener));
+        let clients = listener.map(|listener| (grpc(), for_clients, listener));
+        lockstep_replica_port::gateway::serve(self.backend, clients, web, shutdown)
     }
 }

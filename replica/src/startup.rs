@@ -42,10 +42,12 @@ fn start_front_ends(
     // The kubelet cannot present a client certificate, so its probes come to the metrics port.
     let routes = lockstep_replica_grpc::with_health(scrape::routes(Arc::clone(&etcd)), &ingress);
     scrape::start(&ingress, routes, metrics);
-    let FrontEnds { for_clients, for_web } = FrontEnds::new(Backend::Replica(Arc::clone(&ingress)), settings);
+    let backend = Backend::Replica(Arc::clone(&ingress));
+    let FrontEnds { for_clients, for_web } = FrontEnds::new(backend.clone(), settings);
     let start = |audience, http, listener| {
-        let (grpc, etcd) = (lockstep_replica_grpc::front_end(&ingress), Arc::clone(&etcd));
-        let router = Router { ingress: Arc::clone(&ingress), audience, grpc, http, etcd };
+        let (grpc, etcd) = (lockstep_replica_grpc::front_end(&ingress), Some(Arc::clone(&etcd)));
+        let router =
+            Router { audience, backend: backend.clone(), capacity: Arc::clone(&ingress.capacity), grpc, http, etcd };
         lockstep_replica_port::start(router, tls.clone(), listener)
     };
     let clients = start(Audience::Clients, for_clients, clients);

@@ -19,6 +19,7 @@ use super::gateway::Gateway;
 use crate::Ingress;
 use crate::access::Access;
 use crate::call::{Call, CallError};
+use crate::replica::Stage;
 use crate::watch::{Batch, Watch, WatchError};
 
 /// The executor of requests that have no session.
@@ -31,6 +32,23 @@ pub enum Backend {
 }
 
 impl Backend {
+    /// Returns the ingress, unless this is a gateway.
+    #[inline]
+    pub fn replica(&self) -> Option<&Arc<Ingress>> {
+        match self {
+            Backend::Replica(ingress) => Some(ingress),
+            Backend::Gateway(_) => None,
+        }
+    }
+
+    /// Returns a future that completes when shutdown reaches `stage`.
+    pub fn reached(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
+        stage.reached(match self {
+            Backend::Replica(ingress) => ingress.stage.clone(),
+            Backend::Gateway(gateway) => gateway.stage.subscribe(),
+        })
+    }
+
     /// Checks that requests are accepted and, if `requested` is given, that they go to that service.
     #[inline]
     pub fn accepting(&self, requested: Option<ServiceId>) -> Result<MachineKind, Refusal> {

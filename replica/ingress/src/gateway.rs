@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::access::{Access, Denial};
 use crate::call::CallError;
+use crate::replica::Stage;
 use crate::watch::{Batch, KEEP_ALIVE_INTERVAL, WatchError};
 
 /// The maximum number of event streams. Each one polls the service.
@@ -45,7 +46,8 @@ pub struct Gateway {
     machine: MachineKind,
     watchers: Arc<Semaphore>,
     openings: Arc<Mutex<KnownOpenings>>,
-    is_stopping: watch::Sender<bool>,
+    /// A gateway goes from `Up` to `Draining`, and its owner then drops the server.
+    pub(crate) stage: watch::Sender<Stage>,
 }
 
 impl Gateway {
@@ -53,14 +55,14 @@ impl Gateway {
     /// machine that this release knows.
     pub fn new(client: Client) -> Option<Self> {
         let genesis = client.signed_admin()?.genesis().clone();
-        let (watchers, is_stopping) = (Arc::new(Semaphore::new(WATCHERS_MAX)), watch::Sender::new(false));
+        let (watchers, stage) = (Arc::new(Semaphore::new(WATCHERS_MAX)), watch::Sender::new(Stage::Up));
         Some(Gateway {
             client,
             machine: genesis.machine.parse().ok()?,
             genesis,
             watchers,
             openings: Arc::default(),
-            is_stopping,
+            stage,
         })
     }
 
@@ -76,13 +78,12 @@ impl Gateway {
 
     /// Begins the shutdown, which ends all streams.
     pub fn stop(&self) {
-        self.is_stopping.send_replace(true);
+        self.stage.send_replace(Stage::Draining);
     }
 
     /// Returns a future that completes when the shutdown begins.
     pub fn stopped(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut is_stopping = self.is_stopping.subscribe();
-        async move { drop(is_stopping.wait_for(|is_stopping| *is_stopping).await) }
+        Stage::Draining.reached(self.stage.subscribe())
     }
 
     /// Closes the client's session.
@@ -224,15 +225,15 @@ impl Gateway {
                 Err(error) => return Err(watch_error(error)),
             };
             let first = Batch { events: Vec::new(), position: watch.position() };
-            let rest = stream::unfold(Some((watch, permit, self.is_stopping.subscribe())), |state| async move {
-                let (mut watch, permit, mut is_stopping) = state?;
+            let rest = stream::unfold(Some((watch, permit, self.stage.subscribe())), |state| async move {
+                let (mut watch, permit, stage) = state?;
                 let events = tokio::select! {
                     // A batch without events keeps an idle stream alive.
                     next = timeout(KEEP_ALIVE_INTERVAL, watch.next()) => next.ok().transpose().map_err(watch_error),
-                    _ = is_stopping.wait_for(|is_stopping| *is_stopping) => Err(WatchError::Refused(stopping())),
+                    () = Stage::Draining.reached(stage.clone()) => Err(WatchError::Refused(stopping())),
                 };
                 let batch = events.map(|event| Batch { events: Vec::from_iter(event), position: watch.position() });
-                let state = batch.is_ok().then_some((watch, permit, is_stopping));
+                let state = batch.is_ok().then_some((watch, permit, stage));
                 Some((batch, state))
             });
             Ok(stream::iter([Ok(first)]).chain(rest).boxed())

@@ -58,6 +58,7 @@ use lockstep_consensus::Moment;
 use lockstep_machine::operation::{Answer, Operation, Refusal as EngineRefusal, SessionState};
 use lockstep_machine::{Executor, MachineKind, MachineView, try_reading};
 use lockstep_replica_net::budget::{Account, Budget, Charge, Exhausted, Pool};
+use lockstep_replica_net::capacity::Capacity;
 use lockstep_replica_net::client_limits::ClientLimits;
 use lockstep_replica_net::connection_limit::ConnectionLimit;
 use lockstep_types::{Command, Height, Outcome, ServiceId, SessionId};
@@ -76,10 +77,6 @@ use crate::token::AdminToken;
 
 /// The bytes that a request is charged in addition to its body.
 const REQUEST_OVERHEAD: usize = 512;
-/// The time for which a client may read and answer nothing, as in etcd.
-const SILENCE_MAX: Duration = Duration::from_secs(7200);
-/// The same while other clients need its connection or its memory.
-const CONTESTED_SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The id of a session that cannot exist, because no block has the height 0.
 const PLACEHOLDER_SESSION: SessionId = SessionId { height: Height::ZERO, index: 0 };
@@ -97,10 +94,8 @@ pub struct Ingress {
     pub metrics: ClientMetrics,
     /// The clients' share of memory and file descriptors.
     pub limits: ClientLimits,
-    /// The limit on their connections.
-    pub connections: ConnectionLimit,
-    /// The memory of all clients.
-    pub budget: Arc<Budget>,
+    /// The connections and the memory of all clients, which the client port and the web port share.
+    pub capacity: Arc<Capacity>,
     /// The account for this replica's own requests and for admin commands.
     pub account: Account,
     /// The permit to receive an upload of code. There is only one, because an upload is held in memory.
@@ -132,9 +127,10 @@ impl Ingress {
     pub fn new(link: Link, settings: Settings, limits: ClientLimits, metrics: ClientMetrics) -> Self {
         let Link { replica, queue, stage, clock, token } = link;
         let budget = Budget::new(|pool| limits.bytes(pool));
+        let connections = ConnectionLimit::new(&limits, metrics.refused_connections.clone());
         Ingress {
-            connections: ConnectionLimit::new(&limits, metrics.refused_connections.clone()),
             account: Account::new(&budget),
+            capacity: Arc::new(Capacity { connections, budget, streams: limits.streams }),
             uploads: Arc::new(Semaphore::new(1)),
             block_reads: Semaphore::new(1),
             watchers: Arc::new(Semaphore::new(limits.event_streams)),
@@ -147,7 +143,6 @@ impl Ingress {
             queue,
             token,
             limits,
-            budget,
         }
     }
 
@@ -187,17 +182,6 @@ impl Ingress {
         let (reply, answer) = oneshot::channel();
         self.replica.inspect(Box::new(|state| drop(reply.send(state.and_then(|it| try_reading(|| read(it)).ok())))));
         answer.await.map_err(|_| CoreStopped)
-    }
-
-    /// Returns whether to close the connection of a client that has not read or answered for some time. A client that is
-    /// merely paused keeps its connection and its watches, unless others need what it holds.
-    pub fn gives_up_on(&self, account: &Account, silence: Duration) -> bool {
-        silence >= SILENCE_MAX
-            || account.is_in_the_way_of(Pool::Responses)
-            || (silence >= CONTESTED_SILENCE_MAX
-                && (self.connections.is_reached()
-                    || account.is_in_the_way()
-                    || account.is_in_the_way_of(Pool::Watches)))
     }
 
     /// Returns the running replica on behalf of an admin call.

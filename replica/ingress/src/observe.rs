@@ -193,10 +193,10 @@ impl Ingress {
 
     fn load(&self) -> ClientLoad {
         ClientLoad {
-            connections: self.connections.status(),
+            connections: self.capacity.connections.status(),
             watchers: self.limits.event_streams.saturating_sub(self.watchers.available_permits()) as u64,
             queued_bytes: self.queue.queued_bytes(),
-            budget: Arc::clone(&self.budget),
+            budget: Arc::clone(&self.capacity.budget),
             limits: self.limits,
         }
     }

@@ -11,12 +11,12 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 
 use crate::client_limits::ClientLimits;
-use crate::listen::Seat;
+use crate::listen::{Seat, Seats};
 
 /// The shortest interval between two warnings.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The regular connections of the client port. Their seats are pinned.
+/// The regular connections of the client port. Their seats are pinned, unless they come from [`Self::seats`].
 pub struct ConnectionLimit {
     limit: usize,
     source: ConnectionLimitSource,
@@ -35,9 +35,22 @@ struct Refusals {
 impl ConnectionLimit {
     /// Creates the limit. `metric` counts the connections that arrive while it is reached.
     pub fn new(client_limits: &ClientLimits, metric: Counter) -> Self {
-        let (limit, source) =
-            (client_limits.client_connections.min(Semaphore::MAX_PERMITS), client_limits.limit_source);
+        ConnectionLimit::of(client_limits.client_connections, client_limits.limit_source, metric)
+    }
+
+    /// Creates a limit that depends on no resource, and has no metric.
+    pub fn fixed(limit: usize) -> Self {
+        ConnectionLimit::of(limit, ConnectionLimitSource::MaxConnections, Counter::default())
+    }
+
+    fn of(limit: usize, source: ConnectionLimitSource, metric: Counter) -> Self {
+        let limit = limit.min(Semaphore::MAX_PERMITS);
         ConnectionLimit { limit, source, permits: Arc::new(Semaphore::new(limit)), refusals: Mutex::default(), metric }
+    }
+
+    /// Returns all seats under the limit, for a port that displaces connections instead of calling [`Self::admit`].
+    pub fn seats(&self) -> Seats {
+        Seats::of(Arc::clone(&self.permits), self.metric.clone())
     }
 
     /// Returns a seat for a new connection, or records that the limit is reached.
@@ -60,6 +73,11 @@ impl ConnectionLimit {
             seat.pin();
         }
         seat.is_pinned()
+    }
+
+    /// Returns the maximum number of regular connections.
+    pub fn limit(&self) -> usize {
+        self.limit
     }
 
     /// Returns the number of regular connections.

@@ -6,9 +6,11 @@
 //! | [`transport`] | TLS, and the reloading of certificates |
 //! | [`messages`], [`framing`] | The framing of gRPC requests and responses |
 //! | [`client_limits`], [`budget`] | The clients' share of memory and file descriptors, and its accounting |
+//! | [`capacity`] | The connections and the memory of one server |
 //! | [`threads`] | Work that must not block a thread that serves connections |
 
 pub mod budget;
+pub mod capacity;
 pub mod client_limits;
 pub mod connection_limit;
 pub mod framing;

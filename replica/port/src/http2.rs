@@ -15,11 +15,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream};
-use lockstep_replica_ingress::Ingress;
-use lockstep_replica_ingress::access::Access;
 use lockstep_replica_ingress::errors::not_executed;
 use lockstep_replica_ingress::replica::Stage;
 use lockstep_replica_net::budget::{Account, Charge, Exhausted, Pool};
+use lockstep_replica_net::capacity::Capacity;
 use lockstep_replica_net::listen::{
     Caller, Connection, PREFACE_BYTES, PREFACE_TIMEOUT, ReadLimit, SHORT_READ_BYTES, Seat,
 };
@@ -78,7 +77,7 @@ pub(super) async fn serve(
     mut connection: Secured<Connection>,
     account: Account,
 ) -> Result<(), h2::Error> {
-    let ingress = Arc::clone(&router.ingress);
+    let capacity = &*router.capacity;
     let (Caller { seat, identity, .. }, lease) = (connection.connect_info(), connection.lease().cloned());
     // Nothing resets the limit during the handshake, and the preface may arrive in a TLS record of the largest size.
     let read_limit = connection.limit_reads(2 * STEP_BYTES);
@@ -86,16 +85,15 @@ pub(super) async fn serve(
     let (preface, client_settings) =
         preface.map_err(|_| Reason::SETTINGS_TIMEOUT)?.map_err(|_| Reason::PROTOCOL_ERROR)?;
     let (connection, cork) = Corked::new(connection, preface);
-    let windows = Windows::wide(&ingress, &account);
+    let windows = Windows::wide(capacity, &account);
     let tables = account.empty_charge(Pool::Buffers);
-    let stream_limit =
-        StreamLimit::new(Instant::now(), ingress.limits.streams, room(&ingress, &tables), &client_settings);
+    let stream_limit = StreamLimit::new(Instant::now(), capacity.streams, room(capacity, &tables), &client_settings);
     cork.announce(stream_limit.get());
-    let handshake = timeout(PREFACE_TIMEOUT, settings(&ingress, windows).handshake(connection));
+    let handshake = timeout(PREFACE_TIMEOUT, settings(capacity, windows).handshake(connection));
     let mut h2 = handshake.await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
-    let mut draining = pin!(first(ingress.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
-    let mut stopped = pin!(first(ingress.reached(Stage::Stopped), lease.as_ref(), LeaseState::Closed));
-    let pings = h2.ping_pong();
+    let mut draining = pin!(first(router.backend.reached(Stage::Draining), lease.as_ref(), LeaseState::Closing));
+    let mut stopped = pin!(first(router.backend.reached(Stage::Stopped), lease.as_ref(), LeaseState::Closed));
+    let (pings, places) = (h2.ping_pong(), Places::among(capacity.streams as usize));
     let (inboxes, open_calls, waiting_calls) = Default::default();
     let mut server = Server {
         h2,
@@ -110,7 +108,7 @@ pub(super) async fn serve(
         inboxes,
         windows,
         stream_limit,
-        places: Places::among(ingress.limits.streams as usize),
+        places,
         open_calls,
         waiting_calls,
         pings,
@@ -178,10 +176,10 @@ fn first<F: Future<Output = ()>>(
     }
 }
 
-fn settings(ingress: &Ingress, windows: Windows) -> Builder {
+fn settings(capacity: &Capacity, windows: Windows) -> Builder {
     let mut builder = Builder::new();
     builder
-        .max_concurrent_streams(ingress.limits.streams)
+        .max_concurrent_streams(capacity.streams)
         .initial_window_size(windows.stream)
         .initial_connection_window_size(windows.connection)
         .max_header_list_size(HEADER_BYTES_MAX)
@@ -192,13 +190,13 @@ fn settings(ingress: &Ingress, windows: Windows) -> Builder {
 }
 
 /// Returns the room for the calls of the connection that has these tables.
-fn room(ingress: &Ingress, tables: &Charge) -> Room {
-    let Ingress { limits, budget, connections, .. } = ingress;
-    let (quarter, used) = (limits.bytes(Pool::Buffers) / 4, budget.used(Pool::Buffers));
+fn room(capacity: &Capacity, tables: &Charge) -> Room {
+    let Capacity { budget, connections, .. } = capacity;
+    let (quarter, used) = (budget.size(Pool::Buffers) / 4, budget.used(Pool::Buffers));
     Room {
         waiting: quarter / USUAL_WAITING_CALL_BYTES / connections.open().max(1),
         entries: tables.bytes().max((3 * quarter).saturating_sub(used) / 2) / TABLE_BYTES_PER_CALL,
-        is_ample: used < 2 * quarter && budget.used(Pool::Calls) < limits.bytes(Pool::Calls) / 3,
+        is_ample: used < 2 * quarter && budget.used(Pool::Calls) < budget.size(Pool::Calls) / 3,
         is_backlogged: used >= quarter && tables.account().is_waiting(Pool::Messages),
     }
 }
@@ -259,7 +257,7 @@ impl Server {
             let frames = self.inboxes.fill();
             let tables = calls * TABLE_BYTES_PER_CALL + frames * TABLE_BYTES_PER_FRAME;
             if self.tables.raise_to(tables.saturating_sub(TABLE_BYTES_FREE)).is_err() {
-                self.router.ingress.count_overload();
+                self.router.count_overload();
                 return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
             }
             let left = self.read_limit.left();
@@ -300,8 +298,8 @@ impl Server {
     /// A client may send calls before it knows the stream limit. While many wait, further ones are left in the socket.
     /// Reading stops only while the engine has a request of this connection, because all else may depend on more input.
     fn step_bytes(&self) -> usize {
-        let Ingress { budget, limits, .. } = &*self.router.ingress;
-        let is_below = |pool, quarters| budget.used(pool) < limits.bytes(pool) / 4 * quarters;
+        let budget = &self.router.capacity.budget;
+        let is_below = |pool, quarters| budget.used(pool) < budget.size(pool) / 4 * quarters;
         if is_below(Pool::Buffers, 1) || (is_below(Pool::Calls, 2) && budget.waiters(Pool::Calls) == 0) {
             STEP_BYTES
         } else if self.account.is_waiting(Pool::Calls) && self.account.uses(Pool::Pending) {
@@ -321,7 +319,7 @@ impl Server {
     /// Returns true if the limit has changed, which the next turn announces.
     fn adjust_stream_limit(&mut self) -> bool {
         let [open, waiting] = [&self.open_calls, &self.waiting_calls].map(|calls| Arc::strong_count(calls) - 1);
-        let (running, room) = (open.saturating_sub(waiting), room(&self.router.ingress, &self.tables));
+        let (running, room) = (open.saturating_sub(waiting), room(&self.router.capacity, &self.tables));
         let has_changed = self.stream_limit.update(Instant::now(), running, waiting, room);
         if has_changed {
             self.cork.announce(self.stream_limit.get());
@@ -330,9 +328,9 @@ impl Server {
     }
 
     fn adjust_settings(&mut self) {
-        let wide = Windows::wide(&self.router.ingress, &self.account);
+        let wide = Windows::wide(&self.router.capacity, &self.account);
         let next = self.windows.next(wide, self.inboxes.unread_bytes(), self.inboxes.filled(), || {
-            Windows::backlog_max(&self.router.ingress)
+            Windows::backlog_max(&self.router.capacity)
         });
         let is_resized = next.stream != self.windows.stream;
         let needs_frame = is_resized || self.cork.unannounced().is_some();
@@ -352,9 +350,8 @@ impl Server {
         }
         let target = self.router.target(&request);
         self.stream_limit.count_arrival(!matches!(target, Target::Http { .. }));
-        let limit = &self.router.ingress.connections;
-        if !target.is_for_operators() && !limit.promote(&self.seat) {
-            refuse(sender, target, Status::unavailable(limit.refusal()));
+        if !self.router.admit(&self.seat, target) {
+            refuse(sender, target, Status::unavailable(self.router.capacity.connections.refusal()));
             // The client's next connection may reach another replica.
             self.h2.graceful_shutdown();
             return;
@@ -364,7 +361,7 @@ impl Server {
         let (head, stream) = request.into_parts();
         let body = Body::new(self.inboxes.open(stream, &self.account));
         let mut request = interrupt::request(target, Request::from_parts(head, body), self.lease.as_ref());
-        Access::attach(&self.router.ingress, self.identity.as_ref(), &mut request);
+        self.router.attach_access(self.identity.as_ref(), &mut request);
         let lifetime = Lifetime::of(target, &request);
         let Ok(place) = self.places.admit(lifetime, &mut request) else {
             return refuse(sender, target, Status::unavailable(NO_ROOM));
@@ -408,7 +405,7 @@ impl Server {
             let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
             let _ = pings.send_ping(Ping::opaque());
         }
-        self.silence <= 2 || !self.router.ingress.gives_up_on(&self.account, PING_INTERVAL * (self.silence - 1))
+        self.silence <= 2 || !self.router.capacity.gives_up_on(&self.account, PING_INTERVAL * (self.silence - 1))
     }
 }
 
@@ -436,7 +433,7 @@ impl Accepted {
     }
 
     fn refuse(self, status: Status) {
-        self.router.ingress.count_overload();
+        self.router.count_overload();
         refuse(self.sender, self.target, status);
     }
 

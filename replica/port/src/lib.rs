@@ -1,10 +1,11 @@
-//! The server on the client port and the web port, for HTTP/1 and HTTP/2. It passes each request to a front end of its
-//! [`Router`].
+//! The server on the client port and the web port of a replica or a gateway, for HTTP/1 and HTTP/2. It passes each
+//! request to a front end of its [`Router`].
 //!
 //! The servers are spawned or boxed here, because an async function would be compiled in the crate that awaits it.
 //!
 //! | Module | Subject |
 //! |---|---|
+//! | `admission` | Which connections each port takes and keeps |
 //! | `http2` | One HTTP/2 connection: its calls, pings and shutdown |
 //! | `authority` | Accepting the irregular `:authority` of etcd's older clients |
 //! | `cork` | Combining its writes |
@@ -18,8 +19,10 @@
 //! | `windows` | How much a client may send ahead of its turn |
 //! | [`metadata`], [`idempotency`], [`deadline`], `call_timeout` | The headers that the front ends share |
 //! | [`http`], [`etcd`] | What the port must know of these two APIs |
-//! | [`gateway`], [`scrape`] | The simpler servers of the gateway and of the metrics port |
+//! | [`gateway`] | The limits and the shutdown of a gateway's ports |
+//! | [`scrape`] | The metrics port |
 
+mod admission;
 mod authority;
 mod call_timeout;
 mod cork;
@@ -51,15 +54,13 @@ use http_body_util::BodyExt;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use lockstep_replica_ingress::access::Access;
 use lockstep_replica_ingress::errors::not_executed;
 use lockstep_replica_ingress::replica::Stage;
 use lockstep_replica_ingress::stream::OpenStream;
 use lockstep_replica_net::budget::Account;
-use lockstep_replica_net::listen::{self, Caller, Connection, PREFACE_TIMEOUT, Seats};
+use lockstep_replica_net::listen::{self, Caller, Connection, PREFACE_TIMEOUT};
 use lockstep_replica_net::transport::{Lease, LeaseState, Secured, Tls};
 use lockstep_tls::Port;
-use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::Status;
@@ -85,14 +86,9 @@ pub fn start(router: Router, tls: Option<Arc<Tls>>, listener: TcpListener) -> Jo
 }
 
 async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener) {
-    let ingress = &router.ingress;
-    // `ConnectionLimit` has already counted the connections that come here.
-    let mut spare = Seats::new(ingress.limits.spare_connections, Counter::default());
-    // Both ports share the limit, and visitors must leave some of it to the service's own clients.
-    let (is_web, limit) = (router.audience == Audience::Web, ingress.limits.client_connections);
-    let limit = if is_web { limit - limit / 4 } else { limit };
-    let (mut connections, places) = (JoinSet::new(), Places::among(limit));
-    let mut draining = pin!(ingress.reached(Stage::Draining));
+    let (mut connections, mut displaceable) = (JoinSet::new(), router.displaceable_seats());
+    let places = Places::among(router.connections_max());
+    let mut draining = pin!(router.backend.reached(Stage::Draining));
     loop {
         let (stream, address) = tokio::select! {
             accepted = listen::accept(&listener) => accepted,
@@ -100,16 +96,7 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
             () = &mut draining => break,
         };
         while connections.try_join_next().is_some() {}
-        if is_web && connections.len() >= limit {
-            ingress.metrics.refused_connections.inc();
-            continue;
-        }
-        let seat = match ingress.connections.admit() {
-            Some(seat) => Some(seat),
-            None if is_web => None,
-            None => spare.take().await,
-        };
-        if let Some(seat) = seat {
+        if let Some(seat) = router.seat(&mut displaceable, connections.len()).await {
             connections.spawn(serve_connection(
                 Arc::clone(&router),
                 tls.clone(),
@@ -120,8 +107,8 @@ async fn serve(router: Arc<Router>, tls: Option<Arc<Tls>>, listener: TcpListener
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
-    if !is_web {
-        router.etcd.finished().await;
+    if let (Audience::Clients, Some(etcd)) = (router.audience, &router.etcd) {
+        etcd.finished().await;
     }
 }
 
@@ -137,12 +124,11 @@ async fn secure_and_serve(
     places: Places,
     mut connection: Connection,
 ) -> Result<(), tower::BoxError> {
-    let account = Account::at(&router.ingress.budget, Some(connection.connect_info().address.ip()));
-    let (ingress, holder) = (Arc::clone(&router.ingress), account.clone());
-    connection.judge_blocked_writes(move |waited| ingress.gives_up_on(&holder, waited));
-    let ingress = Arc::clone(&router.ingress);
-    let idle =
-        IdleTimer { received: connection.received(), is_crowded: Arc::new(move || ingress.connections.is_crowded()) };
+    let account = Account::at(&router.capacity.budget, Some(connection.connect_info().address.ip()));
+    let (judge, holder) = (Arc::clone(&router), account.clone());
+    connection.judge_blocked_writes(move |waited| judge.gives_up_writing(&holder, waited));
+    let judge = Arc::clone(&router);
+    let idle = IdleTimer { received: connection.received(), is_crowded: Arc::new(move || judge.is_crowded()) };
     unless_idle(&router, &idle, connection.peek()).await?;
     // The boxes keep a connection from paying for the state of the handshake and of both protocols.
     let mut connection = match &tls {
@@ -150,13 +136,14 @@ async fn secure_and_serve(
         Some(tls) => Box::pin(tls.accept(Port::Clients, connection, refuse_plaintext)).await?,
         None => Secured::Plain(connection),
     };
-    let is_http2 = unless_idle(&router, &idle, connection.is_http2()).await?;
+    let is_http2 = router.speaks_http2() && unless_idle(&router, &idle, connection.is_http2()).await?;
     let Caller { address, identity, .. } = connection.connect_info();
     if let Some(identity) = &identity {
         tracing::debug!(%address, %identity, "accepted a client certificate");
     }
     let is_plain_client = identity.is_none() && router.audience == Audience::Clients;
-    let _plaintext = is_plain_client.then(|| OpenStream::new(&router.ingress.metrics.plaintext_connections));
+    let counting = router.backend.replica().filter(|_| is_plain_client);
+    let _plaintext = counting.map(|ingress| OpenStream::new(&ingress.metrics.plaintext_connections));
     if is_http2 {
         Ok(Box::pin(http2::serve(router, connection, account)).await?)
     } else {
@@ -174,7 +161,7 @@ async fn unless_idle<T>(
         biased;
         result = read => result,
         () = idle.timeout(PREFACE_TIMEOUT) => Err(std::io::ErrorKind::TimedOut.into()),
-        _ = router.ingress.reached(Stage::Draining) => Err(std::io::ErrorKind::ConnectionAborted.into()),
+        _ = router.backend.reached(Stage::Draining) => Err(std::io::ErrorKind::ConnectionAborted.into()),
     }
 }
 
@@ -187,15 +174,15 @@ async fn serve_http1(
     idle: IdleTimer,
 ) -> hyper::Result<()> {
     let (caller, lease) = (connection.connect_info(), connection.lease().cloned());
-    let (ingress, seat, account, lease) = (&router.ingress, &caller.seat, &account, lease.as_ref());
+    let (seat, account, lease) = (&caller.seat, &account, lease.as_ref());
     let identity = caller.identity.as_ref();
     let service = service_fn(|mut request: Request<hyper::body::Incoming>| async move {
-        Access::attach(ingress, identity, &mut request);
+        router.attach_access(identity, &mut request);
         let target = router.target(&request);
-        let place = if target.is_for_operators() || ingress.connections.promote(seat) {
+        let place = if router.admit(seat, target) {
             places.admit(Lifetime::of(target, &request), &mut request).map_err(|NoPlace| NO_ROOM.to_owned())
         } else {
-            Err(ingress.connections.refusal())
+            Err(router.capacity.connections.refusal())
         };
         let response = match &place {
             Ok(_) => interrupt::response(target, router.serve_http(request.map(Body::new), account).await, lease),
@@ -219,7 +206,7 @@ async fn serve_http1(
     let mut connection = pin!(builder.serve_connection(TokioIo::new(connection), service));
     tokio::select! {
         result = connection.as_mut() => return result,
-        () = ingress.reached(Stage::Draining) => connection.as_mut().graceful_shutdown(),
+        () = router.backend.reached(Stage::Draining) => connection.as_mut().graceful_shutdown(),
         () = Lease::reached(lease, LeaseState::Closing) => connection.as_mut().graceful_shutdown(),
     }
     tokio::select! {

@@ -10,12 +10,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use lockstep_replica_ingress::Ingress;
 use lockstep_replica_ingress::access::{Access, is_etcd};
+use lockstep_replica_ingress::backend::Backend;
 use lockstep_replica_ingress::errors::not_executed;
 use lockstep_replica_ingress::unsigned::UNSIGNED_REQUEST;
 use lockstep_replica_net::budget::Account;
+use lockstep_replica_net::capacity::Capacity;
 use lockstep_replica_net::messages::{self, Messages};
+use lockstep_replica_net::transport::Certified;
 use lockstep_wire::limits;
 use tonic::Status;
 use tonic::body::Body;
@@ -206,18 +208,20 @@ pub enum Audience {
     Web,
 }
 
-/// The front ends of a replica's client port or web port.
+/// The front ends of a client port or a web port.
 pub struct Router {
     /// Which of the two it is.
     pub audience: Audience,
-    /// The replica that they serve.
-    pub ingress: Arc<Ingress>,
+    /// The replica or the gateway that they serve.
+    pub backend: Backend,
+    /// The connections and the memory for the port's clients.
+    pub capacity: Arc<Capacity>,
     /// Lockstep's own gRPC services.
     pub grpc: Box<dyn GrpcFrontEnd>,
     /// The HTTP API.
     pub http: Box<dyn HttpFrontEnd>,
-    /// etcd's API.
-    pub etcd: Arc<dyn EtcdFrontEnd>,
+    /// etcd's API, which a gateway does not have.
+    pub etcd: Option<Arc<dyn EtcdFrontEnd>>,
 }
 
 impl Router {
@@ -226,20 +230,35 @@ impl Router {
         if self.audience == Audience::Web { Target::Http { is_status: false } } else { Target::of(request) }
     }
 
+    /// Records the caller's certificate in a request. A gateway has no roles, and lets every caller use its key.
+    #[inline]
+    pub(crate) fn attach_access<B>(&self, identity: Option<&Arc<Certified>>, request: &mut Request<B>) {
+        if let Some(ingress) = self.backend.replica() {
+            Access::attach(ingress, identity, request);
+        }
+    }
+
+    /// Counts a refusal for lack of memory. A gateway has no metrics.
+    pub(crate) fn count_overload(&self) {
+        if let Some(ingress) = self.backend.replica() {
+            ingress.count_overload();
+        }
+    }
+
     /// Serves a request that is not a gRPC call.
     pub(crate) fn serve_http<'a>(
         &'a self,
         request: Request<Body>,
         account: &'a Account,
     ) -> BoxFuture<'a, Response<Body>> {
-        if self.audience == Audience::Web {
+        let (Audience::Clients, Some(etcd)) = (self.audience, &self.etcd) else {
             return self.http.serve(request, account);
-        }
-        if let Some(location) = http::normalize(request.uri()).filter(|uri| self.etcd.serves_json(uri.path())) {
+        };
+        if let Some(location) = http::normalize(request.uri()).filter(|uri| etcd.serves_json(uri.path())) {
             return Box::pin(std::future::ready(http::redirect(&location)));
         }
-        if self.etcd.serves_json(request.uri().path()) {
-            return self.etcd.serve_json(request, account);
+        if etcd.serves_json(request.uri().path()) {
+            return etcd.serve_json(request, account);
         }
         self.http.serve(request, account)
     }
@@ -268,7 +287,9 @@ impl Router {
         mut request: Request<Body>,
         account: &Account,
     ) -> Result<Response<Body>, Infallible> {
-        if let Err(denial) = Access::of(request.extensions()).admit(&self.ingress, request.uri().path()) {
+        if let Some(ingress) = self.backend.replica()
+            && let Err(denial) = Access::of(request.extensions()).admit(ingress, request.uri().path())
+        {
             let status = if matches!(target, Target::Etcd { .. }) { denial.for_etcd() } else { denial.into() };
             return Ok(status.into_http());
         }
@@ -280,14 +301,14 @@ impl Router {
         };
         match target {
             // Clients do not retry this code.
-            Target::KeyValue | Target::Machine | Target::Watch | Target::Client
-                if self.ingress.settings.is_byzantine() =>
-            {
+            Target::KeyValue | Target::Machine | Target::Watch | Target::Client if self.backend.needs_signatures() => {
                 return Ok(not_executed(Status::invalid_argument(UNSIGNED_REQUEST)).into_http());
             }
             Target::Etcd { .. } => {
-                let served = self.etcd.serve_grpc(request.into_parts().0, messages, account);
-                return Ok(served.await.unwrap_or_else(Status::into_http));
+                if let Some(etcd) = &self.etcd {
+                    let served = etcd.serve_grpc(request.into_parts().0, messages, account);
+                    return Ok(served.await.unwrap_or_else(Status::into_http));
+                }
             }
             Target::Submit => return Ok(self.grpc.submit(&request, messages, account)),
             Target::Exchange => return Ok(self.grpc.exchange(&request, messages, account)),

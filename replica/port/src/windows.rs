@@ -8,8 +8,8 @@
 //! A window cannot be taken back, so a connection gets a large one only while there are few connections, or while it
 //! sends much and memory is plentiful.
 
-use lockstep_replica_ingress::Ingress;
 use lockstep_replica_net::budget::{Account, Pool};
+use lockstep_replica_net::capacity::Capacity;
 
 const CONNECTION_BYTES_MIN: usize = 64 << 10;
 const CONNECTION_BYTES_MAX: usize = 16 << 20;
@@ -24,9 +24,8 @@ pub(super) struct Windows {
 
 impl Windows {
     /// Returns the windows of a connection on which nothing waits.
-    pub fn wide(ingress: &Ingress, account: &Account) -> Self {
-        let Ingress { limits, budget, connections, .. } = ingress;
-        let (all, is_spare) = (limits.bytes(Pool::Buffers) / 8, |pool| budget.used(pool) < limits.bytes(pool) / 4);
+    pub fn wide(Capacity { budget, connections, .. }: &Capacity, account: &Account) -> Self {
+        let (all, is_spare) = (budget.size(Pool::Buffers) / 8, |pool| budget.used(pool) < budget.size(pool) / 4);
         let sends_much = account.held(Pool::Messages) + account.held(Pool::Pending) >= CONNECTION_BYTES_MIN / 2;
         let is_favoured = sends_much && is_spare(Pool::Messages) && is_spare(Pool::Buffers);
         let share = all / if is_favoured { budget.holders(Pool::Messages).max(1) } else { connections.open().max(4) };
@@ -34,9 +33,9 @@ impl Windows {
     }
 
     /// Returns the bytes that may wait on a connection whose streams are narrow.
-    pub fn backlog_max(ingress: &Ingress) -> usize {
-        let free = ingress.limits.bytes(Pool::Buffers).saturating_sub(ingress.budget.used(Pool::Buffers));
-        free / 8 / ingress.budget.holders(Pool::Buffers).max(1)
+    pub fn backlog_max(Capacity { budget, .. }: &Capacity) -> usize {
+        let free = budget.size(Pool::Buffers).saturating_sub(budget.used(Pool::Buffers));
+        free / 8 / budget.holders(Pool::Buffers).max(1)
     }
 
     /// Returns the windows that follow these, while `unread` bytes wait on this many `streams`.

@@ -16,10 +16,14 @@ async fn connections(replica: &Replica) -> ConnectionsStatus {
     eventually("the replica reports its connections", || async { replica.status_report().await?.connections }).await
 }
 
-async fn start(replicas: usize, configure: impl Fn(&mut Replica)) -> Service {
-    // The tests of this process together hold more connections than the usual soft limit allows.
+/// The tests of this process together hold more connections than the usual soft limit allows.
+pub fn raise_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("raise the soft limit");
+}
+
+async fn start(replicas: usize, configure: impl Fn(&mut Replica)) -> Service {
+    raise_file_limit();
     let mut service = Service::stopped(replicas);
     for replica in &mut service.replicas {
         configure(replica);

@@ -12,9 +12,12 @@ use lockstep_wire::v1::key_value_client::KeyValueClient;
 use lockstep_wire::v1::machine_client::MachineClient;
 use lockstep_wire::{convert, v1};
 use serde_json::json;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -22,7 +25,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 use crate::http::send_to;
 use crate::probe::{request, text};
-use crate::service::{Replica, Service, TIMEOUT, eventually, with_key};
+use crate::service::{Replica, Service, TIMEOUT, eventually, genesis, with_key};
 use crate::signing::{self, admin_key};
 
 pub fn client(service: &Service, key: SecretKey) -> Client {
@@ -54,7 +57,7 @@ struct Running {
     address: String,
     channel: Channel,
     stop: oneshot::Sender<()>,
-    task: JoinHandle<Result<(), tonic::transport::Error>>,
+    task: JoinHandle<Result<(), Elapsed>>,
 }
 
 async fn start(client: Client) -> Running {
@@ -117,6 +120,79 @@ async fn plain_client_call_with_a_key_executes_once() {
         ClientClient::new(gateway.channel.clone()).call(with_key(put.clone(), "once")).await.expect("a receipt");
     }
     assert_eq!(client.kv().put("colour", "green").await, Ok(3));
+}
+
+/// Returns whether the gateway answers a further request on a connection, as opposed to having closed it.
+pub async fn answers(stream: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin)) -> bool {
+    let exchange = async {
+        stream.write_all(b"HEAD /none HTTP/1.1\r\nHost: localhost\r\n\r\n").await?;
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await?);
+        }
+        std::io::Result::Ok(head.starts_with(b"HTTP/1.1 404"))
+    };
+    timeout(TIMEOUT, exchange).await.expect("in time").unwrap_or(false)
+}
+
+/// Returns a client for tests in which no request reaches a replica.
+pub fn idle_client() -> Client {
+    let mut service = Service::stopped(4);
+    let voters = (1..=4).map(|seed| SecretKey::from_seed([seed; 32]).public_key().replica_id()).collect();
+    service.genesis = Some(AdminPin::seal(genesis(1, voters), &admin_key().public_key()));
+    client(&service, admin_key())
+}
+
+#[tokio::test]
+async fn new_connection_displaces_the_oldest_at_the_limit() {
+    crate::connections::raise_file_limit();
+    let (gateway, mut streams) = (start(idle_client()).await, Vec::new());
+    for _ in 0..=512 {
+        let mut stream = TcpStream::connect(&gateway.address).await.expect("the gateway is up");
+        assert!(answers(&mut stream).await);
+        streams.push(stream);
+    }
+    assert!(!answers(&mut streams[0]).await);
+    assert!(answers(&mut streams[1]).await);
+    let live = HealthCheckRequest { service: "lockstep.live".to_owned() };
+    HealthClient::new(gateway.channel.clone()).check(live).await.expect("a gRPC client gets in too");
+}
+
+#[tokio::test]
+async fn headers_are_limited_in_size_and_time() {
+    let gateway = start(idle_client()).await;
+    // This fills the buffer exactly. Unread bytes would turn the response into a reset.
+    let mut large = b"GET /none HTTP/1.1\r\nPadding: ".to_vec();
+    large.resize(32 << 10, b'a');
+    let mut stream = TcpStream::connect(&gateway.address).await.expect("the gateway is up");
+    stream.write_all(&large).await.expect("the gateway reads");
+    let mut response = String::new();
+    timeout(TIMEOUT, stream.read_to_string(&mut response)).await.expect("in time").expect("a response");
+    assert!(response.starts_with("HTTP/1.1 431"), "{response}");
+
+    let mut stream = TcpStream::connect(&gateway.address).await.expect("the gateway is up");
+    assert!(answers(&mut stream).await);
+    stream.write_all(b"GET /none HTTP/1.1\r\nHost: local").await.expect("the gateway reads");
+    tokio::time::pause();
+    let closed = timeout(std::time::Duration::from_secs(600), stream.read_to_end(&mut Vec::new())).await.is_ok();
+    assert!(closed, "the gateway waits for the rest of the headers");
+}
+
+#[tokio::test]
+async fn streams_and_apis_of_a_replica_are_unimplemented() {
+    let gateway = start(idle_client()).await;
+    for path in [
+        "/lockstep.v1.Client/Exchange",
+        "/lockstep.v1.Byzantine/Submit",
+        "/lockstep.v1.Admin/Status",
+        "/etcdserverpb.KV/Range",
+    ] {
+        let request = tonic::codegen::http::Request::post(path).header("content-type", "application/grpc");
+        let request = request.body(tonic::body::Body::empty()).expect("a request");
+        let response = tower::ServiceExt::oneshot(gateway.channel.clone(), request).await.expect("a response");
+        let status = tonic::Status::from_header_map(response.headers()).expect("a status");
+        assert_eq!(status.code(), Code::Unimplemented, "{path}");
+    }
 }
 
 async fn returns_receipts(gateway: &Running, genesis: &Genesis) {

@@ -75,7 +75,7 @@ pub(super) async fn turn_to_read<'a>(
 ) -> Result<SemaphorePermit<'a>, Status> {
     hold_blocks(operations, metadata)?;
     let turn = ingress.block_reads.acquire().await.expect("the semaphore is never closed");
-    if ingress.budget.is_short(Pool::Responses) { Err(Exhausted.into()) } else { Ok(turn) }
+    if ingress.capacity.budget.is_short(Pool::Responses) { Err(Exhausted.into()) } else { Ok(turn) }
 }
 
 /// Passes on the [`HOLD_BLOCKS`] of an authorized call.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream;
 use futures::stream::{BoxStream, StreamExt};
 use lockstep_replica_ingress::access::Access;
@@ -11,13 +12,17 @@ use lockstep_replica_ingress::call::CallError;
 use lockstep_replica_ingress::failures::AcceptsFailures;
 use lockstep_replica_ingress::gateway::{Gateway, stopping};
 use lockstep_replica_ingress::{errors, timeout_of};
-use lockstep_replica_port::{deadline, idempotency, metadata};
+use lockstep_replica_net::budget::Account;
+use lockstep_replica_net::messages::Messages;
+use lockstep_replica_port::{GrpcFrontEnd, Target, deadline, idempotency, metadata};
 use lockstep_types::{Caller, Command, Outcome};
 use lockstep_wire::limits::FRAME_BYTES_MAX;
 use lockstep_wire::v1::client_server::ClientServer;
 use lockstep_wire::v1::key_value_server::KeyValueServer;
 use lockstep_wire::v1::machine_server::MachineServer;
 use lockstep_wire::{Answer, Operation, convert, v1};
+use tonic::body::Body;
+use tonic::codegen::http;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
@@ -27,7 +32,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::key_value::KeyValueService;
 use crate::machine::MachineService;
-use crate::reflection;
+use crate::{reflection, route};
 
 /// The services that reflection lists.
 const SERVICES: [&str; 6] = [
@@ -46,15 +51,43 @@ const NO_SESSIONS: &str = "a gateway offers no sessions; make unary calls with a
      replicas with credentials";
 
 /// Returns all gRPC services of a gateway.
-pub fn gateway_routes(gateway: &Arc<Gateway>) -> Routes {
+pub fn gateway_front_end(gateway: &Arc<Gateway>) -> Box<dyn GrpcFrontEnd> {
     let (backend, services) = (|| Backend::Gateway(Arc::clone(gateway)), Services(Arc::clone(gateway)));
     let most = FRAME_BYTES_MAX;
-    reflection(&SERVICES)
+    let routes = reflection(&SERVICES)
         .add_service(KeyValueServer::new(KeyValueService { backend: backend() }).max_decoding_message_size(most))
         .add_service(MachineServer::new(MachineService { backend: backend() }).max_decoding_message_size(most))
         .add_service(ClientServer::new(services.clone()).max_decoding_message_size(most))
         .add_service(HealthServer::new(services))
-        .prepare()
+        .prepare();
+    Box::new(FrontEnd { routes, watches: MachineService { backend: backend() } })
+}
+
+struct FrontEnd {
+    routes: Routes,
+    watches: MachineService,
+}
+
+impl GrpcFrontEnd for FrontEnd {
+    fn exchange(&self, _: &http::Request<Body>, _: Messages, _: &Account) -> http::Response<Body> {
+        no_sessions().into_http()
+    }
+
+    fn submit(&self, _: &http::Request<Body>, _: Messages, _: &Account) -> http::Response<Body> {
+        Status::unimplemented("a gateway takes no signed requests; send them to the replicas").into_http()
+    }
+
+    fn watch(&self, extensions: http::Extensions, requests: Messages) -> BoxFuture<'_, http::Response<Body>> {
+        Box::pin(self.watches.serve_watch(extensions, requests))
+    }
+
+    fn call(&self, _: Target, request: http::Request<Body>) -> lockstep_replica_port::Answer {
+        route(self.routes.clone(), request)
+    }
+}
+
+fn no_sessions() -> Status {
+    errors::not_executed(Status::unimplemented(NO_SESSIONS))
 }
 
 /// The implementation of both services.
@@ -72,7 +105,7 @@ impl Services {
             Operation::Command(Command::Plain { body }) => {
                 self.0.write(Access::UNRESTRICTED, idempotency::key(headers)?, body, timeout, &mut false).await
             }
-            Operation::Command(_) => return Err(errors::not_executed(Status::unimplemented(NO_SESSIONS))),
+            Operation::Command(_) => return Err(no_sessions()),
         };
         let outcome = match result {
             Ok(reply) => Outcome::Replied { reply },
@@ -100,7 +133,7 @@ impl v1::client_server::Client for Services {
     type ExchangeStream = BoxStream<'static, Result<v1::ServerFrame, Status>>;
 
     async fn exchange(&self, _: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Self::ExchangeStream>, Status> {
-        Err(errors::not_executed(Status::unimplemented(NO_SESSIONS)))
+        Err(no_sessions())
     }
 
     async fn call(&self, request: Request<v1::Request>) -> Result<Response<v1::Response>, Status> {

@@ -44,7 +44,7 @@ use tonic::codegen::http::{Extensions, Request, Response};
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
-pub use gateway::gateway_routes;
+pub use gateway::gateway_front_end;
 
 use crate::admin::AdminService;
 use crate::backup::BackupService;
@@ -131,15 +131,17 @@ impl GrpcFrontEnd for Services {
             Target::Admin | Target::Upload => self.admin.clone().call(request),
             Target::Backup => self.backup.clone().call(request),
             Target::Health => self.health.clone().call(request),
-            _ => {
-                let mut routes = self.reflection.clone();
-                Box::pin(async move {
-                    poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut routes, cx)).await?;
-                    routes.call(request).await
-                })
-            }
+            _ => route(self.reflection.clone(), request),
         }
     }
+}
+
+/// Passes a call to tonic's router.
+fn route(mut routes: Routes, request: Request<Body>) -> Answer {
+    Box::pin(async move {
+        poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut routes, cx)).await?;
+        routes.call(request).await
+    })
 }
 
 /// Returns both versions of server reflection. Many clients, including Python's, know only `v1alpha`.

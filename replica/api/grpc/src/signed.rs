@@ -60,7 +60,7 @@ impl v1::byzantine_server::Byzantine for ByzantineService {
         let history = Arc::clone(&self.ingress.history()?.borrow());
         let changes = history.changes_from(Epoch::new(request.get_ref().epoch));
         // The charge for the call covers one change.
-        let count = if self.ingress.budget.is_short(Pool::Responses) { 1 } else { EPOCHS_MAX };
+        let count = if self.ingress.capacity.budget.is_short(Pool::Responses) { 1 } else { EPOCHS_MAX };
         Ok(Response::new(v1::GetEpochsResponse { changes: changes.iter().take(count).map(Encoding::encode).collect() }))
     }
 

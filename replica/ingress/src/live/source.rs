@@ -78,7 +78,7 @@ impl Source {
     pub fn new(backend: &Backend) -> Self {
         match backend.clone() {
             Backend::Replica(ingress) => {
-                let account = Account::new(&ingress.budget);
+                let account = Account::new(&ingress.capacity.budget);
                 Source::Replica(ingress, account)
             }
             Backend::Gateway(gateway) => Source::Gateway { gateway, sequence: Default::default(), poller: Once::new() },

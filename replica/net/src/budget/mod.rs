@@ -95,6 +95,8 @@ impl Pool {
 /// The memory that all connections share.
 #[derive(Debug)]
 pub struct Budget {
+    /// The ledgers' limits, which can be read here without a lock.
+    sizes: [usize; Pool::ALL.len()],
     ledgers: [Mutex<Ledger>; Pool::ALL.len()],
     /// For each pool, the permit of the one charge that may [grow](Charge::grow) beyond it.
     overdrafts: [Arc<Semaphore>; Pool::ALL.len()],
@@ -103,8 +105,15 @@ pub struct Budget {
 impl Budget {
     /// Creates a budget, given the size of each pool.
     pub fn new(limit: impl Fn(Pool) -> usize) -> Arc<Self> {
-        let ledgers = Pool::ALL.map(|pool| Mutex::new(Ledger::new(pool, limit(pool))));
-        Arc::new(Budget { ledgers, overdrafts: Pool::ALL.map(|_| Arc::new(Semaphore::new(1))) })
+        let sizes = Pool::ALL.map(limit);
+        let ledgers = Pool::ALL.map(|pool| Mutex::new(Ledger::new(pool, sizes[pool.index()])));
+        Arc::new(Budget { sizes, ledgers, overdrafts: Pool::ALL.map(|_| Arc::new(Semaphore::new(1))) })
+    }
+
+    /// Returns the size of a pool.
+    #[inline]
+    pub fn size(&self, pool: Pool) -> usize {
+        self.sizes[pool.index()]
     }
 
     /// Returns the bytes that connections hold of a pool.

@@ -1,14 +1,36 @@
 //! Visitors of a Byzantine service.
 
+use std::time::Duration;
+
 use futures::FutureExt;
 use lockstep_proof::{SecretKey, Signer};
 use lockstep_replica::Gateway;
 use lockstep_types::Caller;
 use serde_json::json;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
 
 use super::{ISSUER, Results, Site, post, text};
-use crate::gateway::{client, with_code};
+use crate::gateway::{answers, client, idle_client, with_code};
+use crate::service::TIMEOUT;
+
+#[tokio::test]
+async fn visitor_cannot_keep_an_unused_connection() {
+    let (site, listener) = (Site::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(Gateway::new(idle_client()).unwrap().with_web(listener, site.path()).unwrap().serve_only_web());
+
+    let (mut http2, mut received) = (TcpStream::connect(address).await.unwrap(), Vec::new());
+    http2.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    let _ = timeout(TIMEOUT, http2.read_to_end(&mut received)).await.expect("the port closes an HTTP/2 connection");
+    assert_eq!(received, b"");
+
+    let mut idle = TcpStream::connect(address).await.unwrap();
+    assert!(answers(&mut idle).await);
+    tokio::time::pause();
+    timeout(Duration::from_secs(600), idle.read_to_end(&mut received)).await.expect("and an idle one").unwrap();
+}
 
 #[tokio::test]
 async fn trusted_gateway_serves_users_and_live_queries() {

@@ -6,7 +6,6 @@
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use lockstep_api::resource::{ReplicatedService, WebIssuer};
 use lockstep_client::Routes;
@@ -16,7 +15,6 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::console::{print_event, print_line};
 use super::fleet::Fleet;
@@ -30,8 +28,6 @@ use crate::local::test_issuer::{self, AUDIENCE};
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 /// The claims of test tokens that the machine sees, if neither the resource nor an option selects any.
 const USUAL_CLAIMS: [&str; 6] = ["email", "email_verified", "groups", "name", "roles", "scope"];
-/// The pause after a failed accept, as when the process has no file descriptor left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A web port that is bound, and whose settings are written.
 pub struct WebPort {
@@ -70,12 +66,7 @@ impl WebPort {
         let mut tasks = JoinSet::new();
         if fleet.credentials.is_some() {
             let gateway = Gateway::new(fleet.client(Routes::default())?).expect("the client has credentials");
-            let served = gateway.with_web(listener, path).map_err(CliError::Failed)?.serve_only_web();
-            tasks.spawn(async move {
-                if let Err(error) = served.await {
-                    print_event!("the web port failed: {error}");
-                }
-            });
+            tasks.spawn(gateway.with_web(listener, path).map_err(CliError::Failed)?.serve_only_web());
         } else {
             let targets = fleet.web_targets.subscribe();
             tasks.spawn(async move { match forward(listener, targets).await {} });
@@ -128,10 +119,8 @@ fn declared(service: &ReplicatedService) -> Settings {
 async fn forward(listener: TcpListener, targets: watch::Receiver<Vec<SocketAddr>>) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
-        match listener.accept().await {
-            Ok((client, _)) => drop(connections.spawn(relay(client, targets.clone()))),
-            Err(_) => sleep(ACCEPT_PAUSE).await,
-        }
+        let (client, _) = lockstep_telemetry::accept(&listener).await;
+        connections.spawn(relay(client, targets.clone()));
         while connections.try_join_next().is_some() {}
     }
 }
