@@ -9,7 +9,7 @@ use lockstep_types::attempt::{Reply, Report};
 use lockstep_types::control::BATCH_MAX;
 use lockstep_types::outbox::Answer;
 
-use crate::queue::{Attempt, Kind, Ticket};
+use crate::queue::{Attempt, Ticket};
 
 /// The size limit of one batch, which leaves room for the request around it. No attempt begins while more is waiting.
 const REPORT_BYTES_MAX: usize = 768 << 10;
@@ -22,7 +22,6 @@ const REPORT_PAUSE_MAX: Duration = Duration::from_secs(8);
 #[derive(Debug)]
 pub(crate) struct Item {
     pub ticket: Ticket,
-    pub kind: Kind,
     pub report: Report,
     pub purpose: Purpose,
 }
@@ -72,13 +71,15 @@ pub(crate) struct Reports {
     ready: VecDeque<Item>,
     /// The answers for which the service had no room. They wait apart, so that they delay no other message.
     refused: Vec<Item>,
+    /// The number of reports in the running batch.
+    in_batch: usize,
     repeat_at: Instant,
     pause: Duration,
 }
 
 impl Reports {
     pub fn new(now: Instant) -> Self {
-        Reports { ready: VecDeque::new(), refused: Vec::new(), repeat_at: now, pause: REPORT_PAUSE_MIN }
+        Reports { ready: VecDeque::new(), refused: Vec::new(), in_batch: 0, repeat_at: now, pause: REPORT_PAUSE_MIN }
     }
 
     pub fn push(&mut self, item: Item) {
@@ -89,17 +90,31 @@ impl Reports {
         self.ready.len() + self.refused.len()
     }
 
+    pub fn in_batch(&self) -> usize {
+        self.in_batch
+    }
+
+    /// Iterates over the reports outside the running batch.
+    pub fn iter(&self) -> impl Iterator<Item = &Item> {
+        self.ready.iter().chain(&self.refused)
+    }
+
     /// Returns whether more is waiting than one batch can take.
     pub fn is_full(&self) -> bool {
-        fitting(self.ready.iter().chain(&self.refused)) < self.len()
+        fitting(self.iter()) < self.len()
     }
 
     pub fn next_batch(&mut self, now: Instant) -> Option<Batch> {
+        assert_eq!(self.in_batch, 0, "the host asks for a batch while another is running");
         if now >= self.repeat_at {
             self.ready.extend(self.refused.drain(..));
         }
-        let len = fitting(self.ready.iter());
-        (len > 0).then(|| Batch(self.ready.drain(..len).collect()))
+        self.in_batch = fitting(self.ready.iter());
+        (self.in_batch > 0).then(|| Batch(self.ready.drain(..self.in_batch).collect()))
+    }
+
+    pub fn end_batch(&mut self, len: usize) {
+        assert_eq!(std::mem::take(&mut self.in_batch), len, "the host returns a batch that is not running");
     }
 
     /// Takes back the answers of a batch for which the service had no room.

@@ -33,7 +33,7 @@ impl Queue {
         if may_begin && !self.reports.is_full() {
             while self.begin(now).is_some() {}
         }
-        self.reports.next_batch(now)
+        self.reports.next_batch(now).inspect(|_| self.debug_check())
     }
 
     fn begin(&mut self, now: Instant) -> Option<()> {
@@ -46,20 +46,19 @@ impl Queue {
         let kind = self.last_started.successors().into_iter().find(can_start)?;
         let (ticket, message) = self.unsent[kind as usize].pop_front()?;
         (self.last_started, self.started_at) = (kind, now);
-        self.active[kind as usize] += 1;
         // After an admin's retry, this queue may have one message under two tickets.
         let nonce = self.nonce.wrapping_add(ticket);
         let id = AttemptId { number: self.advance(ticket, Stage::Asking).number.saturating_add(1), nonce };
         let (timeout, key_form) = (self.policy.timeout, self.policy.key_form);
-        let attempt =
-            Attempt { message, timeout, ticket, kind, id, asked_at: now, started_at: now, is_key_changed: false };
+        let attempt = Attempt { message, timeout, ticket, id, asked_at: now, started_at: now, is_key_changed: false };
         let report = attempt.report(Event::Begin { within_ms: millis(GRANT_VALIDITY + timeout), key_form });
-        self.reports.push(Item { ticket, kind, report, purpose: Purpose::Begin(Box::new(attempt)) });
+        self.reports.push(Item { ticket, report, purpose: Purpose::Begin(Box::new(attempt)) });
         Some(())
     }
 
     /// Takes the result of a batch. Returns false if the service had no room for any of its answers.
     pub fn reported(&mut self, Batch(items): Batch, replies: Replies, now: Instant) -> bool {
+        self.reports.end_batch(items.len());
         let is_recorded = matches!(replies, Replies::Recorded(_));
         let replies = match replies {
             Replies::Recorded(replies) if replies.len() == items.len() => replies,
@@ -80,6 +79,7 @@ impl Queue {
         }
         let has_room = took_answers || refused.is_empty();
         self.reports.refuse(refused, took_answers, now);
+        self.debug_check();
         has_room
     }
 
@@ -104,15 +104,12 @@ impl Queue {
         items.iter().map(reply).collect()
     }
 
-    fn take_reply(&mut self, Item { ticket, kind, purpose, .. }: Item, reply: Reply, is_recorded: bool, now: Instant) {
-        if let Purpose::Begin(_) = purpose {
-            self.active[kind as usize] -= usize::from(!matches!(reply, Reply::Granted { .. }));
-        }
+    fn take_reply(&mut self, Item { ticket, purpose, .. }: Item, reply: Reply, is_recorded: bool, now: Instant) {
         if let (Reply::Pending { number, .. }, Some(record)) = (reply, self.records.get_mut(&ticket)) {
             record.number = number;
         }
         match (purpose, reply) {
-            (_, Reply::Done) => self.settle(ticket),
+            (_, Reply::Done) => _ = self.advance(ticket, Stage::Settled),
             (Purpose::Begin(attempt), Reply::Granted { count, uncertain_for_ms, is_key_changed }) => {
                 let record = self.advance(ticket, Stage::Granted);
                 // The service may have measured the age as soon as the queue had asked.
@@ -126,12 +123,12 @@ impl Queue {
             }
             // An earlier worker has made attempts, and the queue now knows their number.
             (Purpose::Begin(attempt), Reply::Pending { is_busy: false, .. }) => {
-                self.advance(ticket, Stage::Fetched);
+                let kind = self.advance(ticket, Stage::Fetched).kind;
                 self.unsent[kind as usize].push_front((ticket, attempt.message));
             }
-            (Purpose::Retry(due), _) => self.postpone(ticket, kind, due, now),
+            (Purpose::Retry(due), _) => self.postpone(ticket, due, now),
             // If the other worker is alive, it has probably finished by then.
-            _ => self.postpone(ticket, kind, now + self.policy.initial_delay, now),
+            _ => self.postpone(ticket, now + self.policy.initial_delay, now),
         }
     }
 
@@ -172,7 +169,7 @@ impl Queue {
         let setback = match outcome {
             // Without records, another worker may have sent the message at the same time.
             Outcome::Conflict(response) if record.uncertain.is_some() || !record.is_recorded => {
-                record.conflicts += 1;
+                record.conflicts = record.conflicts.saturating_add(1);
                 Setback::of(response, "status 409, perhaps because of an earlier attempt".to_owned(), true)
             }
             Outcome::Conflict(response) | Outcome::Refusal(response) => {
@@ -213,8 +210,7 @@ impl Queue {
 
     /// Reports the end of an attempt. `due` is the time of the next one, if there is any.
     fn end(&mut self, attempt: Attempt, effect: Effect, conclusion: Conclusion, due: Instant) -> Verdict {
-        let Attempt { ticket, kind, .. } = attempt;
-        self.active[kind as usize] -= 1;
+        let ticket = attempt.ticket;
         let record = self.advance(ticket, Stage::Reporting);
         record.count = record.count.saturating_sub((effect == Effect::Skipped).into());
         let cause = if let Conclusion::Retry(cause) = &conclusion { cause.clone() } else { String::new() };
@@ -226,7 +222,7 @@ impl Queue {
                 Purpose::Conclude(answer),
             ),
         };
-        self.reports.push(Item { ticket, kind, report, purpose });
+        self.reports.push(Item { ticket, report, purpose });
         verdict
     }
 

@@ -12,6 +12,9 @@
 //! A scan by ticket finds new messages. After a failed attempt, the queue keeps only a small record, and fetches the
 //! message again when it is due. Failing messages therefore never fill the space that later ones need. First attempts
 //! and retries also take turns, both in fetching and in sending.
+//!
+//! Only [`Queue::advance`] changes a stage, and only [`Queue::forget`] removes a record. Both keep the indexes by stage
+//! in line, and assert the step. No page or reply of the service and no response of a destination can fail an assertion.
 
 mod attempts;
 mod scan;
@@ -25,13 +28,16 @@ use lockstep_types::attempt::AttemptId;
 use lockstep_types::outbox::Message;
 
 use crate::policy::Policy;
-use crate::reports::Reports;
+use crate::reports::{Item, Purpose, Reports};
+
+/// The most records with which a debug build checks the whole queue at each page and batch. More would slow down tests.
+const CHECKED_RECORDS_MAX: usize = 128;
 
 /// The position of a message among those that have become ready.
 pub type Ticket = u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+enum Kind {
     First,
     Retry,
 }
@@ -61,7 +67,6 @@ pub struct Attempt {
     /// The time after which the host must abandon the attempt.
     pub timeout: Duration,
     ticket: Ticket,
-    kind: Kind,
     id: AttemptId,
     /// When the queue first asked the service for this attempt.
     asked_at: Instant,
@@ -110,9 +115,18 @@ enum Stage {
     Settled,
 }
 
+impl Stage {
+    /// Returns whether the message takes up one of the policy's concurrent attempts.
+    fn is_active(self) -> bool {
+        matches!(self, Stage::Asking | Stage::Granted | Stage::Running)
+    }
+}
+
 #[derive(Debug)]
 struct Record {
     stage: Stage,
+    /// Is [`Kind::Retry`] once the message has been fetched again after a wait.
+    kind: Kind,
     /// The number of the last attempt that the service has, and how many of its attempts count.
     number: u32,
     count: u32,
@@ -142,7 +156,7 @@ pub struct Queue {
     /// The fetched messages, by [`Kind`].
     unsent: [VecDeque<(Ticket, Message)>; 2],
     granted: VecDeque<Attempt>,
-    /// The number of messages from [`Stage::Asking`] to [`Stage::Running`], by [`Kind`].
+    /// The number of [active](Stage::is_active) messages, by [`Kind`].
     active: [usize; 2],
     reports: Reports,
     /// Messages keep their records until the next fetch, because the current one may still list them.
@@ -201,30 +215,59 @@ impl Queue {
         self.active != [0; 2] || self.reports.len() > 0
     }
 
-    /// Checks that every message is in the place of its stage. This visits all of them, so it is for tests.
+    /// Checks that every message is in the place of its stage, and in no other. This visits all of them, so it is for
+    /// tests.
     ///
     /// # Panics
     /// If the queue is inconsistent.
     pub fn check(&self) {
-        let count = |is: fn(Stage) -> bool| self.records.values().filter(|record| is(record.stage)).count();
-        let unsent = self.unsent.iter().flatten().map(|(ticket, _)| (*ticket, Stage::Fetched));
-        let mut placed: Vec<_> = unsent.chain(self.granted.iter().map(|it| (it.ticket, Stage::Granted))).collect();
-        placed.extend(self.waiting.iter().map(|(due, ticket)| (*ticket, Stage::Waiting(*due))));
-        placed.extend(self.settled.iter().map(|ticket| (*ticket, Stage::Settled)));
-        for (ticket, stage) in &placed {
-            assert_eq!(self.records.get(ticket).map(|record| record.stage), Some(*stage), "ticket {ticket}");
+        let mut placed = BTreeSet::new();
+        let mut place = |ticket: Ticket, stage: Stage| {
+            assert!(placed.insert(ticket), "ticket {ticket} is in two places");
+            let record = self.records.get(&ticket).unwrap_or_else(|| panic!("ticket {ticket} has no record"));
+            assert_eq!(record.stage, stage, "ticket {ticket} is in the place of another stage");
+            record.kind
+        };
+        for kind in [Kind::First, Kind::Retry] {
+            for (ticket, _) in &self.unsent[kind as usize] {
+                assert_eq!(place(*ticket, Stage::Fetched), kind, "ticket {ticket} is among the other kind");
+            }
+            let active = self.records.values().filter(|record| record.kind == kind && record.stage.is_active());
+            assert_eq!(active.count(), self.active[kind as usize], "wrong count of the active kind {kind:?}");
         }
-        assert_eq!(placed.len(), count(|it| !matches!(it, Stage::Asking | Stage::Running | Stage::Reporting)));
-        let active = self.active.iter().sum::<usize>();
-        assert_eq!(active, count(|it| matches!(it, Stage::Asking | Stage::Granted | Stage::Running)));
-        assert!(active <= self.policy.concurrency);
+        let reporting = |Item { ticket, purpose, .. }: &Item| {
+            (*ticket, if matches!(purpose, Purpose::Begin(_)) { Stage::Asking } else { Stage::Reporting })
+        };
+        let others = (self.reports.iter().map(reporting))
+            .chain(self.granted.iter().map(|attempt| (attempt.ticket, Stage::Granted)))
+            .chain(self.waiting.iter().map(|(due, ticket)| (*ticket, Stage::Waiting(*due))))
+            .chain(self.settled.iter().map(|ticket| (*ticket, Stage::Settled)));
+        for (ticket, stage) in others {
+            place(ticket, stage);
+        }
+        // The host has the rest.
+        let mut in_batch = 0;
+        for (ticket, record) in self.records.iter().filter(|(ticket, _)| !placed.contains(ticket)) {
+            match record.stage {
+                Stage::Running => {}
+                Stage::Asking | Stage::Reporting => in_batch += 1,
+                stage => panic!("ticket {ticket} is missing from the place of {stage:?}"),
+            }
+        }
+        assert_eq!(in_batch, self.reports.in_batch(), "a report is lost");
+    }
+
+    fn debug_check(&self) {
+        if cfg!(debug_assertions) && self.records.len() <= CHECKED_RECORDS_MAX {
+            self.check();
+        }
     }
 
     fn next_start(&self) -> Instant {
         self.held_until.max(self.started_at + self.spacing)
     }
 
-    /// Moves a message to its next stage, and returns its record.
+    /// Moves a message to its next stage, and returns its record. The caller moves its content.
     fn advance(&mut self, ticket: Ticket, next: Stage) -> &mut Record {
         use Stage::{Asking, Fetched, Granted, Reporting, Running, Settled, Waiting};
         let record = self.records.get_mut(&ticket).expect("a message that the queue holds has a record");
@@ -238,7 +281,31 @@ impl Queue {
                 | (Waiting(_), Fetched)
         );
         assert!(is_allowed, "ticket {ticket} cannot go from {:?} to {next:?}", record.stage);
-        record.stage = next;
+        let previous = std::mem::replace(&mut record.stage, next);
+        if let Waiting(due) = previous {
+            assert!(self.waiting.remove(&(due, ticket)), "ticket {ticket} was not among the waiting");
+            record.kind = Kind::Retry;
+        }
+        match next {
+            Waiting(due) => assert!(self.waiting.insert((due, ticket)), "ticket {ticket} waits twice"),
+            Settled => self.settled.push(ticket),
+            _ => {}
+        }
+        let active = &mut self.active[record.kind as usize];
+        let others = active.checked_sub(previous.is_active().into()).expect("an active message is counted");
+        *active = others + usize::from(next.is_active());
+        assert!(self.active.iter().sum::<usize>() <= self.policy.concurrency, "too many attempts are active");
         record
+    }
+
+    /// Removes the record of a message. The caller has taken it out of `unsent` or `settled`.
+    fn forget(&mut self, ticket: Ticket) {
+        match self.records.remove(&ticket).expect("a message that the queue holds has a record").stage {
+            Stage::Waiting(due) => {
+                assert!(self.waiting.remove(&(due, ticket)), "ticket {ticket} was not among the waiting");
+            }
+            Stage::Fetched | Stage::Settled => {}
+            stage => panic!("ticket {ticket} is forgotten during an attempt, at {stage:?}"),
+        }
     }
 }

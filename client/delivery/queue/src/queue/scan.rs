@@ -22,18 +22,17 @@ impl Queue {
     /// Drops the unsent messages, which an admin may have withdrawn, and scans from the start. No fetch may be running.
     pub fn rescan(&mut self, now: Instant) {
         let [first, retries] = std::mem::take(&mut self.unsent);
-        for (ticket, _) in first {
-            self.records.remove(&ticket);
+        first.into_iter().for_each(|(ticket, _)| self.forget(ticket));
+        for (ticket, _) in retries {
+            self.advance(ticket, Stage::Waiting(now));
         }
-        retries.into_iter().for_each(|(ticket, _)| self.wait(ticket, now));
         (self.scanned, self.has_more, self.has_caught_up, self.rescan_at) = (0, true, false, None);
+        self.debug_check();
     }
 
     /// Returns what to fetch. No other fetch may be running.
     pub fn next_fetch(&mut self, now: Instant) -> Option<Fetch> {
-        for ticket in self.settled.drain(..) {
-            self.records.remove(&ticket);
-        }
+        std::mem::take(&mut self.settled).into_iter().for_each(|ticket| self.forget(ticket));
         let is_through = !self.has_more && self.unsent[Kind::First as usize].is_empty();
         if is_through && self.rescan_at.is_some_and(|at| at <= now) {
             self.rescan(now);
@@ -84,6 +83,7 @@ impl Queue {
             (self.scanned, self.has_more) = (last, !is_end);
             self.has_caught_up |= is_end;
         }
+        self.debug_check();
     }
 
     /// Records that the worker holds a fetched message, if that needs an attempt of this kind.
@@ -93,6 +93,7 @@ impl Queue {
                 let (stage, is_inherited) = (Stage::Fetched, !self.has_caught_up);
                 let record = Record {
                     stage,
+                    kind,
                     number: 0,
                     count: 0,
                     conflicts: 0,
@@ -103,7 +104,6 @@ impl Queue {
                 self.records.insert(ticket, record);
             }
             (Kind::Retry, Some(Stage::Waiting(due))) if due <= now => {
-                self.waiting.remove(&(due, ticket));
                 self.advance(ticket, Stage::Fetched);
             }
             _ => return false,
@@ -114,34 +114,18 @@ impl Queue {
     /// Drops the waiting records strictly between two tickets, because the service no longer offers those messages.
     fn forget_between(&mut self, low: Ticket, high: Ticket) {
         let between = self.records.range(low.saturating_add(1)..).take_while(|(ticket, _)| **ticket < high);
-        let gone: Vec<_> = between
-            .filter_map(
-                |(ticket, record)| if let Stage::Waiting(due) = record.stage { Some((due, *ticket)) } else { None },
-            )
-            .collect();
-        for (due, ticket) in gone {
-            self.waiting.remove(&(due, ticket));
-            self.records.remove(&ticket);
-        }
+        let waiting = between.filter(|(_, record)| matches!(record.stage, Stage::Waiting(_)));
+        let gone: Vec<_> = waiting.map(|(ticket, _)| *ticket).collect();
+        gone.into_iter().for_each(|ticket| self.forget(ticket));
     }
 
     /// Fetches a message again when it is due, or leaves it to a later scan if too many are waiting.
-    pub(super) fn postpone(&mut self, ticket: Ticket, kind: Kind, due: Instant, now: Instant) {
-        if self.waiting.len() < WAITING_MAX || kind == Kind::Retry {
-            self.wait(ticket, due);
+    pub(super) fn postpone(&mut self, ticket: Ticket, due: Instant, now: Instant) {
+        if self.waiting.len() < WAITING_MAX || self.records[&ticket].kind == Kind::Retry {
+            self.advance(ticket, Stage::Waiting(due));
         } else {
-            self.settle(ticket);
+            self.advance(ticket, Stage::Settled);
             self.rescan_at.get_or_insert(now + self.policy.max_delay);
         }
-    }
-
-    fn wait(&mut self, ticket: Ticket, due: Instant) {
-        self.advance(ticket, Stage::Waiting(due));
-        self.waiting.insert((due, ticket));
-    }
-
-    pub(super) fn settle(&mut self, ticket: Ticket) {
-        self.advance(ticket, Stage::Settled);
-        self.settled.push(ticket);
     }
 }

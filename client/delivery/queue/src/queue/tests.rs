@@ -6,7 +6,7 @@ use lockstep_types::outbox::{BODY_BYTES_MAX, DeliveryKey, HttpRequest, HttpRespo
 
 use super::scan::{PREFETCH, WAITING_MAX};
 use super::*;
-use crate::{Outcome, Replies, Setback};
+use crate::{Batch, Outcome, Replies, Setback};
 
 /// What the service knows about a message.
 #[derive(Default)]
@@ -380,4 +380,81 @@ fn answers_without_room_are_kept_and_stop_further_attempts_only_once_they_fill_a
     assert!(world.start().is_empty());
     world.run(3, |_| ok());
     assert_eq!(world.answers.len(), 4);
+}
+
+#[test]
+fn conflicts_stay_countable_if_the_service_never_takes_the_failure() {
+    let mut world = World::new(1);
+    let granted = Reply::Granted { count: 1, uncertain_for_ms: Some(0), is_key_changed: false };
+    let reply = |world: &mut World, reply| {
+        let batch = world.queue.next_batch(true, world.now).unwrap();
+        world.queue.reported(batch, Replies::Recorded(vec![reply]), world.now);
+    };
+    for _ in 0..300 {
+        world.fetch();
+        reply(&mut world, granted);
+        let Some(Next::Send(attempt)) = world.queue.next_attempt(world.now) else { panic!("no attempt") };
+        world.queue.finish(attempt, status(409), world.now, 0.0);
+        reply(&mut world, Reply::Pending { number: 0, is_busy: false });
+        world.now += seconds(2);
+    }
+}
+
+#[test]
+fn no_page_or_reply_breaks_an_invariant() {
+    let mut state = 1_u64;
+    let mut below = |bound: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) % bound
+    };
+    let mut world = World::new(1);
+    world.queue.policy.concurrency = 3;
+    let (_, message) = world.page(Fetch { after: 0, limit: 1, kind: Kind::First }).remove(0);
+    let World { mut queue, mut now, .. } = world;
+    let (mut fetch, mut batch, mut running, mut finished) = (None, None::<Batch>, Vec::new(), 0);
+    for _ in 0..30_000 {
+        now += Duration::from_millis(below(300));
+        let extreme = [0, 1, u64::MAX][below(3) as usize];
+        match below(5) {
+            0 if fetch.is_none() && below(8) == 0 => queue.rescan(now),
+            0 => queue.wake(),
+            1 => match fetch.take() {
+                None => fetch = queue.next_fetch(now),
+                Some(fetch) => {
+                    // The tickets repeat, and are neither in order nor in the range of the fetch.
+                    let page = (0..below(6)).map(|_| (below(12).wrapping_sub(1), message.clone())).collect();
+                    queue.fetched(fetch, page, below(2) == 0, now);
+                }
+            },
+            2 => match batch.take() {
+                None => batch = queue.next_batch(true, now),
+                Some(batch) => {
+                    let (count, uncertain_for_ms) = (extreme as u32, (below(3) == 0).then_some(extreme));
+                    let granted = Reply::Granted { count, uncertain_for_ms, is_key_changed: below(8) == 0 };
+                    let pending = Reply::Pending { number: count, is_busy: below(2) == 0 };
+                    let choices = [granted, granted, pending, Reply::Done, Reply::Again];
+                    let replies = match below(8) {
+                        0 => Replies::Lost,
+                        1 => Replies::Recorded(Vec::new()),
+                        2 => Replies::Unrecorded(vec![true; below(3) as usize], LogTime::from_millis(extreme)),
+                        _ => Replies::Recorded(batch.0.iter().map(|_| choices[below(5) as usize]).collect()),
+                    };
+                    queue.reported(batch, replies, now);
+                }
+            },
+            3 => {
+                if let Some(Next::Send(attempt)) = queue.next_attempt(now) {
+                    running.push(attempt);
+                }
+            }
+            _ if running.is_empty() => {}
+            _ => {
+                let attempt = running.swap_remove(below(running.len() as u64) as usize);
+                queue.finish(attempt, status([200, 302, 403, 409, 429, 503][below(6) as usize]), now, 0.5);
+                finished += 1;
+            }
+        }
+        queue.check();
+    }
+    assert!(finished > 300, "only {finished} attempts were made");
 }
