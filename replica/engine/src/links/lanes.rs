@@ -52,6 +52,7 @@ impl Router {
 
     /// Sets the lane of a message, or adds a variant of it for the express lane. Returns false to drop the message.
     pub fn route(&mut self, now: Moment, meter: &Meter, outgoing: &mut Outgoing, added: &mut Vec<Outgoing>) -> bool {
+        assert_eq!(outgoing.lane, Lane::Ordered, "a message is routed twice");
         let is_pending = |sent: Option<Moment>| sent >= Some(self.delivered);
         let is_congested = || meter.outgoing_lag() > 0 || is_pending(self.congested_at);
         match traffic(&outgoing.message) {
@@ -74,9 +75,23 @@ impl Router {
             let heartbeat = Message::Heartbeat { view, round, head: BlockRef::GENESIS, committed, acknowledged };
             added.push(Outgoing { lane: Lane::Express, message: PeerMessage::Consensus(heartbeat), ..*outgoing });
         } else {
+            // The peer would take the messages that a marker has overtaken for delivered.
+            assert!(!matches!(outgoing.message, PeerMessage::Marker { .. }), "a marker takes the express lane");
             outgoing.lane = Lane::Express;
         }
         true
+    }
+
+    /// Panics unless the record of the messages in transit is consistent. The peer chooses `delivered`, so no
+    /// invariant involves that.
+    pub fn check(&self) {
+        assert!(self.in_transit.len() <= IN_TRANSIT_MAX, "too many messages are remembered");
+        assert!(self.in_transit.iter().is_sorted_by_key(|(_, sent)| sent), "messages in transit are out of order");
+        for (position, (message, _)) in self.in_transit.iter().enumerate() {
+            assert!(self.in_transit.range(..position).all(|(other, _)| other != message), "a copy is in transit");
+        }
+        let last_large = self.in_transit.back().map(|(_, sent)| *sent).max(self.congested_at);
+        assert!(last_large <= self.data_at, "a large message does not count as data");
     }
 
     /// Records a message with data. Returns false if it is in transit already.

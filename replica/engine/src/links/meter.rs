@@ -9,7 +9,9 @@ pub(super) const PROBE_INTERVAL: u64 = 100_000;
 /// The highest lag is remembered for at least this long, and at most twice as long.
 pub(super) const LAG_MEMORY: u64 = 15_000_000;
 /// The longest round trip and the longest lag that count.
-const DELAY_MAX: u64 = 15_000_000;
+pub(super) const DELAY_MAX: u64 = 15_000_000;
+/// The number of probes that can wait for their markers.
+const UNMATCHED_MAX: usize = (DELAY_MAX / PROBE_INTERVAL) as usize;
 /// A shorter lag is only the jitter between two connections.
 const LAG_MIN: u64 = PROBE_INTERVAL / 2;
 /// A link is down after this time and two round trips without a probe.
@@ -91,7 +93,9 @@ impl Meter {
             self.unmatched.clear();
             self.marker = self.marker.min(probe.sent);
         }
-        if probe.sent > self.marker && (self.unmatched.len() as u64) < DELAY_MAX / PROBE_INTERVAL {
+        if probe.sent > self.marker && self.unmatched.len() < UNMATCHED_MAX {
+            // A marker removes only a prefix, so a probe out of order would count as lag for too long.
+            assert!(self.unmatched.back().is_none_or(|(last, _)| *last <= probe.sent), "probes are out of order");
             self.unmatched.push_back((probe.sent, now));
         }
         if let Some(echo) = probe.echo {
@@ -118,8 +122,19 @@ impl Meter {
         }
         self.peaks[1] = self.peaks[1].max(self.lag());
         self.settled = self.round_trip();
+        assert!(self.settled.max(self.peaks[1]) <= DELAY_MAX, "a peer has raised a measurement beyond its bound");
         let echo = self.recent_probe(now).map(|(probe, arrived)| probe.sent.plus(now.since(arrived)));
         Probe { sent: now, echo, marker: self.marker, lag: self.incoming_lag }
+    }
+
+    /// Panics unless the measurements are consistent and bounded, whatever the peer has sent.
+    pub fn check(&self) {
+        assert!(self.unmatched.len() <= UNMATCHED_MAX && self.samples.len() <= SAMPLES, "a history is too long");
+        assert!(self.unmatched.iter().is_sorted_by_key(|(sent, _)| sent), "probes are out of order");
+        let is_awaited = |sent| sent > self.marker && self.last.is_some_and(|(last, _)| sent <= last.sent);
+        assert!(self.unmatched.iter().all(|(sent, _)| is_awaited(*sent)), "a probe waits for no marker");
+        assert!(self.round_trip().max(self.peak_lag()) <= DELAY_MAX, "a measurement is beyond its bound");
+        assert!(self.incoming_lag == 0 || self.incoming_lag >= LAG_MIN, "jitter counts as lag");
     }
 
     #[inline]
@@ -170,6 +185,25 @@ mod tests {
         meter.on_probe(at(5), probe(1, 5));
         meter.on_marker(at(1));
         assert_eq!(meter.next_probe(at(6)).lag, 0);
+    }
+
+    #[test]
+    fn no_order_of_probes_and_markers_breaks_an_invariant() {
+        let times = [0, 1, 2, u64::MAX].map(Moment::from_micros);
+        // Each digit of a sequence chooses a probe or a marker, and its time.
+        for sequence in 0..8_usize.pow(5) {
+            let mut meter = Meter::default();
+            for step in 0..5 {
+                let (now, digit) = (at(step), sequence >> (3 * step) & 7);
+                let sent = times[digit % 4];
+                match digit / 4 {
+                    0 => meter.on_probe(now, Probe { sent, echo: Some(sent), marker: sent, lag: sent.as_micros() }),
+                    _ => meter.on_marker(sent),
+                }
+                meter.next_probe(now);
+                meter.check();
+            }
+        }
     }
 
     #[test]

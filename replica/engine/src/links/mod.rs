@@ -12,6 +12,8 @@
 //! Probes need no leader, so the timeouts already fit the network when an election starts. A backoff after failed
 //! elections would find the same value, but only through an outage. No measurement affects safety.
 //!
+//! The assertions hold for any probes and markers from a peer. A debug build checks all links in each poll.
+//!
 //! | Module | Contents |
 //! |---|---|
 //! | `meter` | The measurements of one link |
@@ -118,6 +120,9 @@ impl Links {
     /// `untrusted_leader` is set in the Byzantine model, where a leader could feign a slow link to excuse delays. If
     /// its link lags, this replica loads its idle links too, so that other voters can confirm that the network is slow.
     pub fn poll(&mut self, now: Moment, config: &Configuration, untrusted_leader: Option<Slot>, out: &mut Outbox) {
+        if cfg!(debug_assertions) {
+            self.check();
+        }
         self.has_news = false;
         if now < self.probe_at {
             return;
@@ -149,6 +154,14 @@ impl Links {
             self.links.get_mut(&outgoing.to).is_none_or(|it| it.router.route(now, &it.meter, outgoing, &mut added))
         });
         messages.append(&mut added);
+    }
+
+    fn check(&self) {
+        assert!(self.links.is_empty() || self.probe_at != NEVER, "a link is never probed");
+        for Link { meter, router } in self.links.values() {
+            meter.check();
+            router.check();
+        }
     }
 
     /// Iterates over the links on which probes pass in both directions.

@@ -6,7 +6,7 @@ use lockstep_consensus::{Moment, RoleName, Timing};
 use lockstep_types::{Configuration, Slot};
 
 use super::Links;
-use super::meter::Meter;
+use super::meter::{DELAY_MAX, Meter};
 use crate::consensus::{ConsensusView, CrashConsensus};
 
 /// The round trips in an election timeout. An election needs two, and TCP needs about two to repair a loss.
@@ -63,6 +63,7 @@ impl Links {
         let timeout = |it: &Meter| base.max(ELECTION_ROUND_TRIPS * it.round_trip()) + it.lag().min(base);
         // A follower waits only for its leader, so a distant third voter does not slow down a failover.
         let election = leader.map(timeout).or_else(|| voters.clone().map(timeout).max()).unwrap_or(base);
+        self.check_timeout(election);
 
         let is_congested = voters.clone().any(|it| it.peak_lag() > 0)
             && voters.clone().filter(|it| it.peak_lag() == 0).count() + 1 < consensus.config().quorum();
@@ -91,6 +92,15 @@ impl Links {
         };
         let (base, lag) = (self.options.election, confirmed(Meter::peak_lag));
         let idle = base.max(ELECTION_ROUND_TRIPS * confirmed(Meter::round_trip));
-        lockstep_bft::Timing { silence: idle + lag.min(base), delay: idle - base + EXCHANGE_LAGS * lag }
+        let silence = idle + lag.min(base);
+        self.check_timeout(silence);
+        lockstep_bft::Timing { silence, delay: idle - base + EXCHANGE_LAGS * lag }
+    }
+
+    /// No peer may shorten the configured timeout, or put off an election without bound.
+    fn check_timeout(&self, timeout: u64) {
+        let base = self.options.election;
+        let longest = base.max(ELECTION_ROUND_TRIPS * DELAY_MAX) + base.min(DELAY_MAX);
+        assert!((base..=longest).contains(&timeout), "the timeout {timeout} is outside {base}..={longest}");
     }
 }
