@@ -110,7 +110,8 @@ func (t *transaction) Send(destination string, m lockstep.Message) uint64 {
 	if problem := checkMessage(m); problem != "" {
 		t.trap("cannot send: " + problem)
 	}
-	requestBytes := len(m.Method) + len(m.Path) + headerOverhead*len(m.Headers) + headerBytes(sortedHeaders(m)) + len(m.Body)
+	allHeaderBytes := headerOverhead*len(m.Headers) + headerBytes(sortedHeaders(m))
+	requestBytes := len(m.Method) + len(m.Path) + allHeaderBytes + len(m.Body)
 	t.change(sendOverhead + requestBytes + len(m.OrderKey) + len(m.Tag))
 	m.Headers, m.Body = maps.Clone(m.Headers), slices.Clone(m.Body)
 	t.lastID++
