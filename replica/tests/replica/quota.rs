@@ -49,10 +49,10 @@ async fn on_small_disk(machine: &str) -> Service {
     service
 }
 
-/// Takes all free space of the replica's disk, and returns the file that holds it.
+/// Takes all free space of the replica's disk, and returns the file that holds it. A later call adds to that file.
 fn fill_disk(replica: &Replica) -> PathBuf {
     let path = replica.mounted_data().join("other-program");
-    let mut file = File::create(&path).expect("create the file");
+    let mut file = File::options().create(true).append(true).open(&path).expect("open the file");
     while file.write_all(&[1; 1 << 16]).is_ok() {}
     path
 }
@@ -158,6 +158,8 @@ async fn small_disk_that_another_program_has_filled_takes_deletes_and_a_snapshot
     let filler = fill_disk(replica);
     exports(replica, "lockstep_disk_low 1").await;
     assert_refused(&replica.put("other", "value").await.expect_err("the disk is full"), "disk_full");
+    // The other program takes whatever the replica has released too early.
+    fill_disk(replica);
 
     delete(replica, "key").await;
     let height = take_snapshot(&service, 0).await;

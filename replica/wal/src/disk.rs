@@ -93,6 +93,12 @@ pub trait Disk: Send + Sync + 'static {
         Ok(u64::MAX)
     }
 
+    /// Like [`Disk::free`], but first releases any space that the disk holds back, if only that makes `needed` bytes
+    /// free.
+    fn free_for(&self, _needed: u64) -> io::Result<u64> {
+        self.free()
+    }
+
     /// Creates a file of `len` zero bytes with its blocks allocated, and syncs the file and the directory. The file
     /// must not exist.
     fn allocate(&self, name: &str, len: u64) -> io::Result<()>;

@@ -7,7 +7,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::Disk;
@@ -48,6 +48,8 @@ pub struct FileDisk {
     starting: AtomicBool,
     /// The names of the files that are created with [`PRIVATE_MODE`].
     private: Vec<String>,
+    /// The file of [`FileDisk::hold_ballast`], and its size.
+    ballast: Mutex<Option<(File, u64)>>,
 }
 
 impl FileDisk {
@@ -80,6 +82,7 @@ impl FileDisk {
             last_bad_block: Mutex::default(),
             starting: AtomicBool::new(true),
             private: Vec::new(),
+            ballast: Mutex::default(),
         })
     }
 
@@ -127,6 +130,25 @@ impl FileDisk {
         fs::remove_file(&path)?;
         io::copy(&mut io::repeat(0xb5).take(len), &mut file)?;
         Ok(file)
+    }
+
+    /// Holds `len` bytes back, unless it already holds some. A small snapshot or file then fits even if another program
+    /// has filled the disk. They are released only for a write that needs them, or that program would take them too.
+    pub fn hold_ballast(&self, len: u64) -> io::Result<()> {
+        if self.ballast().is_none() {
+            let file = self.occupy(len)?;
+            *self.ballast() = Some((file, len));
+        }
+        Ok(())
+    }
+
+    fn ballast(&self) -> MutexGuard<'_, Option<(File, u64)>> {
+        self.ballast.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases the ballast if it has at least `bytes`, and returns whether it did.
+    fn release_ballast(&self, bytes: u64) -> bool {
+        self.ballast().take_if(|(_, len)| *len >= bytes).is_some()
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -260,6 +282,11 @@ impl Disk for FileDisk {
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
     }
 
+    fn free_for(&self, needed: u64) -> io::Result<u64> {
+        let free = self.free()?;
+        if free < needed && self.release_ballast(needed - free) { self.free() } else { Ok(free) }
+    }
+
     fn allocate(&self, name: &str, len: u64) -> io::Result<()> {
         self.create_atomically(name, |file| {
             // Write real zeros. The first write to a block that is only reserved makes the sync twice as slow.
@@ -287,7 +314,16 @@ impl Disk for FileDisk {
     }
 
     fn replace(&self, name: &str, contents: &[u8]) -> io::Result<()> {
-        self.create_atomically(name, |file| file.write_all(contents))
+        let write = || self.create_atomically(name, |file| file.write_all(contents));
+        match write() {
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+                    && self.release_ballast(contents.len() as u64) =>
+            {
+                write()
+            }
+            result => result,
+        }
     }
 
     fn replace_all(&self, files: &[(String, &[u8])]) -> io::Result<()> {

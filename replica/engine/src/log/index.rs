@@ -98,7 +98,11 @@ impl Indexing {
         }
         let mut out = Writer::default();
         out.u16(VERSION).raw(check.digest()).height(self.highest).raw(&self.records.finish());
-        let _ = disk.replace(&file_name(self.segment), &sealed::seal(out.finish()));
+        let contents = sealed::seal(out.finish());
+        // An index is optional, so it must not take the space that the disk holds back.
+        if disk.free().is_ok_and(|free| free >= 2 * contents.len() as u64) {
+            let _ = disk.replace(&file_name(self.segment), &contents);
+        }
         None
     }
 

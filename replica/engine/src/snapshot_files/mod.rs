@@ -62,13 +62,14 @@ pub(crate) fn write_chunks(disk: &impl Disk, chunks: &[(Digest, Bytes)], reserve
     let files: Vec<(String, &[u8])> = chunks.iter().map(|(digest, bytes)| (chunk_file(*digest), &bytes[..])).collect();
     let Some(file) = files.first().map(|(file, _)| file.clone()) else { return Ok(()) };
     let bytes: u64 = chunks.iter().map(|(_, bytes)| bytes.len() as u64).sum();
-    let is_short = |free: &u64| *free < reserve.saturating_add(bytes);
+    let needed = reserve.saturating_add(bytes);
     let mut free = disk.free();
-    if free.as_ref().is_ok_and(is_short) && remove_quarantined(disk).unwrap_or(false) {
-        free = disk.free();
+    if free.as_ref().is_ok_and(|free| *free < needed) {
+        let _ = remove_quarantined(disk);
+        free = disk.free_for(needed);
     }
     match free {
-        Ok(free) if is_short(&free) => Err(SnapshotError::NoSpace { file, free, reserve }),
+        Ok(free) if free < needed => Err(SnapshotError::NoSpace { file, free, reserve }),
         Ok(_) => with_context("write", &file, disk.replace_all(&files)),
         Err(source) => Err(SnapshotError::Disk { action: "check the free space for", file, source }),
     }

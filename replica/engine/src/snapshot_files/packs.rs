@@ -71,7 +71,8 @@ impl<D: Disk> Files for DataFiles<D> {
     }
 
     fn write(&self, pack: u64, contents: &[u8]) -> io::Result<()> {
-        if self.disk()?.free()? < self.reserve + contents.len() as u64 {
+        let needed = self.reserve + contents.len() as u64;
+        if self.disk()?.free_for(needed)? < needed {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.disk()?.replace(&file_name(FileId::Pack(pack)), contents)

@@ -4,7 +4,6 @@
 mod spares;
 mod trim;
 
-use std::fs::File;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
@@ -50,7 +49,7 @@ impl Monitor {
         control: UnboundedSender<Control>,
         status: watch::Receiver<Status>,
     ) -> io::Result<Self> {
-        let mut meter = Meter { disk, allocator, control, memory_bytes: lockstep_wasm::memory_limit(), ballast: None };
+        let mut meter = Meter { disk, allocator, control, memory_bytes: lockstep_wasm::memory_limit() };
         let snapshot_bytes = status.borrow().machine.snapshot_bytes;
         meter.report(snapshot_bytes);
         let (stop, stopped) = channel();
@@ -88,13 +87,10 @@ struct Meter {
     allocator: Allocator<FileDisk>,
     control: UnboundedSender<Control>,
     memory_bytes: Option<u64>,
-    /// Space that is released when the volume is full, so that a small snapshot fits even if another program has filled
-    /// it.
-    ballast: Option<File>,
 }
 
 impl Meter {
-    fn report(&mut self, snapshot_bytes: u64) {
+    fn report(&self, snapshot_bytes: u64) {
         let (disk_total_bytes, disk_free_bytes) = match (self.disk.size(), self.disk.free()) {
             // Some file systems report no size.
             (Ok(0), _) => (0, u64::MAX),
@@ -115,11 +111,9 @@ impl Meter {
         while self.allocator.keep_spares(limit).unwrap_or_else(|error| log_writer::stop(&error))
             && Instant::now() < until
         {}
-        let ballast_bytes = segment_bytes / 16;
-        if disk_free_bytes < ballast_bytes {
-            self.ballast = None;
-        } else if self.ballast.is_none() && disk_free_bytes >= segment_bytes {
-            self.ballast = self.disk.occupy(ballast_bytes).ok();
+        if disk_free_bytes >= segment_bytes {
+            // The next measurement tries again.
+            let _ = self.disk.hold_ballast(segment_bytes / 16);
         }
     }
 }
