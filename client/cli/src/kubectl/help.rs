@@ -65,7 +65,7 @@ fn adapt_examples(help: &str) -> String {
     // Every start of the plugin rewrites all commands, so the patterns are compiled only once.
     static PATTERNS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
         let options = r"\s+--(?:endpoints|admin-token-file|admin-token|data-dir)[ =]\S+";
-        let (program, dev_hint) = (r"(^|[^\w/.`-])lockstep (\w)", r" \(with `lockstep dev` running\)");
+        let (program, dev_hint) = (r"(^|[^\w/.`-])(?:kubectl )?lockstep (\w)", r" \(with `lockstep dev` running\)");
         [options, program, dev_hint].map(|pattern| Regex::new(pattern).expect("a pattern"))
     });
     let [options, program, dev_hint] = &*PATTERNS;
@@ -124,7 +124,7 @@ mod tests {
             for hidden in ["--endpoints", "--admin-token", "LOCKSTEP_", "--data-dir", " lockstep dev"] {
                 assert!(!one.contains(hidden), "{name} shows {hidden}: {one}");
             }
-            assert!(one.contains(&format!("kubectl lockstep {name}")), "{one}");
+            assert!(one.contains(&format!("kubectl lockstep {name}")) && !one.contains("kubectl kubectl"), "{one}");
         }
     }
 
