@@ -122,6 +122,12 @@ func (e epoch) apply(c change) (epoch, bool) {
 		return next, false
 	}
 	next.members[c.slot-1].role = c.role
+	// The newest standby takes the vote of one of four voters.
+	for i := len(next.members) - 1; i >= 0 && next.voters() < votersMin; i-- {
+		if next.members[i].role == standby {
+			next.members[i].role = voter
+		}
+	}
 	return next, next.voters() >= votersMin && next.voters() <= votersMax
 }
 

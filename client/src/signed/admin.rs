@@ -10,8 +10,8 @@ use lockstep_session::{Outcome, Rejection};
 use lockstep_types::council::REQUESTED_SNAPSHOT_PAUSE_MS;
 use lockstep_types::limits::{CODE_CHUNK_BYTES, PACKED_CODE_BYTES_MAX};
 use lockstep_types::{
-    Change, CodeId, CodeLimits, Command, Epoch, FailedMigration, Failure, FailureCode, Genesis, Height, ImportReply,
-    ImportStep, MachineStatus, Slot,
+    Change, ChangeError, CodeId, CodeLimits, Command, Epoch, FailedMigration, Failure, FailureCode, Genesis, Height,
+    ImportReply, ImportStep, MachineStatus, Slot,
 };
 use lockstep_wire::Membership;
 use thiserror::Error;
@@ -137,7 +137,8 @@ impl SignedAdmin {
     /// Changes the membership. Returns the new membership and the slot of the replica that the change concerns.
     ///
     /// `expected` is the epoch on which the caller based the change. A change that is already in effect succeeds.
-    /// Nobody but the caller checks that a standby has caught up before it is promoted.
+    /// Nobody but the caller checks that a standby has caught up before it is promoted. Under a council, removing one
+    /// of four voters [promotes the newest standby](lockstep_types::Configuration::heir).
     ///
     /// # Errors
     /// [`SignedAdminError::Refused`] if the change is not allowed, or the epoch is not `expected`.
@@ -148,7 +149,11 @@ impl SignedAdmin {
     ) -> Result<(Membership, Slot), SignedAdminError> {
         let before = self.membership().await?;
         // A signed change for a future epoch would stay valid, so the change is checked before it is signed.
-        let after = match before.configuration.apply(&change) {
+        let applied = match before.configuration.heir(&change) {
+            Some(_) if !self.has_council().await? => Err(ChangeError::TooFewVoters),
+            _ => before.configuration.apply(&change),
+        };
+        let after = match applied {
             _ if before.configuration.holds(&change) => before,
             Err(error) => return Err(refused(format!("the membership change is not allowed: {error}"))),
             Ok(_) if before.configuration.epoch() != expected => before,
@@ -288,7 +293,8 @@ impl SignedAdmin {
         };
         match failure.code {
             FailureCode::NoCode => Ok(Activation::NotStored { message }),
-            FailureCode::Busy => Ok(Activation::Compiling { message: BUSY.to_owned() }),
+            FailureCode::Busy if failure.detail.is_empty() => Ok(Activation::Compiling { message: BUSY.to_owned() }),
+            FailureCode::Busy => Ok(Activation::Compiling { message: String::from_utf8_lossy(&failure.detail).into() }),
             FailureCode::Conflict | FailureCode::Unsupported | FailureCode::NotAuthorized => {
                 Err(SignedAdminError::Failed(failure))
             }

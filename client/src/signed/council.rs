@@ -72,6 +72,18 @@ impl SignedAdmin {
         status.map_err(|error| ClientError::Reply { reason: error.to_string() }.into())
     }
 
+    /// Returns whether a council governs the service.
+    ///
+    /// # Errors
+    /// See [`SignedAdminError`].
+    pub async fn has_council(&self) -> Result<bool, SignedAdminError> {
+        match self.council(0).await {
+            // A service below the council's feature level does not know the request.
+            Err(SignedAdminError::Failed(_)) => Ok(false),
+            status => Ok(status?.council.is_some()),
+        }
+    }
+
     /// Gives the rights of the admin key to a council. This cannot be undone. The admin key is no longer authorized at
     /// all, unless it has been [added](Self::add_client_key) as a client key.
     ///
@@ -100,7 +112,7 @@ impl SignedAdmin {
     }
 
     /// Sends the next request of the last resolution, and returns its reply. Any authorized key may do that. For an
-    /// activation, use [`activate_code`](Self::activate_code), which first has the replicas compile the code.
+    /// activation, use [`activate_code`](Self::activate_code), which reports the progress of the compilers.
     ///
     /// # Errors
     /// See [`SignedAdminError`]. The failure is `NotAuthorized` if the request is not the next one. That includes a

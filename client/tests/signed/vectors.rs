@@ -183,6 +183,11 @@ fn vectors() -> Vec<Value> {
     let execute = Command::Execute { session: SESSION, sequence: 7, acknowledged: 6, body: "ping".into() };
     let after = |count, signers| Case { changes: changes(count), height: 10 * count as u64 + 5, signers, ..call() };
     let adding = |new, step, signers| Case { changes: vec![change(1, add(new), step, signers)], height: 15, ..call() };
+    let removing_after = |standbys: &[u8], signers| {
+        let steps = standbys.iter().copied().map(add).chain([Change::Remove { slot: Slot::new(1) }]);
+        let changes = (1..).zip(steps).map(|(epoch, step)| change(epoch, step, Step::Precommit, &[2, 3, 4])).collect();
+        Case { changes, height: 35, signers, ..call() }
+    };
     vec![
         call().valid("call with a key", true),
         Case { request: Request::Command(execute), ..call() }.valid("call without a key", true),
@@ -211,6 +216,9 @@ fn vectors() -> Vec<Value> {
         Case { height: 11, known: 1, ..call() }.invalid("block after its epoch"),
         failed(FailureCode::NotAuthorized).invalid("copy with another client key"),
         Case { outcome: Outcome::Evicted, ..call() }.invalid("copy after the session has ended"),
+        removing_after(&[5, 6], &[3, 4, 6]).valid("standby that has taken a vote", true),
+        removing_after(&[5, 6], &[3, 4, 5]).invalid("signed by the older standby"),
+        removing_after(&[], &[2, 3, 4]).invalid("change that leaves three voters"),
     ]
 }
 

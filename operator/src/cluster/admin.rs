@@ -116,10 +116,7 @@ impl Admin {
     /// Returns true if a council governs the service. A release without councils fails the inquiry.
     pub async fn has_council(&self) -> Result<bool, Error> {
         let Some(admin) = self.client()?.with_timeout(CONTROL_TIMEOUT).signed_admin() else { return Ok(false) };
-        match admin.council(0).await {
-            Err(SignedAdminError::Failed(_)) => Ok(false),
-            status => Ok(status.map_err(signed_error)?.council.is_some()),
-        }
+        admin.has_council().await.map_err(signed_error)
     }
 
     /// Authorizes or revokes a client key of a Byzantine service. Idempotent.

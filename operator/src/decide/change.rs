@@ -69,6 +69,8 @@ pub enum Blocker {
     Settled,
     /// The new replica has not caught up, or does not respond.
     Newcomer,
+    /// The standby that would take the vote of the removed member is another site's, or has not caught up.
+    Heir,
 }
 
 impl MemberChange {
@@ -142,6 +144,7 @@ impl fmt::Display for Blocker {
             Blocker::Voters => "waiting until all remaining voters are ready",
             Blocker::Settled => "waiting until the last membership change has settled",
             Blocker::Newcomer => "waiting until it responds and has caught up",
+            Blocker::Heir => "the newest standby would take the vote, but it is another site's or has not caught up",
         })
     }
 }

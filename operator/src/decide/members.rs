@@ -11,7 +11,8 @@
 //! No progress is stored. Each step is derived from the membership in the log and from the pods, so any operator
 //! process can continue a change, and `spec.replicas` can be edited in the middle of one.
 //!
-//! A site plans for its own members in the same way, and each step also needs the consent of [`sites`].
+//! A site plans for its own members in the same way, and each step also needs the consent of [`sites`]. One of
+//! four Byzantine sites must never have two votes, so there the removal of the lost voter promotes its replacement.
 
 use std::collections::BTreeSet;
 
@@ -196,7 +197,11 @@ impl Planner<'_> {
                 return decision;
             }
         }
-        self.change(Change::Promote { slot: standby.0 }, plan(ChangeStep::Promote))
+        let removal = self.placement.lost.first().map(|(slot, _)| Change::Remove { slot: *slot });
+        match removal.filter(|it| self.service.is_sovereign() && self.placement.configuration.heir(it).is_some()) {
+            Some(removal) => self.change(removal, plan(ChangeStep::Remove)),
+            None => self.change(Change::Promote { slot: standby.0 }, plan(ChangeStep::Promote)),
+        }
     }
 
     /// Returns the next step before a standby can be promoted, or `None` if it has caught up.
@@ -300,7 +305,7 @@ impl Planner<'_> {
             }
             // A new replica that responds is already named in the message.
             Blocker::Newcomer => self.pods_of(plan.newcomer.iter().filter(|(_, pod)| pod.is_none()).map(|(id, _)| *id)),
-            Blocker::Settled => BTreeSet::new(),
+            Blocker::Settled | Blocker::Heir => BTreeSet::new(),
         };
         let why = |ordinal| (ordinal, why_not_ready(self.service, self.observed, ordinal));
         Decision::Wait(Wait::Members(plan, blocker, pods.into_iter().map(why).collect()))
@@ -339,7 +344,12 @@ impl Planner<'_> {
                 Some(_) => (enough(voters - 1, ready), true),
             },
         };
+        let is_unfit = |heir| {
+            let id = configuration.standbys()[&heir];
+            !self.observed.manages(self.service, id) || self.catching_up((heir, id)).is_some()
+        };
         blocker(self.genesis, self.observed)
+            .or(configuration.heir(change).is_some_and(is_unfit).then_some(Blocker::Heir))
             .or((!after).then_some(Blocker::Quorum))
             .or((!remaining_ready && purpose != Purpose::Replace).then_some(Blocker::Voters))
     }

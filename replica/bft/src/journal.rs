@@ -173,6 +173,15 @@ impl Journal {
         self.entries.push(entry);
     }
 
+    /// Checks that the ballots of this replica are for `height`, and were all handed to the host.
+    pub fn assert_invariants(&self, height: Height) {
+        let written = &self.entries[..self.written];
+        for (signed, _) in self.own.values() {
+            assert_eq!(signed.ballot.height, height, "the journal has a ballot of another height");
+            assert!(written.contains(&Entry::Signed(*signed)), "{signed:?} was signed, but not written");
+        }
+    }
+
     /// Returns the ballot that this replica has signed for a step.
     pub fn own(&self, round: u32, step: Step) -> Option<&SignedBallot> {
         self.own.get(&(round, step)).map(|(signed, _)| signed)
@@ -216,11 +225,13 @@ impl WriteQueue {
     }
 
     pub fn on_durable(&mut self, seq: RecordSeq) {
+        assert!(self.durable <= seq && seq <= self.last, "{seq:?} is durable, but was not pending");
         self.durable = seq;
         while let Some(record) = self.pending.pop_front_if(|record| record.seq <= seq) {
             self.bytes -= record.bytes;
             self.durable_height = record.decides.unwrap_or(self.durable_height);
         }
+        assert_eq!(self.pending.is_empty(), self.bytes == 0, "the size of the queue is wrong");
     }
 
     /// Returns the time at which the oldest pending record was queued.
@@ -255,6 +266,7 @@ impl Replica {
 
     /// Signs a ballot and starts to make it durable. Returns `None` if this replica may not sign it.
     pub(crate) fn sign(&mut self, ballot: Ballot) -> Option<SignedBallot> {
+        assert_eq!(ballot.height, self.voting.height, "the driver asks for a ballot of another height");
         let is_signed = self.voting.journal.own(ballot.round, ballot.step).is_some();
         if is_signed || !self.may_sign() {
             return None;

@@ -34,11 +34,11 @@ impl Replica {
     }
 
     /// Returns the membership change that a frame makes in a block with the time `now`, if it is authorized and for the
-    /// current epoch.
+    /// current epoch. The admin key cannot make a [succession](lockstep_types::Configuration::heir).
     pub(crate) fn change_in(&self, frame: &Frame, now: LogTime) -> Option<Change> {
         let (change, epoch) = frame.membership_change()?;
         let configuration = self.chain.newest();
-        let is_authorized = self.is_admin(&frame.signer())
+        let is_authorized = (self.is_admin(&frame.signer()) && configuration.heir(&change).is_none())
             || self.mandate.1.permits(&frame.requests()[0], now)
             || planted!("change-unauthorized");
         (is_authorized && epoch == configuration.epoch() && configuration.apply(&change).is_ok()).then_some(change)

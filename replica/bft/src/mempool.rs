@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use lockstep_consensus::Moment;
-use lockstep_proof::{Body, Frame, PublicKey, Request};
+use lockstep_proof::{Body, Frame, PublicKey};
 use lockstep_types::council::Mandate;
 use lockstep_types::limits::BLOCK_COMMANDS_MAX;
-use lockstep_types::{Block, Capacity, Digest, Height, Slot};
+use lockstep_types::{Block, Digest, Height, Slot};
 
 use crate::{Fault, Message, Replica};
 
@@ -128,6 +129,20 @@ impl Mempool {
 
     pub fn has_relayed(&self) -> bool {
         !self.relayed.is_empty()
+    }
+
+    /// Checks that the indexes and the shares describe exactly the pending frames.
+    pub fn assert_invariants(&self) {
+        let (mut shares, mut relayed) = (self.shares.clone(), BTreeSet::new());
+        for (position, pending) in &self.queue {
+            assert_eq!(self.positions.get(&pending.frame.id()), Some(position), "a frame is not indexed");
+            *shares.get_mut(&pending.source).expect("each source has a share") -= memory(&pending.frame);
+            relayed.extend(pending.relayed_at.map(|at| (at, *position)));
+        }
+        assert_eq!(self.positions.len(), self.queue.len(), "a removed frame is still indexed");
+        assert!(shares.values().all(|rest| *rest == 0), "removed frames still take {shares:?}");
+        assert_eq!(relayed, self.relayed, "the relayed frames are not those that are marked");
+        assert!(self.included.len() <= self.included_order.len(), "an included frame would never be forgotten");
     }
 
     fn relayed_frames(&self) -> impl Iterator<Item = &Pending> {
@@ -309,15 +324,16 @@ impl Replica {
         self.leader().is_some() && self.network_head().above(height) <= LAG_MAX
     }
 
-    /// Submits this replica's capacity, unless it has just done so or lags. The host repeats this until it is executed.
-    pub fn report_capacity(&mut self, now: Moment, capacity: Capacity) {
+    /// Submits a request about this replica, such as its capacity, unless it has just submitted one or lags. The host
+    /// repeats this until the request is executed.
+    pub fn submit_report(&mut self, now: Moment, request: Bytes) {
         self.now = now;
         if now < self.report_at || !self.is_current(self.applied) {
             return;
         }
         self.report_at = now.plus(self.block_timeout().saturating_mul(2));
         // A report is executed above this height, so the next one has a higher number, even after a restart.
-        let (sequence, request) = (self.voting.height.get(), Request::ReportCapacity(capacity).encode());
+        let sequence = self.voting.height.get();
         let frame = Frame::sign(self.service, &*self.signer, [0; 16], sequence, &[request]).expect("a report is small");
         let _ = self.admit(self.me, frame);
     }

@@ -7,7 +7,7 @@ use lockstep_consensus::{Chain, Moment, RecordSeq};
 use lockstep_proof::{AdminPin, Evidence, Frame, History, PublicKey, Signer, Verified};
 use lockstep_types::council::Mandate;
 use lockstep_types::limits::BLOCK_BYTES_MAX;
-use lockstep_types::{Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
+use lockstep_types::{Epoch, Genesis, Height, LogTime, ReplicaId, ServiceId, Slot};
 
 use crate::ballots::Ballots;
 use crate::barrier::Barrier;
@@ -71,7 +71,7 @@ pub struct Replica {
     pub(crate) ticks: Ticks,
     pub(crate) level: Level,
     status_at: Moment,
-    /// The earliest time for the next capacity report.
+    /// The earliest time for the next report about this replica.
     pub(crate) report_at: Moment,
 
     pub(crate) chain: Chain,
@@ -322,7 +322,7 @@ impl Replica {
     /// Replaces a height that was lost with an upper bound, once a quorum of the other voters has reported. This
     /// replica has voted at most one above its last decided height. One correct voter in any quorum voted for that
     /// block, and so is at most one below it. A liar in the first quorum can inflate the bound, so later reports may
-    /// lower it.
+    /// lower it. The voters after a membership change need not have voted for that change, so its height counts too.
     fn estimate_lost_height(&mut self) {
         if self.voting.height > self.lost_through {
             return;
@@ -330,7 +330,8 @@ impl Replica {
         let mut heads: Vec<Height> = self.peers.live_voters(self.config(), self.now).map(|it| it.head).collect();
         heads.sort_unstable();
         if let Some(highest) = heads.get(self.config().quorum() - 1) {
-            let highest = self.chain.head().height.max(*highest);
+            let changed_at = self.history.changes_from(Epoch::FIRST).last().map(|change| change.header.height);
+            let highest = self.chain.head().height.max(*highest).max(changed_at.unwrap_or_default());
             self.lost_through = self.lost_through.min(highest.plus(2));
         }
     }

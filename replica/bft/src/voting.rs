@@ -398,6 +398,10 @@ impl Replica {
     /// Appends a decided block to the chain and starts the next height.
     pub(crate) fn commit(&mut self, decided: CertifiedBlock) {
         let (header, hash) = (*decided.block.header(), decided.block.hash());
+        assert_eq!(header.height, self.voting.height, "a block was decided out of order");
+        if cfg!(all(debug_assertions, not(planted))) {
+            self.assert_invariants();
+        }
         let candidate = self.voting.candidates.remove(&hash);
         if !candidate.as_ref().is_some_and(|candidate| candidate.is_written) {
             self.persist(Record::Candidate(decided.block.clone()));
@@ -422,6 +426,21 @@ impl Replica {
         self.barrier.on_decided(header.height, &body);
         self.demand.on_decided(self.now, &body);
         self.start_height();
+    }
+
+    /// Checks the structures that are too large to check at each change. No message can violate these rules.
+    fn assert_invariants(&self) {
+        let Voting { height, candidates, proposals, journal, .. } = &self.voting;
+        assert_eq!(*height, self.chain.head().height.next(), "the voting is not above the head");
+        for (hash, Candidate { block, .. }) in candidates {
+            assert_eq!((block.hash(), block.height()), (*hash, *height), "a candidate is misfiled");
+        }
+        for (round, signed) in proposals.iter().flat_map(|(round, all)| all.iter().map(move |it| (round, it))) {
+            let Ballot { height: of_height, round: of_round, step, .. } = signed.ballot;
+            assert_eq!((of_height, of_round, step), (*height, *round, Step::Propose), "a proposal is misfiled");
+        }
+        journal.assert_invariants(*height);
+        self.mempool.assert_invariants();
     }
 
     /// Starts the voting on the height above the head.

@@ -72,9 +72,9 @@ mod testing;
 pub mod transaction;
 
 pub use executor::{
-    Applied, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer, INTERVAL_BLOCKS_MAX,
-    INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions, StateReader, Stats,
-    Tables,
+    Applied, AwaitedCode, BLOCK_OUTPUT_BYTES_MAX, BLOCK_STEPS_MAX, Checkpoint, Executor, FailedTimer,
+    INTERVAL_BLOCKS_MAX, INTERVAL_PERCENT, QueryState, REPLY_BYTES_MAX, STEPS_PER_LOG_BYTE, Scratch, SpillOptions,
+    StateReader, Stats, Tables,
 };
 pub use export::Export;
 pub use faults::KeyValueWithFaults;

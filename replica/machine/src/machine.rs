@@ -52,6 +52,12 @@ pub trait StateMachine: Debug + Send + Sync {
     /// This replica cannot run the code now. It applies no blocks and asks again later.
     fn instantiate(&self, code: Option<&Code>) -> Result<Box<dyn Instance>, Unavailable>;
 
+    /// Returns whether this replica could run code that is not active yet, and otherwise starts to compile it. This
+    /// method must not block.
+    fn is_compiled(&self, code: &Code) -> bool {
+        self.instantiate(Some(code)).is_ok()
+    }
+
     /// Checks that this machine could have written the entry. A snapshot with an invalid entry is rejected, so an
     /// instance may assume that stored entries are valid.
     ///

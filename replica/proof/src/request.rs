@@ -59,7 +59,7 @@ pub enum Request<B = Bytes> {
         /// The current epoch. The change is refused in any other.
         epoch: Epoch,
     },
-    /// States what a member can hold, for the automatic quota. It is the only request that a replica's key may sign.
+    /// States what a member can hold, for the automatic quota. Only a replica's key may sign it.
     ReportCapacity(Capacity),
 }
 

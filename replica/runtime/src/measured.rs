@@ -34,6 +34,10 @@ impl StateMachine for Measured {
         }))
     }
 
+    fn is_compiled(&self, code: &Code) -> bool {
+        self.machine.is_compiled(code)
+    }
+
     fn runs_code(&self) -> bool {
         true
     }

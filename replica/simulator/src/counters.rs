@@ -315,6 +315,7 @@ kinds! {
         CouncilSet "councils adopted or changed",
         ProposalPassed "proposals passed",
         ProposalSubverted "flawed proposals submitted",
+        Succession "voters replaced in one change",
         EpochsFetched "requests of clients for membership changes",
         ReceiptRefused "receipts refused by a client",
         OldReceipt "receipts of an ended epoch forged for a new client",

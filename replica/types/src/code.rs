@@ -166,6 +166,12 @@ impl CodeLimits {
         })
     }
 
+    /// Returns the [shortage](Self::shortage), unless the `active` limits are as risky. A service that already runs the
+    /// risk must still be able to deploy a fix.
+    pub fn new_shortage(&self, active: Option<CodeLimits>, replica_bytes: u64) -> Option<String> {
+        self.shortage(replica_bytes).filter(|_| active.is_none_or(|active| self.memory_bytes > active.memory_bytes))
+    }
+
     /// Returns whether code could fail to start within these limits, because one is below the default or the `active` one.
     pub fn are_tight(&self, active: CodeLimits) -> bool {
         [active, CodeLimits::default()].iter().any(|it| self.steps < it.steps || self.memory_bytes < it.memory_bytes)

@@ -29,6 +29,7 @@ const TRUST_GATEWAY: u8 = 12;
 const SET_RETENTION: u8 = 13;
 const SET_COUNCIL: u8 = 14;
 const PASS: u8 = 15;
+const COMPILED: u8 = 16;
 const INSPECT: u8 = 5;
 const HISTORY: u8 = 6;
 const GATEWAYS: u8 = 7;
@@ -55,6 +56,27 @@ pub(crate) fn is_declaration(request: &[u8]) -> bool {
 /// Returns whether an encoded request sets the council.
 pub fn sets_council(request: &[u8]) -> bool {
     matches!(request, [CONTROL, SET_COUNCIL, ..])
+}
+
+/// A voter's statement that it can run the code whose activation a [council](crate::council) permits. Only a replica's
+/// key signs it, so it is not a [`Control`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Compiled {
+    /// The revision of the council's agenda. It rises with each permit, so a replay has no effect.
+    pub revision: u64,
+}
+
+impl Compiled {
+    /// Returns the canonical encoding.
+    pub fn encode(&self) -> Bytes {
+        Writer::encode(|out| out.u8(CONTROL).u8(COMPILED).u64(self.revision))
+    }
+
+    /// Decodes a request, if it is of this type.
+    pub fn decode(request: &[u8]) -> Option<Self> {
+        let revision = request.strip_prefix(&[CONTROL, COMPILED])?;
+        Reader::decode(Bytes::copy_from_slice(revision), |it| it.u64("revision")).ok().map(|revision| Self { revision })
+    }
 }
 
 /// Who may make a request. Each kind includes the ones before it.

@@ -9,6 +9,10 @@
 //! The requests stay ordinary ones, so consensus and the executor need no second way to make each kind of change, and
 //! an upload can be larger than a proposal. A request that fails can be sent again, so no client can use up an approval
 //! by making it fail.
+//!
+//! A replica that reaches an activation stalls until it has compiled the code, and any client may send one that is
+//! permitted. An activation therefore fails until the voters have [reported](crate::control::Compiled) that they can
+//! run the code.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -17,7 +17,8 @@ use crate::ids::{Epoch, ReplicaId, Slot};
 use crate::limits::{BYZANTINE_VOTERS_MAX, FORMAT_VERSION, STANDBYS_MAX, VOTERS_MAX};
 
 /// A membership change. It adds or removes at most one voter, so the quorums before and after it intersect. Replacing a
-/// voter takes three changes: add, promote and remove (counterexample "swapped-voter").
+/// voter takes three changes: add, promote and remove (counterexample "swapped-voter"). The one exception is a
+/// [succession](Configuration::heir) in the Byzantine model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
     /// Adds a replica in the next slot as a standby, which receives the log but does not vote.
@@ -275,6 +276,20 @@ impl Configuration {
         }
     }
 
+    /// Returns the standby that takes the vote of the member that `change` removes. That is the newest standby, if the
+    /// member is one of the four voters of a Byzantine service.
+    ///
+    /// Such a *succession* keeps the owner of both replicas from holding two of five votes, with which it could stop the
+    /// service. It is safe because the voters of one epoch alone decide each block of a Byzantine service. It gives a
+    /// meaning to a change that is otherwise invalid, because [`Change`] is released and cannot gain a variant. Releases
+    /// before 0.1.3 cannot follow it, so consensus accepts it only from a council.
+    pub fn heir(&self, change: &Change) -> Option<Slot> {
+        let is_needed = self.fault_model == FaultModel::Byzantine
+            && self.voters.len() == *self.fault_model.voter_range().start()
+            && matches!(change, Change::Remove { slot } if self.voters.contains_key(slot));
+        self.standbys.keys().next_back().copied().filter(|_| is_needed)
+    }
+
     /// Returns the configuration after `change`.
     ///
     /// # Errors
@@ -304,7 +319,9 @@ impl Configuration {
                 Arc::make_mut(&mut next.voters).insert(slot, replica);
             }
             Change::Remove { slot } => {
-                if self.voters.len() == *self.fault_model.voter_range().start() && self.voters.contains_key(&slot) {
+                if let Some(heir) = self.heir(change) {
+                    Arc::make_mut(&mut next.voters).extend(Arc::make_mut(&mut next.standbys).remove_entry(&heir));
+                } else if self.voters.len() == *self.fault_model.voter_range().start() && self.voter(slot).is_some() {
                     let is_last = self.voters.len() == 1;
                     return Err(if is_last { ChangeError::LastVoter { slot } } else { ChangeError::TooFewVoters });
                 }

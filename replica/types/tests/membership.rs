@@ -17,9 +17,13 @@ fn slot(number: u32) -> Slot {
 }
 
 fn voters(count: u8) -> Configuration {
+    voters_of(FaultModel::Crash, count)
+}
+
+fn voters_of(fault_model: FaultModel, count: u8) -> Configuration {
     Genesis {
         service: ServiceId::from_bytes([7; 16]),
-        fault_model: FaultModel::Crash,
+        fault_model,
         voters: (1..=count).map(replica).collect(),
         machine: "KeyValue".into(),
         sessions_max: 1,
@@ -133,6 +137,19 @@ fn invalid_change_reports_its_reason() {
     assert_eq!(voters(1).apply(&last), Err(ChangeError::LastVoter { slot: slot(1) }));
     // A standby does not make the last voter removable.
     assert_eq!(after(&voters(1), &[add(2)]).apply(&last), Err(ChangeError::LastVoter { slot: slot(1) }));
+}
+
+#[test]
+fn newest_standby_inherits_only_the_vote_of_one_of_four_byzantine_voters() {
+    let remove = |number| Change::Remove { slot: slot(number) };
+    let four = voters_of(FaultModel::Byzantine, 4);
+    assert_eq!(four.apply(&remove(2)), Err(ChangeError::TooFewVoters));
+    let with_standbys = after(&four, &[add(8), add(9)]);
+    assert_eq!(after(&with_standbys, &[remove(2)]).to_string(), "e4 voters r1 r3 r4 r6 standbys r5");
+    assert_eq!([2, 5, 7].map(|number| with_standbys.heir(&remove(number))), [Some(slot(6)), None, None]);
+    for others in [voters_of(FaultModel::Byzantine, 7), voters(1), voters(4)] {
+        assert_eq!(after(&others, &[add(9)]).heir(&remove(1)), None);
+    }
 }
 
 #[test]

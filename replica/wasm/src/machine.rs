@@ -233,6 +233,10 @@ impl StateMachine for WasmMachine {
         }
     }
 
+    fn is_compiled(&self, code: &Code) -> bool {
+        self.prepare(code) == Preparation::Ready
+    }
+
     fn runs_code(&self) -> bool {
         true
     }

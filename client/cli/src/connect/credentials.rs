@@ -56,7 +56,7 @@ pub async fn attach(service: &mut ServiceOptions, need: Need) -> Result<(), CliE
 /// Returns true if the service confirms that a council governs it.
 pub async fn has_council(service: &ServiceOptions) -> bool {
     let Ok(Some(admin)) = service.signed_admin() else { return false };
-    admin.council(0).await.is_ok_and(|status| status.council.is_some())
+    admin.has_council().await.unwrap_or(false)
 }
 
 /// Reads a credentials directory.

@@ -448,3 +448,23 @@ fn long_byzantine_council_changes_the_code_and_the_members_across_a_restart() {
     assert_eq!(service.json("lockstep council status")["proposals"].as_array().unwrap().len(), 4);
     service.fails("lockstep key revoke a", 1, "a council governs the service");
 }
+
+#[test]
+#[ignore = "slow: tests/run byzantine-cli"]
+fn long_byzantine_council_replaces_a_voter_without_a_fifth_vote() {
+    let service = Service::key_value();
+    let _dev = service.dev(&[]);
+    service.ok("for name in a b c; do lockstep key create $name; done; lockstep kv put colour blue");
+    service.ok("lockstep council set --threshold 2 --member a=a --member b=b --member c=c --yes");
+    service.ok("mv .lockstep/*/r2 lost");
+    let replace = format!("members replace r2 --with 127.0.0.1:{}", service.base + 10);
+    for (file, words) in [("add.json", "1. Add the replica"), ("remove.json", "1. Remove the member r2")] {
+        let proposal = service.ok(&format!("lockstep council propose {file} -- {replace}"));
+        assert!(proposal.contains(words) && !proposal.contains(" 2. "), "{proposal}");
+        service.enact(file);
+    }
+    until("r5 votes", || {
+        service.ok("lockstep members list").lines().find(|it| it.starts_with("r5") && it.contains("voter")).map(drop)
+    });
+    assert_eq!(service.ok("lockstep kv get colour").trim(), "blue");
+}

@@ -9,6 +9,8 @@ use super::model_check::reports::{sealed, secret};
 use super::*;
 use crate::conditions::tests::at;
 use crate::conditions::{self, FAULT_TOLERANT, REPLICA_FAULTY};
+use crate::decide::change::Blocker;
+use crate::decide::wait::Wait;
 use crate::model::admin_key::AdminKey;
 use crate::model::site::{REMOTE, Site};
 use crate::model::validate::tests::byzantine;
@@ -22,9 +24,13 @@ fn model() -> Model {
 
 /// Returns a running service of four after `edit` has changed what the operator finds.
 fn running(edit: impl FnOnce(&mut Cluster)) -> Cluster {
-    let mut cluster = model().reported();
+    examined(&model(), edit)
+}
+
+fn examined(model: &Model, edit: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = model.reported();
     edit(&mut cluster);
-    model().examine(&mut cluster, false);
+    model.examine(&mut cluster, false);
     cluster
 }
 
@@ -189,10 +195,14 @@ fn pods_get_the_fault_model_but_not_the_admin_key() {
 
 /// Returns the site a of four, with one replica of the running service at each, after `edit` has changed the reports.
 fn site_a(edit: impl FnOnce(&mut Cluster)) -> (Service, Cluster) {
+    site_a_of(&model(), edit)
+}
+
+fn site_a_of(model: &Model, edit: impl FnOnce(&mut Cluster)) -> (Service, Cluster) {
     let listed = |name: &str| ListedSite { name: name.to_owned(), addresses: vec![format!("{name}:7400")] };
     let sites = ["a", "b", "c", "d"].map(listed).to_vec();
     let site = Site { name: "a".to_owned(), sites: sites.clone(), genesis: Some(sealed(4)), ..Site::default() };
-    let cluster = running(|cluster| {
+    let cluster = examined(model, |cluster| {
         for (ordinal, ListedSite { name, .. }) in sites.iter().enumerate().skip(1) {
             let (place, report) = (REMOTE * (ordinal + 1), cluster.details.reports.remove(&ordinal).expect("a report"));
             cluster.pods.remove(&ordinal);
@@ -258,4 +268,25 @@ fn site_counts_the_voters_of_the_others_toward_its_fault_tolerance() {
     let (service, cluster) = site_a(|_| {});
     let status = conditions::status(&service, &cluster, &Decision::Converged, None, &[&cluster.byzantine], &at(0));
     assert_eq!(status.condition(FAULT_TOLERANT).expect("a condition").status, "True");
+}
+
+#[test]
+fn site_never_asks_for_a_second_vote() {
+    let mut model = model();
+    (model.instances[0].generation, model.leader) = (1, Some(1));
+    model.changes = vec![Change::AddStandby { replica: model.id(0) }];
+    let decide = |model: &Model| {
+        let (service, cluster) = site_a_of(model, |cluster| {
+            for statement in cluster.sites.statements.values_mut() {
+                let members = [id(1), id(2), id(3), id(9)].map(|member| member.to_string());
+                statement
+                    .members
+                    .extend(members.into_iter().zip(["b/kv-0", "c/kv-0", "d/kv-0", "d/kv-1"].map(str::to_owned)));
+            }
+        });
+        run_pods(&service, &cluster)
+    };
+    assert_eq!(summary(&decide(&model)), "0: remove r1");
+    model.changes.push(Change::AddStandby { replica: id(9) });
+    assert!(matches!(decide(&model), Decision::Wait(Wait::Members(_, Blocker::Heir, _))), "{:?}", decide(&model));
 }

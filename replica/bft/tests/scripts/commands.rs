@@ -6,14 +6,14 @@
 //! | `propose rX BLOCK [round=R] [valid=R]` | X proposes a block. `valid` adds the polka of that round. |
 //! | `decide rX BLOCK` | X sends a block with its certificate. |
 //! | `prevote BLOCK rX … [round=R]`, `precommit …` | These voters vote for a block, or for `nil`. |
-//! | `submit FRAME …` | A client sends frames. `add` and `forged-add` add a member, and `big…` fills most of a block. |
+//! | `submit FRAME …` | A client sends frames. `add`, `forged-add` and `remove` change members. `big…` is most of a block. |
 //! | `time MS` | Advances the clock. The peers keep sending their status. |
 //! | `peer rX STATE` | X is `silent` or `closed`, or its status says `declines` or `recovers`. |
 //! | `announce LEVEL rX …` | These peers connect, and support the feature levels up to this one. |
 //! | `fetch rX` | X asks for the last block. |
 //! | `pause WHAT`, `resume WHAT` | Holds back the `disk` or the `execution`. |
 //! | `restart` | Cuts the power, and starts the replica again. |
-//! | `damage WHAT` | Restarts without the `journal`, one `entry`, the whole `log`, or an `old` block. |
+//! | `damage WHAT` | Restarts without the `journal`, one `entry`, the whole `log`, all `blocks`, or an `old` block. |
 //! | `roll-back` | Restarts without the journal, and without a sign of that. |
 //! | `compact` | Drops the notes and the candidates that were written before. |
 //! | `space LARGE SMALL FREEING [low] [snapshot] [writing]` | Sets the bytes for `big…`, other and `delete…` frames. |
@@ -202,6 +202,10 @@ impl Host {
                 recovered.damage = None;
             }
             "log" => (self.log, recovered.damage) = (Vec::new(), Some(None)),
+            "blocks" => {
+                self.log.retain(|record| matches!(record, Record::Note(note) if Recovered::is_history(note)));
+                recovered.damage = Some(None);
+            }
             "old" => {
                 recovered.intact_above = Some(head);
                 for record in std::mem::take(&mut self.log).split_off(decided) {
@@ -221,6 +225,9 @@ impl Host {
     fn frame(&mut self, name: &str) -> Frame {
         let request = match name {
             "add" | "forged-add" => Request::ChangeMembers { change: CHANGE, epoch: Epoch::FIRST }.encode(),
+            "remove" => {
+                Request::ChangeMembers { change: Change::Remove { slot: Slot::new(4) }, epoch: Epoch::new(2) }.encode()
+            }
             "council" => Control::SetCouncil(Council::new(vec![Member::new("a", [1; 32])], 1).unwrap()).encode(),
             _ if name.starts_with("big") => format!("{name:60000}").into(),
             _ => name.to_owned().into(),

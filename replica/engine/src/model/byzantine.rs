@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica, Timing};
 use lockstep_consensus::{Moment, Serve};
-use lockstep_machine::{Executor, try_reading};
-use lockstep_proof::{EpochChange, Frame, ProofError, Replies, Verified};
+use lockstep_machine::{AwaitedCode, Executor, try_reading};
+use lockstep_proof::{EpochChange, Frame, ProofError, Replies, Request, Verified};
 use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Slot};
 use lockstep_wal::Disk;
 
@@ -37,11 +37,13 @@ pub(crate) struct Byzantine {
     keys_revision: (u64, u64),
     /// This replica's last executed capacity report. It is a copy, because a task may have the state.
     capacity: Option<Capacity>,
+    /// The code that a council wants activated, until this replica's report about it is executed.
+    awaited: Option<AwaitedCode>,
 }
 
 impl Byzantine {
     pub fn new(consensus: ByzantineConsensus, receipts: Receipts, boot_report: BootReport) -> Self {
-        Byzantine { consensus, receipts, boot_report, keys_revision: (0, 0), capacity: None }
+        Byzantine { consensus, receipts, boot_report, keys_revision: (0, 0), capacity: None, awaited: None }
     }
 
     pub fn replica(&self) -> &Replica {
@@ -87,14 +89,19 @@ impl Byzantine {
         }
     }
 
-    /// Tells consensus the feature level and the mandate, and which keys are authorized if that may have changed.
+    /// Tells consensus the feature level and the mandate, and which keys are authorized if that may have changed. The
+    /// same revision covers the awaited code.
     fn read_state(&mut self, state: &Executor) {
         let bft = &mut self.consensus.replica;
         self.capacity = bft.config().member(bft.me()).and_then(|me| state.capacity_report(me));
         bft.on_level(state.feature_level());
         bft.on_mandate(state.applied(), state.mandate());
         let revision = state.keys_revision();
+        if self.awaited.is_some() && state.has_compiled(bft.me()) {
+            self.awaited = None;
+        }
         if self.keys_revision != revision {
+            self.awaited = bft.config().voter(bft.me()).and_then(|_| state.awaited_code(bft.me()));
             bft.set_client_keys(state.client_keys().collect());
             self.keys_revision = revision;
         }
@@ -112,13 +119,20 @@ impl Byzantine {
         self.receipts.on_executed(replies.statement(block, digest), replies, &self.consensus.replica, out);
     }
 
-    /// Limits the frames to this replica's own disk, and has a changed capacity signed and ordered.
+    /// Limits the frames to this replica's own disk, and has a changed capacity or a finished compilation reported.
     pub fn on_measured(&mut self, now: Moment, report: &SpaceReport, space: LogSpace, cx: &Context<'_, impl Disk>) {
         let bft = &mut self.consensus.replica;
-        bft.set_log_space(space, Arc::new(FrameScreen(Arc::clone(&cx.snapshots.spec().machine))));
+        let machine = &cx.snapshots.spec().machine;
+        bft.set_log_space(space, Arc::new(FrameScreen(Arc::clone(machine))));
         let capacity = report.to_signed(self.capacity);
         if Some(capacity) != self.capacity {
-            bft.report_capacity(now, capacity);
+            bft.submit_report(now, Request::ReportCapacity(capacity).encode());
+        }
+        if let Some(AwaitedCode { code, active_limits, report }) = &self.awaited
+            && cx.execution.memory_bytes.is_none_or(|bytes| code.limits.new_shortage(*active_limits, bytes).is_none())
+            && machine.is_compiled(code)
+        {
+            bft.submit_report(now, report.encode());
         }
     }
 

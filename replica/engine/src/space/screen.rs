@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lockstep_bft::{Classifier, FrameClass};
 use lockstep_machine::StateMachine;
 use lockstep_proof::{Frame, Request};
-use lockstep_types::control::Control;
+use lockstep_types::control::{Compiled, Control};
 use lockstep_types::{Caller, Command, Digest, caller};
 
 use super::Refusals;
@@ -65,8 +65,8 @@ impl Classifier for FrameScreen {
                 self.0.may_free_space(body)
             }
             Ok(Request::Command(Command::UploadCode { .. } | Command::Import(_))) => false,
-            // An answer removes its message.
-            Err(_) => Control::decode(request).is_ok(),
+            // An answer removes its message, and an activation needs the voters' reports.
+            Err(_) => Control::decode(request).is_ok() || Compiled::decode(request).is_some(),
             Ok(Request::Command(Command::OpenSession { .. }) | Request::ReportCapacity(_)) => true,
             Ok(request) => request.needs_admin(),
         };
@@ -97,5 +97,6 @@ mod tests {
         let answers = Control::Answer(Vec::new()).encode();
         assert_eq!(class([&answers[..], &[0; SMALL_FRAME_BYTES]].concat().into()), FrameClass::Large);
         assert_eq!(class(answers), FrameClass::Freeing);
+        assert_eq!(class(Compiled { revision: 1 }.encode()), FrameClass::Freeing);
     }
 }

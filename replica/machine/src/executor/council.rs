@@ -1,10 +1,69 @@
-//! Decides whether a proposal passes. See [`lockstep_types::council`].
+//! Decides whether a proposal passes, and when its code may be activated. See [`lockstep_types::council`].
 
 use lockstep_proof::{Ed25519, PublicKey, forged_approval};
+use lockstep_types::control::Compiled;
 use lockstep_types::council::{Approval, Proposal, Resolution};
-use lockstep_types::{Failure, FailureCode, planted};
+use lockstep_types::{CodeLimits, Configuration, Failure, FailureCode, LogTime, Slot, planted};
 
+use super::Executor;
 use super::run::Run;
+use crate::machine::Code;
+use crate::system::Compilation;
+
+/// How long an activation waits for the remaining voters once a quorum has compiled the code. The quorum may include a
+/// faulty voter, which could stop the service while a correct one is still compiling. A longer wait would let a silent
+/// voter hold an urgent fix back.
+const COMPILE_GRACE_SECONDS: u64 = 300;
+
+/// Code whose activation waits for a voter to compile it.
+#[derive(Clone, Debug)]
+pub struct AwaitedCode {
+    /// The code.
+    pub code: Code,
+    /// The limits of the active code, if there is any.
+    pub active_limits: Option<CodeLimits>,
+    /// What the voter signs once it can run the code.
+    pub report: Compiled,
+}
+
+impl Executor {
+    /// Returns the code whose activation the council permits, unless this voter has reported that it can run it.
+    pub fn awaited_code(&self, voter: Slot) -> Option<AwaitedCode> {
+        let (id, limits) = self.system.permitted_code(self.system.registers.log_time)?;
+        if self.has_compiled(voter) {
+            return None;
+        }
+        let deployment = &self.system.registers.deployment;
+        Some(AwaitedCode {
+            code: self.system.code(id, limits)?,
+            active_limits: deployment.active.map(|_| deployment.limits),
+            report: Compiled { revision: self.system.agenda()?.revision },
+        })
+    }
+
+    /// Returns whether a voter has reported that it can run the code whose activation the council permits.
+    pub fn has_compiled(&self, voter: Slot) -> bool {
+        self.system.compilation().voters.contains(&voter)
+    }
+
+    /// Fails if the council permits the activation of code that too few voters have compiled.
+    pub(super) fn check_compiled(&self, first: &Configuration, now: LogTime) -> Result<(), Failure> {
+        let (members, Compilation { voters, reported_at, .. }) =
+            (self.system.members(first), self.system.compilation());
+        let missing: Vec<_> = members.voters().keys().filter(|it| !voters.contains(it)).map(Slot::to_string).collect();
+        let waited = now.as_millis().saturating_sub(reported_at.as_millis()) / 1000;
+        let left = members.is_quorum(voters).then(|| COMPILE_GRACE_SECONDS.saturating_sub(waited));
+        if missing.is_empty() || left == Some(0) || self.system.permitted_code(now).is_none() {
+            return Ok(());
+        }
+        let outlook = match left {
+            Some(seconds) => format!("the activation waits up to {seconds} s for that"),
+            None => "if that lasts, check their logs and memory limits".to_owned(),
+        };
+        let detail = format!("{} must still compile the code; {outlook}", missing.join(", "));
+        Err(Failure { code: FailureCode::Busy, detail: detail.into() })
+    }
+}
 
 impl Run<'_> {
     /// Makes a proposal a resolution. Whoever submits it needs no rights, because the approvals carry them.

@@ -35,6 +35,7 @@ use lockstep_types::{
 
 use callers::Callers;
 pub use checkpoint::Checkpoint;
+pub use council::AwaitedCode;
 use filter::{Batch, command_indices, merge_outcomes};
 pub use reader::{QueryState, StateReader};
 use run::{Activation, Instances, Run, Tally, Work};

@@ -17,7 +17,7 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use lockstep_proof::{AdminPin, Body, Frame, FrameParts, PublicKey, Request};
 use lockstep_types::command::changes_execution;
-use lockstep_types::control::{self, Control, Inquiry};
+use lockstep_types::control::{self, Compiled, Control, Inquiry};
 use lockstep_types::council::{Mandate, NOT_APPROVED};
 use lockstep_types::limits::SESSION_WINDOW;
 use lockstep_types::source::Source;
@@ -98,7 +98,7 @@ impl Executor {
         let mut mandate = self.system.mandate();
         // Only the admin or the council can make the replicas wait for code.
         let requests = frames.iter().flat_map(|frame| frame.requests.iter().map(move |request| (frame, *request)));
-        let activations: Vec<&[u8]> = requests
+        let mut activations: Vec<&[u8]> = requests
             .filter(|(_, request)| changes_execution(request))
             .filter(|(frame, request)| {
                 let key = &frame.signature.signer;
@@ -108,6 +108,10 @@ impl Executor {
             .map(|(_, request)| request)
             .filter(|request| matches!(Command::decode(*request), Ok(Command::ActivateCode { .. })))
             .collect();
+        let compiled = if activations.is_empty() { Ok(()) } else { self.check_compiled(first, header.log_time) };
+        if compiled.is_err() {
+            activations.clear();
+        }
         let level = Body::level_of_entries(entries.iter().map(AsRef::as_ref));
         check_level(level)?;
         let instances = self.instances_for(&activations)?;
@@ -142,8 +146,8 @@ impl Executor {
                     && of_signer.client.is_some()
                     && decoded.as_ref().map_or(true, may_be_step)
                     && mandate.permits(request, header.log_time);
-                let of_step = Authority { client: of_signer.client, admin: Ok(()), is_step };
-                let authority = if is_step { &of_step } else { &of_signer };
+                let of_step = is_step.then(|| Authority { client: of_signer.client, admin: compiled.clone(), is_step });
+                let authority = of_step.as_ref().unwrap_or(&of_signer);
                 if is_step || decoded.is_err() {
                     // Members may read what only an admin may. A built-in machine has callers for nothing else.
                     let is_admin = is_step || (Inquiry::matches(request) && self.system.is_council_member(key));
@@ -172,6 +176,14 @@ impl Executor {
                         self.request_snapshot(header)
                     }
                     Ok(request) => self.filter_signed(at, request, authority, freshness, header, &mut batch),
+                    Err(_)
+                        if mandate != Mandate::Admin
+                            && let Some(report) = Compiled::decode(request) =>
+                    {
+                        let members = self.system.members(first);
+                        let is_voter = self.system.report_compiled(&members, key, report, header.log_time);
+                        decided(is_voter.then_some(()).ok_or(FailureCode::NotAuthorized))
+                    }
                     Err(_) if self.system.level() >= control::required_level(request) => {
                         filter_control(request, authority, freshness, &mut batch)
                     }

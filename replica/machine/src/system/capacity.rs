@@ -12,9 +12,10 @@ pub(super) const MEMBERS: u8 = b'm';
 pub(super) const REPORTS: u8 = b'r';
 
 impl System {
-    /// Returns the current members, if they differ from those of the genesis.
-    fn changed_members(&self) -> Option<Configuration> {
-        Configuration::decode(self.store.get(&[MEMBERS])?.to_bytes()).ok()
+    /// Returns the current members. The state has them only once they differ from the `first` ones.
+    pub fn members(&self, first: &Configuration) -> Configuration {
+        let changed = self.store.get(&[MEMBERS]).and_then(|it| Configuration::decode(it.to_bytes()).ok());
+        changed.unwrap_or_else(|| first.clone())
     }
 
     /// Returns a member's last report and its sequence number.
@@ -30,7 +31,7 @@ impl System {
         sequence: u64,
         report: Capacity,
     ) -> bool {
-        let members = self.changed_members().unwrap_or_else(|| first.clone());
+        let members = self.members(first);
         let is_member = members.slot_of(replica).is_some();
         if is_member && self.capacity_report(replica).is_none_or(|(last, _)| sequence > last) {
             let mut value = Writer::default();
@@ -43,7 +44,7 @@ impl System {
 
     /// Follows a membership change that consensus has made.
     pub fn change_members(&mut self, first: &Configuration, change: &Change) {
-        let Ok(members) = self.changed_members().as_ref().unwrap_or(first).apply(change) else { return };
+        let Ok(members) = self.members(first).apply(change) else { return };
         if let Change::Remove { slot } = change {
             self.store.delete(&key(REPORTS, &[members.removed()[slot].as_bytes()]));
         }

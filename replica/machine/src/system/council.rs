@@ -3,14 +3,17 @@
 use bytes::Bytes;
 use lockstep_proof::PublicKey;
 use lockstep_types::codec::{Reader, Writer};
-use lockstep_types::council::{Council, CouncilStatus, Mandate, Permit, REQUESTED_SNAPSHOT_PAUSE_MS, Resolution};
-use lockstep_types::{DecodeError, FailureCode, Height, LogTime};
+use lockstep_types::control::Compiled;
+use lockstep_types::council::{Council, CouncilStatus, Mandate, Permit, REQUESTED_SNAPSHOT_PAUSE_MS, Resolution, Step};
+use lockstep_types::limits::BYZANTINE_VOTERS_MAX;
+use lockstep_types::{CodeId, CodeLimits, Command, Configuration, DecodeError, FailureCode, Height, LogTime, Slot};
 
 use super::{CLIENT_KEYS_MAX, System, key};
 
 pub(super) const COUNCIL: u8 = b'C';
 pub(super) const RESOLUTIONS: u8 = b'P';
 pub(super) const AGENDA: u8 = b'Q';
+const COMPILATION: [u8; 2] = [AGENDA, b'c'];
 
 /// What each block needs to know about the council. It exists exactly if a council does.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,6 +39,29 @@ impl Agenda {
             revision: reader.u64("revision")?,
             permit: reader.option(Permit::read)?,
             snapshot: (reader.height("snapshot height")?, reader.log_time("snapshot time")?),
+        })
+    }
+}
+
+/// The reports about the code that one revision of the agenda permits.
+pub(crate) struct Compilation {
+    revision: u64,
+    /// The voters that can run the code.
+    pub voters: Vec<Slot>,
+    /// The time of the last report that counted toward a quorum.
+    pub reported_at: LogTime,
+}
+
+impl Compilation {
+    fn write<'a>(&self, out: &'a mut Writer) -> &'a mut Writer {
+        out.u64(self.revision).list(&self.voters, |it, out| out.u32(it.get())).u64(self.reported_at.as_millis())
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Compilation {
+            revision: reader.u64("revision")?,
+            voters: reader.list(BYZANTINE_VOTERS_MAX, "the number of voters", |it| it.u32("voter").map(Slot::new))?,
+            reported_at: reader.log_time("time of the reports")?,
         })
     }
 }
@@ -109,6 +135,46 @@ impl System {
         last.iter().for_each(|last| self.put_resolution(last));
     }
 
+    /// Returns the code whose activation is permitted at the time `now`, if executing that needs it compiled.
+    pub fn permitted_code(&self, now: LogTime) -> Option<(CodeId, CodeLimits)> {
+        let agenda = self.agenda()?;
+        let (permit, resolution) = (agenda.permit?, self.resolution(agenda.passed)?);
+        let Step::Request(request) = resolution.proposal.steps.get(resolution.done as usize)? else { return None };
+        let Ok(Command::ActivateCode { id, limits, expected_version }) = Command::decode(&**request) else {
+            return None;
+        };
+        let deployment = &self.registers.deployment;
+        let is_due = expected_version >= deployment.version && deployment.stored(id).is_some();
+        (is_due && permit.covers(request, now)).then_some((id, limits))
+    }
+
+    /// Returns the reports about the permitted code.
+    pub fn compilation(&self) -> Compilation {
+        let revision = self.agenda().unwrap_or_default().revision;
+        let stored = self.decoded(&COMPILATION, Compilation::read).filter(|it| it.revision == revision);
+        stored.unwrap_or(Compilation { revision, voters: Vec::new(), reported_at: LogTime::default() })
+    }
+
+    /// Stores a voter's report, unless it is for another permit. Returns false if the signer is not a voter.
+    pub fn report_compiled(
+        &mut self,
+        members: &Configuration,
+        signer: &PublicKey,
+        report: Compiled,
+        now: LogTime,
+    ) -> bool {
+        let Ok(voter) = signer.voter_in(members) else { return false };
+        let mut compilation = self.compilation();
+        if compilation.revision == report.revision && !compilation.voters.contains(&voter) {
+            if compilation.voters.len() < members.quorum() {
+                compilation.reported_at = now;
+            }
+            compilation.voters.push(voter);
+            self.store.put(&COMPILATION, &Writer::encode(|out| compilation.write(out)));
+        }
+        true
+    }
+
     /// Lets a client make this block a snapshot point, or returns the height of one that is too recent.
     pub fn claim_snapshot(&mut self, height: Height, now: LogTime) -> Result<(), Height> {
         let agenda = self.agenda().unwrap_or_default();
@@ -129,6 +195,7 @@ pub(super) fn check(key: &[u8], value: &Bytes) -> Result<(), &'static str> {
     let is_valid = match key {
         [COUNCIL] => Reader::decode(value.clone(), Council::read).is_ok(),
         [AGENDA] => Reader::decode(value.clone(), Agenda::read).is_ok_and(|it| it.passed.max(it.revision) < 1 << 63),
+        _ if key == COMPILATION => Reader::decode(value.clone(), Compilation::read).is_ok(),
         [RESOLUTIONS, number @ ..] => Reader::decode(value.clone(), Resolution::read)
             .is_ok_and(|it| number == it.proposal.number.to_be_bytes() && it.done as usize <= it.proposal.steps.len()),
         _ => false,

@@ -81,6 +81,7 @@ use lockstep_types::{
 };
 
 pub use client_keys::CLIENT_KEYS_MAX;
+pub(crate) use council::Compilation;
 pub(crate) use deliveries::{Ended, Progressed, Stamp, Stop};
 pub use idempotency::KEY_GROWTH_MAX;
 pub(crate) use idempotency::Recall;

@@ -7,11 +7,11 @@ use lockstep_machine::Executor;
 use lockstep_proof::{AdminPin, Frame, Request, Signer, approve};
 use lockstep_types::block::decode_body;
 use lockstep_types::codec::Reader;
-use lockstep_types::control::{Control, Inquiry};
+use lockstep_types::control::{Compiled, Control, Inquiry};
 use lockstep_types::council::{Approval, Council, CouncilStatus, Mandate, Member, NOT_APPROVED, Proposal};
 use lockstep_types::retention::RetentionPeriods;
 use lockstep_types::{
-    Block, BlockHeader, Change, Command, Epoch, FailureCode, FeatureLevel, LogTime, Outcome, ServiceId,
+    Block, BlockHeader, Change, Command, Epoch, FailureCode, FeatureLevel, LogTime, Outcome, ServiceId, Slot,
 };
 
 use crate::format_v4::{ADMIN, genesis, key};
@@ -106,6 +106,11 @@ impl Service {
         assert_eq!(self.send(CLIENT, submission), "ok");
     }
 
+    /// Returns what a voter is to report about the permitted code.
+    fn awaited(&self, voter: u32) -> Option<Compiled> {
+        self.executor.awaited_code(Slot::new(voter)).map(|awaited| awaited.report)
+    }
+
     fn has_key(&self, seed: u8) -> bool {
         self.executor.client_keys().any(|it| it == key(seed).public_key())
     }
@@ -135,8 +140,7 @@ fn no_single_key_changes_anything() {
     let requests = [
         add(30),
         Request::RevokeClientKey(key(CLIENT).public_key()).encode(),
-        Request::ChangeMembers { change: Change::Remove { slot: lockstep_types::Slot::new(1) }, epoch: Epoch::FIRST }
-            .encode(),
+        Request::ChangeMembers { change: Change::Remove { slot: Slot::new(1) }, epoch: Epoch::FIRST }.encode(),
         Command::SetQuota { bytes: std::num::NonZeroU64::new(1) }.encode(),
         upload("application")[0].encode(),
         activate("application", 0).encode(),
@@ -238,9 +242,13 @@ fn council_deploys_code_and_calls_it_as_an_admin() {
     let mut requests: Vec<Bytes> = upload("application").iter().map(Command::encode).collect();
     requests.extend([activate("application", 0).encode(), plain("caller").encode()]);
     service.pass(&requests);
-    let outcomes: Vec<_> = requests.into_iter().flat_map(|request| service.outcomes(&[(CLIENT, &[request])])).collect();
+    let [uploads @ .., activation, call] = &requests[..] else { panic!("three or more requests") };
+    uploads.iter().for_each(|upload| assert_eq!(service.send(CLIENT, upload.clone()), "ok"));
+    let report = service.awaited(1).expect("the code is stored").encode();
+    (1..=4).for_each(|voter| assert_eq!(service.send(voter, report.clone()), "ok"));
+    assert_eq!(service.send(CLIENT, activation.clone()), "ok");
     let reply = "council admin".into();
-    assert_eq!(outcomes.last(), Some(&Outcome::Replied { reply }));
+    assert_eq!(service.outcomes(&[(CLIENT, std::slice::from_ref(call))]), [Outcome::Replied { reply }]);
     let reply = format!("{} write", key(MEMBERS[0]).public_key()).into();
     assert_eq!(
         service.outcomes(&[(MEMBERS[0], &[Request::Query("caller".into()).encode()])]),
@@ -249,6 +257,52 @@ fn council_deploys_code_and_calls_it_as_an_admin() {
 
     let history = Inquiry::History("payments".to_owned(), Vec::new()).encode();
     assert_eq!([CLIENT, MEMBERS[0]].map(|signer| service.send(signer, history.clone())), ["not_authorized ", "ok"]);
+}
+
+#[test]
+fn no_client_can_activate_code_that_a_quorum_has_not_compiled() {
+    // This replica would stall on the code.
+    let mut service = Service::new();
+    let (uploads, activation) = (upload("unavailable"), activate("unavailable", 0).encode());
+    service.pass(&[uploads.iter().map(Command::encode).collect(), vec![activation.clone()]].concat());
+    assert_eq!(service.awaited(1), None);
+    uploads.iter().for_each(|upload| assert_eq!(service.send(CLIENT, upload.encode()), "ok"));
+    let report = service.awaited(1).expect("the code is stored");
+    let mut activate_after = |reports: &[(u8, Compiled)]| {
+        reports.iter().for_each(|(signer, report)| _ = service.send(*signer, report.encode()));
+        service.send(CLIENT, activation.clone())
+    };
+    assert!(activate_after(&[]).starts_with("busy r1, r2, r3, r4 must still compile the code"));
+    let earlier = Compiled { revision: report.revision - 1 };
+    let void = [(2, report), (CLIENT, report), (MEMBERS[0], report), (3, earlier)];
+    assert!(activate_after(&[&[(1, report), (2, report)], &void[..]].concat()).starts_with("busy r3, r4 must"));
+    assert_eq!([1, 3].map(|voter| service.awaited(voter)), [None, Some(report)]);
+
+    // The reports do not count for a later proposal of the same code.
+    assert_eq!(service.send(3, report.encode()), "ok");
+    service.pass(std::slice::from_ref(&activation));
+    (1..=4).for_each(|voter| assert_eq!(service.send(voter, report.encode()), "ok"));
+    assert!(service.send(CLIENT, activation).starts_with("busy r1, r2, r3, r4 must"));
+}
+
+#[test]
+fn activation_waits_for_the_last_voter_but_not_for_ever() {
+    let mut service = Service::new();
+    let (uploads, activation) = (upload("application"), activate("application", 0).encode());
+    let requests: Vec<_> = uploads.iter().map(Command::encode).chain([activation.clone()]).collect();
+    service.now = START - 1_000_000;
+    service.pass(&requests);
+    uploads.iter().for_each(|upload| assert_eq!(service.send(CLIENT, upload.encode()), "ok"));
+    let report = service.awaited(1).expect("the code is stored").encode();
+    for voter in 1..=3 {
+        service.now += 100_000;
+        assert_eq!(service.send(voter, report.clone()), "ok");
+    }
+    service.now += 299_000;
+    let refusal = "busy r4 must still compile the code; the activation waits up to 1 s for that";
+    assert_eq!(service.send(CLIENT, activation.clone()), refusal);
+    service.now += 1_000;
+    assert_eq!(service.send(CLIENT, activation), "ok");
 }
 
 #[test]

@@ -34,12 +34,9 @@ pub(crate) fn prepare_here(running: &Running, id: CodeId, limits: CodeLimits) ->
     let view = running.core.published.views.borrow().clone();
     let code = view.and_then(|view| try_reading(|| view.code(id)).ok()?);
     let (Some(machine), Some(code)) = (&running.wasm, code) else { return Readiness::NotStored };
-    // A service that already runs this risk must still be able to deploy a fix.
-    let is_riskier = active_limits(running).is_none_or(|active| limits.memory_bytes > active.memory_bytes);
     let memory = running.core.status.borrow().usage.resources.and_then(|resources| resources.memory_bytes);
-    if let Some(shortage) =
-        memory.or_else(lockstep_wasm::memory_limit).filter(|_| is_riskier).and_then(|it| limits.shortage(it))
-    {
+    let memory = memory.or_else(lockstep_wasm::memory_limit);
+    if let Some(shortage) = memory.and_then(|bytes| limits.new_shortage(active_limits(running), bytes)) {
         return Readiness::Failed(shortage);
     }
     match machine.prepare(&Code { limits, ..code }) {

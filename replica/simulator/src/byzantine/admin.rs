@@ -31,7 +31,8 @@ enum Goal {
     Govern(Council),
     /// A replica with this key is a standby, and runs.
     Join(Arc<dyn Signer>),
-    Promote(Arc<dyn Signer>),
+    /// That standby votes. A council lets it take the vote of this member, if it can.
+    Promote(Arc<dyn Signer>, Option<Slot>),
     Remove(Slot),
     /// The host of a removed member is shut down.
     ShutDown(Slot),
@@ -61,7 +62,7 @@ impl World {
         }
         if self.plan.faults.reconfigure.is_some() && self.random.percent(60) {
             if self.plan.replicas == 4 && self.random.percent(20) {
-                (0..3).for_each(|_| self.add_voter());
+                (0..3).for_each(|_| self.add_voter(None));
                 // Any three of the seven leave.
                 let mut slots: Vec<Slot> = (1..=7).map(Slot::new).collect();
                 for left in (5..=7).rev() {
@@ -76,13 +77,13 @@ impl World {
         self.after(INTERVAL, Event::Admin);
     }
 
-    fn add_voter(&mut self) {
+    fn add_voter(&mut self, replaced: Option<Slot>) {
         let key = self.scheme.new_key(&mut self.random);
-        self.admin.goals.extend([Goal::Join(Arc::clone(&key)), Goal::Promote(key)]);
+        self.admin.goals.extend([Goal::Join(Arc::clone(&key)), Goal::Promote(key, replaced)]);
     }
 
     pub(super) fn replace_member(&mut self, slot: Slot) {
-        self.add_voter();
+        self.add_voter(Some(slot));
         self.admin.goals.extend([Goal::Remove(slot), Goal::ShutDown(slot)]);
     }
 
@@ -147,7 +148,7 @@ impl World {
                 self.checkers.governance().council.as_ref() == Some(council) || !self.checkers.allows_council()
             }
             Goal::Join(key) => slot_of(key).is_some(),
-            Goal::Promote(key) => slot_of(key).is_some_and(|slot| configuration.voter(slot).is_some()),
+            Goal::Promote(key, _) => slot_of(key).is_some_and(|slot| configuration.voter(slot).is_some()),
             Goal::Remove(slot) => configuration.is_removed(*slot),
             // Until a quorum has decided the removal, the others may need the vote or the log of the removed member.
             // Faulty voters claim that they have.
@@ -169,7 +170,14 @@ impl World {
             Goal::Govern(council) => return Some(Control::SetCouncil(council.clone()).encode()),
             Goal::Authorize(key, false) => return Some(Request::RevokeClientKey(*key).encode()),
             Goal::Join(key) => Change::AddStandby { replica: key.public_key().replica_id() },
-            Goal::Promote(key) => Change::Promote { slot: configuration.slot_of(key.public_key().replica_id())? },
+            Goal::Promote(key, replaced) => {
+                let slot = configuration.slot_of(key.public_key().replica_id())?;
+                let removal = replaced.map(|slot| Change::Remove { slot });
+                let has_council = self.checkers.governance().council.is_some();
+                removal
+                    .filter(|it| has_council && configuration.heir(it) == Some(slot))
+                    .unwrap_or(Change::Promote { slot })
+            }
             Goal::Remove(slot) => Change::Remove { slot: *slot },
             Goal::ShutDown(_) => return None,
         };
@@ -184,8 +192,10 @@ impl World {
                 let slot = self.checkers.configuration().slot_of(key.public_key().replica_id());
                 self.add_member(slot.expect("the goal is reached"), key);
             }
-            Goal::Promote(_) => {
+            Goal::Promote(_, replaced) => {
                 self.counters.add(Kind::Promoted);
+                let is_succession = replaced.is_some_and(|slot| self.checkers.configuration().is_removed(slot));
+                self.count_if(is_succession, Kind::Succession);
                 self.count_if(
                     self.plan.replicas == 4 && self.checkers.configuration().voters().len() == 7,
                     Kind::Grown,

@@ -98,13 +98,13 @@ impl Organisations {
         self.until_condition(0, "Ready", "all 4 replicas are ready").await
     }
 
-    /// Site c loses its volume. Its operator asks the council for each step.
+    /// Site c loses its volume. Its operator asks the council for each step, and never for a second vote.
     async fn replace_volume(&mut self) -> Result {
         self.reader
             .run("kubectl --context c delete pvc data-ledger-0 --wait=false; kubectl --context c delete pod ledger-0")
             .await?;
         let mut approved = String::new();
-        for (step, words) in ["Add the replica", "Make the standby", "Remove the member"].into_iter().enumerate() {
+        for (step, words) in ["Add the replica", "Remove the member r3"].into_iter().enumerate() {
             let request = wait::polling_every(POLL, words, WITHIN, async || {
                 let status = self.all[2].resource().await?["status"].to_string();
                 let request =

@@ -84,15 +84,20 @@ fn check_code(file: &ProposalFile) -> Result<(), CliError> {
 /// Says which replica each slot in a proposal stands for, according to the member's own certified history.
 fn name_slots(epochs: Option<&Epochs>, file: &ProposalFile) -> String {
     let name = |request: &bytes::Bytes| {
-        let Ok(Request::ChangeMembers { change: Change::Promote { slot } | Change::Remove { slot }, .. }) =
-            Request::decode(&**request)
-        else {
-            return None;
-        };
-        Some(match epochs.and_then(|epochs| epochs.history().newest().member(slot)) {
+        let Ok(Request::ChangeMembers { change, epoch }) = Request::decode(&**request) else { return None };
+        let (Change::Promote { slot } | Change::Remove { slot }) = change else { return None };
+        let members = epochs.map(|epochs| epochs.history().newest());
+        let mut text = match members.and_then(|members| members.member(slot)) {
             Some(replica) => format!("\n{slot} is the replica {replica}"),
             None => format!("\nwarning: your epochs.json does not know {slot}; look it up in `lockstep members list`"),
-        })
+        };
+        if let Some(members) = members.filter(|members| members.epoch() == epoch)
+            && let Some(heir) = members.heir(&change)
+        {
+            text +=
+                &format!("\nthe standby {heir}, which is the replica {}, takes its vote", members.standbys()[&heir]);
+        }
+        Some(text)
     };
     file.requests.iter().filter_map(name).collect()
 }

@@ -101,7 +101,9 @@ fn request(encoded: &Bytes) -> Option<String> {
             let change = match change {
                 Change::AddStandby { replica } => format!("Add the replica {replica} as a standby"),
                 Change::Promote { slot } => format!("Make the standby {slot} a voter"),
-                Change::Remove { slot } => format!("Remove the member {slot}"),
+                Change::Remove { slot } => {
+                    format!("Remove the member {slot} (if it is one of four voters, the newest standby takes its vote)")
+                }
             };
             format!("{change}, in epoch {}", epoch.get())
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lockstep_client::proof::Request;
 use lockstep_client::{AdminClient, Membership, ReplicaStatus, SignedAdmin};
-use lockstep_types::{Change, Configuration, Epoch, Genesis, Height, ReplicaId, Slot};
+use lockstep_types::{Change, ChangeError, Configuration, Epoch, Genesis, Height, ReplicaId, Slot};
 use tokio::time::{Instant, sleep};
 
 use super::change::{describe_tolerance, print_result, removal_advice};
@@ -56,14 +56,27 @@ impl Changer<'_> {
     pub async fn replace(&self, args: &ReplaceArgs) -> Result<(), CliError> {
         let (deadline, (old, _)) = (Instant::now() + args.wait, self.find(&args.replica).await?);
         let (new, joined) = self.join(&args.with, &args.token.token()?, Some(&old), deadline).await?;
-        let promoted = self.change(Change::Promote { slot: new.slot }, deadline).await;
-        // One proposal makes both changes.
-        if let Some(draft) = self.service.draft().filter(|draft| !draft.requests().is_empty()) {
-            let epoch = Epoch::new(joined.configuration.epoch().get() + 1);
-            draft.add(Request::ChangeMembers { change: Change::Remove { slot: old.slot }, epoch }.encode());
+        let removal = Change::Remove { slot: old.slot };
+        match joined.configuration.heir(&removal) {
+            Some(heir) if self.admin.has_council().await.map_err(CliError::failed)? => {
+                if heir != new.slot {
+                    return Err(CliError::Failed(format!(
+                        "the newer standby {heir} would take the vote of {}; remove that standby first",
+                        old.slot
+                    )));
+                }
+            }
+            _ => {
+                let promoted = self.change(Change::Promote { slot: new.slot }, deadline).await;
+                // One proposal makes both changes.
+                if let Some(draft) = self.service.draft().filter(|draft| !draft.requests().is_empty()) {
+                    let epoch = Epoch::new(joined.configuration.epoch().get() + 1);
+                    draft.add(Request::ChangeMembers { change: removal, epoch }.encode());
+                }
+                promoted?;
+            }
         }
-        promoted?;
-        let membership = self.change(Change::Remove { slot: old.slot }, deadline).await?;
+        let membership = self.change(removal, deadline).await?;
         print_result(self.output, &new, &membership, &format!("; it has replaced {}", old.slot))
     }
 
@@ -153,10 +166,14 @@ impl Changer<'_> {
         if membership.configuration.holds(&change) {
             return Ok(membership);
         }
-        let next = membership.configuration.apply(&change).map_err(|error| CliError::Failed(error.to_string()))?;
+        let heir = membership.configuration.heir(&change);
+        if heir.is_some() && !self.admin.has_council().await.map_err(CliError::failed)? {
+            return Err(CliError::failed(ChangeError::TooFewVoters));
+        }
+        let next = membership.configuration.apply(&change).map_err(CliError::failed)?;
         // The reports of a member's progress trail the head under load, so the goal stays fixed.
         let head = agreement::head(&rows).unwrap_or_default();
-        retry(deadline, async || check_safe(change, &next, &caught_up(&self.survey().await?.0, head))).await?;
+        retry(deadline, async || check_safe(change, heir, &next, &caught_up(&self.survey().await?.0, head))).await?;
         // The signature covers the epoch, so the change fails if another one came first.
         self.admin.change_members(change, membership.configuration.epoch()).await.map_err(CliError::failed)?;
         retry(self.deadline(), async || {
@@ -175,11 +192,14 @@ fn caught_up(rows: &[Row], head: Height) -> Vec<Slot> {
     members.filter(|member| member.connected && member.acknowledged >= head).map(|member| member.slot).collect()
 }
 
-/// Checks that the service can go on with the configuration `next`.
-fn check_safe(change: Change, next: &Configuration, caught_up: &[Slot]) -> Result<(), CliError> {
+/// Checks that the service can go on with the configuration `next`, in which the `heir` of a removed voter votes.
+fn check_safe(change: Change, heir: Option<Slot>, next: &Configuration, caught_up: &[Slot]) -> Result<(), CliError> {
     let voters = caught_up.iter().filter(|slot| next.voter(**slot).is_some()).count();
     let cause = match change {
         Change::Promote { slot } if !caught_up.contains(&slot) => "it is not connected or has not caught up".to_owned(),
+        _ if let Some(heir) = heir.filter(|heir| !caught_up.contains(heir)) => {
+            format!("the standby {heir} would take its vote, but is not connected or has not caught up")
+        }
         _ if voters < next.quorum() => {
             format!("only {voters} voters would be connected and caught up, but a quorum is {}", next.quorum())
         }
@@ -212,12 +232,17 @@ mod tests {
         let five = apply(&apply(&four, Change::AddStandby { replica: id(5) }), promote);
         let check = |change, next: &Configuration, slots: &[u32]| {
             let slots: Vec<Slot> = slots.iter().copied().map(Slot::new).collect();
-            check_safe(change, next, &slots).err().map(|error| error.to_string()).unwrap_or_default()
+            check_safe(change, None, next, &slots).err().map(|error| error.to_string()).unwrap_or_default()
         };
         assert_eq!(check(promote, &five, &[1, 2, 3, 5]), "");
         assert!(check(promote, &five, &[1, 2, 3, 4]).contains("cannot promote r5: it is not connected"));
         assert!(check(promote, &five, &[1, 2, 5]).contains("only 3 voters would be connected"));
         assert!(check(remove, &apply(&five, remove), &[1, 2, 3]).contains("only 2 voters"));
+
+        let succeeded = apply(&apply(&four, Change::AddStandby { replica: id(5) }), remove);
+        let check = |slots: [u32; 3]| check_safe(remove, Some(Slot::new(5)), &succeeded, &slots.map(Slot::new));
+        assert!(check([2, 3, 5]).is_ok());
+        assert!(check([2, 3, 4]).is_err_and(|error| error.to_string().contains("r5 would take its vote")));
     }
 
     #[test]

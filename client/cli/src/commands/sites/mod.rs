@@ -145,15 +145,14 @@ fn check(args: &SitesArgs, service: &ReplicatedService) -> Result<(), String> {
         eprintln!(
             "lockstep: warning: the sites ask for {voters} voters; new replicas stay standbys until that is {sizes}"
         );
-    } else if staying().any(|here| here > model.tolerated(voters)) {
-        if is_byzantine {
-            return Err(format!(
-                "one site could stop the service; give each at most {} of the {voters} voters",
-                model.tolerated(voters)
-            ));
-        } else if staying().count() > 1 {
-            eprintln!("lockstep: warning: one site has most of the voters, so the service does not survive its loss");
+    } else if is_byzantine {
+        // Beyond four voters, a site has one more vote while it replaces a replica.
+        let most = (model.tolerated(voters) - 1).max(1);
+        if staying().any(|here| here > most) {
+            return Err(format!("one site could stop the service; give each at most {most} of the {voters} voters"));
         }
+    } else if staying().count() > 1 && staying().any(|here| here > model.tolerated(voters)) {
+        eprintln!("lockstep: warning: one site has most of the voters, so the service does not survive its loss");
     }
     Ok(())
 }
@@ -259,6 +258,27 @@ mod tests {
         assert_eq!((&a["replicas"], &c["replicas"], &c["site"]["leaving"]), (&json!(2), &json!(1), &json!(true)));
         assert_eq!(a["site"]["sites"], c["site"]["sites"]);
         assert_eq!(c["backup"]["store"]["s3"]["prefix"], "team/c");
+    }
+
+    #[test]
+    fn byzantine_site_must_have_room_for_a_replacement() {
+        let yaml = include_str!("../../../../../examples/byzantine.yaml");
+        let service = resource::parse(&format!("{yaml}  tls: {{secrets: {{replica: r, admin: a}}}}\n")).unwrap();
+        let checked = |sizes: &[usize]| {
+            let site = |(site, size): (usize, &usize)| {
+                let addresses: Vec<_> = (0..*size).map(|ordinal| format!("s{site}-{ordinal}")).collect();
+                format!("--site=s{site}={}", addresses.join(","))
+            };
+            let words = ["lockstep", "sites", "file"].map(str::to_owned).into_iter();
+            let Command::Sites(args) = Cli::parse_from(words.chain(sizes.iter().enumerate().map(site))).command else {
+                panic!("another command")
+            };
+            check(&args, &service)
+        };
+        assert_eq!([&[1; 4][..], &[1; 7], &[2; 5]].map(checked), [Ok(()), Ok(()), Ok(())]);
+        for sizes in [&[2, 1, 1][..], &[2, 2, 2, 1], &[3, 3, 2, 2]] {
+            assert!(checked(sizes).is_err_and(|error| error.contains("one site could stop")), "{sizes:?}");
+        }
     }
 
     #[test]
