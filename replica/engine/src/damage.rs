@@ -3,6 +3,12 @@
 //! Every damaged file is reported to the host, even if it is repaired at once, because a disk that has corrupted one
 //! block is likely to corrupt more (Bairavasundaram et al., "An Analysis of Data Corruption in the Storage Stack",
 //! 2008). The owner of each file detects and repairs the damage.
+//!
+//! Some damage is never served, but is not reported either. That holds for unneeded data, such as spare segments and
+//! abandoned chunks, and for data that is overwritten before the scrub reads it. It holds for damage that resembles a
+//! crash: in the last batch within a second of its write, in parts of the last three sync markers, or the loss of a
+//! temporary repair file. It also holds for the metadata of a log that is already being recovered, and for a repair at
+//! a startup that then fails or falls back to an older snapshot.
 
 use std::{fmt, io};
 

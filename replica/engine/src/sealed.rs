@@ -2,6 +2,8 @@
 //!
 //! Files that a replica needs in order to start are stored twice, as `name` and `name.copy`. If one is corrupt or lost,
 //! the other is used.
+//!
+//! The digest is checked before the format version, so that a damaged file is not mistaken for a newer format.
 
 use std::io;
 

@@ -5,10 +5,13 @@ use serde_json::Value;
 
 use crate::{ISSUER_BYTES_MAX, normalize_origin, origin, parse_json, quoted};
 
+/// The most allowed origins in the settings.
 const ORIGINS_MAX: usize = 256;
+/// The most issuers in the settings.
 const ISSUERS_MAX: usize = 32;
 /// The most audiences, and the most claims, of one issuer.
 const NAMES_MAX: usize = 64;
+/// The highest value of `requestsPerSecond`.
 const REQUESTS_PER_SECOND_MAX: u32 = 1_000_000;
 
 /// The access rules and rates of a web port. Unknown fields are ignored, so that an older replica reads a newer file.

@@ -2,7 +2,7 @@
 //!
 //! Truncation discards durable records. It is safe only for a caller that can fetch them from elsewhere and that has
 //! saved the latest metadata first. The affected segments are *quarantined* as `damaged-wal-…` files until the caller
-//! has its records back.
+//! has its records back. If the log is damaged again before that, only the first set of these files is kept.
 
 use std::io;
 

@@ -24,6 +24,7 @@ use crate::model::problem::quoted;
 const DOCUMENT_BYTES_MAX: usize = 256 << 10;
 /// The size of an issuer's usable keys. Those of all issuers must fit into a ConfigMap.
 const KEYS_BYTES_MAX: usize = 64 << 10;
+/// The redirects that one request to an issuer follows.
 const REDIRECTS_MAX: usize = 5;
 /// The time for both documents together.
 pub const TIMEOUT: Duration = Duration::from_secs(10);

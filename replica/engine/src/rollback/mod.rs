@@ -17,6 +17,11 @@
 //! This is detection and not prevention, and it has two gaps. An observation is lost if the only observer fails within
 //! the second before it gossips. And if only a vote was observed, but no later block, an old copy goes unnoticed if it
 //! casts the same vote again before it connects. See `docs/internals/protocol.md#rollback-detection`.
+//!
+//! Detection also cannot undo everything. A leader that was elected with the copy's vote stays in office. A copy and a
+//! removed replica that is unaware of its removal can form a quorum of the old membership. A complete copy cannot be
+//! told from its original, so the one that started last stays. If each lacks something that the other sent, both
+//! retire.
 
 mod detector;
 mod records;

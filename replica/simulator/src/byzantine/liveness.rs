@@ -10,7 +10,7 @@ const PHASE_TIMEOUT: Micros = 60 * SECOND;
 const INTERVAL: Micros = 20_000;
 /// The number of election timeouts for which an idle service must decide nothing.
 const IDLE_TIMEOUTS: u64 = 4;
-/// The number of messages for later heights that a replica keeps for each peer (`docs/reference/limits.md`).
+/// The number of messages for later heights that a replica keeps for each peer (`replica/bft/src/peers.rs`).
 const DEFERRED_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

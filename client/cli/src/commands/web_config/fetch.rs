@@ -16,6 +16,7 @@ use crate::files::input;
 
 /// The timeout of one request, including its redirects and its body.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The redirects that one request follows.
 const REDIRECTS_MAX: usize = 5;
 
 /// Checks the value of `--issuer`, and returns it unchanged, because tokens must match it exactly.
