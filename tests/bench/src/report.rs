@@ -128,34 +128,30 @@ pub(crate) fn noise<'a>(out: &mut String, samples: impl Iterator<Item = &'a Samp
 }
 
 /// Returns the headline table: throughput at the highest concurrency, and latency with one request in flight.
+/// It has only the unary calls, because etcd has no others.
 pub(crate) fn summary(samples: &Samples) -> String {
     let mut rows = Vec::new();
     for kind in [Kind::Put, Kind::Read] {
-        let (lockstep, etcd) = contenders(kind);
+        let ([_, api], etcd) = contenders(kind);
         let what = match kind {
             Kind::Put => "put",
             Kind::Read => "linearizable read",
         };
-        let mode = ["streaming", "unary"];
         let (most, single) = (CONCURRENCY_LEVELS[0], CONCURRENCY_LEVELS[CONCURRENCY_LEVELS.len() - 1]);
-        for (api, mode) in lockstep.into_iter().zip(mode) {
-            let per_second = |sample: &Sample| sample.per_second;
-            rows.push(vec![
-                format!("{what}, {mode}, {} in flight", grouped(most.requests() as f64)),
-                format!("{}/s", grouped(samples.spread(api, most, per_second).median)),
-                format!("{}/s", grouped(samples.spread(etcd, most, per_second).median)),
-                two_digits(samples.ratio(api, etcd, most, per_second)),
-            ]);
-        }
-        for (api, mode) in lockstep.into_iter().zip(mode) {
-            let millis = |sample: &Sample| sample.p50.as_secs_f64() * 1000.0;
-            rows.push(vec![
-                format!("{what}, {mode}, one in flight: median latency"),
-                format!("{:.2} ms", samples.spread(api, single, millis).median),
-                format!("{:.2} ms", samples.spread(etcd, single, millis).median),
-                two_digits(samples.ratio(api, etcd, single, millis)),
-            ]);
-        }
+        let per_second = |sample: &Sample| sample.per_second;
+        rows.push(vec![
+            format!("{what}, unary, {} in flight", grouped(most.requests() as f64)),
+            format!("{}/s", grouped(samples.spread(api, most, per_second).median)),
+            format!("{}/s", grouped(samples.spread(etcd, most, per_second).median)),
+            two_digits(samples.ratio(api, etcd, most, per_second)),
+        ]);
+        let millis = |sample: &Sample| sample.p50.as_secs_f64() * 1000.0;
+        rows.push(vec![
+            format!("{what}, unary, one in flight: median latency"),
+            format!("{:.2} ms", samples.spread(api, single, millis).median),
+            format!("{:.2} ms", samples.spread(etcd, single, millis).median),
+            two_digits(samples.ratio(api, etcd, single, millis)),
+        ]);
     }
     let mut out = String::new();
     table(&mut out, &["three replicas, one machine", "Lockstep", "etcd", "ratio"], rows);
