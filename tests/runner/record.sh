@@ -3,6 +3,9 @@
 #
 # A row has a digest of the step's inputs, and holds wherever they have that digest. The commit is only for the reader,
 # so the record also works in a shallow clone and after a rebase.
+#
+# A step is not recorded if its inputs have uncommitted changes or change while it runs, or if a variable narrows it or
+# replaces its programs. A step with a ~PATTERN selects its modules by a text search, which can miss a relevant change.
 
 record=tests/runner/long.tsv
 

@@ -4,6 +4,9 @@
 //! Replicas often share their storage, and then all disks stall together and recover at slightly different times. A
 //! view change would only add syncs to such a stall. The leader therefore watches how quickly the other voters commit
 //! the blocks that it has not synced itself.
+//!
+//! A stall of shared storage can still cause an election in a nearly idle service, or if the leader must read an old
+//! block that is not cached.
 
 use lockstep_types::Height;
 

@@ -70,6 +70,17 @@
 //! - **Bounded queues.** The output that a replica holds back for a hung disk does not grow over time.
 //! - **Liveness.** Phases 3 and 4 finish before their deadlines, and every timer fires.
 //!
+//! # What is not simulated
+//!
+//! - WebAssembly. The machine workload is native code whose behaviour a few uploaded bytes select.
+//! - Corrupt frames. Peer messages are Rust values. A real frame that fails its checksum breaks its stream, and broken
+//!   streams are simulated.
+//! - Some behaviour of disks. Only logs and snapshot chunks are corrupted, and misdirected writes stay within one file.
+//!   A full disk refuses new files, but never an overwrite or a sync, as a copy-on-write file system may.
+//! - Clones of a volume, and restored volumes that the other replicas cannot detect.
+//! - Memory. The checks bound only queues.
+//! - In runs with applications: the HTTP client, the quota, restores and the Byzantine model.
+//!
 //! # Testing the simulator
 //!
 //! A run that passes proves little if it never reached the interesting states. [`counters`] records which faults and
@@ -77,7 +88,7 @@
 //! deliberate bugs, which `make planted` requires the checkers to find.
 //!
 //! When a seed fails, [`shrink`] removes the faults that the failure does not need. `docs/internals/testing.md` lists
-//! the commands and describes what is not simulated.
+//! the commands.
 
 pub mod byzantine;
 pub mod checkers;

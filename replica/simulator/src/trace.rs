@@ -2,6 +2,16 @@
 //!
 //! The lines are hashed, so that two runs can be compared, and the last ones are kept for a failure report. A run whose
 //! trace is not needed only counts them.
+//!
+//! Each line starts with the simulated time in seconds. Lost messages do not appear.
+//!
+//! | In the trace | Meaning |
+//! |---|---|
+//! | `r2→r1 …` | A peer message arrives |
+//! | `c0→r3 …` | A request of client 0 arrives; `monitor` is an extra client without a session |
+//! | `view=1.2` | Round 1, led by r2 |
+//! | `head=4@1.2` | Block 4, proposed in view 1.2 |
+//! | `r2 batch 1 is durable` | A log sync has completed, so messages that depend on it may be sent |
 
 use std::collections::VecDeque;
 use std::fmt::{Arguments, Write};

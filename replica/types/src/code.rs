@@ -1,4 +1,9 @@
 //! The code of a user's state machine, which travels through the log (`docs/internals/protocol.md#code`).
+//!
+//! The replica that receives an upload checks the file, compresses it and submits it in chunks. Before it submits an
+//! activation, it asks the voters to compile the code. The activation runs the new code's migration as one call, and
+//! only if that succeeds does the new code execute the commands that follow. A snapshot follows each activation, so
+//! that a restart needs only the active code.
 
 use alloc::format;
 use alloc::string::String;

@@ -1,4 +1,11 @@
 //! The state quota, which bounds the size of a service's state (`docs/internals/protocol.md#quota`).
+//!
+//! The size is that of the store's keys and values, plus a fixed overhead for each key. Timers, messages, kept answers
+//! and the results for other services count too. Sessions, events, idempotency keys and code do not, because they have
+//! limits of their own and a delete could not free them.
+//!
+//! A call fails if it grows the state and leaves it above the quota. The rule applies to the net effect, so a call that
+//! deletes data may also write.
 
 use core::num::NonZeroU64;
 

@@ -1,6 +1,14 @@
 //! The torture test. It runs real replica processes on this machine, injects faults under load, and checks that the
 //! clients' histories are linearizable and that no write is lost or duplicated.
 //!
+//! Each replica has its own network namespace and ext4 file system. The disks are files in memory, so syncs are fast.
+//! In each service, six clients contend for four keys. All replicas must be ready again after each fault, and no
+//! replica's state may ever go back. After every twenty faults, the writes are counted and the history is checked.
+//! Porcupine checks the same histories again, and both checkers must first reject histories that are known to be
+//! illegal.
+//!
+//! A *kill cycle* is a SIGKILL or a power cut, followed by a restart.
+//!
 //! | Module | Subject |
 //! |---|---|
 //! | [`plan`] | draws a group's faults from a seed |

@@ -1,4 +1,7 @@
 //! Derives timeouts and windows from the measurements. On a fast network, all of them keep their configured values.
+//!
+//! The election timeout is the configured one, or four round trips if that is longer. The lag adds at most the
+//! configured one again. The timeouts of forwarded requests, fetches and chunks grow by two round trips and three lags.
 
 use std::collections::BTreeMap;
 

@@ -9,6 +9,11 @@
 //! - It holds writes back while a disk has no space for them, and refuses them if that lasts.
 //! - It continues without a voter whose disk stays full while a quorum has ample space.
 //!
+//! The leader reacts to the fullest voter in stages. A *tight* disk drops its older snapshot and asks for a new one,
+//! which may use the reserve. While no write fits, the leader holds requests back. If that lasts, the disk is *low*:
+//! the leader admits only requests that may free space, and every call that grows the state fails with `disk_full`.
+//! Once half of the reserve is used, the disk is *critical*, and even refusals stay out of the log.
+//!
 //! Without measurements the component does nothing. In the Byzantine model nobody may act on a peer's report, so each
 //! member signs its own capacity into the log instead, and votes only for blocks that fit on its own disk.
 //!

@@ -1,6 +1,9 @@
 //! Tests of file corruption on one replica of three. The replica must report the damaged file by name, never serve its
 //! contents, and repair it with the help of its peers.
 //!
+//! The random test damages nonzero sectors of a stopped replica that was neither writing nor removing a snapshot, and
+//! skips spare segments.
+//!
 //! To run a longer campaign and print its totals:
 //!
 //! ```text

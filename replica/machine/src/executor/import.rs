@@ -1,4 +1,12 @@
 //! Executes the steps of an import (`docs/internals/protocol.md#import`). A step that is refused changes nothing.
+//!
+//! An import carries the store, the code, events, timers, messages, backfills, stored results, the service clock and
+//! the number of calls. It leaves out sessions, members, the quota, client keys, destinations and log time. Its
+//! progress is an entry of the system store, so it survives restarts, snapshots and leader changes.
+//!
+//! The first step evicts all sessions. From then until the end of the last step's block, calls, queries and uploads
+//! fail as `busy`, and the service clock stands still. The last step checks the digest of all steps and those of the
+//! code, and its block is a snapshot point. Delivery then stays paused until an admin resumes it.
 
 use std::sync::Arc;
 

@@ -4,6 +4,10 @@
 //! whose disks are corrupted, rolled back or lost. Crashes, partitions and clock errors come on top of it. When those
 //! stop, the faulty replicas carry on, and the service must still make progress.
 //!
+//! A run has 4, 7 or 10 voters. *Twins* are two correct processes with one key, each of which reaches other peers in
+//! each round. Most runs sign with a keyed hash, and one in 200 with Ed25519. The runs have no idempotency keys, code
+//! uploads, quotas, full disks or corrupted states, and they do not measure the memory of a replica.
+//!
 //! | Module | Subject |
 //! |---|---|
 //! | `plan`, `keys`, `machine` | the parameters, the signature scheme and the state machine of a run |

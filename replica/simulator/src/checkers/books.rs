@@ -2,6 +2,13 @@
 //!
 //! The checker reads neither the service's state nor its model. It knows what the machine's calls have sent, stopped
 //! and been told, which requests the workers have made, and what the provider has done with them.
+//!
+//! - No message has two effects, and one that is answered with a 2xx has exactly one.
+//! - A refusal or a certain failure has no effect, then or later.
+//! - No attempt begins after a cancellation or a deadline, and a failure waits for the attempts that are running.
+//! - Handlers run once, and in the order of sending for each order key.
+//!
+//! It excuses only what a service cannot know, which is the work of a worker that records no attempts.
 
 use std::collections::BTreeMap;
 

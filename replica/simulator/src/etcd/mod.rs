@@ -6,6 +6,9 @@
 //!
 //! The clients also send what a replica's front end adds: guards, logins and the restarts of TTLs. A guard is current
 //! when it is sent, and the network makes it late. Restarts come at any time, because a deposed leader's may too.
+//!
+//! The simulator replaces the replica's tasks and streams around the hub. It sends no reads, fragments or quotas, and
+//! the clients choose their lease ids.
 
 mod generator;
 

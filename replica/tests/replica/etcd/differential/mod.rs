@@ -2,6 +2,11 @@
 //!
 //! `LOCKSTEP_ETCD` names the etcd program, which `tests/run etcd` builds. `LOCKSTEP_ETCD_SEEDS` selects one seed (`7`)
 //! or a range of at most 1,000 (`0..100`). Each seed has servers of its own, so it can be replayed alone.
+//!
+//! Answers must be equal, including status codes and error texts. The comparison ignores the cluster id, the member id,
+//! the term, the order and the remaining time of leases, and how a watch groups its events. The calls run one at a time
+//! and without faults. No lease expires, and the test does not call the JSON gateway or the Lock, Election, Cluster and
+//! Maintenance services.
 
 mod auth;
 mod calls;
