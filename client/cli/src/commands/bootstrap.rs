@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use lockstep_client::{Credentials, genesis_to_json};
-use lockstep_types::{FaultModel, Genesis, ServiceId};
+use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -104,15 +104,9 @@ fn record(args: &BootstrapArgs, rows: &[Row], file: &Path) -> Result<Genesis, Cl
     if is_byzantine && args.machine == Genesis::ETCD {
         return Err(CliError::Usage(lockstep_api::rules::ETCD_CRASH_ONLY.1.to_owned()));
     }
-    let mut genesis = Genesis {
-        service: ServiceId::from_bytes(rand::random()),
-        fault_model: if is_byzantine { FaultModel::Byzantine } else { FaultModel::Crash },
-        voters: rows.iter().filter_map(|row| row.replica).collect(),
-        machine: args.machine.clone(),
-        sessions_max: Genesis::SESSIONS_MAX,
-        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-        snapshot_bytes: Genesis::SNAPSHOT_BYTES,
-    };
+    let fault_model = if is_byzantine { FaultModel::Byzantine } else { FaultModel::Crash };
+    let voters = rows.iter().filter_map(|row| row.replica).collect();
+    let mut genesis = unsealed_genesis(fault_model, voters, &args.machine, Genesis::SNAPSHOT_BYTES);
     genesis.validate().map_err(|error| CliError::Usage(format!("{error}; list all replicas in --endpoints")))?;
     keys::create_directory(&args.directory)?;
     if is_byzantine {
@@ -120,4 +114,22 @@ fn record(args: &BootstrapArgs, rows: &[Row], file: &Path) -> Result<Genesis, Cl
     }
     NewFile::reserve(file)?.write(&genesis_to_json(&genesis))?;
     Ok(genesis)
+}
+
+/// Returns a genesis with the default limits and a random service id. Sealing it replaces the id.
+pub(super) fn unsealed_genesis(
+    fault_model: FaultModel,
+    voters: Vec<ReplicaId>,
+    machine: &str,
+    snapshot_bytes: u64,
+) -> Genesis {
+    Genesis {
+        service: ServiceId::from_bytes(rand::random()),
+        fault_model,
+        voters,
+        machine: machine.to_owned(),
+        sessions_max: Genesis::SESSIONS_MAX,
+        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
+        snapshot_bytes,
+    }
 }

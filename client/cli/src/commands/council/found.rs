@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use lockstep_client::genesis_to_json;
 use lockstep_client::proof::AdminPin;
-use lockstep_types::{FaultModel, Genesis, ReplicaId, ServiceId};
+use lockstep_types::{FaultModel, ReplicaId};
 
 use super::{Composition, words};
 use crate::CliError;
+use crate::commands::bootstrap::unsealed_genesis;
 use crate::connect::credentials::not_byzantine;
 use crate::files::resource::read_required;
 use crate::output::print_raw;
@@ -35,15 +36,9 @@ pub(super) fn found(FoundArgs { file, voters, composition }: &FoundArgs) -> Resu
     if spec.fault_model != lockstep_api::resource::FaultModel::Byzantine {
         return Err(not_byzantine("`council found`"));
     }
-    let mut genesis = Genesis {
-        service: ServiceId::from_bytes([0; 16]),
-        fault_model: FaultModel::Byzantine,
-        voters: voters.clone(),
-        machine: spec.state_machine.builtin.clone(),
-        sessions_max: Genesis::SESSIONS_MAX,
-        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-        snapshot_bytes: spec.snapshots.every().map_err(CliError::Usage)?,
-    };
+    let snapshot_bytes = spec.snapshots.every().map_err(CliError::Usage)?;
+    let mut genesis =
+        unsealed_genesis(FaultModel::Byzantine, voters.clone(), &spec.state_machine.builtin, snapshot_bytes);
     genesis.voters.sort();
     genesis.validate().map_err(|error| CliError::Usage(format!("--voter: {error}")))?;
     let genesis = AdminPin::seal_jointly(genesis, &council);

@@ -50,9 +50,10 @@ use clap::Args;
 use lockstep_api::resource::{Destination, ReplicatedService};
 use lockstep_client::{ReplicaStatus, UPLOAD_CODE_TIMEOUT};
 use lockstep_machine::MachineKind;
-use lockstep_types::{FaultModel, Genesis, ServiceId};
+use lockstep_types::{FaultModel, Genesis};
 
 use crate::CliError;
+use crate::commands::bootstrap::unsealed_genesis;
 use crate::commands::console::Console;
 use crate::commands::machine::deploy::{COMPILE_TIMEOUT, Deployer};
 use crate::commands::web_config::WebOptions;
@@ -332,15 +333,9 @@ fn new_genesis(
     directory: &ServiceDir,
     statuses: &[ReplicaStatus],
 ) -> Result<Genesis, CliError> {
-    let genesis = Genesis {
-        service: ServiceId::from_bytes(rand::random()),
-        fault_model: fault_model(service),
-        voters: statuses.iter().map(|status| status.replica).collect(),
-        machine: service.spec.state_machine.builtin.clone(),
-        sessions_max: Genesis::SESSIONS_MAX,
-        reply_bytes_max: Genesis::REPLY_BYTES_MAX,
-        snapshot_bytes: service.spec.snapshots.every().map_err(CliError::Usage)?,
-    };
+    let voters = statuses.iter().map(|status| status.replica).collect();
+    let snapshot_bytes = service.spec.snapshots.every().map_err(CliError::Usage)?;
+    let genesis = unsealed_genesis(fault_model(service), voters, &service.spec.state_machine.builtin, snapshot_bytes);
     match genesis.fault_model {
         FaultModel::Byzantine => crate::files::keys::seal(genesis, &directory.credentials()),
         _ => Ok(genesis),
