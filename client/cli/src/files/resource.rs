@@ -17,28 +17,18 @@ const DEFAULT_SERVICE: &str = include_str!("../../../../examples/kv.yaml");
 /// # Errors
 /// Fails if the file is unreadable or invalid.
 pub fn read_service(file: &Path, name: Option<&str>) -> Result<Parsed, CliError> {
-    let shown = input::name(file);
-    let yaml =
-        input::text(file).map_err(|error| CliError::Usage(format!("failed to read {shown}: {error}{DEFAULT_HINT}")))?;
-    parse_file(&yaml, name).map_err(|errors| CliError::Usage(format!("{shown}: {}", errors.join("; "))))
+    read(file, "", |yaml| parse_file(yaml, name))
 }
 
-/// Like [`read_with_warnings`], for a command that has no default service.
+/// Returns the only service in `file`, and prints the warnings about it.
 pub fn read_required(file: &Path) -> Result<ReplicatedService, CliError> {
-    read_with_warnings(Some(file), None).map_err(|error| match error {
-        CliError::Usage(message) => CliError::Usage(message.trim_end_matches(DEFAULT_HINT).to_owned()),
-        other => other,
-    })
+    Ok(print_warnings(file, read_service(file, None)?))
 }
 
 /// Returns the service to run, and prints the warnings about its file.
 pub fn read_with_warnings(file: Option<&Path>, name: Option<&str>) -> Result<ReplicatedService, CliError> {
     let Some(file) = file else { return Ok(parse(DEFAULT_SERVICE).expect("the default service is valid")) };
-    let Parsed { service, warnings, .. } = read_service(file, name)?;
-    for warning in warnings {
-        eprintln!("lockstep: warning: {}: {warning}", input::name(file));
-    }
-    Ok(service)
+    Ok(print_warnings(file, read(file, DEFAULT_HINT, |yaml| parse_file(yaml, name))?))
 }
 
 /// Returns the destinations in a file that holds a service, or only their list.
@@ -46,7 +36,19 @@ pub fn read_with_warnings(file: Option<&Path>, name: Option<&str>) -> Result<Rep
 /// # Errors
 /// Fails if the file is unreadable or invalid.
 pub fn read_destinations(file: &Path) -> Result<Vec<Destination>, CliError> {
+    read(file, "", parse_destinations)
+}
+
+/// Reads and parses `file`. If it is unreadable, the error ends with `hint`.
+fn read<T>(file: &Path, hint: &str, parser: impl FnOnce(&str) -> Result<T, Vec<String>>) -> Result<T, CliError> {
     let shown = input::name(file);
-    let yaml = input::text(file).map_err(|error| CliError::Usage(format!("failed to read {shown}: {error}")))?;
-    parse_destinations(&yaml).map_err(|errors| CliError::Usage(format!("{shown}: {}", errors.join("; "))))
+    let yaml = input::text(file).map_err(|error| CliError::Usage(format!("failed to read {shown}: {error}{hint}")))?;
+    parser(&yaml).map_err(|errors| CliError::Usage(format!("{shown}: {}", errors.join("; "))))
+}
+
+fn print_warnings(file: &Path, Parsed { service, warnings, .. }: Parsed) -> ReplicatedService {
+    for warning in warnings {
+        eprintln!("lockstep: warning: {}: {warning}", input::name(file));
+    }
+    service
 }
