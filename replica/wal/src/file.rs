@@ -95,11 +95,6 @@ impl FileDisk {
         }
     }
 
-    /// Returns the path of the directory.
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
     /// Returns true if the directory was removed, emptied, moved or replaced since it was opened. Writes and syncs on
     /// the open files still succeed in that case, but a restart would not find the data.
     pub fn is_gone(&self) -> bool {
