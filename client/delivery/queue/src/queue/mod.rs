@@ -14,7 +14,7 @@
 //! and retries also take turns, both in fetching and in sending.
 //!
 //! Only [`Queue::advance`] changes a stage, and only [`Queue::forget`] removes a record. Both keep the indexes by stage
-//! in line, and assert the step. No page or reply of the service and no response of a destination can fail an assertion.
+//! in line, and assert the step. Nothing that the service or a destination sends can fail an assertion.
 
 mod attempts;
 mod scan;
