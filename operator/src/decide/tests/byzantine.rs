@@ -278,15 +278,14 @@ fn site_never_asks_for_a_second_vote() {
     let decide = |model: &Model| {
         let (service, cluster) = site_a_of(model, |cluster| {
             for statement in cluster.sites.statements.values_mut() {
-                let members = [id(1), id(2), id(3), id(9)].map(|member| member.to_string());
-                statement
-                    .members
-                    .extend(members.into_iter().zip(["b/kv-0", "c/kv-0", "d/kv-0", "d/kv-1"].map(str::to_owned)));
+                statement.reached = vec![model.id(0).to_string()];
+                let pods = [(0, "a/kv-0"), (1, "b/kv-0"), (2, "c/kv-0"), (3, "d/kv-0"), (9, "d/kv-1")];
+                statement.members.extend(pods.map(|(member, pod)| (id(member).to_string(), pod.to_owned())));
             }
         });
         run_pods(&service, &cluster)
     };
-    assert_eq!(summary(&decide(&model)), "0: remove r1");
+    assert_eq!(summary(&decide(&model)), "200: remove r1");
     model.changes.push(Change::AddStandby { replica: id(9) });
     assert!(matches!(decide(&model), Decision::Wait(Wait::Members(_, Blocker::Heir, _))), "{:?}", decide(&model));
 }
