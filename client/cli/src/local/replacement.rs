@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use lockstep_types::Slot;
+use lockstep_types::{FaultModel, Slot};
 
 use crate::local::directory::admin_directory;
 use crate::local::running::credentials_beside;
@@ -27,7 +27,7 @@ pub struct Replacement<'a> {
 impl Replacement<'_> {
     /// Returns the commands, one per line. They can be pasted together into a shell in any directory. They are joined
     /// by `&&`, so the old voter is removed only after the new one was added.
-    pub fn commands(&self) -> Vec<String> {
+    fn commands(&self) -> Vec<String> {
         let options = options(self.others, self.token);
         let mut commands: Vec<String> = self.data.map(move_away).into_iter().collect();
         commands.push(format!("lockstep members add {} --voter{options}", self.address));
@@ -35,6 +35,12 @@ impl Replacement<'_> {
         let last = commands.len() - 1;
         commands[..last].iter_mut().for_each(|command| command.push_str(" &&"));
         commands
+    }
+
+    /// Returns the commands for a service of this fault model.
+    pub fn commands_in(&self, model: FaultModel) -> Vec<String> {
+        let single = self.single_command().filter(|_| model == FaultModel::Byzantine);
+        single.map_or_else(|| self.commands(), |command| command.lines().map(str::to_owned).collect())
     }
 
     /// Like [`Self::commands`], with the single command of a Byzantine service. It waits for the old process to end.
@@ -95,6 +101,10 @@ mod tests {
         let add = format!("lockstep members add 127.0.0.1:9010 --voter {options}");
         let remove = format!("lockstep members remove r2 {options}");
         assert_eq!(replacement.commands(), [format!("{add} &&"), remove.clone()]);
+        assert_eq!(replacement.commands_in(FaultModel::Crash), replacement.commands());
+        // Under a council, a promotion would give one owner two votes.
+        let replace = format!("lockstep members replace r2 --with 127.0.0.1:9010 {options}");
+        assert_eq!(replacement.commands_in(FaultModel::Byzantine), [replace]);
         let data = Some(Path::new("/nowhere/a b/r2"));
         let mv = "mv '/nowhere/a b/r2' '/nowhere/a b/r2.old' &&".to_owned();
         let with_data = Replacement { data, ..replacement };

@@ -13,7 +13,7 @@ use super::{print_proposal, words};
 use crate::CliError;
 use crate::files::keys::read_key;
 use crate::files::trust;
-use crate::output::{Output, confirm};
+use crate::output::{Output, confirm, progress};
 
 /// Arguments of `council approve`.
 #[derive(Debug, Args)]
@@ -60,8 +60,8 @@ fn check_service(directory: &Path, genesis: Option<&Genesis>, file: &ProposalFil
     }
 }
 
-/// Compiles the code in a proposal. Once it has passed, any client can activate it, and replicas that cannot compile it
-/// would stall.
+/// Compiles the code in a proposal. The voters would never activate code that does not compile, and the later requests
+/// of the proposal would wait for it.
 fn check_code(file: &ProposalFile) -> Result<(), CliError> {
     let mut packed = Vec::new();
     for request in &file.requests {
@@ -71,6 +71,7 @@ fn check_code(file: &ProposalFile) -> Result<(), CliError> {
                 packed.extend_from_slice(bytes);
             }
             Ok(Command::ActivateCode { limits, .. }) if !packed.is_empty() => {
+                let _spinner = progress::spinner("compiling the code");
                 let module = Module::from_file(&packed).map_err(CliError::failed)?;
                 let compiled = WasmMachine::new(Options::default().without_log()).load(&module.code(limits));
                 compiled.map_err(|error| CliError::Unmet(format!("the proposal cannot be executed: {error}")))?;

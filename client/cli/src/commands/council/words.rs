@@ -60,7 +60,7 @@ pub fn step(step: &Step) -> String {
 }
 
 /// Describes the requests of a proposal. It checks that uploaded code is a state machine, and has the hash under which
-/// it is stored. Replicas would stall for ever at the activation of any other.
+/// it is stored. Replicas could not activate any other.
 pub fn changes(mut requests: &[Bytes]) -> Result<Vec<String>, String> {
     let mut changes = Vec::new();
     while let Some(first) = requests.first() {

@@ -6,7 +6,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use lockstep_client::{AdminClient, AdminError, Membership, ReplicaStatus, Role, StateDoubt};
-use lockstep_types::{Genesis, ReplicaId};
+use lockstep_types::{FaultModel, Genesis, ReplicaId};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -303,7 +303,8 @@ impl Fleet {
         print_event!("{name} {}", fault.describe());
         print_line!("  data: {}, log: {}", replica.data.display(), replica.log.display());
         print_line!("  the other replicas are serving; to replace it, run:");
-        for command in replacement.commands() {
+        let model = if self.credentials.is_some() { FaultModel::Byzantine } else { FaultModel::Crash };
+        for command in replacement.commands_in(model) {
             print_line!("    {command}");
         }
         print_line!("  the new replica starts automatically");

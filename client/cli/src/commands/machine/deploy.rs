@@ -17,6 +17,8 @@ use crate::text::one_line;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The time after which a compilation is reported.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// The time after which the signed activation names what it waits for. It repeats that whenever the time has doubled.
+const EXPLANATION_DELAY: Duration = Duration::from_secs(15);
 /// The time for which the voters may compile.
 pub const COMPILE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -47,20 +49,18 @@ impl Deployer {
     ///
     /// # Errors
     /// Fails if the compilation or the migration fails, or no replica accepts the call in time.
-    pub async fn activate(&self, Target { id, limits }: Target, notice: impl FnOnce(String)) -> Result<bool, CliError> {
-        let (started, notice, name) = (Instant::now(), Cell::new(Some(notice)), short(id));
+    pub async fn activate(&self, Target { id, limits }: Target, notice: impl Fn(String)) -> Result<bool, CliError> {
+        let (started, has_noticed, name) = (Instant::now(), Cell::new(false), short(id));
         let answered = Cell::new(started);
         let keep_waiting = || {
             answered.set(Instant::now());
-            if started.elapsed() >= NOTICE_DELAY
-                && let Some(notice) = notice.take()
-            {
+            if started.elapsed() >= NOTICE_DELAY && !has_noticed.replace(true) {
                 notice(format!("waiting for the replicas to compile code {name}"));
             }
             started.elapsed() < COMPILE_TIMEOUT
         };
         let activation = match &self.signed {
-            Some(signed) => activate_signed(signed, Target { id, limits }, keep_waiting).await?,
+            Some(signed) => activate_signed(signed, Target { id, limits }, keep_waiting, &notice).await?,
             None => self.on_any(&answered, |admin| admin.activate_code_and_wait(id, limits, keep_waiting)).await?,
         };
         let message = match activation {
@@ -77,7 +77,7 @@ impl Deployer {
     ///
     /// # Errors
     /// As for [`Self::upload`] and [`Self::activate`].
-    pub async fn deploy(&self, module: &Module, target: Target, notice: impl FnOnce(String)) -> Result<(), CliError> {
+    pub async fn deploy(&self, module: &Module, target: Target, notice: impl Fn(String)) -> Result<(), CliError> {
         self.upload(module).await?;
         match self.activate(target, notice).await? {
             true => Ok(()),
@@ -122,17 +122,23 @@ async fn activate_signed(
     admin: &SignedAdmin,
     Target { id, limits }: Target,
     keep_waiting: impl Fn() -> bool,
+    notice: impl Fn(String),
 ) -> Result<Activation, CliError> {
     let attempts = async {
-        let mut is_submitted = false;
+        let (started, mut explain_after, mut is_submitted) = (Instant::now(), EXPLANATION_DELAY, false);
         loop {
             match admin.activate_code(id, limits).await {
+                Ok(Activation::Compiling { message }) if started.elapsed() >= explain_after => {
+                    notice(one_line(message));
+                    explain_after *= 2;
+                }
                 Ok(Activation::Compiling { .. }) => {}
                 Err(SignedAdminError::Unconfirmed { .. }) => is_submitted = true,
                 Err(SignedAdminError::Client(_)) if is_submitted => {}
                 result => return result.map_err(CliError::failed),
             }
-            sleep(RETRY_DELAY).await;
+            // Each attempt adds blocks to the chain, and a council's activation can wait for minutes.
+            sleep(RETRY_DELAY.max(started.elapsed() / 16)).await;
         }
     };
     let timed_out = async {

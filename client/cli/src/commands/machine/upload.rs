@@ -141,7 +141,7 @@ pub async fn activate(args: ActivateArgs, operator: Option<Operator>, output: Ou
 }
 
 /// Returns a function that shows a message in the spinner, or prints it if there is no terminal.
-fn notice(spinner: &ProgressBar) -> impl FnOnce(String) {
+fn notice(spinner: &ProgressBar) -> impl Fn(String) {
     move |message| if spinner.is_hidden() { eprintln!("lockstep: {message}") } else { spinner.set_prefix(message) }
 }
 

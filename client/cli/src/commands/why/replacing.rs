@@ -58,7 +58,8 @@ pub fn commands(
 ) -> String {
     let other_voters = other_voters(rows, membership, address);
     let token = context.local_service.token.as_deref();
-    Replacement { address, others: &other_voters, token, data, old }.commands().join("\n")
+    let replacement = Replacement { address, others: &other_voters, token, data, old };
+    replacement.commands_in(membership.configuration.fault_model()).join("\n")
 }
 
 /// Returns the addresses of the reachable voters, except `address`.
