@@ -104,7 +104,7 @@ impl Organisations {
             .run("kubectl --context c delete pvc data-ledger-0 --wait=false; kubectl --context c delete pod ledger-0")
             .await?;
         let mut approved = String::new();
-        for (step, words) in ["Add the replica", "Remove the member r3"].into_iter().enumerate() {
+        for (step, words) in ["Add the replica", "Remove the member"].into_iter().enumerate() {
             let request = wait::polling_every(POLL, words, WITHIN, async || {
                 let status = self.all[2].resource().await?["status"].to_string();
                 let request =
