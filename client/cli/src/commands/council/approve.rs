@@ -43,7 +43,7 @@ pub(super) async fn sign(args: &ApproveArgs, output: Output) -> Result<(), CliEr
     }
     let approval = approve(&key, &file.proposal);
     file.add_approval(approval)?;
-    file.write(&args.file)?;
+    file.write(&args.file, None)?;
     print_proposal(&file, output, &slots)
 }
 

@@ -3,6 +3,7 @@
 //! It holds the requests themselves, with all code, and no description. Whoever wrote it may be lying, so everything
 //! that a member reads is derived from the bytes that the member signs.
 
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
@@ -112,10 +113,23 @@ impl ProposalFile {
         Ok(())
     }
 
-    /// Creates or replaces the file atomically.
-    pub fn write(&self, path: &Path) -> Result<(), CliError> {
+    /// Creates or replaces the file atomically. `extended` is the proposal that this one adds requests to.
+    ///
+    /// Members can share a file, and each takes a while to read it. So this keeps the approvals that were added
+    /// meanwhile, and fails if it would undo another change.
+    pub fn write(&mut self, path: &Path, extended: Option<&Proposal>) -> Result<(), CliError> {
         if input::is_standard_input(path) {
             return Err(CliError::Usage("FILE must be the name of a file, because the command writes it".to_owned()));
+        }
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        // A lock on the file would not outlast its replacement. Some network file systems cannot lock a directory.
+        let _lock = File::open(directory).and_then(|directory| directory.lock().map(|()| directory));
+        if let Some(present) = path.exists().then(|| Self::read(path)).transpose()? {
+            if present.proposal == self.proposal {
+                present.approvals.into_iter().try_for_each(|approval| self.add_approval(approval))?;
+            } else if Some(&present.proposal) != extended || !present.approvals.is_empty() {
+                return Err(CliError::Unmet(format!("{} has changed meanwhile; repeat the command", path.display())));
+            }
         }
         let approval =
             |it: &Approval| StoredApproval { key: PublicKey(it.key).to_string(), signature: hex::encode(it.signature) };
@@ -128,12 +142,11 @@ impl ProposalFile {
             approvals: self.approvals.iter().map(approval).collect(),
         };
         let text = serde_json::to_string_pretty(&stored).map_err(CliError::failed)?;
-        let written =
-            NamedTempFile::new_in(Path::new(".").join(path).parent().unwrap_or(Path::new("."))).and_then(|mut file| {
-                writeln!(file, "{text}")?;
-                file.as_file().sync_all()?;
-                Ok(file.persist(path)?)
-            });
+        let written = NamedTempFile::new_in(directory).and_then(|mut file| {
+            writeln!(file, "{text}")?;
+            file.as_file().sync_all()?;
+            Ok(file.persist(path)?)
+        });
         written
             .map(drop)
             .map_err(|error| CliError::Failed(format!("failed to write {}: {}", path.display(), error.kind())))
@@ -146,15 +159,55 @@ mod tests {
 
     use super::*;
 
-    /// Returns the text of a proposal with one approval.
-    fn approved() -> String {
-        let requests = vec![Request::AddClientKey(PublicKey([7; 32])).encode()];
+    /// Returns a proposal with this many requests, which the members with these seeds have approved.
+    fn proposal(requests: usize, members: &[u8]) -> ProposalFile {
+        let requests = vec![Request::AddClientKey(PublicKey([7; 32])).encode(); requests];
         let expires = LogTime::from_millis(1_800_000_000_123);
         let mut file = ProposalFile::new(ServiceId::from_bytes([1; 16]), 4, expires, requests).unwrap();
-        file.add_approval(approve(&SecretKey::from_seed([1; 32]), &file.proposal)).unwrap();
+        for &member in members {
+            file.add_approval(approve(&SecretKey::from_seed([member; 32]), &file.proposal)).unwrap();
+        }
+        file
+    }
+
+    /// Returns the text of a proposal with one approval.
+    fn approved() -> String {
         let directory = tempfile::tempdir().unwrap();
-        file.write(&directory.path().join("file")).unwrap();
+        proposal(1, &[1]).write(&directory.path().join("file"), None).unwrap();
         std::fs::read_to_string(directory.path().join("file")).unwrap()
+    }
+
+    #[test]
+    fn members_who_approve_at_the_same_time_keep_each_others_approvals() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = &directory.path().join("file");
+        proposal(1, &[]).write(path, None).unwrap();
+        std::thread::scope(|scope| {
+            for member in 1..=8 {
+                scope.spawn(move || proposal(1, &[member]).write(path, None).unwrap());
+            }
+        });
+        assert_eq!(ProposalFile::read(path).unwrap().approvals.len(), 8);
+    }
+
+    #[test]
+    fn command_does_not_undo_a_change_that_it_has_not_read() {
+        let read = proposal(1, &[]).proposal;
+        // What the file holds by now, what the command extends, and what it would write.
+        for (mut present, extended, mut late) in [
+            (proposal(2, &[]), None, proposal(1, &[1])),
+            (proposal(1, &[1]), Some(&read), proposal(2, &[])),
+            (proposal(2, &[]), Some(&read), proposal(3, &[])),
+            (proposal(1, &[]), None, proposal(2, &[])),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("file");
+            present.write(&path, None).unwrap();
+            let error = late.write(&path, extended).unwrap_err().to_string();
+            assert!(error.ends_with("has changed meanwhile; repeat the command"), "{error}");
+            let kept = ProposalFile::read(&path).unwrap();
+            assert_eq!((kept.proposal, kept.approvals), (present.proposal, present.approvals));
+        }
     }
 
     #[test]

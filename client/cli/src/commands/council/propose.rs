@@ -57,13 +57,13 @@ pub async fn propose(
         return Err(CliError::Unmet("the service has no council; `lockstep council set` gives it one".to_owned()));
     };
     let (name, number) = (args.file.display(), status.passed + 1);
-    let (mut requests, expires) = match args.file.exists().then(|| ProposalFile::read(&args.file)).transpose()? {
+    let (mut requests, extended) = match args.file.exists().then(|| ProposalFile::read(&args.file)).transpose()? {
         None => (Vec::new(), None),
         Some(file)
             if file.approvals.is_empty() && (file.proposal.service, file.proposal.number) == (service, number) =>
         {
             file.check_expiry()?;
-            (file.requests, Some(file.proposal.expires))
+            (file.requests, Some(file.proposal))
         }
         Some(_) => {
             return Err(CliError::Usage(format!("{name} holds an approved or earlier proposal; choose another name")));
@@ -92,11 +92,11 @@ pub async fn propose(
     requests.extend(new);
     let seconds =
         Timestamp::now().as_second().unsigned_abs().saturating_add(args.expires.unwrap_or(LIFETIME).as_secs());
-    let expires =
-        expires.filter(|_| args.expires.is_none()).unwrap_or(LogTime::from_millis(seconds.saturating_mul(1000)));
+    let expires = extended.as_ref().map(|proposal| proposal.expires).filter(|_| args.expires.is_none());
+    let expires = expires.unwrap_or(LogTime::from_millis(seconds.saturating_mul(1000)));
     let file = ProposalFile::new(service, number, expires, requests);
-    let file = file.map_err(|cause| CliError::Usage(format!("cannot propose this: {cause}")))?;
-    file.write(&args.file)?;
+    let mut file = file.map_err(|cause| CliError::Usage(format!("cannot propose this: {cause}")))?;
+    file.write(&args.file, extended.as_ref())?;
     let note = format!("\nwrote {name}; each member signs it with `lockstep council approve`");
     print_proposal(&file, output, &note)
 }
