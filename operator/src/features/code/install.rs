@@ -72,8 +72,8 @@ impl Install {
 
     async fn run(&self, progress: &watch::Sender<Progress>) -> Result<(), Problem> {
         if let Some(source) = &self.source {
-            let _slot = self.slots.acquire(source).await;
-            let mut packed = self.fetcher.fetch(source, self.wanted.id).await?;
+            let (packed, _slot) = self.slots.fetch(source, self.fetcher.fetch(source, self.wanted.id)).await;
+            let mut packed = packed?;
             if matches!(self.admin, Admin::Signed(..)) {
                 packed = check(source, packed).await?;
             }
