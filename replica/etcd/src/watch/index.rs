@@ -72,7 +72,10 @@ impl Index {
 
     fn groups_of<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Group> {
         let lengths = self.lengths.range(..key.len()).map(|(length, _)| *length).chain([key.len()]);
-        let candidates = lengths.filter_map(move |length| self.groups.get(&key[..length])).flatten();
+        let stored = lengths.filter_map(move |length| self.groups.get(&key[..length]));
+        // All open-ended ranges share the empty prefix, and those that start at or before the key contain it.
+        let candidates =
+            stored.flat_map(move |groups| groups.iter().take_while(move |((start, _), _)| **start <= *key));
         candidates.filter(move |((start, end), _)| KeyRange { key: start, end }.contains(key)).map(|(_, group)| group)
     }
 }
