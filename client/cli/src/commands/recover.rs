@@ -49,24 +49,30 @@ pub struct RecoverArgs {
     output: OutputOptions,
 }
 
-/// The option of the commands that start a service from an earlier state.
+/// The options of the commands that start a service from an earlier state.
 #[derive(Debug, Args)]
 pub(crate) struct NumberingOptions {
     /// Continue etcd's revisions and the event numbers without a jump. A client that has seen later ones then misses
     /// changes without an error.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "raise_versions")]
     keep_revisions: bool,
+    #[command(flatten)]
+    versions: VersionOptions,
+}
+
+/// The part of those options that a resource can express.
+#[derive(Debug, Args)]
+pub(crate) struct VersionOptions {
     /// Add this number to the version of every key of a key-value service, so that a compare-and-set with a version
     /// from the old service fails. It must exceed the number of writes that any key has lost.
-    #[arg(long, value_name = "COUNT", conflicts_with = "keep_revisions")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
-    raise_versions: Option<u64>,
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
+    pub raise_versions: Option<u64>,
 }
 
 impl NumberingOptions {
     pub fn get(&self) -> Numbering {
         let otherwise = if self.keep_revisions { Numbering::Keep } else { Numbering::Skip };
-        self.raise_versions.map_or(otherwise, Numbering::RaiseVersions)
+        self.versions.raise_versions.map_or(otherwise, Numbering::RaiseVersions)
     }
 }
 

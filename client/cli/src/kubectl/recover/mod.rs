@@ -19,6 +19,7 @@ use serde_json::json;
 use successor::Successor;
 
 use crate::CliError;
+use crate::commands::recover::VersionOptions;
 use crate::kubectl::k8s::access::{Access, ClusterOptions, refused};
 use crate::kubectl::k8s::gather;
 use crate::output::confirm;
@@ -54,6 +55,8 @@ pub struct RecoverArgs {
     /// Time after which a volume counts as lost if no pod can be started on it.
     #[arg(long, default_value = "2m", value_parser = duration, value_name = "DURATION")]
     timeout: Duration,
+    #[command(flatten)]
+    versions: VersionOptions,
     /// Only describe the volumes and what a recovery would lose.
     #[arg(long, conflicts_with = "yes")]
     inspect: bool,

@@ -1,7 +1,7 @@
 //! Derives the resource of the recovered service from that of the old one.
 
 use kube::ResourceExt;
-use lockstep_api::resource::{self, FaultModel, ReplicatedService, Restore};
+use lockstep_api::resource::{self, ETCD, FaultModel, ReplicatedService, Restore, WASM};
 use lockstep_api::rules::NAME_MAX;
 use lockstep_backup::recover::VolumeReport;
 use serde_json::json;
@@ -15,6 +15,7 @@ const SUFFIX: &str = "-recovered";
 #[derive(Debug)]
 pub struct Successor {
     resource: ReplicatedService,
+    raise_versions: Option<u64>,
     /// One sentence for each difference from the old service that the user must act on.
     pub notes: Vec<String>,
 }
@@ -66,7 +67,11 @@ impl Successor {
         if resource.spec.replicas == 0 {
             return Err(invalid("it has no replicas"));
         }
-        Ok(Successor { resource, notes })
+        let raise_versions = args.versions.raise_versions;
+        if raise_versions.is_some() && [ETCD, WASM].contains(&&*resource.spec.state_machine.builtin) {
+            return Err(CliError::Usage("--raise-versions applies only to a key-value service".to_owned()));
+        }
+        Ok(Successor { resource, raise_versions, notes })
     }
 
     /// Returns the name of the new service.
@@ -79,7 +84,8 @@ impl Successor {
     /// # Errors
     /// Fails if the API's types have changed.
     pub fn restoring(mut self, volume: &VolumeReport) -> Result<ReplicatedService, CliError> {
-        let restore = json!({"volume": {"claimName": volume.path, "block": volume.block}});
+        let volume = json!({"claimName": volume.path, "block": volume.block});
+        let restore = json!({"volume": volume, "raiseVersions": self.raise_versions});
         self.resource.spec.restore = Some(serde_json::from_value::<Restore>(restore).map_err(CliError::failed)?);
         Ok(self.resource)
     }

@@ -188,3 +188,12 @@ fn new_service_shares_no_identity_port_or_secret_with_the_old_one() {
     assert_eq!((&spec["serviceId"], &spec["service"]), (&Value::Null, &json!({"type": "NodePort"})));
     assert_eq!(spec["tls"]["clientCertificates"][0]["secretName"], "kv2-app");
 }
+
+#[test]
+fn versions_are_raised_only_in_a_key_value_service() {
+    let (mut old, args) = (service(""), arguments("--raise-versions 1000"));
+    let new = Successor::of(&old, &args).unwrap().restoring(&Default::default()).unwrap();
+    assert_eq!(new.spec.restore.unwrap().raise_versions, Some(1000));
+    old.spec.state_machine.builtin = "Etcd".to_owned();
+    assert!(Successor::of(&old, &args).unwrap_err().to_string().contains("only to a key-value service"));
+}
