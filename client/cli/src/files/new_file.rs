@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 use crate::CliError;
-use crate::files::input;
+use crate::files::{directory_of, input};
 
 /// A file that only its owner can read. It is removed unless it is [kept](Self::keep).
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl NewFile {
         if path.symlink_metadata().is_ok() {
             return Err(unusable("it already exists; remove it, or choose another name"));
         }
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = directory_of(path);
         let temporary = NamedTempFile::new_in(directory).map_err(|error| unusable(&error.kind().to_string()))?;
         Ok(NewFile { path: path.to_owned(), temporary })
     }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use super::words;
-use crate::files::input;
+use crate::files::{directory_of, input};
 use crate::text::one_line;
 use crate::{CliError, values};
 
@@ -121,7 +121,7 @@ impl ProposalFile {
         if input::is_standard_input(path) {
             return Err(CliError::Usage("FILE must be the name of a file, because the command writes it".to_owned()));
         }
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = directory_of(path);
         // A lock on the file would not outlast its replacement. Some network file systems cannot lock a directory.
         let _lock = File::open(directory).and_then(|directory| directory.lock().map(|()| directory));
         if let Some(present) = path.exists().then(|| Self::read(path)).transpose()? {

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::WebOptions;
 use super::fetch::Provider;
 use crate::CliError;
-use crate::files::input;
+use crate::files::{directory_of, input};
 use crate::text::one_line;
 
 const REFRESH: Duration = Duration::from_secs(300);
@@ -146,7 +146,7 @@ impl SettingsFile {
         let text = serde_json::to_string_pretty(&self.settings).expect("settings are JSON") + "\n";
         Settings::parse(text.as_bytes()).map_err(failed)?;
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
-        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = directory_of(&path);
         let replace = || -> io::Result<()> {
             let mut temporary = NamedTempFile::new_in(directory)?;
             temporary.write_all(text.as_bytes())?;
