@@ -27,27 +27,19 @@ pub struct Replacement<'a> {
 impl Replacement<'_> {
     /// Returns the commands, one per line. They can be pasted together into a shell in any directory. They are joined
     /// by `&&`, so the old voter is removed only after the new one was added.
-    fn commands(&self) -> Vec<String> {
+    pub fn commands(&self, model: FaultModel) -> Vec<String> {
         let options = options(self.others, self.token);
         let mut commands: Vec<String> = self.data.map(move_away).into_iter().collect();
-        commands.push(format!("lockstep members add {} --voter{options}", self.address));
-        commands.extend(self.old.map(|old| removal(old, self.others, self.token)));
+        if let (FaultModel::Byzantine, Some(old)) = (model, self.old) {
+            // This command waits for the old process to end.
+            commands.push(format!("lockstep members replace {old} --with {}{options}", quoted(self.address)));
+        } else {
+            commands.push(format!("lockstep members add {} --voter{options}", self.address));
+            commands.extend(self.old.map(|old| removal(old, self.others, self.token)));
+        }
         let last = commands.len() - 1;
         commands[..last].iter_mut().for_each(|command| command.push_str(" &&"));
         commands
-    }
-
-    /// Returns the commands for a service of this fault model.
-    pub fn commands_in(&self, model: FaultModel) -> Vec<String> {
-        let single = self.single_command().filter(|_| model == FaultModel::Byzantine);
-        single.map_or_else(|| self.commands(), |command| command.lines().map(str::to_owned).collect())
-    }
-
-    /// Like [`Self::commands`], with the single command of a Byzantine service. It waits for the old process to end.
-    pub fn single_command(&self) -> Option<String> {
-        let (old, address, options) = (self.old?, quoted(self.address), options(self.others, self.token));
-        let prefix = self.data.map(|data| format!("{} &&\n", move_away(data))).unwrap_or_default();
-        Some(format!("{prefix}lockstep members replace {old} --with {address}{options}"))
     }
 }
 
@@ -100,17 +92,16 @@ mod tests {
         let options = "--endpoints 127.0.0.1:9000,127.0.0.1:9020 --admin-token-file '/nowhere/a b/admin-token'";
         let add = format!("lockstep members add 127.0.0.1:9010 --voter {options}");
         let remove = format!("lockstep members remove r2 {options}");
-        assert_eq!(replacement.commands(), [format!("{add} &&"), remove.clone()]);
-        assert_eq!(replacement.commands_in(FaultModel::Crash), replacement.commands());
+        assert_eq!(replacement.commands(FaultModel::Crash), [format!("{add} &&"), remove.clone()]);
         // Under a council, a promotion would give one owner two votes.
         let replace = format!("lockstep members replace r2 --with 127.0.0.1:9010 {options}");
-        assert_eq!(replacement.commands_in(FaultModel::Byzantine), [replace]);
+        assert_eq!(replacement.commands(FaultModel::Byzantine), [replace]);
         let data = Some(Path::new("/nowhere/a b/r2"));
         let mv = "mv '/nowhere/a b/r2' '/nowhere/a b/r2.old' &&".to_owned();
         let with_data = Replacement { data, ..replacement };
-        assert_eq!(with_data.commands(), [mv.clone(), format!("{add} &&"), remove]);
+        assert_eq!(with_data.commands(FaultModel::Crash), [mv.clone(), format!("{add} &&"), remove]);
         let removed_already = Replacement { old: None, ..with_data };
-        assert_eq!(removed_already.commands(), [mv, add]);
+        assert_eq!(removed_already.commands(FaultModel::Crash), [mv, add]);
     }
 
     #[test]

@@ -304,7 +304,7 @@ impl Fleet {
         print_line!("  data: {}, log: {}", replica.data.display(), replica.log.display());
         print_line!("  the other replicas are serving; to replace it, run:");
         let model = if self.credentials.is_some() { FaultModel::Byzantine } else { FaultModel::Crash };
-        for command in replacement.commands_in(model) {
+        for command in replacement.commands(model) {
             print_line!("    {command}");
         }
         print_line!("  the new replica starts automatically");

@@ -1,6 +1,6 @@
 //! Derives the findings that only a Byzantine service has, and keeps one replica's word from deciding the verdict.
 
-use lockstep_types::Configuration;
+use lockstep_types::{Configuration, FaultModel};
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
@@ -79,7 +79,7 @@ fn replacement(offence: &Offence, row: Option<&Row>, rows: &[Row], context: &Con
         data: local.map(|local| local.data.as_path()),
         old: Some(offence.slot),
     };
-    replacement.single_command()
+    Some(replacement.commands(FaultModel::Byzantine).join("\n"))
 }
 
 #[cfg(test)]

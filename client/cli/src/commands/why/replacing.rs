@@ -59,7 +59,7 @@ pub fn commands(
     let other_voters = other_voters(rows, membership, address);
     let token = context.local_service.token.as_deref();
     let replacement = Replacement { address, others: &other_voters, token, data, old };
-    replacement.commands_in(membership.configuration.fault_model()).join("\n")
+    replacement.commands(membership.configuration.fault_model()).join("\n")
 }
 
 /// Returns the addresses of the reachable voters, except `address`.
