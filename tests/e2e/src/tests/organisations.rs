@@ -6,7 +6,7 @@ use lockstep_client::tls::Certificates;
 use lockstep_client::{AdminClient, AdminError, Code, Routes, SiteStatement};
 
 use super::sites::with_scopes;
-use crate::cluster::text;
+use crate::cluster::{number, text};
 use crate::reader::Reader;
 use crate::scope::Scope;
 use crate::service::Service;
@@ -100,11 +100,18 @@ impl Organisations {
 
     /// Site c loses its volume. Its operator asks the council for each step, and never for a second vote.
     async fn replace_volume(&mut self) -> Result {
+        // A joint genesis orders the slots by replica id.
+        let resource = self.all[2].resource().await?;
+        let members = &resource["status"]["members"];
+        let lost = members.as_array().into_iter().flatten().find(|member| text(member, "/pod") == "c/ledger-0");
+        let slot = lost.map_or(0, |member| number(member, "/slot"));
+        ensure!(slot > 0, "site c has no member in {members}");
+        let removal = format!("Remove the member r{slot} ");
         self.reader
             .run("kubectl --context c delete pvc data-ledger-0 --wait=false; kubectl --context c delete pod ledger-0")
             .await?;
         let mut approved = String::new();
-        for (step, words) in ["Add the replica", "Remove the member"].into_iter().enumerate() {
+        for (step, words) in ["Add the replica", &removal].into_iter().enumerate() {
             let request = wait::polling_every(POLL, words, WITHIN, async || {
                 let status = self.all[2].resource().await?["status"].to_string();
                 let request =
