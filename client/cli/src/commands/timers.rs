@@ -133,7 +133,7 @@ async fn list(
     limit: u64,
     format: Format,
 ) -> Result<(), CliError> {
-    let is_whole = range.prefix.is_empty() && range.start.is_empty() && selection == Selection::All;
+    let is_whole = range.prefix.is_empty() && range.start.is_empty();
     let (mut timers, mut has_more) = (Vec::new(), true);
     while has_more && (timers.len() as u64) < limit {
         range.limit = (limit - timers.len() as u64).min(BATCH_MAX as u64) as u32;
@@ -148,9 +148,10 @@ async fn list(
         let or_more = if timer.failures > RETRY_DOUBLINGS_MAX { "+" } else { "" };
         [name, remaining(timer.due_in_ms), format!("{}{or_more}", timer.failures)].map(Cell::from)
     };
+    let state = if selection == Selection::Failing { "failing" } else { "set" };
     let mut text = match timers.is_empty() {
-        true if is_whole => "no timer is set".to_owned(),
-        true => "no such timer is set".to_owned(),
+        true if is_whole => format!("no timer is {state}"),
+        true => format!("no such timer is {state}"),
         false => render(["NAME", "DUE IN", "FAILURES"], &Vec::from_iter(timers.iter().map(row)), has_colours()),
     };
     let mut fields = Map::from_iter([("timers".to_owned(), timers.iter().map(|it| value(it, format)).collect())]);

@@ -45,6 +45,7 @@ fn reads_and_repairs(spec: Value) {
     fails(&mut app.command("timers retry later"), 3, "no such timer is failing");
     fails(&mut app.command("timers cancel"), 2, "name the timers");
     assert_eq!(app.ok("timers cancel --failing"), "cancelled 1 timer");
+    assert_eq!(app.ok("timers --failing"), "no timer is failing");
     stop(dev);
 
     let _dev = app.start();

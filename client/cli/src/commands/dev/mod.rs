@@ -95,7 +95,8 @@ pub struct DevArgs {
     /// in the directory for the service's data.
     #[arg(long, value_name = "DIR", requires = "file")]
     secrets: Option<PathBuf>,
-    /// Client port of the first replica. Its peer and metrics ports are the next two. Each further replica adds 10.
+    /// Client port of the first replica. Its peer and metrics ports are the next two, and with your own state machine,
+    /// the web ports are the two after those. Each further replica adds 10.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port_base: u16,
     /// Port of the web console. By default, the system selects a free one.

@@ -48,7 +48,9 @@ fn text(status: &MachineStatus) -> String {
     };
     let events = match (status.compacted_event, status.last_event) {
         (compacted, last) if compacted < last => format!("{} to {last}", compacted + 1),
-        _ => "none".to_owned(),
+        (_, 0) => "none".to_owned(),
+        // The status does not say whether events remain before the numbers that a restore has skipped.
+        (_, last) => format!("none after {last}"),
     };
     let rows = [
         ("active code", Some(active.map_or_else(|| "none".to_owned(), |code| code.id.to_string()))),
@@ -97,4 +99,17 @@ pub fn status_value(status: &MachineStatus) -> Value {
 pub fn failure_value(Failure { code, detail }: &Failure) -> Value {
     let fields = [("code".into(), json!(code.name())), ("message".into(), json!(code.description()))];
     Map::from_iter(fields.into_iter().chain([text_or_hex("detail", detail)])).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_none_only_if_the_machine_has_emitted_none() {
+        for (compacted_event, last_event, expected) in [(0, 0, "none"), (2, 5, "3 to 5"), (9, 9, "none after 9")] {
+            let text = text(&MachineStatus { last_event, compacted_event, ..MachineStatus::default() });
+            assert!(text.contains(&format!("events            {expected}\n")), "{text}");
+        }
+    }
 }
