@@ -101,7 +101,7 @@ impl Organisations {
     /// Site c loses its volume. Its operator asks the council for each step, and never for a second vote.
     async fn replace_volume(&mut self) -> Result {
         // A joint genesis orders the slots by replica id.
-        let resource = self.all[2].resource().await?;
+        let resource = self.all[1].resource().await?;
         let members = &resource["status"]["members"];
         let lost = members.as_array().into_iter().flatten().find(|member| text(member, "/pod") == "c/ledger-0");
         let slot = lost.map_or(0, |member| number(member, "/slot"));
