@@ -106,6 +106,8 @@ fn regression_seeds_pass() {
     run_all([62_594], Scenario::Byzantine, &disabled[..1]);
     // A calm run must not break both streams of its leader, because that justifies an election.
     run_all([10_183], Scenario::Chaos, &[]);
+    // Followers that have spilled keep up with a leader that has not.
+    run_all([989], Scenario::Chaos, &[]);
     // A leader needs a distant voter to commit that voter's removal.
     run_all([2_063_057], Scenario::Short, &[]);
 }

@@ -245,7 +245,7 @@ impl Plan {
     /// Draws a plan for a scenario.
     pub fn draw(scenario: Scenario, random: &mut Random) -> Self {
         let plan = Plan::draw_chaos(random);
-        match scenario {
+        let mut plan = match scenario {
             Scenario::Chaos => plan,
             Scenario::Life => plan.into_life(random),
             Scenario::Short => plan.into_short(random),
@@ -254,7 +254,13 @@ impl Plan {
             Scenario::Byzantine => plan.into_short(random).into_byzantine(random),
             Scenario::Collusion => plan.into_short(random).into_byzantine(random).into_collusion(),
             Scenario::OldKeys => plan.into_short(random).into_byzantine(random).into_collusion().into_old_keys(),
+        };
+        // With the tiny sizes of `draw_spill`, a replica waits for the disk after almost every task. It must keep up
+        // with the load of a leader whose state is in memory, which takes tasks of the production size.
+        if plan.spills && plan.load_after_faults {
+            plan.portions.apply = BatchLimits::default().apply;
         }
+        plan
     }
 
     /// Converts the plan for [`Scenario::Life`]. Outages are further apart, so that the service makes progress between
