@@ -107,9 +107,11 @@ fn regression_seeds_pass() {
     // A calm run must not break both streams of its leader, because that justifies an election.
     run_all([10_183], Scenario::Chaos, &[]);
     // Followers that have spilled keep up with a leader that has not.
-    run_all([989], Scenario::Chaos, &[]);
+    run_all([989, 4_150], Scenario::Chaos, &[]);
     // A leader needs a distant voter to commit that voter's removal.
     run_all([2_063_057], Scenario::Short, &[]);
+    // A follower becomes the leader during a slow task that outlasts the fault phase.
+    run_all([2_103_420], Scenario::Short, &[]);
 }
 
 #[test]

@@ -255,9 +255,9 @@ impl Plan {
             Scenario::Collusion => plan.into_short(random).into_byzantine(random).into_collusion(),
             Scenario::OldKeys => plan.into_short(random).into_byzantine(random).into_collusion().into_old_keys(),
         };
-        // With the tiny sizes of `draw_spill`, a replica waits for the disk after almost every task. It must keep up
-        // with the load of a leader whose state is in memory, which takes tasks of the production size.
-        if plan.spills && plan.load_after_faults {
+        // With the tiny sizes of `draw_spill`, a replica waits for the disk after almost every task. Unless the run
+        // has only a few blocks, it needs tasks of the production size to follow a leader whose state is in memory.
+        if plan.spills && (plan.load_after_faults || matches!(scenario, Scenario::Chaos | Scenario::Life)) {
             plan.portions.apply = BatchLimits::default().apply;
         }
         plan

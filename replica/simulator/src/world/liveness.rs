@@ -84,7 +84,10 @@ impl World {
         // After timeouts, a client waits four times as long for each attempt. It can lose two attempts: one to the
         // faults and one to a replica of the faulty minority.
         let detour = 2 * 4 * self.plan.clients.attempt_timeout;
-        let too_early = half && !self.minority.is_empty() && self.load_until - self.now < detour;
+        let is_on_detour = !self.minority.is_empty() && self.load_until - self.now < detour;
+        // A slow task can outlast the fault phase by seconds, and its replica can become the leader meanwhile.
+        let is_slow = |host: &Host| self.now < host.runtime.slow_until + 8 * self.plan.consensus.election;
+        let too_early = half && (is_on_detour || self.hosts.iter().any(is_slow));
         require!(
             self.checkpoint_height > before || !waiting || too_early,
             "progress",

@@ -22,6 +22,8 @@ pub(in crate::world) struct Runtime {
     running: [usize; 2],
     /// Whether a task has finished since the last poll, and left the state unsuspected.
     trusts_task: bool,
+    /// The end of the last task that a fault has slowed down.
+    pub(in crate::world) slow_until: Micros,
 }
 
 impl World {
@@ -131,6 +133,8 @@ impl World {
         let mut duration = self.random.between(low, high);
         if self.phase == Phase::Chaos && self.random.percent(slow_tasks) {
             duration += self.random.below(3 * self.plan.consensus.election) + self.outlast_partition(replica);
+            let slow_until = &mut self.hosts[replica].runtime.slow_until;
+            *slow_until = (*slow_until).max(self.now + duration);
         }
         let outlasts_election = duration > self.plan.consensus.election && self.hosts[replica].role == RoleName::Leader;
         self.count_if(outlasts_election && self.plan.machine.is_some_and(|plan| plan.is_calm), Kind::SlowTaskOnLeader);
