@@ -52,6 +52,11 @@ async fn crash_service_of_0_1_2_rolls_forward_and_back_under_load() {
     roll_crash_service_forward_and_back("0_1_2").await;
 }
 
+#[tokio::test]
+async fn crash_service_of_0_1_3_rolls_forward_and_back_under_load() {
+    roll_crash_service_forward_and_back("0_1_3").await;
+}
+
 async fn bootstrap_signed(service: &mut Service) -> Client {
     let key = SecretKey::from_seed([1; 32]);
     service.bootstrap_with(|genesis| *genesis = AdminPin::seal(genesis.clone(), &key.public_key())).await;
@@ -87,4 +92,21 @@ async fn byzantine_service_of_0_1_1_raises_its_level_after_the_last_replica() {
 #[tokio::test]
 async fn byzantine_service_of_0_1_2_raises_its_level_after_the_last_replica() {
     roll_byzantine_service_forward("0_1_2", FeatureLevel::CLOCKS, "version 6").await;
+}
+
+/// Release 0.1.3 has the latest feature level, so the service can also go back.
+#[tokio::test]
+async fn byzantine_service_of_0_1_3_rolls_forward_and_back_under_load() {
+    let (mut service, new) = start("0_1_3", 4, "byzantine");
+    let client = bootstrap_signed(&mut service).await;
+    under_load(&client, async |written| {
+        for program in [new, released("0_1_3")] {
+            for index in 0..4 {
+                restart(&mut service, index, &program).await;
+                makes_progress(written).await;
+            }
+        }
+    })
+    .await;
+    service.digests_agree().await;
 }

@@ -15,7 +15,7 @@ pub const OPERATOR_NAMESPACE: &str = "lockstep-system";
 /// The image that `tests/cluster/build-image` builds.
 const IMAGE: &str = "localhost/lockstep:dev";
 /// The image that `tests/cluster/build-release` builds.
-const RELEASED_IMAGE: &str = "localhost/lockstep:0.1.2";
+const RELEASED_IMAGE: &str = "localhost/lockstep:0.1.3";
 /// The image of this binary, which `tests/e2e/run` builds.
 pub const CLIENT_IMAGE: &str = "localhost/lockstep-e2e:dev";
 

@@ -477,7 +477,7 @@ pub const TESTS: &[Test] = &[
     },
     Test {
         name: "upgrade",
-        description: "helm upgrades release 0.1.2 while a service of each kind is under load, and no call is lost",
+        description: "helm upgrades release 0.1.3 while a service of each kind is under load, and no call is lost",
         suite: Suite::Long,
         concurrent: false,
         run: |scope, _| Box::pin(upgrade::run(scope)),
