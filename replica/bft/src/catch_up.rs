@@ -7,7 +7,7 @@
 //! therefore first waits for a correct peer to prove a later one. It cannot insist on that quorum: with f voters down,
 //! the service needs this replica's vote.
 
-use lockstep_consensus::{Chain, Moment};
+use lockstep_consensus::{Chain, Moment, RestoredBlocks};
 use lockstep_proof::{CertifiedBlock, EpochChange, ProofError, Verified};
 use lockstep_types::{BlockRef, Configuration, Height, LogTime, Slot};
 
@@ -226,6 +226,23 @@ impl Replica {
             self.checkpoint();
             self.settle();
         }
+    }
+
+    /// Extends the chain by decided blocks that damage to the log had cut off, and that the host has repaired.
+    pub fn on_restored(&mut self, now: Moment, blocks: RestoredBlocks<CertifiedBlock>) {
+        self.now = now;
+        for (header, hash) in &blocks.headers {
+            assert_eq!(header.height, self.chain.head().height.next(), "a restored block does not extend the chain");
+            self.chain.put(header, *hash);
+        }
+        if !blocks.headers.is_empty() {
+            // As after a start, nothing is known about the leader of the new head or about its clock.
+            self.ticks = Ticks::new(now);
+            self.on_leader_changed();
+            self.start_height();
+        }
+        self.commit(blocks.last);
+        self.settle();
     }
 
     /// Drops the blocks up to `height` from the chain. The host must not delete their records before all records that

@@ -126,6 +126,13 @@ pub enum Input {
     InstallFailed,
     /// The chain starts at a snapshot that no record of the log refers to. This must be the first input.
     BaseUnlogged,
+    /// Damage to the log had cut these blocks off from the chain, and the host has repaired it.
+    Restored {
+        /// The blocks. The last one must outrank the head.
+        blocks: alloc::boxed::Box<crate::RestoredBlocks>,
+        /// The highest of them that is known to be committed, or the genesis.
+        committed: BlockRef,
+    },
     /// Fences or unfences the replica. The host fences it while its state may have diverged
     /// (`docs/internals/protocol.md#divergence`).
     ///

@@ -256,6 +256,10 @@ impl Replica {
                 self.log_base(&mut out);
                 Ok(())
             }
+            Input::Restored { blocks, committed } => {
+                self.restore(now, *blocks, committed, &mut out);
+                Ok(())
+            }
             Input::Fence(fenced) => {
                 self.fenced = fenced;
                 Ok(())

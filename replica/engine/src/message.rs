@@ -69,6 +69,21 @@ pub enum PeerMessage {
         /// The manifest or the chunk. `None` if the sender cannot serve it.
         bytes: Option<Bytes>,
     },
+    /// Requests a block that the sender's log has lost.
+    FetchBlock {
+        /// The block's height, which is above zero.
+        height: Height,
+        /// The block's hash.
+        hash: Digest,
+    },
+    /// The reply to a [`PeerMessage::FetchBlock`]. In the Byzantine model it is only the refusal, because the block
+    /// comes in a [`PeerMessage::Byzantine`], whose certificate the receiving host verifies.
+    Block {
+        /// The requested hash.
+        hash: Digest,
+        /// The encoded block. `None` if the sender has no intact copy.
+        bytes: Option<Bytes>,
+    },
     /// The sender's rolling execution digests at consecutive heights.
     Digests {
         /// The sender's generation. It increases whenever the sender's state is rebuilt, which invalidates its earlier
@@ -132,7 +147,9 @@ impl PeerMessage {
                         | ForwardResult::Recalled(Outcome::Replied { reply }),
                     ..
                 } => reply.len(),
-                PeerMessage::Chunk { bytes, .. } => bytes.as_ref().map_or(0, Bytes::len),
+                PeerMessage::Chunk { bytes, .. } | PeerMessage::Block { bytes, .. } => {
+                    bytes.as_ref().map_or(0, Bytes::len)
+                }
                 PeerMessage::Snapshots { kept, .. } => 128 * kept.len(),
                 PeerMessage::PeerRecords(all) => 160 * all.len(),
                 PeerMessage::Digests { digests, .. } => 32 * digests.len(),
@@ -141,6 +158,7 @@ impl PeerMessage {
                 | PeerMessage::ReadIndex { .. }
                 | PeerMessage::ReadIndexReply { .. }
                 | PeerMessage::FetchChunk { .. }
+                | PeerMessage::FetchBlock { .. }
                 | PeerMessage::FetchWrites { .. }
                 | PeerMessage::Clock(_)
                 | PeerMessage::Probe(_)
@@ -199,6 +217,9 @@ impl fmt::Display for PeerMessage {
             PeerMessage::FetchChunk { digest } => write!(f, "FetchChunk {digest}"),
             PeerMessage::Chunk { digest, bytes: Some(bytes) } => write!(f, "Chunk {digest} {}B", bytes.len()),
             PeerMessage::Chunk { digest, bytes: None } => write!(f, "Chunk {digest} missing"),
+            PeerMessage::FetchBlock { height, hash } => write!(f, "FetchBlock {height} {hash}"),
+            PeerMessage::Block { hash, bytes: Some(bytes) } => write!(f, "Block {hash} {}B", bytes.len()),
+            PeerMessage::Block { hash, bytes: None } => write!(f, "Block {hash} missing"),
             PeerMessage::Digests { generation, first, digests, acknowledged: (ack_generation, ack_height) } => {
                 write!(
                     f,

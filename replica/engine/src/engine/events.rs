@@ -195,6 +195,9 @@ impl<D: Disk> Engine<D> {
             PeerMessage::FetchChunk { digest } => self.snapshots.on_chunk_request(now, from, digest),
             PeerMessage::Chunk { digest, bytes } => self.snapshots.on_chunk(now, from, digest, bytes, out),
 
+            PeerMessage::FetchBlock { hash, .. } => out.send(from, PeerMessage::Block { hash, bytes: None }),
+            PeerMessage::Block { .. } => {}
+
             PeerMessage::Digests { generation, first, digests, acknowledged } => {
                 self.divergence.on_digests(from, generation, first, &digests, acknowledged);
             }

@@ -118,7 +118,7 @@ impl Router {
 fn fingerprint(message: &PeerMessage) -> Option<Digest> {
     match message {
         PeerMessage::Consensus(Message::Fetched { blocks: Ok(blocks), .. }) => Some(blocks.last()?.hash()),
-        PeerMessage::Chunk { digest, .. } => Some(*digest),
+        PeerMessage::Chunk { digest, .. } | PeerMessage::Block { hash: digest, .. } => Some(*digest),
         PeerMessage::Byzantine(bytes) => Some(Digest::of(bytes.get(..PREFIX_BYTES)?)),
         _ => None,
     }
@@ -132,6 +132,7 @@ fn traffic(message: &PeerMessage) -> Traffic {
         PeerMessage::Consensus(Message::Propose { .. } | Message::Fetched { .. })
         | PeerMessage::ForwardReply { .. }
         | PeerMessage::Chunk { .. }
+        | PeerMessage::Block { .. }
         | PeerMessage::Writes { .. }
         | PeerMessage::Marker { .. } => Traffic::Data,
         PeerMessage::Forward { .. } => Traffic::Requests,
@@ -139,6 +140,7 @@ fn traffic(message: &PeerMessage) -> Traffic {
         | PeerMessage::ReadIndex { .. }
         | PeerMessage::ReadIndexReply { .. }
         | PeerMessage::FetchChunk { .. }
+        | PeerMessage::FetchBlock { .. }
         | PeerMessage::Space(_)
         | PeerMessage::Clock(_)
         | PeerMessage::Probe(_) => Traffic::Urgent,

@@ -10,9 +10,9 @@
 use std::sync::Arc;
 
 use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica, Timing};
-use lockstep_consensus::{Moment, Serve};
+use lockstep_consensus::{Moment, RestoredBlocks, Serve};
 use lockstep_machine::{AwaitedCode, Executor, try_reading};
-use lockstep_proof::{EpochChange, Frame, ProofError, Replies, Request, Verified};
+use lockstep_proof::{CertifiedBlock, EpochChange, Frame, ProofError, Replies, Request, Verified};
 use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Slot};
 use lockstep_wal::Disk;
 
@@ -73,6 +73,11 @@ impl Byzantine {
             Notice::Offer(offer) => self.consensus.offer = offer,
             Notice::Installed { snapshot, log_time, configuration } => {
                 bft.on_installed(now, snapshot.block, log_time, configuration);
+            }
+            Notice::Restored { blocks, certificate, committed: _ } => {
+                let certificate = certificate.expect("a decided block has a certificate");
+                let last = CertifiedBlock { block: blocks.last, certificate };
+                bft.on_restored(now, RestoredBlocks { headers: blocks.headers, last });
             }
             Notice::Fence(is_fenced) => bft.set_fenced(is_fenced),
             Notice::Disconnected(peer) => bft.on_disconnected(peer),

@@ -13,7 +13,8 @@ mod crash;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use lockstep_consensus::{Chain, Membership, Moment, RecordSeq, RoleName, Serve};
+use lockstep_consensus::{Chain, Membership, Moment, RecordSeq, RestoredBlocks, RoleName, Serve};
+use lockstep_proof::Certificate;
 use lockstep_types::{BlockRef, Configuration, Digest, Epoch, Height, LogTime, Slot, SnapshotRef, View};
 use lockstep_wal::Disk;
 
@@ -57,11 +58,25 @@ pub(crate) struct Context<'a, D: Disk> {
 pub(crate) enum Notice {
     Tick,
     Durable(RecordSeq),
-    Applied { height: Height, digest: Digest },
+    Applied {
+        height: Height,
+        digest: Digest,
+    },
     Offer(Option<SnapshotRef>),
-    Installed { snapshot: SnapshotRef, log_time: LogTime, configuration: Configuration },
+    Installed {
+        snapshot: SnapshotRef,
+        log_time: LogTime,
+        configuration: Configuration,
+    },
     InstallFailed,
     BaseUnlogged,
+    /// The certificate is that of the last block. Only the Byzantine model has one.
+    #[expect(dead_code)]
+    Restored {
+        blocks: Box<RestoredBlocks>,
+        certificate: Option<Certificate>,
+        committed: BlockRef,
+    },
     Compact(Height),
     Fence(bool),
     Disconnected(Slot),

@@ -92,9 +92,10 @@ impl Outbox {
         }
         queue.bytes += size;
         match &outgoing.message {
-            PeerMessage::Forward { .. } | PeerMessage::Chunk { .. } | PeerMessage::Marker { .. } => {
-                queue.bulk.push_back(outgoing)
-            }
+            PeerMessage::Forward { .. }
+            | PeerMessage::Chunk { .. }
+            | PeerMessage::Block { .. }
+            | PeerMessage::Marker { .. } => queue.bulk.push_back(outgoing),
             PeerMessage::Byzantine(bytes) if Traffic::of(bytes) == Traffic::Requests => {
                 queue.bulk.push_back(outgoing);
             }

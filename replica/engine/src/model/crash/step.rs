@@ -39,6 +39,7 @@ impl Crash {
             }
             Notice::InstallFailed => Input::InstallFailed,
             Notice::BaseUnlogged => Input::BaseUnlogged,
+            Notice::Restored { blocks, committed, certificate: _ } => Input::Restored { blocks, committed },
             Notice::Compact(height) => Input::Compact(height),
             Notice::Fence(is_fenced) => Input::Fence(is_fenced),
             Notice::Disconnected(peer) => Input::Disconnected(peer),

@@ -37,10 +37,17 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
             peer_message::Message::Snapshots(v1::Snapshots { kept, asks, lacks })
         }
         PeerMessage::FetchChunk { digest } => {
-            peer_message::Message::FetchChunk(v1::FetchChunk { digest: digest_bytes(&digest) })
+            peer_message::Message::FetchChunk(v1::FetchChunk { digest: digest_bytes(&digest), block_height: 0 })
         }
+        PeerMessage::FetchBlock { height, hash } => peer_message::Message::FetchChunk(v1::FetchChunk {
+            digest: digest_bytes(&hash),
+            block_height: height.get(),
+        }),
         PeerMessage::Chunk { digest, bytes } => {
-            peer_message::Message::Chunk(v1::Chunk { digest: digest_bytes(&digest), bytes })
+            peer_message::Message::Chunk(v1::Chunk { digest: digest_bytes(&digest), bytes, is_block: false })
+        }
+        PeerMessage::Block { hash, bytes } => {
+            peer_message::Message::Chunk(v1::Chunk { digest: digest_bytes(&hash), bytes, is_block: true })
         }
         PeerMessage::Digests { generation: round, first, digests, acknowledged: (have_round, have) } => {
             let mut bytes = BytesMut::with_capacity(32 * digests.len());
@@ -325,6 +332,13 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
         peer_message::Message::Snapshots(snapshots) => {
             let kept = snapshots.kept.into_iter().map(|kept| decode_snapshot(Some(kept))).collect::<Result<_, _>>()?;
             return Ok(PeerMessage::Snapshots { kept, wants_reply: snapshots.asks, wants_snapshot: snapshots.lacks });
+        }
+        peer_message::Message::FetchChunk(fetch) if fetch.block_height > 0 => {
+            let hash = digest("fetch_chunk.digest", &fetch.digest)?;
+            return Ok(PeerMessage::FetchBlock { height: Height::new(fetch.block_height), hash });
+        }
+        peer_message::Message::Chunk(chunk) if chunk.is_block => {
+            return Ok(PeerMessage::Block { hash: digest("chunk.digest", &chunk.digest)?, bytes: chunk.bytes });
         }
         peer_message::Message::FetchChunk(fetch) => {
             return Ok(PeerMessage::FetchChunk { digest: digest("fetch_chunk.digest", &fetch.digest)? });

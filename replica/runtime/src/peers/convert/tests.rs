@@ -149,6 +149,10 @@ fn any_message() -> impl Strategy<Value = PeerMessage> {
             }),
         1 => vec(any_remembered(), 0..4).prop_map(PeerMessage::PeerRecords),
         1 => any_digest().prop_map(|digest| PeerMessage::FetchChunk { digest }),
+        1 => (1..u64::MAX / 4, any_digest())
+            .prop_map(|(height, hash)| PeerMessage::FetchBlock { height: Height::new(height), hash }),
+        1 => (any_digest(), any::<Option<Vec<u8>>>())
+            .prop_map(|(hash, bytes)| PeerMessage::Block { hash, bytes: bytes.map(Bytes::from) }),
         1 => (any_digest(), proptest::option::of(any_bytes()))
             .prop_map(|(digest, bytes)| PeerMessage::Chunk { digest, bytes }),
         1 => (any::<u64>(), any::<u64>(), vec(any_digest(), 0..4), any::<(u64, u64)>()).prop_map(
