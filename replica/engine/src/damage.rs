@@ -6,9 +6,9 @@
 //!
 //! Some damage is never served, but is not reported either. That holds for unneeded data, such as spare segments and
 //! abandoned chunks, and for data that is overwritten before the scrub reads it. It holds for damage that resembles a
-//! crash: in the last batch within a second of its write, in parts of the last three sync markers, or the loss of a
-//! temporary repair file. It also holds for the metadata of a log that is already being recovered, and for a repair at
-//! a startup that then fails or falls back to an older snapshot.
+//! crash: in parts of the last three sync markers, or the loss of a temporary repair file. It also holds for the
+//! metadata of a log that is already being recovered, and for a repair at a startup that then fails or falls back to an
+//! older snapshot. Damage to the last batch is reported as a torn write if a power cut has lost its sync marker.
 
 use std::{fmt, io};
 

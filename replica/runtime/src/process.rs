@@ -273,7 +273,8 @@ impl Process {
             let status = engine.status(clock.now());
             tracing::info!(service = %own_genesis.service, slot = %status.slot, head = %status.head, "opened the log");
             if let Some(torn) = engine.torn_tail() {
-                tracing::info!(detail = %torn, "truncated a torn write at the end of the log");
+                metrics.torn_writes.inc();
+                tracing::warn!(detail = %torn, "truncated a torn write at the end of the log");
             }
             if engine.is_recovering() {
                 metrics.observe_damaged_log();

@@ -98,6 +98,8 @@ pub const BUGS: &[Bug] = &[
     bug("torn-batch-read", "a torn batch is accepted as complete", "ALICE 2014"),
     bug("fsync-retried", "a failed sync is retried and its success is trusted", "PostgreSQL, 2018"),
     bug("damage-is-the-end", "corruption inside the log is treated as a torn tail", "Protocol-Aware Recovery, 2018"),
+    bug("marker-deferred", "a batch is acknowledged before its sync marker is written", "an earlier Lockstep bug"),
+    bug("marker-before-sync", "a sync marker shares the sync of its batch", "Protocol-Aware Recovery, 2018"),
     bug("votes-across-damage", "a replica votes before it has recovered lost blocks", "Protocol-Aware Recovery, 2018"),
     bug("past-believed", "a recycled segment's old contents are accepted", "counterexample recycled-segment"),
     bug("chunk-unchecked", "a snapshot chunk is used without verifying its digest", "Ganesan et al., 2017"),

@@ -281,6 +281,13 @@ impl BatchHeader {
     }
 }
 
+/// Returns true if a batch header names this position or this predecessor. Damage to one field leaves the other.
+pub(crate) fn resembles_batch(head: &[u8; BATCH], seq: BatchSeq, segment: u64, previous: &Digest) -> bool {
+    let names_position = u64_at(head, 8) == seq.0 && u64_at(head, 16) == segment;
+    let names_predecessor = array_at::<32>(head, 80) == *previous;
+    names_position || names_predecessor
+}
+
 /// Sets the digest field of an encoded batch header.
 pub(crate) fn set_batch_digest(header: &mut [u8; BATCH], digest: &Digest) {
     put(header, 112, digest);

@@ -35,16 +35,17 @@
 //!
 //! A checksum cannot distinguish the two. The log therefore writes a *sync marker* for each batch, in a different part
 //! of the file, after the sync of that batch has returned. The marker holds the sequence number, the digest and a
-//! second copy of the metadata. It normally shares the write and the sync of the next batch. If the log is idle, the
-//! host writes it separately with [`Writer::flush_marker`]. An invalid batch is corrupt if there is a marker for it or
-//! for a later batch. Otherwise it is torn.
+//! second copy of the metadata. It is written before [`Writer::commit`] returns, and shares the sync of the next batch.
+//! If the log is idle, the host syncs it with [`Writer::flush_marker`]. An invalid batch is corrupt if there is a marker
+//! for it or for a later batch. Otherwise it is torn.
 //!
 //! A valid batch does not need its marker, and recovery rewrites a missing one. Damage to a single place therefore
 //! never destroys the latest metadata: either the last batch is intact or its marker is (see [`last_metadata`]).
 //!
-//! This design has a gap. The last batch has no marker for a short time, up to a second in a replica. If the process
-//! crashes in that window *and* the batch is damaged, recovery treats the batch as torn. Writing the marker in the same
-//! sync as its batch would close the gap but cause a worse problem. A disk with a volatile cache reorders writes, so a
+//! This design has a gap. The marker of the last batch is only in the page cache for a short time, about 10 ms in a
+//! replica. If the machine loses power in that window *and* the batch is damaged, recovery treats the batch as torn,
+//! and reports a [`TornTail`]. A second sync in each commit would close the gap, and double the latency. Writing the
+//! marker in the same sync as its batch would cause a worse problem. A disk with a volatile cache reorders writes, so a
 //! power cut could keep the marker and lose the batch. An ordinary torn write would then look like corruption, possibly
 //! on every replica of a rack at once.
 //!
@@ -308,7 +309,7 @@ pub struct Recovery {
     pub last: Option<BatchSeq>,
     /// The metadata of the last batch.
     pub metadata: Option<Bytes>,
-    /// The data that was discarded after the last batch, if any.
+    /// The torn batch that was discarded, if any.
     pub torn_tail: Option<TornTail>,
     /// Corrupt padding, sync markers and seals that were found and rewritten. Inconsistencies that a crash explains are
     /// rewritten without being listed.
@@ -322,7 +323,7 @@ pub struct Recovery {
     pub segments: u64,
 }
 
-/// Data after the last valid batch that recovery zeroed: a torn batch, or old contents of a recycled segment.
+/// Data after the last valid batch that recovery zeroed, unless it was the old contents of a recycled segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornTail {
     /// The number of the segment.
@@ -338,7 +339,7 @@ pub struct TornTail {
 impl fmt::Display for TornTail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let file = format::segment_name(self.segment);
-        write!(f, "batch {} at byte {} of {file}, {} bytes, never synced", self.sequence, self.offset, self.bytes)
+        write!(f, "batch {} at byte {} of {file}, {} bytes, no sync marker", self.sequence, self.offset, self.bytes)
     }
 }
 

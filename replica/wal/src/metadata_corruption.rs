@@ -62,7 +62,7 @@ impl Mismatch {
         Some(Mismatch {
             at: MetadataCorruption { segment: header.segment, offset: slot_at(seal_at(header.segment_bytes), seq) },
             contents,
-            // The marker is written with the next batch, but only the batch after that proves it durable: recovery
+            // The marker is synced with the next batch, but only the batch after that proves it durable: recovery
             // writes the latest markers in no particular order and may be interrupted.
             durable_with: (is_new || is_old).then_some(BatchSeq(seq.0.saturating_add(2))),
         })

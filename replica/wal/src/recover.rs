@@ -118,7 +118,9 @@ pub(crate) fn recover<D: Disk>(
     let Some(VerifiedLog { tail, first_segment, segments, damaged }) = verified else {
         return Ok(repair::create(disk, id, options, spares)?);
     };
-    let torn_tail = repair::finalize_tail(disk, id, &tail)?;
+    // Only a compaction recycles segments.
+    let ends_in_old_contents = first_segment > 1 && !repair::has_trace_of_next_batch(disk, &tail.cursor)?;
+    let torn_tail = repair::finalize_tail(disk, id, &tail)?.filter(|_| !ends_in_old_contents);
     let repaired =
         damaged.into_iter().map(|block| block.repair(disk, tail.cursor.segment)).collect::<Result<_, _>>()?;
     let spares = repair::spares(disk, options, spares)?;

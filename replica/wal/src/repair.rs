@@ -151,6 +151,18 @@ fn write_marker<D: Disk>(disk: &D, id: &WalId, name: &str, end: u64, marker: &Sy
         .map_err(IoFailure::of("write", name))
 }
 
+/// Returns true if the log ends with a batch header that was written for this position, even a damaged one. Without
+/// that header, a torn batch cannot be told from the old contents of a recycled segment.
+pub(crate) fn has_trace_of_next_batch<D: Disk>(disk: &D, cursor: &Cursor) -> Result<bool, IoFailure> {
+    if cursor.offset == cursor.end {
+        return Ok(false);
+    }
+    let name = segment_name(cursor.segment);
+    let mut head = [0; format::BATCH];
+    disk.read_lossy(&name, cursor.offset, &mut head).map_err(IoFailure::of("read", &name))?;
+    Ok(format::resembles_batch(&head, cursor.next, cursor.segment, &cursor.previous))
+}
+
 /// Zeroes every non-zero block between the last batch and the trailer.
 fn zero_rest<D: Disk>(disk: &D, name: &str, cursor: &Cursor) -> Result<Option<TornTail>, IoFailure> {
     let mut buffer = vec![0; CHUNK.min(cursor.end - cursor.offset) as usize];

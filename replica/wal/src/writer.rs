@@ -28,19 +28,19 @@ pub struct Writer<D> {
     seal_at: u64,
     /// The sequence number of the next batch.
     next: BatchSeq,
-    /// The sync marker of the last batch, if it has not been written yet.
-    pending_marker: Option<PendingMarker>,
+    /// The sync marker of the last batch, until it is durable.
+    unsynced_marker: Option<PlacedMarker>,
     spares: Arc<Spares<D>>,
 }
 
-/// The sync marker of a synced batch, waiting to be written at offset `at` of the active segment.
-struct PendingMarker {
+/// An encoded sync marker, and its offset `at` in the active segment.
+struct PlacedMarker {
     at: u64,
     head: [u8; MARKER],
     metadata: Bytes,
 }
 
-impl PendingMarker {
+impl PlacedMarker {
     fn slot(&self) -> [&[u8]; 3] {
         [&self.head, &self.metadata, &ZEROS[MARKER + self.metadata.len()..]]
     }
@@ -60,13 +60,13 @@ impl<D: Disk> Writer<D> {
             name: segment_name(segment),
             seal_at,
             next,
-            pending_marker: None,
+            unsynced_marker: None,
             spares,
         }
     }
 
-    /// Writes a batch together with the previous batch's sync marker, and syncs. When this returns `Ok`, the batch is
-    /// durable.
+    /// Writes and syncs a batch, then writes its sync marker. When this returns `Ok`, the batch is durable, and its
+    /// marker survives a crash of the process.
     ///
     /// The first batch of a segment costs three more syncs. It also waits for the segment to be zero-filled if that was
     /// not done in advance.
@@ -81,16 +81,17 @@ impl<D: Disk> Writer<D> {
         Ok(())
     }
 
-    /// Returns true if the last batch has no sync marker yet.
-    pub fn has_pending_marker(&self) -> bool {
-        self.pending_marker.is_some()
+    /// Returns true if a power cut could still lose the sync marker of the last batch.
+    pub fn has_unsynced_marker(&self) -> bool {
+        self.unsynced_marker.is_some()
     }
 
-    /// Writes and syncs the pending sync marker, if any. Call this when the log is idle. Until the marker is durable,
-    /// corruption of the last batch looks like a torn write.
+    /// Makes the sync marker of the last batch durable. The next commit does that too, so call this when the log is
+    /// idle. Until then, corruption of the last batch looks like a torn write after a power cut.
     pub fn flush_marker(&mut self) -> Result<(), CommitError> {
         self.spares.check_poison()?;
-        let Some(marker) = self.pending_marker.take() else { return Ok(()) };
+        let Some(marker) = self.unsynced_marker.take() else { return Ok(()) };
+        // Another thread's sync of this file may have failed and marked the page clean, so write it again.
         self.write(&self.name, &[(marker.at, &marker.slot())]).map_err(|error| self.poison(error))
     }
 
@@ -153,6 +154,10 @@ impl<D: Disk> Writer<D> {
 
     fn try_commit(&mut self, batch: &Prepared) -> Result<(), CommitError> {
         let marker = &batch.marker;
+        let previous_marker = self.unsynced_marker.take();
+        if let Some(previous) = previous_marker.filter(|_| planted!("marker-deferred")) {
+            self.write_marker(&previous)?;
+        }
         if let Some(switch) = &batch.switch {
             self.start_segment(marker.segment, switch)?;
         }
@@ -164,10 +169,20 @@ impl<D: Disk> Writer<D> {
         if padding > 0 {
             slices.push(&ZEROS[..padding as usize]);
         }
-        self.write_with_marker(marker.offset, &slices)?;
-        // The marker asserts that the sync has returned, so it can only be part of a later write.
-        let (at, metadata) = (slot_at(self.seal_at, marker.seq), marker.metadata.clone());
-        self.pending_marker = Some(PendingMarker { at, head: batch.marker_head, metadata });
+        let placed = PlacedMarker {
+            at: slot_at(self.seal_at, marker.seq),
+            head: batch.marker_head,
+            metadata: marker.metadata.clone(),
+        };
+        if planted!("marker-before-sync") {
+            self.write_marker(&placed)?;
+        }
+        self.write(&self.name, &[(marker.offset, &slices)])?;
+        // The marker asserts that the sync has returned, so it cannot be part of the write above.
+        if !planted!("marker-deferred") {
+            self.write_marker(&placed)?;
+        }
+        self.unsynced_marker = Some(placed);
         Ok(())
     }
 
@@ -184,19 +199,17 @@ impl<D: Disk> Writer<D> {
         self.write(&name, &[(seal_at(self.options.segment_bytes), &trailer)])?;
         self.write(&name, &[(0, &[&switch.header, &ZEROS[format::SEGMENT_HEADER..]])])?;
         let seal: [&[u8]; 2] = [&switch.seal, &ZEROS[format::SEAL..BLOCK as usize]];
-        self.write_with_marker(self.seal_at, &seal)?;
+        // This sync also makes the last sync marker of the old segment durable.
+        self.write(&self.name, &[(self.seal_at, &seal)])?;
         self.segment = segment;
         self.name = name;
         self.seal_at = seal_at(self.options.segment_bytes);
         Ok(())
     }
 
-    /// Writes `slices` and the pending sync marker, if any, to the active segment, and syncs.
-    fn write_with_marker(&mut self, offset: u64, slices: &[&[u8]]) -> Result<(), CommitError> {
-        match self.pending_marker.take() {
-            Some(last) => self.write(&self.name, &[(offset, slices), (last.at, &last.slot())]),
-            None => self.write(&self.name, &[(offset, slices)]),
-        }
+    /// Writes a sync marker to the active segment, without a sync.
+    fn write_marker(&self, marker: &PlacedMarker) -> Result<(), IoFailure> {
+        self.disk.write_at(&self.name, &[(marker.at, &marker.slot())]).map_err(IoFailure::of("write", &self.name))
     }
 
     /// Writes and syncs.

@@ -119,12 +119,13 @@ fn compaction_keeps_segment_before_empty_active_one() {
         let mut opened = open(&disk).unwrap();
         opened.writer.allocate_ahead().unwrap();
         disk.die_after(sectors);
-        if opened.append(&batch(5)).is_ok() {
-            break;
-        }
+        opened.append(&batch(5)).unwrap_err();
         let disk = MemDisk::of(disk.power_cut(|_| false));
         let mut opened = open(&disk).unwrap();
-        assert_eq!(opened.assert_prefix(&one_block_batches(4)), 4);
+        if opened.assert_prefix(&one_block_batches(5)) == 5 {
+            // The crash has interrupted only the write of the sync marker.
+            break;
+        }
         assert_eq!(opened.wal.compact_below(u64::MAX), None, "after {sectors} sectors");
         opened.append(&batch(5)).unwrap();
         let compaction = opened.wal.compact_below(u64::MAX).unwrap();
@@ -246,6 +247,23 @@ fn recycled_log() -> (Vec<Batch>, Image) {
     opened.writer.flush_marker().unwrap();
     assert_eq!(disk.files(), names(&[3, 4, 5, 6]));
     (one_block_batches(18), disk.killed())
+}
+
+#[test]
+fn dropped_batch_is_reported_but_old_contents_of_a_recycled_segment_are_not() {
+    let (written, image) = recycled_log();
+    assert_eq!(open(&MemDisk::of(image.clone())).unwrap().recovery.torn_tail, None);
+
+    // A power cut loses the marker of batch 18, and a bit flips in any field of that batch.
+    for byte in 0..200 {
+        let disk = common::changed(&image, "wal-000000000005.log", |file| {
+            file[common::SEAL_AT + (1 + 18 % 4) * common::BLOCK..][..common::BLOCK].fill(0);
+            file[common::DATA_AT + common::BLOCK + byte] ^= 1;
+        });
+        let opened = open(&disk).unwrap();
+        assert_eq!(opened.assert_prefix_without(&written, batches_below(3)), 17);
+        assert_eq!(opened.recovery.torn_tail.map(|tail| tail.sequence.get()), Some(18), "byte {byte}");
+    }
 }
 
 #[test]

@@ -277,21 +277,34 @@ fn damaged_batch_without_markers_is_detected_by_next_segment() {
 }
 
 #[test]
-fn damaged_last_batch_without_marker_reads_as_torn() {
-    // This is the documented gap of delayed sync markers. The next batch or an idle flush closes it.
+fn damaged_last_batch_is_corrupt_after_a_crash_of_the_process() {
+    let disk = log_of(&[batch(1)]);
+    open(&disk).unwrap().append(&batch(2)).unwrap();
+    let damaged = changed(&disk.killed(), "wal-000000000001.log", |file| file[DATA_AT + BLOCK] ^= 1);
+    assert!(matches!(open_err(&damaged), OpenError::Corrupt { fault: Fault::SyncMarker(_), .. }));
+}
+
+#[test]
+fn damaged_last_batch_reads_as_torn_only_if_a_power_cut_precedes_the_sync_of_its_marker() {
     let batches: Vec<Batch> = (1..=3).map(batch).collect();
     let disk = log_of(&batches[..1]);
     let mut opened = open(&disk).unwrap();
+    let damaged = |block: usize| {
+        changed(&disk.power_cut(|_| false), "wal-000000000001.log", |file| file[DATA_AT + block * BLOCK] ^= 1)
+    };
+
     opened.append(&batches[1]).unwrap();
-    let damaged = |at: usize| changed(&disk.killed(), "wal-000000000001.log", |file| file[DATA_AT + at * BLOCK] ^= 1);
-    assert!(opened.writer.has_pending_marker());
-    assert_eq!(open(&damaged(1)).unwrap().assert_prefix(&batches), 1);
+    assert!(opened.writer.has_unsynced_marker());
+    let shortened = open(&damaged(1)).unwrap();
+    assert_eq!(shortened.assert_prefix(&batches), 1);
+    assert!(shortened.recovery.torn_tail.is_some(), "the dropped batch is reported");
+
     opened.append(&batches[2]).unwrap();
-    assert!(matches!(open_err(&damaged(1)), OpenError::Corrupt { .. }), "the next batch wrote the marker");
-    assert_eq!(open(&damaged(2)).unwrap().assert_prefix(&batches), 2);
+    assert!(matches!(open_err(&damaged(1)), OpenError::Corrupt { .. }), "the next batch synced the marker");
+
     opened.writer.flush_marker().unwrap();
-    assert!(!opened.writer.has_pending_marker());
-    assert!(matches!(open_err(&damaged(2)), OpenError::Corrupt { .. }), "the idle flush wrote the marker");
+    assert!(!opened.writer.has_unsynced_marker());
+    assert!(matches!(open_err(&damaged(2)), OpenError::Corrupt { .. }), "the idle flush synced the marker");
 }
 
 #[test]

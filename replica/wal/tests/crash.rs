@@ -109,7 +109,7 @@ fn torn_last_batch_is_discarded() {
         if let Some(tail) = opened.recovery.torn_tail {
             assert_eq!(
                 tail.to_string(),
-                format!("batch 3 at byte 12288 of wal-000000000001.log, {} bytes, never synced", tail.bytes)
+                format!("batch 3 at byte 12288 of wal-000000000001.log, {} bytes, no sync marker", tail.bytes)
             );
             let file = &disk.killed()["wal-000000000001.log"];
             assert!(file[DATA_AT + 2 * BLOCK..SEAL_AT].iter().all(|byte| *byte == 0), "the torn tail is zeroed");

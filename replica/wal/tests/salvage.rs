@@ -50,7 +50,7 @@ fn recovery_restores_second_copy_of_last_metadata() {
         let disk = log_of(&batches[..3]);
         let mut opened = open(&disk).unwrap();
         opened.append(&batches[3]).unwrap();
-        // This batch starts a segment, so the previous batch's marker is written with the seal, in a separate sync.
+        // This batch starts a segment, so the previous batch's marker is synced with the seal, in a separate sync.
         disk.die_after(budget);
         let done = opened.append(&batches[4]).is_ok();
         let disk = MemDisk::of(disk.killed());

@@ -72,8 +72,6 @@ fn add_batch(folder: &Path, records: Vec<Record>, metadata: Bytes) {
     let (batch, _) = wal.prepare(records, metadata).unwrap();
     let mut writer = wal.writer();
     writer.commit(&batch).unwrap();
-    // Otherwise the next start would write the sync marker and so change a file.
-    writer.flush_marker().unwrap();
 }
 
 fn newest_manifest(folder: &Path) -> String {

@@ -4,6 +4,8 @@
 //!
 //! A full disk does not end the process. The log waits for space, and consensus treats that like a hung disk.
 
+mod marker;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
@@ -18,11 +20,10 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use crate::core::Control;
 use crate::metrics::Metrics;
+use marker::MarkerTimer;
 
 /// The delay before retrying to allocate a segment on a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
-/// A batch's identifier is normally written with the next batch. After this much idle time it is written on its own.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A commit that takes this long is logged. The warning explains why a leader with a slow disk has stepped down.
 const SLOW_COMMIT: Duration = Duration::from_secs(3);
 
@@ -86,10 +87,11 @@ fn write<D: Disk>(
     missing: SyncSender<()>,
 ) {
     let (mut deferred, mut compacting) = (VecDeque::new(), None);
+    let mut marker_timer = MarkerTimer::new(Instant::now());
     while let Some(work) = deferred
         .pop_front()
-        .or_else(|| compact_until_work(&mut writer, &mut compacting, queue))
-        .or_else(|| next(&mut writer, queue))
+        .or_else(|| compact_until_work(&mut writer, &mut compacting, &marker_timer, queue))
+        .or_else(|| next(&mut writer, &mut marker_timer, queue))
     {
         let (prepared, commands) = match work {
             Work::Commit { prepared, commands } => (prepared, commands),
@@ -106,6 +108,7 @@ fn write<D: Disk>(
         if let Some(segment) = prepared.started_segment()
             && !make_next(&writer.allocator())
         {
+            flush_marker(&mut writer);
             // Only a full disk makes a commit wait for a whole compaction, which can take seconds.
             if let Some(compaction) = compacting.take() {
                 compact_log(&mut writer, &compaction);
@@ -117,7 +120,9 @@ fn write<D: Disk>(
         if let Err(error) = writer.commit(&prepared) {
             stop(&error);
         }
-        let elapsed = started.elapsed();
+        let finished = Instant::now();
+        marker_timer.on_commit(started, finished);
+        let elapsed = finished - started;
         if elapsed >= SLOW_COMMIT {
             tracing::warn!(?elapsed, bytes = prepared.bytes(), "slow write to the log; the disk may be overloaded");
         }
@@ -140,6 +145,7 @@ fn write<D: Disk>(
 fn compact_until_work<D: Disk>(
     writer: &mut Writer<D>,
     compacting: &mut Option<Compaction>,
+    marker_timer: &MarkerTimer,
     queue: &Receiver<Work>,
 ) -> Option<Work> {
     loop {
@@ -148,21 +154,33 @@ fn compact_until_work<D: Disk>(
         if let Ok(work) = queue.try_recv() {
             return Some(work);
         }
+        if Instant::now() >= marker_timer.deadline() {
+            flush_marker(writer);
+        }
     }
 }
 
-/// Waits for the next work item, and writes the last batch's identifier if the thread goes idle. Returns `None` once
-/// the sender is dropped.
-fn next<D: Disk>(writer: &mut Writer<D>, queue: &Receiver<Work>) -> Option<Work> {
-    if writer.has_pending_marker() {
-        match queue.recv_timeout(IDLE_TIMEOUT) {
-            Ok(work) => return Some(work),
-            Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                writer.flush_marker().unwrap_or_else(|error| stop(&error));
+/// Waits for the next work item, and syncs the last batch's marker if the log stays idle. Returns `None` once the
+/// sender is dropped.
+fn next<D: Disk>(writer: &mut Writer<D>, marker_timer: &mut MarkerTimer, queue: &Receiver<Work>) -> Option<Work> {
+    if writer.has_unsynced_marker() {
+        let until_due = marker_timer.deadline().saturating_duration_since(Instant::now());
+        if let Ok(work) = queue.recv_timeout(until_due) {
+            return Some(work);
+        }
+        flush_marker(writer);
+        if let Ok(work) = queue.try_recv() {
+            if matches!(work, Work::Commit { .. }) {
+                marker_timer.on_batch_delayed();
             }
+            return Some(work);
         }
     }
     queue.recv().ok()
+}
+
+fn flush_marker<D: Disk>(writer: &mut Writer<D>) {
+    writer.flush_marker().unwrap_or_else(|error| stop(&error));
 }
 
 /// Waits until `segment`, for which the disk had no space, is allocated. Work that arrives meanwhile goes to
@@ -192,7 +210,7 @@ fn wait_for_segment<D: Disk>(
                 }
             }
             Ok(work) => deferred.push_back(work),
-            Err(RecvTimeoutError::Timeout) => writer.flush_marker().unwrap_or_else(|error| stop(&error)),
+            Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return false,
         }
         if retry_allocation(&allocator, disk) {

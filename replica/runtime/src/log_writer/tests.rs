@@ -82,10 +82,11 @@ fn waiting_commit_interrupts_a_compaction() {
     let (first, last) = (writer.first_segment(), prepared.started_segment().unwrap() - 1);
     let (mut compacting, (work, queue)) = (wal.compact_below(last), channel());
     work.send(Work::Commit { prepared, commands: 0 }).unwrap();
+    let timer = MarkerTimer::new(Instant::now());
 
-    assert!(matches!(compact_until_work(&mut writer, &mut compacting, &queue), Some(Work::Commit { .. })));
+    assert!(matches!(compact_until_work(&mut writer, &mut compacting, &timer, &queue), Some(Work::Commit { .. })));
     assert_eq!((writer.first_segment(), compacting.is_some()), (first + 1, true));
-    assert!(compact_until_work(&mut writer, &mut compacting, &queue).is_none());
+    assert!(compact_until_work(&mut writer, &mut compacting, &timer, &queue).is_none());
     assert_eq!((writer.first_segment(), compacting.is_some()), (last, false));
 }
 
@@ -106,4 +107,17 @@ fn compaction_up_to_the_waiting_segment_frees_the_older_ones() {
     let Some(Work::Compact(rest)) = deferred.pop_front() else { panic!("the rest of the compaction is deferred") };
     writer.compact(&rest).unwrap();
     assert!(!exists(segment - 1));
+}
+
+#[test]
+fn long_compaction_does_not_delay_the_sync_of_the_marker() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, mut wal, mut writer, prepared) = filled_log(folder.path());
+    let mut compacting = wal.compact_below(prepared.started_segment().unwrap() - 1);
+    let overdue = MarkerTimer::new(Instant::now() - Duration::from_secs(1));
+    let (_work, queue) = channel();
+    assert!(writer.has_unsynced_marker());
+
+    assert!(compact_until_work(&mut writer, &mut compacting, &overdue, &queue).is_none());
+    assert!(!writer.has_unsynced_marker());
 }

@@ -113,6 +113,8 @@ metrics! {
         log_repairs: Counter = "log_repairs",
         /// Files in the data directory that were found damaged, missing or unreadable, including repaired ones
         damaged_files: Counter = "damaged_files",
+        /// Starts that dropped an incomplete write from the end of the log, as is normal after a crash
+        pub torn_writes: Counter = "torn_writes",
         /// Size of the file system that holds the data directory
         volume_size: Gauge = "volume_size_bytes",
         /// Free space on the file system that holds the data directory

@@ -4,7 +4,7 @@ use lockstep_consensus::RoleName;
 use lockstep_engine::Resources;
 
 use super::*;
-use crate::world::{remove_index, written_segment};
+use crate::world::{remove_index, sometimes_last_batch, written_segment};
 
 /// The maximum jump of a wall clock, in milliseconds. It exceeds what the voters tolerate in the first two rounds.
 const JUMP_MS_MAX: u64 = 5_000;
@@ -206,18 +206,23 @@ impl World {
         if !is_healthy || !self.spend_budget(host) {
             return;
         }
+        let power = self.random.percent(50);
         let this = &mut self.hosts[host];
-        // Damage to a batch without an identifier looks like a torn write, which is outside the fault model.
-        if this.running.as_mut().is_none_or(|process| process.writer.flush_marker().is_err()) {
+        // If a power cut loses the sync marker of a batch, damage to the batch looks like a torn write, which is outside
+        // the fault model.
+        if power && this.running.as_mut().is_none_or(|process| process.writer.flush_marker().is_err()) {
             return;
         }
         this.disk.complete();
-        self.crash(host, true);
+        self.crash(host, power);
         let (this, random) = (&mut self.hosts[host], &mut self.random);
-        let Some((segment, _)) = written_segment(&this.disk, 1, random) else { return };
+        this.disk.write_back();
+        let Some((any_segment, _)) = written_segment(&this.disk, 1, random) else { return };
+        let (segment, begin, end) =
+            sometimes_last_batch(&this.disk, random).unwrap_or((any_segment, 0, self.plan.segment_bytes));
         let at = match random.percent(25) {
             true => this.disk.truncate_file(&segment, random),
-            false => this.disk.corrupt_sector(&segment, 0, self.plan.segment_bytes, random),
+            false => this.disk.corrupt_sector(&segment, begin, end, random),
         };
         if let Some(at) = at {
             remove_index(&this.disk, &segment);

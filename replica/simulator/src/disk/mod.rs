@@ -273,6 +273,15 @@ impl SimDisk {
         self.layers().complete(Some(thread));
     }
 
+    /// Writes the cache to the device, as the kernel does some time after a process was killed.
+    pub fn write_back(&self) {
+        let mut layers = self.layers();
+        for entry in std::mem::take(&mut layers.journal) {
+            assert!(entry.returned, "no process uses the disk");
+            entry.op.apply(&mut layers.synced);
+        }
+    }
+
     /// Runs `work` as the jobs thread.
     pub fn on_jobs_thread<T>(&self, work: impl FnOnce(&Self) -> T) -> T {
         self.layers().thread = Thread::Jobs;

@@ -15,6 +15,8 @@ use super::*;
 /// The sizes of a segment's header and trailer. The batches lie between them.
 const HEADER: u64 = 4096;
 const TRAILER: u64 = 5 * 4096;
+/// The unit of damage.
+const SECTOR: u64 = 512;
 /// The percentage of segment corruptions that truncate or delete the segment.
 const TRUNCATE_PERCENT: u64 = 25;
 /// The percentage of corruptions that hit a snapshot chunk and not the log.
@@ -26,6 +28,8 @@ const CHUNK_RESTART_PERCENT: u64 = 50;
 const BAD_SECTOR_PERCENT: u64 = 60;
 /// The percentage of sector corruptions that may also hit a segment's header or trailer.
 const METADATA_PERCENT: u64 = 25;
+/// The percentage of sector corruptions that hit the last batch, which only its sync marker tells from a torn write.
+const LAST_BATCH_PERCENT: u64 = 30;
 
 impl World {
     /// Corrupts a voter's log or one of its snapshot chunks. The other voters must form a healthy quorum, unless the
@@ -55,20 +59,23 @@ impl World {
         if !self.checkers.others_form_quorum(victim, &disk, &mut self.counters)? {
             return Ok(());
         }
-        if kind < BAD_SECTOR_PERCENT && self.make_log_sector_unreadable(victim) {
+        if kind < BAD_SECTOR_PERCENT && (!self.sync_marker(victim)? || self.make_log_sector_unreadable(victim)) {
             return Ok(());
         }
-        if !self.cut_power_at_rest(victim)? {
+        if !self.crash_at_rest(victim)? {
             return Ok(());
         }
         // A tainted replica rebuilds its state from its log. If that log is lost while a third replica is down, no
         // quorum can decide which state is correct.
         let truncates = self.random.percent(TRUNCATE_PERCENT) && !self.checkers.is_tainted(victim);
         let host = &mut self.hosts[victim];
-        let Some((segment, _)) = written_segment(&host.disk, 1, &mut self.random) else { return Ok(()) };
+        let Some((mut segment, _)) = written_segment(&host.disk, 1, &mut self.random) else { return Ok(()) };
         let metadata = self.random.percent(METADATA_PERCENT);
-        let (begin, end) =
+        let (mut begin, mut end) =
             if metadata { (0, self.plan.segment_bytes) } else { (HEADER, self.plan.segment_bytes - TRAILER) };
+        if let Some(last) = sometimes_last_batch(&host.disk, &mut self.random) {
+            (segment, begin, end) = last;
+        }
         let intact = host.disk.synced_copy();
         let (at, kind) = match truncates {
             true => (host.disk.truncate_file(&segment, &mut self.random), Kind::SegmentTruncated),
@@ -89,24 +96,37 @@ impl World {
     /// rollback detection depends on its log.
     pub(super) fn may_be_damaged(&self, victim: usize) -> bool {
         // A killed process has unsynced writes in the cache, which are not corrupted. A starting process has not yet
-        // written the identifiers for the batches that it found.
+        // written the sync markers for the batches that it found.
         let is_up = matches!(self.hosts[victim].state, State::Up { .. });
         // The evidence against a rolled-back replica exists only in the logs of its peers.
         let any_rolled_back = self.hosts.iter().any(|host| host.stage == Stage::Member && host.rolled_back.is_some());
         is_up && !any_rolled_back && self.is_healthy(victim)
     }
 
-    /// Cuts the power after the identifier of the last batch is written. Damage to a batch without an identifier looks
-    /// like a torn write, which is outside the fault model (see `lockstep_wal`). Returns false if a disk error stopped
-    /// the process first.
-    pub(super) fn cut_power_at_rest(&mut self, victim: usize) -> Result<bool, Violation> {
-        if let State::Up { writer, .. } = &mut self.hosts[victim].state
-            && let Err(error) = writer.flush_marker()
-        {
-            return self.stop(victim, &error).map(|()| false);
+    /// Kills the victim as soon as its last commit has returned, or cuts its power once the sync marker of that batch
+    /// is durable. The disk then has no unsynced writes. Returns false if a disk error stopped the process first.
+    pub(super) fn crash_at_rest(&mut self, victim: usize) -> Result<bool, Violation> {
+        let power = self.random.percent(50);
+        if power && !self.sync_marker(victim)? {
+            return Ok(false);
         }
         self.hosts[victim].disk.complete();
-        self.end(victim, true).map(|()| true)
+        self.end(victim, power)?;
+        self.hosts[victim].disk.write_back();
+        Ok(true)
+    }
+
+    /// Makes the sync marker of the last batch durable. If a power cut loses that marker, damage to the batch looks like
+    /// a torn write, which is outside the fault model (see `lockstep_wal`). Returns false if a disk error stopped the
+    /// process.
+    pub(super) fn sync_marker(&mut self, replica: usize) -> Result<bool, Violation> {
+        if let State::Up { writer, .. } = &mut self.hosts[replica].state
+            && let Err(error) = writer.flush_marker()
+        {
+            return self.stop(replica, &error).map(|()| false);
+        }
+        self.hosts[replica].disk.complete_of(Thread::Log);
+        Ok(true)
     }
 
     /// Returns whether a replica has an unrepaired corrupted log or chunk. A chunk counts even if no manifest refers to
@@ -128,10 +148,8 @@ impl World {
     /// Makes a sector of the victim's log unreadable. Returns false if there is no suitable batch.
     fn make_log_sector_unreadable(&mut self, victim: usize) -> bool {
         let disk = &self.hosts[victim].disk;
-        let Some((segment, last)) = written_segment(disk, 2, &mut self.random) else { return false };
-        // Spare the last batch. Damage there looks like a torn write after a power cut, which is outside the fault
-        // model.
-        let Some(at) = disk.add_bad_sector(&segment, HEADER, last, &mut self.random) else { return false };
+        let Some((segment, last)) = written_segment(disk, 1, &mut self.random) else { return false };
+        let Some(at) = disk.add_bad_sector(&segment, HEADER, last + SECTOR, &mut self.random) else { return false };
         self.counters.add(Kind::BadSector);
         self.trace.line(self.now, format_args!("{}: byte {at} of {segment} becomes unreadable", slot(victim)));
         true
@@ -238,6 +256,21 @@ pub(crate) fn remove_index(disk: &SimDisk, segment: &str) {
 
 /// Chooses a segment with at least `batches` synced batches. Returns its name and the offset of its last batch.
 pub(crate) fn written_segment(disk: &SimDisk, batches: usize, random: &mut Random) -> Option<(String, u64)> {
+    let mut written = written_segments(disk, batches);
+    (!written.is_empty()).then(|| written.swap_remove(random.below(written.len() as u64) as usize))
+}
+
+/// In [`LAST_BATCH_PERCENT`] of the calls, returns the segment of the last batch and the range of its first block.
+pub(crate) fn sometimes_last_batch(disk: &SimDisk, random: &mut Random) -> Option<(String, u64, u64)> {
+    if !random.percent(LAST_BATCH_PERCENT) {
+        return None;
+    }
+    let (segment, offset) = written_segments(disk, 1).pop()?;
+    Some((segment, offset, offset + HEADER))
+}
+
+/// Lists the segments with at least `batches` synced batches in order, each with the offset of its last batch.
+fn written_segments(disk: &SimDisk, batches: usize) -> Vec<(String, u64)> {
     let disk = disk.synced_copy();
     let segments = disk.list().expect("the simulated disk lists its files").into_iter().filter(|file| is_segment(file));
     let written = segments.filter_map(|segment| {
@@ -253,6 +286,5 @@ pub(crate) fn written_segment(disk: &SimDisk, batches: usize, random: &mut Rando
         let last = blocks.map(|(number, _)| number as u64 * HEADER).skip(batches - 1).last()?;
         Some((segment, last))
     });
-    let mut written: Vec<(String, u64)> = written.collect();
-    (!written.is_empty()).then(|| written.swap_remove(random.below(written.len() as u64) as usize))
+    written.collect()
 }

@@ -45,8 +45,6 @@ pub(super) struct Host {
     pub(super) hangs_until: Micros,
     /// Whether a log write is in progress.
     pub(super) writes: bool,
-    /// The time at which the last log write began.
-    pub(super) wrote: Micros,
     /// The time at which the last log write is durable.
     pub(super) written_at: Micros,
     /// The end of a pause, for each event source. The times differ slightly, so the sources resume in random order.
@@ -106,7 +104,6 @@ impl Host {
             divergence_state: None,
             hangs_until: 0,
             writes: false,
-            wrote: 0,
             written_at: 0,
             paused_until: [0; SOURCES],
             served: Height::ZERO,

@@ -9,7 +9,7 @@ const READS: u64 = 4;
 const READS_AT_START: u64 = 60;
 
 impl World {
-    /// Misdirects one of the victim's next reads, or cuts its power and misdirects a read during its next start.
+    /// Misdirects one of the victim's next reads, or crashes it and misdirects a read during its next start.
     pub(super) fn misread(&mut self, victim: usize) -> Result<(), Violation> {
         let disk = Arc::clone(&self.hosts[victim].disk);
         if disk.has_misread() || !self.may_be_damaged(victim) || !self.has_quorum_without(victim) {
@@ -18,7 +18,7 @@ impl World {
         let at_start =
             self.random.percent(50) && self.checkers.others_form_quorum(victim, &disk, &mut self.counters)?;
         if at_start {
-            if !self.cut_power_at_rest(victim)? {
+            if !self.crash_at_rest(victim)? {
                 return Ok(());
             }
             // The replica may truncate the part of its log that appears to be corrupt.

@@ -81,7 +81,7 @@ use crate::plan::{Link, Plan, Scenario};
 use crate::random::Random;
 use crate::trace::{Lines, Trace};
 use crate::{Micros, SECOND};
-pub(crate) use corruption::{remove_index, written_segment};
+pub(crate) use corruption::{remove_index, sometimes_last_batch, written_segment};
 use disk_errors::CALLS;
 use etcd::{EtcdEvent, WatchHub, Watcher};
 use event::{Event, Fault};

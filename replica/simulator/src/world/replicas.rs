@@ -8,6 +8,8 @@ const FAIL_AT_START_PERCENT: u64 = 10;
 const CHECK_START_ONE_IN: u64 = 4;
 /// The disk failure of a start begins within this many calls.
 const CALLS_AT_START: u64 = 80;
+/// The idle time after which a host syncs the marker of its last batch.
+const MARKER_DELAY: Micros = 10_000;
 /// The percentage of process exits after which a full or failing disk is repaired.
 pub(super) const DISK_REPAIR_PERCENT: u64 = 50;
 
@@ -124,7 +126,7 @@ impl World {
             return self.crash(replica, power);
         }
         if let Some(batch) = write {
-            (self.hosts[replica].writes, self.hosts[replica].wrote) = (true, self.now);
+            self.hosts[replica].writes = true;
             let State::Up { writer, .. } = &mut self.hosts[replica].state else {
                 unreachable!("the replica was just polled")
             };
@@ -145,7 +147,8 @@ impl World {
             let process = host.process;
             self.hosts[replica].written_at = self.now + latency;
             self.after(latency, Event::Written { replica, process, batch: batch.seq() });
-        } else if self.now > self.hosts[replica].wrote + self.plan.second
+        } else if self.now > self.hosts[replica].written_at + MARKER_DELAY
+            && !self.hosts[replica].writes
             && let State::Up { writer, .. } = &mut self.hosts[replica].state
             && let Err(error) = writer.flush_marker()
         {

@@ -289,8 +289,6 @@ impl Group {
                 && let Some(batch) = up.writes.pop_front()
             {
                 up.writer.commit(&batch).unwrap();
-                // Write the sync marker at once, as an idle replica would, because tests corrupt the last batch.
-                up.writer.flush_marker().unwrap();
                 up.engine.handle(self.now, Event::Written(batch.seq()));
             }
             if let Some(compaction) = output.compaction {
