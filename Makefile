@@ -65,10 +65,10 @@ scripts: ## updates the golden scripts of the consensus tests; review the diff
 
 ##@ Single checks
 
-simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 APPLICATION=1 BYZANTINE=1 COLLUDE=1 OLD_KEYS=1 TRACE=1 SHRINK=1 PLANTED=name
+simulate: ## runs SEED=8213 or SEEDS=0..2000; options: LIFE=1 SHORT=1 ETCD=1 APPLICATION=1 BYZANTINE=1 COLLUDE=1 OLD_KEYS=1 PAUSES=1 TRACE=1 SHRINK=1 PLANTED=name
 	@$(if $(PLANTED),RUSTFLAGS="--cfg planted") cargo run --quiet --profile $(PROFILE) -p lockstep-simulator $(if $(PLANTED),--target-dir $(PLANTED_DIR)) -- \
 		$(if $(filter command%,$(origin SEEDS)),--seeds $(SEEDS),--seed $(SEED)) $(if $(LIFE),--life) $(if $(SHORT),--short) \
-		$(if $(ETCD),--etcd) $(if $(APPLICATION),--application) \
+		$(if $(ETCD),--etcd) $(if $(APPLICATION),--application) $(if $(PAUSES),--pauses) \
 		$(if $(BYZANTINE),--byzantine) $(if $(COLLUDE),--collude) $(if $(OLD_KEYS),--old-keys) \
 		$(if $(TRACE),--trace) $(if $(SHRINK),--shrink) $(if $(WITHOUT),--without $(WITHOUT)) $(if $(PLANTED),--planted $(PLANTED))
 

@@ -322,6 +322,13 @@ kinds! {
         Grown "services grown from four voters to seven",
         Idle "services seen idle",
     }
+    /// Events of the runs that check the length of pauses.
+    PAUSES {
+        DegradedLeader "degraded leaders",
+        DegradedFollower "degraded followers",
+        DegradedNextLeader "degraded successors of a leader that leaves",
+        SlowFollowers "failovers after slow followers",
+    }
 }
 
 /// The kinds of the other groups that runs of the Byzantine model must cause too.
@@ -384,6 +391,7 @@ fn groups(scenario: Scenario) -> &'static [(&'static str, &'static [Kind])] {
         Scenario::Byzantine | Scenario::Collusion | Scenario::OldKeys => {
             &[("both models", SHARED), ("Byzantine model", Kind::BYZANTINE)]
         }
+        Scenario::Pauses => &[("both models", &[Kind::Committed, Kind::Pause]), ("pauses", Kind::PAUSES)],
         Scenario::Etcd => &[("any machine", ANY_MACHINE), ("etcd machine", Kind::ETCD)],
         Scenario::Application => &[("any machine", ANY_MACHINE), ("applications", Kind::APPLICATIONS)],
         Scenario::Chaos | Scenario::Life | Scenario::Short => &[

@@ -33,7 +33,8 @@
 //! [`Scenario::Application`], its code also sees callers, sends messages and runs backfills.
 //!
 //! This page describes runs of the crash model. In [`etcd`] runs, the same world has the etcd machine, with watches and
-//! leases. The [`byzantine`] module has its own world and checks.
+//! leases. The [`byzantine`] module has its own world and checks. So has `pauses`, which checks how long one degraded
+//! replica delays the others.
 //!
 //! # What is checked
 //!
@@ -98,6 +99,7 @@ pub mod disk;
 pub mod etcd;
 mod generator;
 pub mod machine;
+mod pauses;
 pub mod plan;
 pub mod random;
 pub mod shrink;
@@ -175,7 +177,8 @@ pub fn try_without(seed: u64, scenario: Scenario, without: &[String]) -> Report 
 
 /// A run of either fault model.
 trait Simulation {
-    fn plan(&self) -> &plan::Plan;
+    /// Describes the parameters of the run.
+    fn describe_plan(&self) -> String;
 
     /// Runs to the end or to the first violation.
     fn run(&mut self) -> Result<(), Violation>;
@@ -196,8 +199,8 @@ struct Record {
 }
 
 impl Simulation for world::World {
-    fn plan(&self) -> &plan::Plan {
-        &self.plan
+    fn describe_plan(&self) -> String {
+        self.plan.to_string()
     }
 
     fn run(&mut self) -> Result<(), Violation> {
@@ -216,14 +219,15 @@ impl Simulation for world::World {
 
 fn run_with(seed: u64, scenario: Scenario, without: &[String], lines: Lines) -> Report {
     install_panic_hook();
-    match scenario.is_byzantine() {
-        true => report(seed, byzantine::World::new(seed, scenario, without, lines)),
-        false => report(seed, world::World::new(seed, scenario, without, lines)),
+    match scenario {
+        Scenario::Pauses => report(seed, pauses::World::new(seed, lines)),
+        _ if scenario.is_byzantine() => report(seed, byzantine::World::new(seed, scenario, without, lines)),
+        _ => report(seed, world::World::new(seed, scenario, without, lines)),
     }
 }
 
 fn report(seed: u64, mut world: impl Simulation) -> Report {
-    let plan = world.plan().to_string();
+    let plan = world.describe_plan();
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {
         Ok(result) => result.err(),
         Err(panic) => Some(Violation { property: "no panic", detail: describe(&*panic) }),

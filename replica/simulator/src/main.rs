@@ -20,7 +20,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str = "\
 usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B]
-                [--life | --short | --etcd | --application | --byzantine | --collude | --old-keys]
+                [--life | --short | --etcd | --application | --byzantine | --collude | --old-keys | --pauses]
                 [--check-determinism K] [--keep-going] [--jobs J]
        simulate --campaign N [--seeds A..B] [--jobs J]
        simulate --hunt PART [--seeds 0..B] [--short] | --planted NAME …      (built with --cfg planted)
@@ -38,6 +38,7 @@ usage: simulate [--seed N [--trace | --shrink]] [--seeds A..B]
   --byzantine            use short runs of the Byzantine model, with up to f faulty replicas
   --collude              use such runs with f+1 colluding replicas, which must break agreement
   --old-keys             use such runs with a quorum of old keys, which must deceive an isolated client
+  --pauses               use runs with one degraded replica, which check the length of pauses
   --keep-going           do not stop at a violation, and print one line for each
   --check-determinism K  run every Kth seed twice and compare the digests of the two traces
   --campaign N           run the N short seeds that follow the recorded campaign, starting at A or later,
@@ -56,7 +57,7 @@ const RAREST_COVERAGE_SEEDS: u64 = 20_000;
 const SHORT_COVERAGE_SEEDS: u64 = 20_000;
 /// The same threshold for seeds of the Byzantine model.
 const BYZANTINE_COVERAGE_SEEDS: u64 = 2_000;
-/// The same threshold for seeds with the etcd machine or with applications.
+/// The same threshold for seeds with the etcd machine, with applications or with a degraded replica.
 const WORKLOAD_COVERAGE_SEEDS: u64 = 200;
 
 struct Arguments {
@@ -87,6 +88,7 @@ impl Arguments {
             Scenario::Byzantine => " BYZANTINE=1",
             Scenario::Collusion => " COLLUDE=1",
             Scenario::OldKeys => " OLD_KEYS=1",
+            Scenario::Pauses => " PAUSES=1",
         };
         let without = if without.is_empty() { String::new() } else { format!(" WITHOUT={}", without.join(",")) };
         let planted = self.planted.as_ref().map_or(String::new(), |name| format!(" PLANTED={name}"));
@@ -169,7 +171,7 @@ fn failure(scenario: Scenario, counters: &Counters, stats: &Stats) -> Option<Str
     let enough = match scenario {
         Scenario::Chaos | Scenario::Life => COVERAGE_SEEDS,
         Scenario::Short | Scenario::Collusion | Scenario::OldKeys => SHORT_COVERAGE_SEEDS,
-        Scenario::Etcd | Scenario::Application => WORKLOAD_COVERAGE_SEEDS,
+        Scenario::Etcd | Scenario::Application | Scenario::Pauses => WORKLOAD_COVERAGE_SEEDS,
         Scenario::Byzantine => BYZANTINE_COVERAGE_SEEDS,
     };
     let is_required = |kind: &Kind| !RAREST.contains(kind) || stats.seeds >= RAREST_COVERAGE_SEEDS;
@@ -224,6 +226,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             "--byzantine" => parsed.scenario = Scenario::Byzantine,
             "--collude" => parsed.scenario = Scenario::Collusion,
             "--old-keys" => parsed.scenario = Scenario::OldKeys,
+            "--pauses" => parsed.scenario = Scenario::Pauses,
             "--keep-going" => parsed.keep_going = true,
             "--check-determinism" => parsed.twice_every = parse(&value()?)?.max(1),
             "--jobs" => parsed.jobs = parse(&value()?)?.max(1) as usize,

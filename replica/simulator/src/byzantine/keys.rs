@@ -14,7 +14,7 @@ const HASH_KEY: &[u8; 32] = b"lockstep simulator signature key";
 
 /// The signature scheme of a run.
 #[derive(Debug)]
-pub(super) enum Scheme {
+pub(crate) enum Scheme {
     KeyedHash,
     Ed25519(Ed25519),
 }

@@ -26,7 +26,7 @@ mod council;
 mod faults;
 mod frames;
 mod host;
-mod keys;
+pub(crate) mod keys;
 mod liveness;
 mod machine;
 mod network;
@@ -222,8 +222,8 @@ impl World {
 }
 
 impl Simulation for World {
-    fn plan(&self) -> &Plan {
-        &self.plan
+    fn describe_plan(&self) -> String {
+        self.plan.to_string()
     }
 
     fn run(&mut self) -> Result<(), Violation> {

@@ -41,6 +41,8 @@ pub enum Scenario {
     Collusion,
     /// The control for forged receipts: a quorum of old keys must deceive a new client that reaches no correct replica.
     OldKeys,
+    /// A run of either model in which a replica stays degraded, and the length of pauses is checked.
+    Pauses,
 }
 
 impl Scenario {
@@ -247,6 +249,7 @@ impl Plan {
         let plan = Plan::draw_chaos(random);
         let mut plan = match scenario {
             Scenario::Chaos => plan,
+            Scenario::Pauses => unreachable!("these runs have a plan of their own"),
             Scenario::Life => plan.into_life(random),
             Scenario::Short => plan.into_short(random),
             Scenario::Etcd => plan.into_short(random).into_etcd(random),
