@@ -98,6 +98,8 @@ pub struct Replica {
     pub(crate) client_keys: BTreeSet<PublicKey>,
     pub(crate) applied: Height,
     pub(crate) is_fenced: bool,
+    /// This replica declines to lead, because other voters are much quicker.
+    is_degraded: bool,
     /// This replica declines to lead until another one has taken over.
     is_handing_over: bool,
 
@@ -159,6 +161,7 @@ impl Replica {
             client_keys: BTreeSet::new(),
             applied: Height::ZERO,
             is_fenced: false,
+            is_degraded: false,
             is_handing_over: false,
             out: Effects::default(),
         };
@@ -297,6 +300,11 @@ impl Replica {
         (self.is_fenced, self.status_at) = (is_fenced, self.now);
     }
 
+    /// Sets whether this replica declines to lead because it is slow. The host must know of a correct voter that does not.
+    pub fn set_degraded(&mut self, is_degraded: bool) {
+        self.is_degraded = is_degraded;
+    }
+
     /// Makes a leader decline to propose, so that the next voter takes over.
     pub fn hand_over(&mut self) {
         if self.proposer(0) == self.me {
@@ -310,7 +318,7 @@ impl Replica {
     }
 
     pub(crate) fn declines(&self) -> bool {
-        self.is_fenced || self.is_handing_over || !self.may_sign()
+        self.is_fenced || self.is_degraded || self.is_handing_over || !self.may_sign()
     }
 
     /// Returns true if this replica is a voter at the current height, and has all ballots that it signed there.

@@ -146,7 +146,11 @@ impl Replica {
     /// acknowledgement, and the other peer may be the previous leader, whose silence caused the view change.
     fn source_of(&self, tip: BlockRef) -> Slot {
         let voter = self.peer_votes.iter().find(|(_, (_, rank))| *rank == tip).map(|(slot, _)| *slot);
-        let sources = self.sources();
+        let mut sources = self.sources();
+        // A peer with a handicap may be slow to serve blocks too.
+        if sources.iter().any(|slot| self.timing.handicap(*slot) == 0) {
+            sources.retain(|slot| self.timing.handicap(*slot) == 0);
+        }
         let is_starting = self.chain.head().view < self.view && self.vote.is_some_and(|(voted, _)| voted == self.view);
         voter
             .or_else(|| self.leader().filter(|_| is_starting))

@@ -102,5 +102,5 @@ pub use membership::{Membership, Standing};
 pub use message::{Envelope, FetchRefusal, Message};
 pub use recovered::Recovered;
 pub use reject::{ChangeRefusal, Reject};
-pub use replica::{Options, Replica, RoleName, Timing};
+pub use replica::{Options, Replica, RoleName, SEVERE_HANDICAP, Timing};
 pub use restore::RestoredBlocks;

@@ -30,6 +30,9 @@ use crate::view_change::CandidateState;
 /// ahead, and a vote for such a view could never be undone.
 const ROUNDS_AHEAD: u64 = 1 << 32;
 
+/// The [handicap](Timing::handicaps) from which a voter cannot serve, and leads only if no other can.
+pub const SEVERE_HANDICAP: u64 = 1_000_000;
+
 /// Timeouts and limits. Durations are in microseconds unless noted. All replicas of a service use the same values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
@@ -65,8 +68,8 @@ impl Default for Options {
     }
 }
 
-/// The values that the host adapts to the network. Durations are in microseconds. None of them affects safety, so they
-/// may differ between replicas and change at any time.
+/// The values that the host adapts to the network and the voters. Durations are in microseconds. None of them affects
+/// safety, so they may differ between replicas and change at any time.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
     /// Replaces [`Options::election`].
@@ -77,11 +80,18 @@ pub struct Timing {
     pub read_pause: Option<u64>,
     /// The time that the network may add to an exchange of blocks with each peer.
     pub delays: BTreeMap<Slot, u64>,
+    /// The delay that clients should expect if a voter led now, for the voters of which the host knows it. It includes
+    /// this replica. Leadership goes to the voter with the least.
+    pub handicaps: BTreeMap<Slot, u64>,
 }
 
 impl Timing {
     pub(crate) fn delay(&self, peer: Slot) -> u64 {
         self.delays.get(&peer).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn handicap(&self, voter: Slot) -> u64 {
+        self.handicaps.get(&voter).copied().unwrap_or(0)
     }
 }
 
@@ -184,7 +194,7 @@ impl Replica {
             service,
             me,
             options,
-            timing: Timing { election, window, read_pause: None, delays: BTreeMap::new() },
+            timing: Timing { election, window, read_pause: None, delays: BTreeMap::new(), handicaps: BTreeMap::new() },
             chain: recovered.chain,
             committed: recovered.committed,
             view,

@@ -7,13 +7,15 @@
 //! A leader that is removed, is fenced or has a hung disk transfers leadership without waiting. The target then fetches
 //! any blocks that it lacks.
 
+use core::cmp::Reverse;
+
 use lockstep_types::{Height, Slot, View};
 
 use crate::effects::{Effects, Moment};
 use crate::leader::{LeaderState, Progress};
 use crate::message::Message;
 use crate::reject::Reject;
-use crate::replica::{Replica, Role, Timing};
+use crate::replica::{Replica, Role, SEVERE_HANDICAP, Timing};
 
 /// The number of election timeouts for which a fenced leader keeps leading if its only successors were fenced too.
 const RETRY_FENCED_ELECTIONS: u64 = 8;
@@ -39,8 +41,13 @@ impl Replica {
         {
             return Err(Reject::UnknownSlot { slot });
         }
+        let is_chosen = target.is_some();
         let target = target.unwrap_or_else(|| self.best_target(now, Height::ZERO));
         if target == self.me || !self.no_op_committed() {
+            return Err(Reject::NotReady);
+        }
+        // An admin's choice stands, unless it would stop the service.
+        if is_chosen && self.timing.handicap(target) >= SEVERE_HANDICAP.max(self.timing.handicap(self.me)) {
             return Err(Reject::NotReady);
         }
         let until = now.plus(self.timing.election);
@@ -50,8 +57,8 @@ impl Replica {
     }
 
     /// Selects a successor among the other voters that have acknowledged at least height `least`, or returns this
-    /// replica if there is none. It prefers a voter that responded recently, then one that is not fenced, then the most
-    /// current.
+    /// replica if there is none. It prefers a voter that responded recently, then one that is not fenced, then the one
+    /// with the least handicap, then the most current.
     pub(crate) fn best_target(&self, now: Moment, least: Height) -> Slot {
         let Role::Leader(leader) = &self.role else { return self.me };
         let recent =
@@ -60,7 +67,10 @@ impl Replica {
             .progress
             .iter()
             .filter(|(slot, progress)| self.config().voter(**slot).is_some() && progress.acknowledged >= least)
-            .max_by_key(|(slot, progress)| (recent(progress), !self.fenced_peers.contains(slot), progress.acknowledged))
+            .max_by_key(|(slot, progress)| {
+                let handicap = self.timing.handicap(**slot);
+                (recent(progress), !self.fenced_peers.contains(slot), Reverse(handicap), progress.acknowledged)
+            })
             .map_or(self.me, |(slot, _)| *slot)
     }
 

@@ -28,7 +28,7 @@ use crate::message::Message;
 use crate::planted::{self, inject, invariant};
 use crate::pre_vote::{Grant, PreVote};
 use crate::reject::Reject;
-use crate::replica::{Replica, Role};
+use crate::replica::{Replica, Role, SEVERE_HANDICAP};
 
 /// After the leader disconnects, a follower waits one heartbeat interval divided by this before it starts a pre-vote.
 const DISCONNECT_DELAY_DIVISOR: u64 = 4;
@@ -169,8 +169,9 @@ impl Replica {
             Role::Follower(_) | Role::Leader(_) => 0,
         };
         // Any voter is a safe choice, so this order only affects how soon the view starts. A fenced voter is the last
-        // resort. An earlier nominee that failed to lead may be unable to reach a quorum. The best chain has the least
-        // to fetch. Ties go to a voter of the newest configuration, and then to this replica.
+        // resort. An earlier nominee that failed to lead may be unable to reach a quorum. A handicap would delay the
+        // clients. The best chain has the least to fetch. Ties go to a voter of the newest configuration, and then to
+        // this replica.
         let best = pre_vote
             .grants
             .iter()
@@ -179,7 +180,8 @@ impl Replica {
                 let rank = head.rank();
                 inject!(planted!("longest-chain-leads"), rank = (View::ZERO, head.height));
                 let stays = self.config().voter(**slot).is_some();
-                (!fenced, Reverse(nominations(slot)), rank, stays, **slot == self.me)
+                let handicap = self.timing.handicap(**slot);
+                (!fenced, Reverse(nominations(slot)), Reverse(handicap), rank, stays, **slot == self.me)
             })
             .map(|(slot, _)| *slot)
             .expect("a quorum is not empty");
@@ -289,6 +291,11 @@ impl Replica {
             self.yield_nomination(now, other, out);
             return;
         }
+        if let Some(other) = self.abler_voter() {
+            // A leader that restarts or steps down nominates its successor without asking.
+            self.yield_nomination(now, other, out);
+            return;
+        }
         // The chain with the highest rank contains every committed block. A longer chain of an older view may not.
         let highest = *certificate.values().max_by_key(|head| head.rank()).expect("a quorum is not empty");
         inject!(planted!("longest-chain-leads"), highest = planted::longest_chain(&certificate));
@@ -315,6 +322,20 @@ impl Replica {
         core::iter::successors(next(&self.me), next)
             .take(self.config().voters().len())
             .find(|slot| *slot != self.me && is_close(slot) && !self.fenced_peers.contains(slot))
+    }
+
+    /// Returns a voter that is known to be able to serve, if this nominee is not. Each is tried only once, because it may
+    /// be unable to reach a quorum.
+    fn abler_voter(&self) -> Option<Slot> {
+        let Role::Candidate(candidate) = &self.role else { return None };
+        if self.timing.handicap(self.me) < SEVERE_HANDICAP {
+            return None;
+        }
+        let is_untried = |voter: &Slot| !candidate.nominations.contains_key(voter);
+        let may_lead = |voter: &Slot| self.config().voter(*voter).is_some() && !self.fenced_peers.contains(voter);
+        let able = self.timing.handicaps.iter().filter(|(_, handicap)| **handicap < SEVERE_HANDICAP);
+        let choices = able.filter(|(voter, _)| is_untried(voter) && may_lead(voter));
+        choices.min_by_key(|(_, handicap)| **handicap).map(|(voter, _)| *voter)
     }
 
     /// Gives up this replica's nomination and votes for a new view led by `nominee`.

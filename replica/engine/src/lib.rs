@@ -39,6 +39,7 @@
 //! | [`scrubbing`] | Rereads idle files to find latent corruption |
 //! | [`rollback`] | In the crash model: detects replicas whose disks lost data that was reported as durable |
 //! | `recovery` | Completes log recovery once the lost blocks have been fetched again |
+//! | `health` | Notices that this replica is much slower than other voters, so that it does not lead |
 //! | `symptoms` | Notices for diagnosis that nothing commits, or that clients lose their sessions |
 //! | [`jobs`] | Performs slow disk work for the other components, off the consensus thread |
 //!
@@ -55,6 +56,7 @@ pub mod engine;
 pub mod execution;
 mod features;
 pub mod fence;
+mod health;
 pub mod identity;
 pub mod jobs;
 pub mod key;
@@ -87,6 +89,7 @@ pub use damage::Damage;
 pub use divergence::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 pub use engine::{BatchLimits, CommittedBlocks, Engine, EngineOptions, Event, StartError};
 pub use execution::{OVERLAP_BYTES_MIN, Task, TaskDone};
+pub use health::{Bottleneck, Degradation, HealthReport, VoterSet};
 pub use identity::{Identity, IdentityError};
 pub use jobs::{Job, JobDone};
 pub use links::{Lane, LinkStatus, Probe};

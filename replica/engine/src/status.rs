@@ -8,6 +8,7 @@ use lockstep_types::{
 
 use crate::clock::ClockStatus;
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
+use crate::health::Degradation;
 use crate::links::LinkStatus;
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
@@ -68,6 +69,10 @@ pub struct Status {
     pub spill: SpillStatus,
     /// Signs that the service makes no progress, or that its tables fill up.
     pub symptoms: Symptoms,
+    /// A lasting delay that other voters do not have.
+    pub degradation: Option<Degradation>,
+    /// True if the replica hears its leader, but its own messages do not arrive.
+    pub is_leader_unreachable: bool,
     /// The feature level at `applied`.
     pub feature_level: FeatureLevel,
     /// The reason why this replica cannot execute blocks, if it cannot. Unlike `not_ready`, a standby reports it too.

@@ -34,6 +34,7 @@ pub fn hunt(part: &str, scenario: Scenario, max_seeds: u64, jobs: usize) -> bool
                 Scope::Byzantine => Scenario::Byzantine,
                 Scope::Etcd => Scenario::Etcd,
                 Scope::Application => Scenario::Application,
+                Scope::Pauses => Scenario::Pauses,
             };
             let Some((seed, violation)) = first_violation(scenario, from, round, jobs) else { return true };
             let Bug { name, wrong, origin, .. } = bug;

@@ -11,6 +11,9 @@ const SHORT_SEEDS: u64 = 100;
 /// The number of seeds of the Byzantine model.
 const BYZANTINE_SEEDS: u64 = 10;
 
+/// The number of seeds with a degraded replica.
+const PAUSE_SEEDS: u64 = 100;
+
 /// The events that even these few seeds must cause.
 const EXPECTED: &[Kind] = &[
     Kind::Commit,
@@ -142,6 +145,12 @@ fn byzantine_seeds_pass() {
     for kind in [Kind::FaultyReplica, Kind::FaultyBuilder, Kind::LaterRound, Kind::Committed, Kind::Evidence] {
         assert!(counters.get(kind) > 0, "{BYZANTINE_SEEDS} Byzantine seeds never caused: {kind}");
     }
+}
+
+#[test]
+fn pauses_are_short() {
+    let counters = run_all(0..PAUSE_SEEDS, Scenario::Pauses, &[]);
+    assert_eq!(counters.missing(Scenario::Pauses), []);
 }
 
 /// The control: if the checkers missed this fork, the passing seeds would mean nothing.

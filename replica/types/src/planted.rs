@@ -31,6 +31,8 @@ pub enum Scope {
     Etcd,
     /// Only a service whose code sends messages.
     Application,
+    /// Only a service with a degraded replica.
+    Pauses,
 }
 
 const fn bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
@@ -47,6 +49,10 @@ const fn etcd_bug(name: &'static str, wrong: &'static str, origin: &'static str)
 
 const fn outbox_bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
     Bug { scope: Scope::Application, ..bug(name, wrong, origin) }
+}
+
+const fn pause_bug(name: &'static str, wrong: &'static str, origin: &'static str) -> Bug {
+    Bug { scope: Scope::Pauses, ..bug(name, wrong, origin) }
 }
 
 impl Bug {
@@ -196,6 +202,16 @@ pub const BUGS: &[Bug] = &[
     byzantine_bug("any-request-approved", "a resolution permits any request", "rule: council"),
     byzantine_bug("snapshot-of-one-peer", "a snapshot is installed on one peer's word", "rule: catch-up"),
     byzantine_bug("liar-halts", "one peer's false digest halts a replica", "rule: divergence"),
+    // Degraded replicas.
+    pause_bug("slow-leader-stays", "a degraded leader does not hand over", "Lockstep 0.1.3"),
+    pause_bug("handicaps-ignored", "leadership goes to a replica that cannot serve", "Lockstep 0.1.3"),
+    pause_bug("followers-outrun", "the leader ignores the execution of its followers", "Lockstep 0.1.3"),
+    pause_bug("one-way-link-ready", "a replica that cannot reach its leader stays ready", "Lockstep 0.1.3"),
+    pause_bug("degraded-replica-ready", "a replica whose execution hangs stays ready", "Lockstep 0.1.3"),
+    pause_bug("freeze-counts-as-distance", "a freeze raises the election timeout", "Lockstep 0.1.3"),
+    pause_bug("slowness-not-compared", "a leader hands over although no voter is quicker", "rule: degraded replicas"),
+    pause_bug("ballots-not-relayed", "a broken link makes Byzantine voters wait for retransmissions", "Lockstep 0.1.3"),
+    pause_bug("hand-overs-unspaced", "leadership circles among overloaded leaders", "rule: degraded replicas"),
 ];
 
 /// The index of the enabled bug. A value beyond the list enables none.

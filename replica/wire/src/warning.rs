@@ -48,6 +48,16 @@ pub enum WarningKind {
     ClientMemory,
     /// The time for which idempotency keys or events are kept.
     Retention,
+    /// The replica's disk is much slower than that of other voters.
+    SlowDisk,
+    /// The replica executes blocks much more slowly than other voters.
+    SlowExecution,
+    /// The replica's process is stopped again and again.
+    SlowProcess,
+    /// The replica's links to a quorum have become much slower than those of other voters.
+    SlowLink,
+    /// The replica hears the leader, but its own messages do not arrive.
+    OneWayLink,
 }
 
 impl WarningKind {
@@ -68,7 +78,17 @@ impl WarningKind {
         Self::DiskStalled,
         Self::ClientMemory,
         Self::Retention,
+        Self::SlowDisk,
+        Self::SlowExecution,
+        Self::SlowProcess,
+        Self::SlowLink,
+        Self::OneWayLink,
     ];
+
+    /// Returns whether the replica is slower than other voters, and should not lead.
+    pub fn is_degradation(self) -> bool {
+        matches!(self, Self::SlowDisk | Self::SlowExecution | Self::SlowProcess | Self::SlowLink | Self::OneWayLink)
+    }
 
     /// Returns the stable name for the status and the metrics.
     pub fn name(self) -> &'static str {
@@ -136,6 +156,31 @@ impl WarningKind {
                 "retention",
                 "has too little space to keep idempotency keys or events for their period",
                 "raise the quota or expand the volumes, or set a shorter spec.retention",
+            ),
+            Self::SlowDisk => (
+                "slow_disk",
+                "has a much slower disk than other voters",
+                "check its volume and what else uses that disk, or replace the replica",
+            ),
+            Self::SlowExecution => (
+                "slow_execution",
+                "executes blocks much more slowly than other voters",
+                "give it as much CPU and memory as the others, or move it to a less busy node",
+            ),
+            Self::SlowProcess => (
+                "slow_process",
+                "is stopped again and again",
+                "check its CPU limit, and its node for swapping and overload",
+            ),
+            Self::SlowLink => (
+                "slow_link",
+                "has much slower links than other voters",
+                "check the network of its node, or move it to another node",
+            ),
+            Self::OneWayLink => (
+                "one_way_link",
+                "hears the leader but cannot reach it",
+                "check that it can connect to the leader's peer port: firewalls, network policies and peer addresses",
             ),
             Self::ClientCertificate => (
                 "client_certificate",

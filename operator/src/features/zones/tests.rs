@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockstep_api::resource::Status;
-use lockstep_types::{Genesis, NotReadyCode, Slot, View};
+use lockstep_client::{ReplicaStatus, StatusReport, Warning, WarningKind};
+use lockstep_types::{Genesis, NotReadyCode, ReplicaId, Slot, View};
 use serde_json::json;
 
 use super::*;
@@ -167,13 +168,20 @@ fn leader_moves_only_from_another_zone_to_a_voter_in_the_preferred_one() {
     }
 }
 
+fn warn_of_slow_link(world: &mut World) {
+    let mut report = StatusReport::new(ReplicaStatus::unborn(ReplicaId::from_bytes([1; 16]), 1), None);
+    report.warnings.push(Warning::new(WarningKind::SlowLink, false, String::new()));
+    world.observed.details.reports.insert(1, report);
+}
+
 #[test]
 fn other_work_or_an_unfit_voter_prevents_a_transfer() {
-    let obstacles: [fn(&mut World); 7] = [
+    let obstacles: [fn(&mut World); 8] = [
         |world| world.is_idle = false,
         |world| world.replica(1).caught_up = false,
         |world| world.replica(1).not_ready = Some(NotReadyCode::Lagging),
         |world| world.replica(0).connected_peers.clear(),
+        warn_of_slow_link,
         |world| world.pod(1).terminating = true,
         |world| world.pod(1).stable = false,
         |world| drop(world.nodes.insert("a1".into(), Node::Unknown)),

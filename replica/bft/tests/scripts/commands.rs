@@ -17,7 +17,7 @@
 //! | `roll-back` | Restarts without the journal, and without a sign of that. |
 //! | `compact` | Drops the notes and the candidates that were written before. |
 //! | `space LARGE SMALL FREEING [low] [snapshot] [writing]` | Sets the bytes for `big…`, other and `delete…` frames. |
-//! | `timer MS`, `snapshot`, `fence`, `hand-over`, `dispute` | Make the corresponding call of the host. |
+//! | `timer MS`, `snapshot`, `fence`, `degrade`, `hand-over`, `dispute` | Make the corresponding call of the host. |
 //! | `council` | From now on, execution reports a council that permits nothing. The frame `council` asks for that. |
 //! | `resends` | Also prints the ballots that go to a single peer. |
 //! | `status` | Prints the height, the round and the leader. |
@@ -158,6 +158,7 @@ impl Host {
             ("timer", [milliseconds]) => self.replica.set_tick(Some(milliseconds.parse::<u64>()? * 1_000)),
             ("snapshot", []) => self.replica.request_snapshot(),
             ("fence", []) => self.replica.set_fenced(true),
+            ("degrade", []) => self.replica.set_degraded(true),
             ("hand-over", []) => self.replica.hand_over(),
             ("dispute", []) => self.replica.set_clock_disputed(true),
             ("council", []) => self.mandate = Mandate::Council(None),

@@ -22,6 +22,7 @@
 //! | `hand-over rX [rY]` | Requests a leadership transfer. |
 //! | `forge rX to=rY MESSAGE [epoch=E]` | Delivers a fabricated message from X to Y (see below). |
 //! | `fence rX`, `unfence rX` | Fences or unfences X. |
+//! | `handicaps rX=MS …` | Tells all running replicas the handicaps of these voters, and no others. |
 //! | `disconnect rX rY` | Tells X that the connection from Y has closed. |
 //! | `rollback rX rY` | Tells X that the disk of Y was rolled back. |
 //! | `applied rX` | Reports all committed blocks as applied. |
@@ -36,6 +37,7 @@
 use std::error::Error;
 
 use goldenscript::{Command, Context, Runner};
+use lockstep_consensus::Timing;
 
 use super::*;
 
@@ -179,6 +181,19 @@ impl Runner for World {
             "fence" | "unfence" => {
                 let at = slot(args.next_pos().ok_or("missing replica")?)?;
                 self.step(at, Input::Fence(command.name == "fence"));
+            }
+            "handicaps" => {
+                let mut handicaps = BTreeMap::new();
+                for voter in self.hosts.keys() {
+                    if let Some(millis) = args.take_key(&voter.to_string()) {
+                        handicaps.insert(*voter, millis.parse::<u64>()? * 1_000);
+                    }
+                }
+                let Options { election, window, .. } = self.options;
+                let timing = Timing { election, window, read_pause: None, delays: BTreeMap::new(), handicaps };
+                for core in self.hosts.values_mut().filter_map(|host| host.core.as_mut()) {
+                    core.set_timing(timing.clone());
+                }
             }
             "rollback" | "disconnect" => {
                 let at = slot(args.next_pos().ok_or("missing replica")?)?;

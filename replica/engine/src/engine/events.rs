@@ -1,7 +1,7 @@
 //! Routes events, peer messages and job results to the components that own them.
 
 use lockstep_bft::Fault;
-use lockstep_consensus::Moment;
+use lockstep_consensus::{Message, Moment};
 use lockstep_proof::{Frame, Verified};
 use lockstep_types::{Epoch, FeatureLevel, Slot};
 use lockstep_wal::{BatchSeq, Disk};
@@ -169,6 +169,12 @@ impl<D: Disk> Engine<D> {
     }
 
     fn on_peer_message(&mut self, now: Moment, from: Slot, epoch: Epoch, message: PeerMessage) {
+        if let PeerMessage::Consensus(Message::HandOver { next, .. }) = &message
+            && next.leader == self.model.me()
+            && !self.is_byzantine()
+        {
+            self.health.on_appointed();
+        }
         let out = &mut self.outbox;
         match message {
             // The receiver of these acts on the sender's word alone. A signed message counts only as `Event::Verified`.

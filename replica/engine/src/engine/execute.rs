@@ -94,7 +94,8 @@ impl<D: Disk> Engine<D> {
             return Some(Refusal::Fenced);
         }
         let is_replaying = self.execution.blocks_to_rebuild().is_some_and(|blocks| blocks > self.ready_lag_max());
-        (is_replaying || self.lag.is_lasting() || self.execution.stall().is_some() || self.snapshots.is_fetching())
+        let is_late = self.lag.is_lasting() || self.health.executes_too_late();
+        (is_replaying || is_late || self.execution.stall().is_some() || self.snapshots.is_fetching())
             .then_some(Refusal::Rebuilding)
     }
 

@@ -10,6 +10,7 @@
 //! | `events` | The routing of peer messages and job results |
 //! | `markers` | The snapshots that a Byzantine leader asks for |
 //! | `network` | Timeouts and windows that follow the links |
+//! | `health` | Keeping a degraded replica from leading |
 //! | `resources` | Measurements of the memory and the disk |
 //! | `execute` | Applying blocks and answering reads |
 //! | `blocks` | Serving and compacting blocks |
@@ -21,6 +22,7 @@ mod backup;
 mod blocks;
 mod events;
 mod execute;
+mod health;
 mod markers;
 mod network;
 mod options;
@@ -41,6 +43,7 @@ use crate::consensus::ConsensusView;
 use crate::divergence::Divergence;
 use crate::execution::Execution;
 use crate::features::Features;
+use crate::health::Health;
 use crate::jobs::Job;
 use crate::lag::Lag;
 use crate::links::Links;
@@ -78,6 +81,7 @@ pub struct Engine<D: Disk> {
     recovery: LogRecovery,
     clock: Clock,
     links: Links,
+    health: Health,
     features: Features,
     space: Space,
     observer: Observer,
@@ -94,6 +98,8 @@ pub struct Engine<D: Disk> {
     /// Whether reads were being refused at the last poll.
     refuses_reads: bool,
     lag: Lag,
+    /// Whether this replica hears a leader that does not hear it.
+    is_leader_unreachable: bool,
     /// Whether the host's last test write has failed or hangs.
     has_failed_disk_test: bool,
     /// Whether a peer has reported this replica's removal, which its own log may never show.
@@ -165,6 +171,7 @@ impl<D: Disk> Engine<D> {
         self.flush_log(now, &mut output);
         self.links.route(now, &mut output.send);
         output.wake_at = if more_to_execute || self.has_spill_work() { now } else { self.deadline() };
+        self.measure_health(now, output.wake_at);
         Ok(output)
     }
 

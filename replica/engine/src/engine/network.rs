@@ -9,17 +9,21 @@ use crate::model::Model;
 
 impl<D: Disk> Engine<D> {
     pub(super) fn poll_links(&mut self, now: Moment) {
+        self.assess_health(now);
         let (committed, untrusted_leader) = match &self.model {
             Model::Crash(crash) => (crash.consensus.membership().configuration, None),
             Model::Byzantine(_) => (self.model.config(), Some(self.model.view().leader)),
         };
-        self.links.poll(now, committed, untrusted_leader, &mut self.outbox);
+        self.links.poll(now, committed, untrusted_leader, self.health.report(), &mut self.outbox);
+        self.is_leader_unreachable = self.links.check_reach(now, self.model.leader(now), self.model.config());
         let delay = match &mut self.model {
             Model::Crash(crash) => {
-                let (timing, requests) = self.links.crash_timing(now, &crash.consensus);
+                let handicaps = self.health.handicaps(crash.consensus.me());
+                let (timing, requests) = self.links.crash_timing(now, &crash.consensus, handicaps);
                 let delay = timing.delays.values().copied().max().unwrap_or(0);
                 (self.election_timeout, self.window) = (timing.election, timing.window);
                 crash.set_timing(timing, requests);
+                crash.requests.set_leader_unreachable(self.is_leader_unreachable);
                 delay
             }
             Model::Byzantine(byzantine) => {
@@ -31,5 +35,6 @@ impl<D: Disk> Engine<D> {
         };
         self.snapshots.set_network_delay(delay);
         self.observer.set_network_delay(delay);
+        self.act_on_health(now);
     }
 }

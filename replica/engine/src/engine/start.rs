@@ -29,6 +29,7 @@ use crate::divergence::Divergence;
 use crate::execution::Execution;
 use crate::features::Features;
 use crate::fence::{self, Fence, FenceError};
+use crate::health::Health;
 use crate::identity::{Identity, IdentityError};
 use crate::lag::Lag;
 use crate::links::Links;
@@ -219,6 +220,8 @@ impl<D: Disk> Engine<D> {
             is_fenced: false,
             refuses_reads: false,
             lag: Lag::default(),
+            health: Health::new(),
+            is_leader_unreachable: false,
             has_failed_disk_test: false,
             is_dismissed: false,
             limits: options.batch_limits,

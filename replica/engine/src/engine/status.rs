@@ -8,6 +8,7 @@ use super::Engine;
 use crate::client::SessionState;
 use crate::consensus::{ConsensusView, Diagnostics};
 use crate::divergence::DivergenceStatus;
+use crate::health::Bottleneck;
 use crate::model::{Crash, Model};
 use crate::rollback::{BootReport, PeerRecord, Watermark};
 use crate::snapshots::SnapshotStatus;
@@ -60,6 +61,12 @@ impl<D: Disk> Engine<D> {
             log_bytes: self.log.bytes(),
             machine: self.execution.summary().stats,
             symptoms,
+            // A replay is expected to take time, and is reported as such.
+            degradation: self
+                .health
+                .degradation()
+                .filter(|found| found.bottleneck != Bottleneck::Execution || !self.is_rebuilding()),
+            is_leader_unreachable: self.is_leader_unreachable,
             usage: self.usage(),
             spill: self.spill.status(self.execution.summary()),
             feature_level: self.execution.summary().level,
@@ -264,18 +271,23 @@ impl<D: Disk> Engine<D> {
             let wait = if self.execution.lacks_floor() { ", and waits for a quorum to confirm how far" } else { "" };
             self.is_rebuilding().then(|| (NotReadyCode::Lagging, format!("is rebuilding its state{wait}")))
         };
+        let degraded = || self.health.obstacle().map(|found| (NotReadyCode::Lagging, found.to_string()));
         if self.model.is_leader() {
             let text = || format!("leads view {view}, whose first block is not committed yet");
             let is_starting = self.model.committed().view != view;
-            return is_starting.then(|| (NotReadyCode::ViewStarting, text())).or_else(rebuilding);
+            return is_starting.then(|| (NotReadyCode::ViewStarting, text())).or_else(rebuilding).or_else(degraded);
         }
         if self.leader(now).is_none() {
             return reason(NotReadyCode::NoLeader, "has not heard from a leader recently");
+        }
+        if self.is_leader_unreachable {
+            return reason(NotReadyCode::NoLeader, "hears the leader, but cannot reach it");
         }
         let leader_head = diagnostics.leader_contact.map_or(Height::ZERO, |(_, head)| head.height);
         let lag = leader_head.above(self.execution.applied());
         (lag > self.ready_lag_max() || self.lag.is_lasting())
             .then(|| (NotReadyCode::Lagging, format!("lags {lag} blocks behind the leader")))
             .or_else(rebuilding)
+            .or_else(degraded)
     }
 }

@@ -19,6 +19,8 @@ const CONGESTING_BYTES: usize = 256 << 10;
 const COMPARED_BYTES: usize = 16 << 10;
 /// The number of such messages that are remembered.
 const IN_TRANSIT_MAX: usize = 64;
+/// The number of batches of data that are remembered. Each covers the interval between two probes.
+const BATCHES_MAX: usize = 256;
 /// The bytes that identify a Byzantine message. They include the signature of its first ballot or frame, or a hash.
 const PREFIX_BYTES: usize = 1 << 10;
 
@@ -42,12 +44,28 @@ pub(super) struct Router {
     heartbeat_at: Moment,
     /// The fingerprint and the size of each large message in transit, and when it was sent.
     in_transit: VecDeque<((Digest, usize), Moment)>,
+    /// The bytes of data that may be in transit, in batches with the time at which each began.
+    batches: VecDeque<(Moment, u64)>,
 }
 
 impl Router {
     pub fn on_delivered(&mut self, before: Moment) {
         self.delivered = before;
         while self.in_transit.pop_front_if(|(_, sent)| *sent < before).is_some() {}
+        while self.batches.pop_front_if(|(began, _)| began.plus(PROBE_INTERVAL) < before).is_some() {}
+    }
+
+    /// Returns an upper bound on the bytes of data that are in transit.
+    pub fn bytes_in_transit(&self) -> u64 {
+        self.batches.iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    fn count_bytes(&mut self, now: Moment, size: u64) {
+        let is_full = self.batches.len() == BATCHES_MAX;
+        match self.batches.back_mut() {
+            Some((began, bytes)) if is_full || now.since(*began) < PROBE_INTERVAL => *bytes += size,
+            _ => self.batches.push_back((now, size)),
+        }
     }
 
     /// Sets the lane of a message, or adds a variant of it for the express lane. Returns false to drop the message.
@@ -107,6 +125,7 @@ impl Router {
             self.in_transit.push_back(((digest, size), now));
         }
         self.data_at = Some(now);
+        self.count_bytes(now, size as u64);
         if size >= CONGESTING_BYTES {
             self.congested_at = Some(now);
         }

@@ -3,6 +3,9 @@
 use std::collections::VecDeque;
 
 use lockstep_consensus::Moment;
+use lockstep_types::planted;
+
+use crate::health::HealthReport;
 
 /// The interval between two probes.
 pub(super) const PROBE_INTERVAL: u64 = 100_000;
@@ -16,6 +19,8 @@ const UNMATCHED_MAX: usize = (DELAY_MAX / PROBE_INTERVAL) as usize;
 const LAG_MIN: u64 = PROBE_INTERVAL / 2;
 /// A link is down after this time and two round trips without a probe.
 const SILENCE: u64 = 1_000_000;
+/// A replica whose probe is late by more than this was stopped.
+const STOPPED: u64 = 2 * PROBE_INTERVAL;
 /// The number of round trips that are remembered.
 const SAMPLES: usize = 32;
 /// The number of those from which the distance is taken.
@@ -32,6 +37,8 @@ pub struct Probe {
     pub marker: Moment,
     /// The microseconds by which the receiver's markers trail its probes.
     pub lag: u64,
+    /// The sender's delays. An earlier release sends none.
+    pub health: Option<HealthReport>,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +53,11 @@ pub(super) struct Meter {
     incoming_lag: u64,
     /// The recent round trips, newest first.
     samples: VecDeque<u64>,
-    /// The longest of them, as of the last probe to the peer.
+    /// The time of the last probe to the peer.
+    probed_at: Option<Moment>,
+    /// The last time at which either process was seen to resume after a stop.
+    resumed_at: Moment,
+    /// The longest of the round trips, as of the last probe to the peer.
     settled: u64,
     /// The highest lag of the previous and of the current period, and the start of the latter.
     peaks: [u64; 2],
@@ -60,6 +71,11 @@ impl Meter {
         self.recent_probe(now).is_some_and(|(probe, _)| probe.echo.is_some())
     }
 
+    /// Returns whether the peer's probes arrive.
+    pub fn is_heard(&self, now: Moment) -> bool {
+        self.recent_probe(now).is_some()
+    }
+
     /// Returns the longest recent round trip. Timeouts follow it.
     pub fn round_trip(&self) -> u64 {
         self.samples.iter().copied().max().unwrap_or(0)
@@ -68,6 +84,16 @@ impl Meter {
     /// Returns the shortest recent round trip, which excludes the time that a busy process adds. Windows follow it.
     pub fn distance(&self) -> u64 {
         self.samples.iter().take(DISTANCE_SAMPLES).copied().min().unwrap_or(0)
+    }
+
+    /// Returns whether a round trip has been measured.
+    pub fn is_measured(&self) -> bool {
+        !self.samples.is_empty()
+    }
+
+    /// Returns the peer's last report on its delays.
+    pub fn health(&self) -> Option<HealthReport> {
+        self.last.and_then(|(probe, _)| probe.health)
     }
 
     /// Returns the current lag from this replica to the peer.
@@ -88,6 +114,12 @@ impl Meter {
     }
 
     pub fn on_probe(&mut self, now: Moment, probe: Probe) {
+        // The peer's clock tells a stop from a link that has become slower, on which probes only arrive later.
+        let was_peer_stopped = self.last.is_some_and(|(previous, _)| is_late(probe.sent, previous.sent));
+        if was_peer_stopped {
+            self.resumed_at = now;
+        }
+        self.notice_own_stop(now);
         if self.last.replace((probe, now)).is_some_and(|(previous, _)| probe.sent < previous.sent) {
             // The peer has restarted with another clock.
             self.unmatched.clear();
@@ -98,11 +130,19 @@ impl Meter {
             assert!(self.unmatched.back().is_none_or(|(last, _)| *last <= probe.sent), "probes are out of order");
             self.unmatched.push_back((probe.sent, now));
         }
-        if let Some(echo) = probe.echo {
-            // A paused process yields huge samples for an instant. Only a lasting delay may raise the timeouts far.
+        // A round trip that spans a stop of either process says nothing about the link.
+        if let Some(echo) = probe.echo.filter(|echo| *echo >= self.resumed_at || planted!("freeze-counts-as-distance"))
+        {
+            // A busy process yields large samples for an instant. Only a lasting delay may raise the timeouts far.
             let highest = (2 * (self.settled + PROBE_INTERVAL)).min(DELAY_MAX);
             self.samples.truncate(SAMPLES - 1);
             self.samples.push_front(now.since(echo).min(highest));
+        }
+    }
+
+    fn notice_own_stop(&mut self, now: Moment) {
+        if self.probed_at.is_some_and(|previous| is_late(now, previous)) {
+            self.resumed_at = now;
         }
     }
 
@@ -111,8 +151,10 @@ impl Meter {
         while self.unmatched.pop_front_if(|(probe, _)| *probe <= sent).is_some() {}
     }
 
-    /// Updates the measurements and returns the probe for the peer.
+    /// Updates the measurements and returns the probe for the peer, without a report.
     pub fn next_probe(&mut self, now: Moment) -> Probe {
+        self.notice_own_stop(now);
+        self.probed_at = Some(now);
         // The number of probes bounds the lag, so a peer that falls silent does not look slow.
         let waited = self.unmatched.front().map_or(0, |(_, arrived)| now.since(*arrived));
         let lag = waited.min(self.unmatched.len() as u64 * PROBE_INTERVAL);
@@ -124,7 +166,7 @@ impl Meter {
         self.settled = self.round_trip();
         assert!(self.settled.max(self.peaks[1]) <= DELAY_MAX, "a peer has raised a measurement beyond its bound");
         let echo = self.recent_probe(now).map(|(probe, arrived)| probe.sent.plus(now.since(arrived)));
-        Probe { sent: now, echo, marker: self.marker, lag: self.incoming_lag }
+        Probe { sent: now, echo, marker: self.marker, lag: self.incoming_lag, health: None }
     }
 
     /// Panics unless the measurements are consistent and bounded, whatever the peer has sent.
@@ -143,6 +185,11 @@ impl Meter {
     }
 }
 
+/// Returns whether a probe at `time` is so long after the `previous` one that its sender must have been stopped.
+fn is_late(time: Moment, previous: Moment) -> bool {
+    time.since(previous) > PROBE_INTERVAL + STOPPED
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,7 +199,7 @@ mod tests {
     }
 
     fn probe(sent: u64, echo: u64) -> Probe {
-        Probe { sent: at(sent), echo: Some(at(echo)), marker: at(0), lag: 0 }
+        Probe { sent: at(sent), echo: Some(at(echo)), marker: at(0), lag: 0, health: None }
     }
 
     #[test]
@@ -162,9 +209,31 @@ mod tests {
         assert_eq!(meter.round_trip(), 2 * PROBE_INTERVAL, "the probes waited for a paused process");
         for tick in 101..104 {
             meter.next_probe(at(tick));
-            meter.on_probe(at(tick), probe(tick, tick - 10));
+            meter.on_probe(at(tick), probe(tick - 80, tick - 10));
         }
         assert_eq!(meter.round_trip(), 10 * PROBE_INTERVAL);
+    }
+
+    #[test]
+    fn round_trips_that_span_a_stop_of_the_peer_do_not_count() {
+        let mut meter = Meter::default();
+        meter.on_probe(at(1), probe(1, 1));
+        (1..=9).for_each(|tick| _ = meter.next_probe(at(tick)));
+        meter.on_probe(at(9), probe(9, 2));
+        meter.on_probe(at(10), probe(10, 3));
+        assert_eq!(meter.round_trip(), 0);
+        meter.on_probe(at(11), probe(11, 10));
+        assert_eq!(meter.round_trip(), PROBE_INTERVAL);
+    }
+
+    #[test]
+    fn round_trips_that_span_a_stop_of_this_replica_do_not_count() {
+        let mut meter = Meter::default();
+        meter.next_probe(at(1));
+        (1..=4).for_each(|tick| meter.on_probe(at(9), probe(tick, tick)));
+        meter.next_probe(at(9));
+        (5..=8).for_each(|tick| meter.on_probe(at(10), probe(tick, tick)));
+        assert!(!meter.is_measured());
     }
 
     #[test]
@@ -197,7 +266,10 @@ mod tests {
                 let (now, digit) = (at(step), sequence >> (3 * step) & 7);
                 let sent = times[digit % 4];
                 match digit / 4 {
-                    0 => meter.on_probe(now, Probe { sent, echo: Some(sent), marker: sent, lag: sent.as_micros() }),
+                    0 => meter.on_probe(
+                        now,
+                        Probe { sent, echo: Some(sent), marker: sent, lag: sent.as_micros(), health: None },
+                    ),
                     _ => meter.on_marker(sent),
                 }
                 meter.next_probe(now);

@@ -18,10 +18,12 @@
 //! |---|---|
 //! | `meter` | The measurements of one link |
 //! | `lanes` | The choice of a lane, and the suppression of copies |
+//! | `reach` | Whether the leader hears this replica |
 //! | `timing` | The timeouts and windows that each fault model derives |
 
 mod lanes;
 mod meter;
+mod reach;
 mod timing;
 
 use std::collections::BTreeMap;
@@ -30,6 +32,7 @@ use bytes::Bytes;
 use lockstep_consensus::{Moment, Options};
 use lockstep_types::{Configuration, Slot};
 
+use crate::health::{HealthReport, VoterSet};
 use crate::message::PeerMessage;
 use crate::output::{NEVER, Outbox, Outgoing};
 
@@ -37,10 +40,22 @@ pub use lanes::Lane;
 use lanes::Router;
 pub use meter::Probe;
 use meter::{LAG_MEMORY, Meter, PROBE_INTERVAL};
+use reach::Unanswered;
 pub(crate) use timing::RequestTiming;
 
 /// The size of the padding with which a Byzantine replica tests a link. It is half of the largest block.
 const TEST_BYTES: usize = 1 << 20;
+
+/// The microseconds for which a byte of data in transit may delay a probe. That is the rate of 4 Mbit/s.
+const QUEUEING_PER_BYTE: u64 = 2;
+
+/// The round trip within which a quorum answers, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QuorumRoundTrip {
+    pub measured: u64,
+    /// The part of it that this replica's own data cannot explain. Any leader would fill the queues of a slow network.
+    pub unloaded: u64,
+}
 
 /// The current measurements of the link to a peer, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,11 +85,19 @@ pub(crate) struct Links {
     test_at: Moment,
     /// Whether a probe has arrived since the last poll.
     has_news: bool,
+    unanswered: Option<Unanswered>,
 }
 
 impl Links {
     pub fn new(options: Options) -> Self {
-        Links { options, links: BTreeMap::new(), probe_at: NEVER, test_at: Moment::default(), has_news: false }
+        Links {
+            options,
+            links: BTreeMap::new(),
+            probe_at: NEVER,
+            test_at: Moment::default(),
+            has_news: false,
+            unanswered: None,
+        }
     }
 
     pub fn deadline(&self) -> Moment {
@@ -89,6 +112,36 @@ impl Links {
 
     pub fn status(&self, now: Moment) -> Vec<LinkStatus> {
         self.live(now).map(|(peer, it)| LinkStatus { peer, round_trip: it.distance(), lag: it.lag() }).collect()
+    }
+
+    /// Returns the round trip to a quorum of the voters, unless too few links are measured.
+    pub fn quorum_round_trip(&self, now: Moment, config: &Configuration) -> Option<QuorumRoundTrip> {
+        let mut measured = Vec::new();
+        let mut unloaded = Vec::new();
+        for (peer, Link { meter, router }) in &self.links {
+            if config.voter(*peer).is_some() && meter.is_live(now) && meter.is_measured() {
+                let queueing = meter.lag() + QUEUEING_PER_BYTE * router.bytes_in_transit();
+                measured.push(meter.distance());
+                unloaded.push(meter.distance().saturating_sub(queueing));
+            }
+        }
+        measured.sort_unstable();
+        unloaded.sort_unstable();
+        // This replica is one of the quorum.
+        let farthest = config.quorum().checked_sub(2)?;
+        Some(QuorumRoundTrip { measured: *measured.get(farthest)?, unloaded: *unloaded.get(farthest)? })
+    }
+
+    /// Returns the other voters whose links work, with their reports.
+    pub fn health_reports(&self, now: Moment, config: &Configuration) -> BTreeMap<Slot, Option<HealthReport>> {
+        let voters = self.live(now).filter(|(peer, _)| config.voter(*peer).is_some());
+        voters.map(|(peer, meter)| (peer, meter.health())).collect()
+    }
+
+    /// Returns the other voters whose probes do not arrive.
+    pub fn unheard_voters(&self, now: Moment, config: &Configuration, me: Slot) -> VoterSet {
+        let is_heard = |voter| self.links.get(&voter).is_some_and(|link| link.meter.is_heard(now));
+        VoterSet::select(config, |voter| voter != me && !is_heard(voter))
     }
 
     /// Starts to measure a link.
@@ -119,7 +172,14 @@ impl Links {
     ///
     /// `untrusted_leader` is set in the Byzantine model, where a leader could feign a slow link to excuse delays. If
     /// its link lags, this replica loads its idle links too, so that other voters can confirm that the network is slow.
-    pub fn poll(&mut self, now: Moment, config: &Configuration, untrusted_leader: Option<Slot>, out: &mut Outbox) {
+    pub fn poll(
+        &mut self,
+        now: Moment,
+        config: &Configuration,
+        untrusted_leader: Option<Slot>,
+        health: HealthReport,
+        out: &mut Outbox,
+    ) {
         if cfg!(debug_assertions) {
             self.check();
         }
@@ -130,7 +190,8 @@ impl Links {
         self.probe_at = now.plus(PROBE_INTERVAL);
         self.links.retain(|peer, _| !config.is_removed(*peer));
         for (peer, link) in &mut self.links {
-            out.send(*peer, PeerMessage::Probe(link.meter.next_probe(now)));
+            let probe = Probe { health: Some(health), ..link.meter.next_probe(now) };
+            out.send(*peer, PeerMessage::Probe(probe));
         }
         let mut padding = Bytes::new();
         if now >= self.test_at && self.live(now).any(|(peer, it)| Some(peer) == untrusted_leader && it.lag() > 0) {

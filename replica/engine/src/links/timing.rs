@@ -47,7 +47,7 @@ impl RequestTiming {
     }
 }
 
-fn exchange_time(meter: &Meter) -> u64 {
+pub(super) fn exchange_time(meter: &Meter) -> u64 {
     2 * meter.round_trip() + EXCHANGE_LAGS * meter.peak_lag()
 }
 
@@ -57,7 +57,12 @@ fn distance(meter: &Meter) -> u64 {
 
 impl Links {
     /// Returns the timing of the crash model, in which each peer's measurement counts.
-    pub fn crash_timing(&self, now: Moment, consensus: &CrashConsensus) -> (Timing, RequestTiming) {
+    pub fn crash_timing(
+        &self,
+        now: Moment,
+        consensus: &CrashConsensus,
+        handicaps: BTreeMap<Slot, u64>,
+    ) -> (Timing, RequestTiming) {
         let voters = self.live(now).filter(|(peer, _)| consensus.is_voter(*peer)).map(|(_, meter)| meter);
         let leader = self.links.get(&consensus.view().leader).map(|link| &link.meter);
         let leader = leader.filter(|_| consensus.role() == RoleName::Follower);
@@ -81,7 +86,8 @@ impl Links {
         let delay = leader.map_or(0, exchange_time) + 2 * to_quorum;
         let requests =
             RequestTiming { election, delay, is_congested, distance: leader.map_or(0, distance).max(to_quorum) };
-        (Timing { election, window, read_pause: (to_quorum > 0).then(|| requests.pause()), delays }, requests)
+        let read_pause = (to_quorum > 0).then(|| requests.pause());
+        (Timing { election, window, read_pause, delays, handicaps }, requests)
     }
 
     /// Returns the timing of the Byzantine model. A delay counts only as far as the links to f+1 voters show it, so

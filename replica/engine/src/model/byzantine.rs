@@ -7,6 +7,7 @@
 //! 3. A task executes the block. `receipts` signs a statement about it, and sends that to the other members.
 //! 4. Once a quorum of statements match, the replica that has the client returns the receipts.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lockstep_bft::{Effects, LogSpace, Message, NotAdmitted, Replica, Timing};
@@ -16,9 +17,11 @@ use lockstep_proof::{CertifiedBlock, EpochChange, Frame, ProofError, Replies, Re
 use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Slot};
 use lockstep_wal::Disk;
 
+use super::relay::Relay;
 use super::{Context, Notice};
 use crate::client::{FrameRefusal, Token};
 use crate::consensus::ByzantineConsensus;
+use crate::health::HealthReport;
 use crate::output::Outbox;
 use crate::receipts::Receipts;
 use crate::rollback::BootReport;
@@ -32,6 +35,7 @@ const NORMAL_LAG: u64 = 2;
 pub(crate) struct Byzantine {
     pub(super) consensus: ByzantineConsensus,
     receipts: Receipts,
+    relay: Relay,
     boot_report: BootReport,
     /// The revision of the client keys that consensus has.
     keys_revision: (u64, u64),
@@ -43,7 +47,15 @@ pub(crate) struct Byzantine {
 
 impl Byzantine {
     pub fn new(consensus: ByzantineConsensus, receipts: Receipts, boot_report: BootReport) -> Self {
-        Byzantine { consensus, receipts, boot_report, keys_revision: (0, 0), capacity: None, awaited: None }
+        Byzantine {
+            consensus,
+            receipts,
+            relay: Relay::default(),
+            boot_report,
+            keys_revision: (0, 0),
+            capacity: None,
+            awaited: None,
+        }
     }
 
     pub fn replica(&self) -> &Replica {
@@ -114,6 +126,12 @@ impl Byzantine {
 
     pub fn set_timing(&mut self, timing: Timing) {
         self.consensus.replica.set_timing(timing);
+    }
+
+    /// Notes whether this replica should decline to lead, and what the other voters report.
+    pub fn set_health(&mut self, declines: bool, peers: &BTreeMap<Slot, Option<HealthReport>>) {
+        self.consensus.replica.set_degraded(declines);
+        self.relay.update(self.consensus.replica.config(), peers);
     }
 
     pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
@@ -200,6 +218,7 @@ impl Byzantine {
         cx: &mut Context<'_, impl Disk>,
     ) {
         let bft = &mut self.consensus.replica;
+        self.relay.on_message(from, &message, bft.config(), cx.outbox);
         match &*message {
             Message::Statement(statement) => self.receipts.on_statement(from, **statement, bft, cx.outbox),
             _ => bft.receive(now, from, message),

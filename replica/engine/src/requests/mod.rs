@@ -9,7 +9,8 @@
 //! that the outcome is unknown.
 //!
 //! A request waits for an election. A replica that has been without a leader for longer is *cut off*, and refuses
-//! requests at its next scan. That short wait paces the clients that retry at once.
+//! requests at its next scan. That short wait paces the clients that retry at once. A replica that hears its leader but
+//! cannot reach it is cut off too.
 //!
 //! The number and the size of pending requests are bounded. Excess requests are refused before they reach a log.
 //!
@@ -56,6 +57,8 @@ pub(crate) struct Requests {
     reads: Reads,
     /// The leader as of the last poll.
     leader: Option<Slot>,
+    /// Whether this replica's messages do not arrive at the leader that it hears.
+    is_leader_unreachable: bool,
     /// The time at which `leader` last changed.
     leader_since: Moment,
     /// The last time at which an election became likely: the first poll, a change of `leader` or a new connection.
@@ -76,6 +79,7 @@ impl Requests {
             commands: Commands::new(block_bytes),
             reads: Reads::new(boot),
             leader: None,
+            is_leader_unreachable: false,
             leader_since: Moment::default(),
             election_since: None,
             scan_at: Moment::default(),
@@ -87,6 +91,16 @@ impl Requests {
 
     pub fn set_timing(&mut self, timing: RequestTiming) {
         (self.timing, self.reads.pause) = (timing, timing.pause());
+    }
+
+    pub fn set_leader_unreachable(&mut self, is_unreachable: bool) {
+        self.is_leader_unreachable = is_unreachable;
+    }
+
+    /// Returns the leader to which requests can go.
+    #[inline]
+    fn reachable_leader(&self, now: Moment, consensus: &CrashConsensus) -> Option<Slot> {
+        consensus.leader(now).filter(|_| !self.is_leader_unreachable)
     }
 
     pub fn pending_count(&self) -> usize {
@@ -144,7 +158,7 @@ impl Requests {
             self.scan_at = now.plus(SCAN_INTERVAL);
         }
         self.pending.insert(now, token, operation, deadline);
-        match consensus.leader(now) {
+        match self.reachable_leader(now, consensus) {
             Some(leader) => self.dispatch(now, token, leader, consensus.is_leader(), out),
             None => self.pending.await_leader([token]),
         }
@@ -155,7 +169,7 @@ impl Requests {
     #[must_use]
     pub fn poll(&mut self, now: Moment, consensus: &CrashConsensus, out: &mut Outbox) -> Option<ReadId> {
         self.commands.retry_superseded(consensus.committed(), &mut self.pending, out);
-        let (leader, is_leader) = (consensus.leader(now), consensus.is_leader());
+        let (leader, is_leader) = (self.reachable_leader(now, consensus), consensus.is_leader());
         if leader != self.leader {
             (self.leader, self.leader_since, self.election_since, self.scan_at) = (leader, now, None, now);
             self.on_leader_changed(is_leader, out);
@@ -250,7 +264,8 @@ impl Requests {
     /// Returns whether this replica has no leader, and does not expect one soon.
     pub fn is_cut_off(&self, now: Moment, consensus: &CrashConsensus) -> bool {
         let is_overdue = self.election_since.is_some_and(|since| now.since(since) >= self.election_wait());
-        self.leader.is_none() && (is_overdue || consensus.diagnostics(now).standing == Standing::Removed)
+        let is_removed = || consensus.diagnostics(now).standing == Standing::Removed;
+        self.leader.is_none() && (is_overdue || self.is_leader_unreachable || is_removed())
     }
 
     // Commands.
@@ -360,7 +375,7 @@ impl Requests {
         out: &mut Outbox,
     ) {
         if self.reads.on_index_reply(from, id, height)
-            && let Some(leader) = consensus.leader(now)
+            && let Some(leader) = self.reachable_leader(now, consensus)
         {
             self.reads.request_index(now, leader, out);
         }

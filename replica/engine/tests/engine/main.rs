@@ -9,6 +9,7 @@ mod byzantine_space;
 mod catch_up;
 mod clocks;
 mod corruption;
+mod degraded;
 mod divergence;
 mod divergence_without_quorum;
 mod feature_level;

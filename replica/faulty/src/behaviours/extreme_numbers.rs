@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_consensus::Moment;
-use lockstep_engine::Probe;
+use lockstep_engine::{HealthReport, Probe, VoterSet};
 use lockstep_proof::{Ballot, Body, Certificate, CertifiedBlock, Encoding, EpochChange, Evidence, Statement, Step};
 use lockstep_types::{Block, BlockRef, Change, Digest, Epoch, Height, LogTime, Slot, SnapshotRef, View};
 
@@ -89,7 +89,21 @@ fn other_message(context: &mut Context) -> PeerMessage {
         6 => PeerMessage::Clock(LogTime::from_millis(number(context, 1 << 41))),
         7 if count < 3 => {
             let [sent, echo, marker] = [(); 3].map(|()| Moment::from_micros(number(context, 1 << 22)));
-            let probe = PeerMessage::Probe(Probe { sent, echo: Some(echo), marker, lag: number(context, 1 << 20) });
+            let lag = number(context, 1 << 20);
+            let [disk, execution, process, link, handicap, block_time] = [(); 6].map(|()| number(context, 0));
+            let applied = height(context);
+            let unheard = VoterSet(small(context));
+            let health = HealthReport {
+                disk,
+                execution,
+                process,
+                link,
+                handicap,
+                applied,
+                block_time: Some(block_time),
+                unheard,
+            };
+            let probe = PeerMessage::Probe(Probe { sent, echo: Some(echo), marker, lag, health: Some(health) });
             if count == 0 { probe } else { PeerMessage::Marker { sent, padding: Bytes::new() } }
         }
         _ => PeerMessage::Digests {

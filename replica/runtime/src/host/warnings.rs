@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use lockstep_engine::{ClockStatus, Resources, Symptoms};
+use lockstep_engine::{Bottleneck, ClockStatus, Degradation, Resources, Symptoms};
 use lockstep_machine::{MachineKind, TIMERS_MAX, Tables};
 use lockstep_replica_ingress::observe::ClientLoad;
 use lockstep_replica_net::budget::Pool;
@@ -51,6 +51,8 @@ pub(super) fn current(process: &Process, load: &ClientLoad) -> Vec<Warning> {
         let (symptoms, snapshot_bytes) = (&status.symptoms, status.machine.snapshot_bytes);
         found.extend([progress(symptoms), sessions(symptoms), keys(&symptoms.tables), clock(&status.clock)]);
         found.push(retention(&symptoms.tables));
+        found.push(status.degradation.map(degraded));
+        found.push(status.is_leader_unreachable.then(one_way_link));
         let (what, limit) = match running.shared.machine {
             MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
             _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::DEADLINES => {
@@ -90,6 +92,20 @@ fn progress(symptoms: &Symptoms) -> Option<Warning> {
         None => format!("has waited {} s for the next block to commit", symptoms.stalled_for? / 1_000_000),
     };
     Some(Warning::new(WarningKind::Progress, true, message))
+}
+
+fn degraded(degradation: Degradation) -> Warning {
+    let kind = match degradation.bottleneck {
+        Bottleneck::Disk => WarningKind::SlowDisk,
+        Bottleneck::Execution => WarningKind::SlowExecution,
+        Bottleneck::Process => WarningKind::SlowProcess,
+        Bottleneck::Link => WarningKind::SlowLink,
+    };
+    Warning::new(kind, degradation.is_severe, degradation.to_string())
+}
+
+fn one_way_link() -> Warning {
+    Warning::new(WarningKind::OneWayLink, true, "hears the leader, but cannot reach it".to_owned())
 }
 
 fn sessions(&Symptoms { has_lost_session, tables, .. }: &Symptoms) -> Option<Warning> {

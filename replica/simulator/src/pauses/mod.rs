@@ -24,6 +24,7 @@ mod replicas;
 mod requests;
 mod script;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use lockstep_engine::Event as EngineEvent;
@@ -66,6 +67,8 @@ pub(crate) struct World {
     genesis: Genesis,
     admin: Arc<dyn Signer>,
     hosts: Vec<Host>,
+    /// The links that lose all messages, as sender and receiver.
+    cut: BTreeSet<(usize, usize)>,
     checker: Checker,
     /// The newest block that any replica has applied.
     last_block: Option<BlockRef>,
@@ -73,6 +76,8 @@ pub(crate) struct World {
     requests: u64,
     /// The last block that takes a host's `slow_block_time`.
     slow_blocks_end: Height,
+    /// The time from which the degraded replica must know of its fault.
+    diagnosed_by: Micros,
     ends_at: Micros,
 }
 
@@ -104,10 +109,12 @@ impl World {
             genesis,
             admin,
             hosts,
+            cut: BTreeSet::new(),
             checker: Checker::default(),
             last_block: None,
             requests: 0,
             slow_blocks_end: Height::new(u64::MAX),
+            diagnosed_by: 0,
             ends_at: Micros::MAX,
         }
     }

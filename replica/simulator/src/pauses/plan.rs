@@ -28,6 +28,8 @@ pub(super) enum Case {
     RepeatedFreezes,
     /// Whichever replica leads is stopped for most of the time, so a hand-over does not help.
     OverloadedLeaders,
+    /// Two links of a Byzantine service are cut: one of the leader, and one between two other voters.
+    TwoCutLinks,
     /// Nothing fails, and all links have this round trip.
     Distant(Micros),
     /// Nothing fails, and the links of the first leader have this round trip.
@@ -93,6 +95,7 @@ impl Plan {
         ]);
         let case = match random.below(20) {
             0 if model == FaultModel::Crash => Case::SlowFollowers,
+            0 => Case::TwoCutLinks,
             1 => Case::RepeatedFreezes,
             2 => Case::OverloadedLeaders,
             3 => Case::Distant(random.pick(&[60, 300, 600]) * MILLISECOND),

@@ -50,8 +50,6 @@ pub(super) struct Host {
     process: u64,
     running: Option<Process>,
     pub fault: Option<Fault>,
-    /// The peer that a [`Fault::OneWayLink`] affects.
-    pub cut_peer: Option<usize>,
     pub frozen_until: Micros,
     /// The time that each block adds in [`Case::SlowFollowers`].
     pub slow_block_time: Micros,
@@ -80,7 +78,6 @@ impl Host {
             process: 0,
             running: None,
             fault: None,
-            cut_peer: None,
             frozen_until: 0,
             slow_block_time: 0,
             round_trip: 0,
@@ -109,12 +106,10 @@ impl Host {
         now.max(self.frozen_until).max(short_freeze_ends)
     }
 
-    /// Returns what the fault adds to a message in this direction of the link with `peer`.
-    fn link_delay(&self, direction: Direction, peer: usize) -> Micros {
+    /// Returns what the fault adds to a message in this direction.
+    fn link_delay(&self, direction: Direction) -> Micros {
         match self.fault {
             Some(Fault::SlowLink(delay, slow)) if slow == direction => delay,
-            Some(Fault::OneWayLinks(cut)) if cut == direction => FOREVER,
-            Some(Fault::OneWayLink(cut)) if cut == direction && self.cut_peer == Some(peer) => FOREVER,
             _ => 0,
         }
     }
@@ -290,12 +285,12 @@ impl World {
 
     /// Delivers an event over a link, after the link's earlier messages.
     fn transmit(&mut self, from: usize, to: usize, event: EngineEvent) {
-        let sender = &self.hosts[from];
-        let receiver = &self.hosts[to];
-        let fault_delay = sender.link_delay(Direction::Outgoing, to) + receiver.link_delay(Direction::Incoming, from);
-        if fault_delay >= FOREVER {
+        if self.cut.contains(&(from, to)) {
             return;
         }
+        let sender = &self.hosts[from];
+        let receiver = &self.hosts[to];
+        let fault_delay = sender.link_delay(Direction::Outgoing) + receiver.link_delay(Direction::Incoming);
         let distance = sender.round_trip.max(receiver.round_trip) / 2;
         let arrival = self.now + self.random.between(100, 500) + distance + fault_delay;
         let arrival = arrival.max(sender.arrivals[to]);

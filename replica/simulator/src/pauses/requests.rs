@@ -15,6 +15,8 @@ use crate::{Micros, SECOND};
 const TIMEOUT: Micros = 10 * SECOND;
 /// The time within which a degraded replica must answer, or else stop being ready.
 const DEGRADED_LATENCY: Micros = 4 * SECOND;
+/// The time for which a replica counts as degraded after a freeze. It may have to be readmitted with a new view.
+const THAW: Micros = 3 * SECOND / 2;
 
 impl World {
     /// Sends a request to a random replica, and schedules the next one.
@@ -27,15 +29,16 @@ impl World {
         let host = self.random.below(self.hosts.len() as u64) as usize;
         let Some(status) = self.hosts[host].status(self.now) else { return Ok(()) };
         let is_degraded = self.is_degraded(host);
-        if is_degraded && (status.not_ready.is_some() || self.hosts[host].frozen_until > self.now) {
+        let is_frozen = self.now < self.hosts[host].frozen_until;
+        if is_frozen || (is_degraded && status.not_ready.is_some()) {
             return Ok(());
         }
         self.requests += 1;
         let token = Token(self.requests);
-        if is_degraded {
-            self.checker.expect(self.now, token, slot(host), DEGRADED_LATENCY, "a ready replica serves");
-        } else {
+        if !is_degraded {
             self.checker.expect(self.now, token, slot(host), self.normal_latency(), "latency returns to normal");
+        } else if self.now >= self.diagnosed_by {
+            self.checker.expect(self.now, token, slot(host), DEGRADED_LATENCY, "a ready replica serves");
         }
         self.trace.line(self.now, format_args!("client→{} {token:?}", slot(host)));
         let request = self.new_request(host, token);
@@ -43,10 +46,12 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether a replica has a fault, or is the follower at the other end of the leader's broken link.
+    /// Returns whether a replica has a fault or a broken link with the leader, or has just been frozen.
     fn is_degraded(&self, host: usize) -> bool {
-        let is_cut = |other: &super::Host| other.cut_peer == Some(host);
-        self.hosts[host].fault.is_some() || self.hosts.iter().any(is_cut)
+        let leader = self.checker.leader().map_or(host, |leader| leader.get() as usize - 1);
+        let is_cut = self.cut.contains(&(host, leader)) || self.cut.contains(&(leader, host));
+        let was_frozen = self.now < self.hosts[host].frozen_until + THAW;
+        is_cut || was_frozen || self.hosts[host].fault.is_some()
     }
 
     fn release_unready(&mut self) {

@@ -1,9 +1,9 @@
 //! The events of each case, and the pauses and the changes of leader that they excuse.
 
-use lockstep_engine::Event as EngineEvent;
+use lockstep_engine::{Bottleneck, Event as EngineEvent};
 use lockstep_types::{FaultModel, Height};
 
-use super::plan::{Case, Departure, Fault, MILLISECOND, Role};
+use super::plan::{Case, Departure, Direction, Fault, MILLISECOND, Role};
 use super::replicas::FOREVER;
 use super::{Event, World};
 use crate::checkers::{Violation, require, slot};
@@ -107,6 +107,14 @@ impl World {
                 self.ends_at = self.now + LONG_CASE;
                 self.take_step(Step::OverloadLeader)?;
             }
+            Case::TwoCutLinks => {
+                let [second, third, fourth] = [1, 2, 3].map(|offset| (leader + offset) % self.hosts.len());
+                self.cut.extend([(leader, second), (second, leader), (third, fourth), (fourth, third)]);
+                // Until the broken links are known, a height can take several rounds, and get another builder.
+                let recovery_time = Fault::OneWayLink(Direction::Outgoing).recovery_time();
+                self.diagnosed_by = self.now + recovery_time;
+                self.excuse(recovery_time, 2);
+            }
             Case::Distant(_) => self.ends_at = self.now + LONG_CASE / 2,
             Case::LeaderInDistantSite(round_trip) => {
                 if leader != 0 && self.plan.model == FaultModel::Crash {
@@ -132,19 +140,30 @@ impl World {
         self.hosts[host].fault = Some(fault);
         match fault {
             Fault::Freeze => self.hosts[host].frozen_until = FOREVER,
-            Fault::OneWayLink(_) => self.hosts[host].cut_peer = Some(if host == leader { successor } else { leader }),
+            Fault::OneWayLinks(direction) => (0..voters).for_each(|peer| self.cut_link(host, peer, direction)),
+            Fault::OneWayLink(direction) if host == leader => self.cut_link(host, successor, direction),
+            Fault::OneWayLink(direction) => self.cut_link(host, leader, direction),
             Fault::LongReplay => self.restart(host),
             _ => {}
         }
         match role {
             Role::Leader => self.excuse(fault.recovery_time(), 1),
-            // The healthy replicas must not notice the fault of a follower at all.
+            // Byzantine voters that lack a ballot wait for it until the broken link is known.
+            _ if matches!(fault, Fault::OneWayLink(_)) && self.plan.model == FaultModel::Byzantine => {
+                self.excuse(FAILOVER, 0);
+            }
+            // Otherwise the healthy replicas must not notice the fault of a follower at all.
             Role::Follower | Role::NextLeader(..) => self.excuse(0, 0),
         }
-        self.ends_at = self.now + fault.recovery_time() + OBSERVATION;
+        self.diagnosed_by = self.now + fault.recovery_time();
+        self.ends_at = self.diagnosed_by + OBSERVATION;
         if let Role::NextLeader(departure, delay) = role {
             self.after(delay, Event::Step(Step::LeaderLeaves(departure)));
         }
+    }
+
+    fn cut_link(&mut self, host: usize, peer: usize, direction: Direction) {
+        self.cut.insert(if direction == Direction::Outgoing { (host, peer) } else { (peer, host) });
     }
 
     fn restart(&mut self, host: usize) {
@@ -161,6 +180,10 @@ impl World {
             Departure::TransferToDegraded => self.in_process(0, leader, EngineEvent::HandOver(degraded.map(slot))),
             Departure::Kill => self.kill(leader),
             Departure::Restart => self.restart(leader),
+        }
+        if !self.cut.is_empty() {
+            // A broken link can now separate another replica from the leader.
+            self.diagnosed_by = self.diagnosed_by.max(self.now + 2 * FAILOVER);
         }
         match self.plan.case {
             // The fault is too new to be known, so the degraded replica may lead for a while.
@@ -202,10 +225,40 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the run has tested something.
+    /// Checks that a degraded replica gives a sign of its fault, and that no other replica does.
+    fn check_diagnosis(&self) -> Result<(), Violation> {
+        const PROPERTY: &str = "the status names the cause";
+        // The others may have to wait for a degraded replica once a second one is down.
+        let is_complete = self.hosts.iter().all(|host| host.status(self.now).is_some());
+        for (index, host) in self.hosts.iter().enumerate() {
+            let Some(status) = host.status(self.now).filter(|_| is_complete) else { continue };
+            let found = status.degradation.map(|degradation| degradation.bottleneck);
+            let expected = match host.fault {
+                Some(Fault::SlowDisk(_) | Fault::HungDisk) => Some(Bottleneck::Disk),
+                Some(Fault::SlowExecution(_) | Fault::HungExecution) => Some(Bottleneck::Execution),
+                Some(Fault::ShortFreezes(_)) => Some(Bottleneck::Process),
+                Some(Fault::SlowLink(..)) => Some(Bottleneck::Link),
+                Some(Fault::LongReplay | Fault::OneWayLinks(_)) => {
+                    require!(status.not_ready.is_some(), PROPERTY, "{} is ready", slot(index));
+                    continue;
+                }
+                Some(Fault::Freeze | Fault::OneWayLink(_)) => continue,
+                None => None,
+            };
+            require!(found == expected, PROPERTY, "{} reports {:?}", slot(index), status.degradation);
+        }
+        Ok(())
+    }
+
+    /// Checks the diagnosis, and that the run has tested something.
     pub(super) fn check_end(&mut self) -> Result<(), Violation> {
-        let has_checked_latency = self.checker.served > 0 || matches!(self.plan.case, Case::OverloadedLeaders);
-        require!(has_checked_latency, "progress", "no request was served");
+        if matches!(self.plan.case, Case::OverloadedLeaders) {
+            return Ok(());
+        }
+        if !matches!(self.plan.case, Case::RepeatedFreezes) {
+            self.check_diagnosis()?;
+        }
+        require!(self.checker.served > 0, "progress", "no request was served");
         self.counters.add_many(Kind::Committed, self.checker.served);
         Ok(())
     }

@@ -107,6 +107,8 @@ pub enum Reason {
     ReplicaSilent,
     /// A replica lags far behind the leader.
     ReplicaBehind,
+    /// A replica is much slower than other voters, or cannot reach the leader.
+    ReplicaDegraded,
     /// A replica is reachable but not ready.
     ReplicaNotReady,
     /// A replica is empty and is not a member of the running service.

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_client::{Membership, NotReadyCode, ReplicaStatus, Role, StateDoubt};
+use lockstep_client::{Membership, NotReadyCode, ReplicaStatus, Role, StateDoubt, Warning};
 use lockstep_types::Configuration;
 
 use super::context::Context;
@@ -294,12 +294,19 @@ fn check_replica(
         if is_stuck {
             let next = "check its disk, which may be full, failing or overloaded";
             found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
-        } else if status.leader.is_some() || status.role == Role::Leader {
+        } else if !has_known_cause(row) && (status.leader.is_some() || status.role == Role::Leader) {
             let next = "check again; it becomes ready once it is connected to the leader and has caught up";
             found.push(problem(Reason::ReplicaNotReady, format!("not ready: {why}"), next));
         }
     }
     found
+}
+
+/// Returns whether a warning already tells why a replica is not ready, and what to do about it.
+fn has_known_cause(row: &Row) -> bool {
+    let is_cause = |warning: &Warning| warning.is_reached && warning.kind.is_degradation();
+    matches!(row.not_ready_code, Some(NotReadyCode::Lagging | NotReadyCode::NoLeader))
+        && row.warnings.iter().any(is_cause)
 }
 
 /// Returns whether a replica runs, and lacks nothing but a leader.

@@ -21,6 +21,7 @@ fn warning(warning: &Warning, row: &Row, context: &Context) -> Option<Finding> {
         WarningKind::Connections if connections(row, context).is_some() => return None,
         // The verdict on the service covers a stall. If the others commit, this replica shows as lagging.
         WarningKind::Progress => return None,
+        kind if kind.is_degradation() => Reason::ReplicaDegraded,
         _ if warning.is_reached => Reason::LimitReached,
         _ => Reason::LimitNear,
     };

@@ -11,6 +11,9 @@
 mod pacer;
 mod propose;
 mod step;
+mod throttle;
+
+use std::collections::BTreeMap;
 
 use lockstep_consensus::{Input, Moment, Reject, Timing};
 use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot, View};
@@ -18,6 +21,7 @@ use lockstep_wal::Disk;
 
 use super::Context;
 use crate::consensus::{ConsensusView, CrashConsensus};
+use crate::health::HealthReport;
 use crate::links::RequestTiming;
 use crate::message::PeerMessage;
 use crate::output::NEVER;
@@ -26,6 +30,7 @@ use crate::rollback::{BootReport, Rollback, RollbackDetector};
 use crate::ticker::Ticker;
 use pacer::Pacer;
 use step::HeldMessages;
+use throttle::Throttle;
 
 /// The state that only the crash model has.
 pub(crate) struct Crash {
@@ -34,6 +39,7 @@ pub(crate) struct Crash {
     pub(super) rollback: RollbackDetector,
     ticker: Ticker,
     pacer: Pacer,
+    throttle: Throttle,
     held: HeldMessages,
     /// The last committed height that this replica has announced as the leader, if it announces commits.
     announced: Option<Height>,
@@ -51,13 +57,28 @@ impl Crash {
     ) -> Self {
         let announced = announces_commits.then_some(consensus.chain().head().height);
         let (ticker, pacer, held) = (Ticker::default(), Pacer::new(window), HeldMessages::default());
-        Crash { consensus, requests, rollback, ticker, pacer, held, announced, last_raise: Default::default() }
+        Crash {
+            consensus,
+            requests,
+            rollback,
+            ticker,
+            pacer,
+            throttle: Throttle::default(),
+            held,
+            announced,
+            last_raise: Default::default(),
+        }
     }
 
     pub fn set_timing(&mut self, consensus: Timing, requests: RequestTiming) {
         self.consensus.set_timing(consensus);
         self.requests.set_timing(requests);
         self.pacer.timing = requests;
+    }
+
+    /// Limits proposals to what the other voters can execute, given their reports.
+    pub fn follow_pace(&mut self, now: Moment, peers: &BTreeMap<Slot, Option<HealthReport>>) {
+        self.throttle.update(now, self.consensus.chain().head().height, peers, self.pacer.timing.distance);
     }
 
     /// Dispatches requests and then proposes, so that they make it into this poll's block.

@@ -105,6 +105,7 @@ impl Crash {
         // A halted replica cannot answer commands. If it proposed them, every retry would add another copy to the log.
         self.consensus.can_propose()
             && !cx.divergence.is_halted()
+            && self.throttle.admits(self.consensus.chain().head().height)
             && (cx.execution.runs_inline()
                 || self.consensus.committed().height.above(cx.execution.applied()) < BACKLOG_MAX)
     }

@@ -191,8 +191,20 @@ fn version_7_messages_decode() {
     let frozen = Fixtures::of("v7", "peer");
     frozen.check("clock", &(EPOCH, PeerMessage::Clock(LogTime::from_millis(1_700_000_000_000))), to_wire, from_wire);
     let [sent, echo, marker] = [300, 200, 100].map(lockstep_consensus::Moment::from_micros);
-    let probe = lockstep_engine::Probe { sent, echo: Some(echo), marker, lag: 50 };
+    let probe = lockstep_engine::Probe { sent, echo: Some(echo), marker, lag: 50, health: None };
     frozen.check("probe", &(EPOCH, PeerMessage::Probe(probe)), to_wire, from_wire);
+    let health = lockstep_engine::HealthReport {
+        disk: 1,
+        execution: 2,
+        process: 3,
+        link: 4,
+        handicap: 5,
+        applied: Height::new(6),
+        block_time: Some(0),
+        unheard: lockstep_engine::VoterSet(8),
+    };
+    let probe = lockstep_engine::Probe { health: Some(health), ..probe };
+    frozen.check("probe-with-health", &(EPOCH, PeerMessage::Probe(probe)), to_wire, from_wire);
     frozen.check("marker", &(EPOCH, PeerMessage::Marker { sent, padding: "pad".into() }), to_wire, from_wire);
     frozen.finish();
 }

@@ -5,7 +5,8 @@ use bytes::{Bytes, BytesMut};
 use lockstep_consensus::{FetchRefusal, Message, Moment};
 use lockstep_engine::rollback::{PeerRecord, Watermark};
 use lockstep_engine::{
-    BootReport, DiskLevel, ForwardResult, Outgoing, PeerMessage, Probe, ReplicaCapacity, SpaceReport,
+    BootReport, DiskLevel, ForwardResult, HealthReport, Outgoing, PeerMessage, Probe, ReplicaCapacity, SpaceReport,
+    VoterSet,
 };
 use lockstep_types::{Block, Epoch, Height, LogTime, Outcome, ReplicaId, SnapshotRef};
 use lockstep_wire::WireError;
@@ -67,7 +68,8 @@ pub(crate) fn encode(outgoing: Outgoing) -> v1::PeerMessage {
             peer_message::Message::Writes(v1::Writes { height: height.get(), writes })
         }
         PeerMessage::Space(report) => peer_message::Message::Space(encode_space(report)),
-        PeerMessage::Probe(Probe { sent, echo, marker, lag }) => peer_message::Message::Probe(v1::Probe {
+        PeerMessage::Probe(Probe { sent, echo, marker, lag, health }) => peer_message::Message::Probe(v1::Probe {
+            health: health.map(encode_health),
             sent: sent.as_micros(),
             echo: echo.map(Moment::as_micros),
             marker: marker.as_micros(),
@@ -198,6 +200,34 @@ fn decode_snapshot(snapshot: Option<v1::SnapshotRef>) -> Result<SnapshotRef, Wir
     let snapshot = snapshot.ok_or(WireError::Missing { field: "snapshot" })?;
     let block = block_ref("snapshot.block", snapshot.block)?;
     Ok(SnapshotRef { block, manifest: digest("snapshot.manifest", &snapshot.manifest)? })
+}
+
+fn encode_health(report: HealthReport) -> v1::HealthReport {
+    let HealthReport { disk, execution, process, link, handicap, applied, block_time, unheard } = report;
+    v1::HealthReport {
+        disk,
+        execution,
+        process,
+        link,
+        handicap,
+        applied: applied.get(),
+        block_time,
+        unheard: unheard.0,
+    }
+}
+
+fn decode_health(report: v1::HealthReport) -> HealthReport {
+    let v1::HealthReport { disk, execution, process, link, handicap, applied, block_time, unheard } = report;
+    HealthReport {
+        disk,
+        execution,
+        process,
+        link,
+        handicap,
+        applied: Height::new(applied),
+        block_time,
+        unheard: VoterSet(unheard),
+    }
 }
 
 fn encode_space(report: SpaceReport) -> v1::Space {
@@ -356,9 +386,10 @@ fn decode_message(message: peer_message::Message) -> Result<PeerMessage, WireErr
             });
         }
         peer_message::Message::Space(space) => return Ok(PeerMessage::Space(decode_space(space))),
-        peer_message::Message::Probe(v1::Probe { sent, echo, marker, lag }) => {
+        peer_message::Message::Probe(v1::Probe { sent, echo, marker, lag, health }) => {
+            let health = health.map(decode_health);
             let [sent, marker] = [sent, marker].map(Moment::from_micros);
-            return Ok(PeerMessage::Probe(Probe { sent, echo: echo.map(Moment::from_micros), marker, lag }));
+            return Ok(PeerMessage::Probe(Probe { sent, echo: echo.map(Moment::from_micros), marker, lag, health }));
         }
         peer_message::Message::Marker(v1::Marker { sent, padding }) => {
             return Ok(PeerMessage::Marker { sent: Moment::from_micros(sent), padding });

@@ -73,6 +73,7 @@ impl World {
             return self.start_tasks(replica, output);
         }
         output.applied.iter().try_for_each(|applied| self.check_level(applied.block.height, applied.block.view))?;
+        self.excuse_degraded_leader(replica, output);
         self.check_calm(progress.view)?;
         self.count_machine(replica, output);
         if let Some(view) = output.view.take() {
@@ -180,6 +181,20 @@ impl World {
         let notes = std::mem::take(&mut self.workload.notebook.lock().expect("a panic ends the run").notes);
         notes.into_iter().try_for_each(|note| self.workload.books.on_note(note))?;
         self.poll_soon(replica)
+    }
+
+    /// Lets a calm run change its view if the leader hands over because its tasks have long been the slowest.
+    fn excuse_degraded_leader(&mut self, replica: usize, output: &Output) {
+        let host = &self.hosts[replica];
+        let State::Up { engine, .. } = &host.state else { return };
+        for sent in &output.send {
+            if let PeerMessage::Consensus(Message::HandOver { next, .. }) = sent.message
+                && engine.status(host.local(self.now)).degradation.is_some()
+            {
+                // The successor may have started a slow task meanwhile, and then passes the nomination on.
+                self.workload.calm_view = Some(View::before(next.round + 2));
+            }
+        }
     }
 
     /// Checks that a calm run stays in one view, however slow its tasks are.

@@ -1,6 +1,6 @@
 //! Tests of the findings from replica statuses.
 
-use lockstep_client::{Divergence, Membership, NotReadyCode, Role, SnapshotFetch, StateDoubt};
+use lockstep_client::{Divergence, Membership, NotReadyCode, Role, SnapshotFetch, StateDoubt, Warning, WarningKind};
 use lockstep_types::{Change, Configuration, Height, ServiceId, Slot};
 use serde_json::json;
 
@@ -208,6 +208,22 @@ fn member_without_contact_to_a_working_leader_is_a_problem() {
             finding.message.starts_with(&format!("the {member} is not connected to the leader, r1")),
             "{finding:?}"
         );
+    }
+}
+
+#[test]
+fn degraded_replica_gets_one_finding_with_its_cause() {
+    for (kind, code, advice) in [
+        (WarningKind::OneWayLink, NotReadyCode::NoLeader, "the leader's peer port"),
+        (WarningKind::SlowExecution, NotReadyCode::Lagging, "CPU"),
+        (WarningKind::SlowLink, NotReadyCode::Lagging, "the network of its node"),
+    ] {
+        let unready = with(3, |status| status.not_ready = Some("is degraded".to_owned()));
+        let warnings = vec![Warning::new(kind, true, "is degraded".to_owned())];
+        let diagnosis = local(&[replica(1), replica(2), Row { not_ready_code: Some(code), warnings, ..unready }]);
+        let finding = first(&diagnosis, Severity::Wrong, Reason::ReplicaDegraded);
+        assert!(finding.next.contains(advice), "{finding:?}");
+        assert!(diagnosis.findings.iter().all(|finding| finding.reason != Reason::ReplicaNotReady), "{diagnosis:?}");
     }
 }
 

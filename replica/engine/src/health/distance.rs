@@ -1,0 +1,108 @@
+//! Judges a replica's round trip to a quorum. All durations are in microseconds.
+//!
+//! A long round trip alone is no fault, because an admin may want the leader in a distant site. It counts only if it is
+//! much longer than it used to be, or longer than any distance on earth explains.
+
+use std::collections::VecDeque;
+
+use lockstep_consensus::Moment;
+use lockstep_types::Epoch;
+
+use crate::links::QuorumRoundTrip;
+
+/// The shortest time between two samples.
+const SAMPLE_INTERVAL: u64 = 90_000;
+/// The number of samples for which a round trip must stay long. They take about 4 s.
+const SAMPLES: usize = 40;
+/// A round trip is long if it exceeds twice the usual one by this much.
+const MARGIN: u64 = 50_000;
+/// The longest round trip that counts as usual. With the margin, that allows for 350 ms.
+const USUAL_MAX: u64 = 150_000;
+/// The usual round trip is the shortest of at least this time, and at most twice as long.
+const USUAL_MEMORY: u64 = 1_800_000_000;
+/// The same for the round trip that an admin can have known of.
+const KNOWN_MEMORY: u64 = 15_000_000;
+
+/// The history of the round trip to a quorum.
+#[derive(Debug, Default)]
+pub(super) struct Distance {
+    /// The epoch of the voters to which the history refers.
+    epoch: Epoch,
+    /// The recent samples, newest first.
+    samples: VecDeque<QuorumRoundTrip>,
+    sample_at: Moment,
+    usual: Shortest,
+    known: Shortest,
+    /// The round trip that this replica had when leadership was transferred to it.
+    accepted: u64,
+}
+
+impl Distance {
+    /// Notes the round trip, which is `None` while the links to a quorum are down.
+    pub fn observe(&mut self, now: Moment, epoch: Epoch, round_trip: Option<QuorumRoundTrip>) {
+        if epoch != self.epoch {
+            *self = Distance { epoch, accepted: self.accepted, ..Distance::default() };
+        }
+        let Some(round_trip) = round_trip else { return self.samples.clear() };
+        if now < self.sample_at {
+            return;
+        }
+        self.sample_at = now.plus(SAMPLE_INTERVAL);
+        self.samples.truncate(SAMPLES - 1);
+        self.samples.push_front(round_trip);
+        self.usual.record(now, round_trip.measured, USUAL_MEMORY);
+        self.known.record(now, round_trip.measured, KNOWN_MEMORY);
+    }
+
+    /// Returns the longest recent round trip. Other replicas compare theirs with it.
+    pub fn highest(&self) -> u64 {
+        self.samples.iter().map(|sample| sample.measured).max().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the round trip if it has stayed long, and otherwise zero.
+    pub fn lasting(&self) -> u64 {
+        let shortest = self.samples.iter().map(|sample| sample.unloaded).min().unwrap_or(0);
+        let is_lasting = self.samples.len() == SAMPLES;
+        if is_lasting && is_long(shortest, self.usual.get().min(USUAL_MAX)) { shortest } else { 0 }
+    }
+
+    /// Notes that leadership is being transferred to this replica. Whoever asked for that has accepted its distance.
+    pub fn accept(&mut self) {
+        self.accepted = self.known.get();
+    }
+
+    pub fn withdraw_acceptance(&mut self) {
+        self.accepted = 0;
+    }
+
+    /// Returns whether the round trip is about the one that was [accepted](Self::accept).
+    pub fn is_accepted(&self) -> bool {
+        !is_long(self.lasting(), self.accepted)
+    }
+}
+
+fn is_long(round_trip: u64, usual: u64) -> bool {
+    round_trip > 2 * usual + MARGIN
+}
+
+/// The shortest round trip of the current and of the previous period.
+#[derive(Debug, Default)]
+struct Shortest {
+    previous: Option<u64>,
+    current: Option<u64>,
+    period_end: Moment,
+}
+
+impl Shortest {
+    fn record(&mut self, now: Moment, round_trip: u64, period: u64) {
+        if now >= self.period_end {
+            self.previous = self.current.take();
+            self.period_end = now.plus(period);
+        }
+        self.current = Some(self.current.map_or(round_trip, |shortest| shortest.min(round_trip)));
+    }
+
+    fn get(&self) -> u64 {
+        self.previous.into_iter().chain(self.current).min().unwrap_or(0)
+    }
+}

@@ -1,0 +1,143 @@
+//! Degraded replicas in situations that the simulator's runs with `--pauses` do not have. All times are simulated.
+
+use lockstep_consensus::RoleName;
+use lockstep_engine::{Bottleneck, EngineOptions, Event, Operation, Token};
+use lockstep_types::kv::KvRequest;
+use lockstep_types::{Command, NotReadyCode};
+
+use crate::group::{Group, machine, slot};
+
+const FAST: u64 = 1_000;
+
+/// Starts three voters that run their blocks in tasks and measure their links. Returns the leader too.
+fn start() -> (Group, u32) {
+    let (mut group, _) = machine::start();
+    group.shape(1..=3, 0, FAST);
+    group.run_for_ms(1_000);
+    let leader = group.leader().expect("the leader stays");
+    (group, leader)
+}
+
+fn write(bytes: usize) -> Operation {
+    let body = KvRequest::Put { key: "k".into(), value: vec![7; bytes].into() }.encode();
+    Operation::Command(Command::Plain { body }.encode())
+}
+
+/// Sends a write every 100 ms.
+fn load(group: &mut Group, at: u32, seconds: u64) -> Vec<Token> {
+    let send = |_| {
+        let token = group.send(at, write(10));
+        group.run_for_ms(100);
+        token
+    };
+    (0..10 * seconds).map(send).collect()
+}
+
+fn bottleneck(group: &Group, number: u32) -> Option<Bottleneck> {
+    group.status(number).degradation.map(|degradation| degradation.bottleneck)
+}
+
+#[test]
+fn block_that_is_slow_everywhere_moves_no_leader() {
+    let (mut group, leader) = start();
+    let view = group.status(leader).view;
+    (1..=3).for_each(|number| group.pause_task(number, true));
+    group.send(leader, write(10));
+    group.run_for_ms(6_000);
+    // The leader needs half as long again as the others.
+    (1..=3).for_each(|number| group.pause_task(number, number == leader));
+    group.run_for_ms(3_000);
+    assert_eq!((group.status(leader).view, bottleneck(&group, leader)), (view, None));
+}
+
+#[test]
+fn follower_whose_execution_hangs_is_not_ready_until_it_resumes() {
+    let (mut group, leader) = start();
+    let follower = group.follower();
+    group.pause_task(follower, true);
+    group.send(leader, write(10));
+    group.run_for_ms(4_000);
+    let status = group.status(follower);
+    assert_eq!((status.not_ready_code, status.refuses_reads), (Some(NotReadyCode::Lagging), true));
+    assert_eq!(bottleneck(&group, follower), Some(Bottleneck::Execution));
+
+    group.pause_task(follower, false);
+    group.run_for_ms(1_500);
+    assert_eq!(group.status(follower).not_ready, None);
+    // Its history does not make it pass leadership on.
+    group.deliver(leader, Event::HandOver(Some(slot(follower))));
+    group.run_for_ms(3_000);
+    assert_eq!((group.leader(), bottleneck(&group, follower)), (Some(follower), None));
+}
+
+#[test]
+fn only_follower_does_not_slow_the_leader_down() {
+    let (mut group, leader) = start();
+    let slow = group.follower();
+    let (_, other) = group.leader_and_other(slow);
+    group.down(other);
+    for _ in 0..10 {
+        group.pause_task(slow, true);
+        let tokens = load(&mut group, leader, 1);
+        assert!(tokens.iter().all(|token| group.answers.contains_key(token)));
+        group.finish_task(slow);
+    }
+}
+
+#[test]
+fn leader_whose_disk_hangs_before_its_first_block_is_replaced() {
+    let (mut group, old) = start();
+    let next = group.follower();
+    group.deliver(old, Event::HandOver(Some(slot(next))));
+    group.until("the view begins", |group| group.status(next).role == RoleName::Leader);
+    group.hosts.get_mut(&slot(next)).unwrap().stalled = true;
+    load(&mut group, old, 5);
+    let tokens = load(&mut group, old, 1);
+    assert!(tokens.iter().all(|token| group.answers.contains_key(token)));
+    assert_ne!(group.status(old).leader, Some(slot(next)));
+}
+
+#[test]
+fn leader_stays_behind_a_slow_link_only_if_an_admin_has_put_it_there() {
+    let (mut group, distant) = start();
+    group.shape([distant], 200, FAST);
+    group.run_for_ms(8_000);
+    let near = group.leader().expect("there is a leader");
+    assert_ne!(near, distant);
+    assert_eq!(bottleneck(&group, distant), Some(Bottleneck::Link));
+
+    group.run_for_ms(25_000);
+    group.deliver(near, Event::HandOver(Some(slot(distant))));
+    // This is longer than the wait after the first hand-over.
+    group.run_for_ms(45_000);
+    assert_eq!(group.leader(), Some(distant));
+
+    group.shape([distant], 480, FAST);
+    group.run_for_ms(8_000);
+    assert!(group.leader().is_some_and(|leader| leader != distant), "the link has become slower again");
+}
+
+#[test]
+fn leader_that_fills_the_queues_of_a_slow_network_stays() {
+    for (mbit, bytes) in [(10, 2_000), (10, 400_000)] {
+        let mut group = Group::stopped(3, EngineOptions::default());
+        group.genesis.snapshot_bytes = 1 << 40;
+        (1..=3).for_each(|number| group.up(number));
+        group.shape(1..=3, 2, mbit);
+        group.until_ready(&[1, 2, 3]);
+        group.run_for_ms(1_000);
+        let leader = group.leader().expect("the leader stays");
+        let view = group.status(leader).view;
+        // These writes keep a queue of a quarter of a second, or else two of them are in flight.
+        let in_flight = (mbit as usize * 1_000_000 / 8 / 4 / bytes).max(2);
+        let mut tokens = Vec::new();
+        for _ in 0..7_000 {
+            tokens.retain(|token| group.answers.remove(token).is_none());
+            while tokens.len() < in_flight {
+                tokens.push(group.send(leader, write(bytes)));
+            }
+            group.turn();
+        }
+        assert_eq!((group.status(leader).view, bottleneck(&group, leader)), (view, None), "{mbit} Mbit/s, {bytes} B");
+    }
+}
