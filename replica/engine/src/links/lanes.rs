@@ -21,6 +21,10 @@ const COMPARED_BYTES: usize = 16 << 10;
 const IN_TRANSIT_MAX: usize = 64;
 /// The number of batches of data that are remembered. Each covers the interval between two probes.
 const BATCHES_MAX: usize = 256;
+/// The size up to which a reply to a forwarded command may take the express lane.
+const EXPRESS_REPLY_BYTES: usize = 1 << 10;
+/// The number of them in a probe interval. Each costs a packet, which the replies to many small commands are not worth.
+const EXPRESS_REPLIES_MAX: u32 = 32;
 /// The bytes that identify a Byzantine message. They include the signature of its first ballot or frame, or a hash.
 const PREFIX_BYTES: usize = 1 << 10;
 
@@ -42,6 +46,9 @@ pub(super) struct Router {
     congested_at: Option<Moment>,
     /// The time of the last heartbeat on the express lane.
     heartbeat_at: Moment,
+    /// The end of the current probe interval, and the replies that have taken the express lane in it.
+    replies_until: Moment,
+    express_replies: u32,
     /// The fingerprint and the size of each large message in transit, and when it was sent.
     in_transit: VecDeque<((Digest, usize), Moment)>,
     /// The bytes of data that may be in transit, in batches with the time at which each began.
@@ -71,11 +78,14 @@ impl Router {
     /// Sets the lane of a message, or adds a variant of it for the express lane. Returns false to drop the message.
     pub fn route(&mut self, now: Moment, meter: &Meter, outgoing: &mut Outgoing, added: &mut Vec<Outgoing>) -> bool {
         assert_eq!(outgoing.lane, Lane::Ordered, "a message is routed twice");
-        let is_pending = |sent: Option<Moment>| sent >= Some(self.delivered);
-        let is_congested = || meter.outgoing_lag() > 0 || is_pending(self.congested_at);
+        let delivered = self.delivered;
+        let is_pending = |sent: Option<Moment>| sent >= Some(delivered);
+        let has_large_message = is_pending(self.congested_at);
+        let is_congested = || meter.outgoing_lag() > 0 || has_large_message;
         match traffic(&outgoing.message) {
             _ if matches!(outgoing.message, PeerMessage::Probe(_)) => {}
             _ if !meter.is_live(now) => return true,
+            Traffic::Data if has_large_message && self.may_overtake(now, &outgoing.message) => {}
             Traffic::Data | Traffic::Requests => return self.admit(now, &outgoing.message),
             Traffic::Urgent if is_congested() => {}
             // Measuring a lag takes several probes. Until then, some heartbeats take the express lane as a precaution.
@@ -110,6 +120,20 @@ impl Router {
         }
         let last_large = self.in_transit.back().map(|(_, sent)| *sent).max(self.congested_at);
         assert!(last_large <= self.data_at, "a large message does not count as data");
+    }
+
+    /// Returns whether a message is a reply that may overtake large blocks, and counts it if so. Behind the next block,
+    /// it would keep its client from sending the write that should follow that block.
+    fn may_overtake(&mut self, now: Moment, message: &PeerMessage) -> bool {
+        if !matches!(message, PeerMessage::ForwardReply { .. }) || message.size() > EXPRESS_REPLY_BYTES {
+            return false;
+        }
+        if now >= self.replies_until {
+            self.replies_until = now.plus(PROBE_INTERVAL);
+            self.express_replies = 0;
+        }
+        self.express_replies += 1;
+        self.express_replies <= EXPRESS_REPLIES_MAX
     }
 
     /// Records a message with data. Returns false if it is in transit already.

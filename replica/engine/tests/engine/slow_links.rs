@@ -92,6 +92,27 @@ fn large_writes_fill_a_slow_link_once_and_cause_no_election() {
 }
 
 #[test]
+fn reply_to_a_forwarded_write_does_not_wait_behind_the_next_block() {
+    const IN_FLIGHT: usize = 2;
+    const WRITES: usize = 20;
+    const TRANSFER_MS: u64 = 320;
+    let (mut group, _) = crash(40, 10);
+    let follower = group.follower();
+    let took = timed(&mut group, |group| {
+        let mut tokens = Vec::new();
+        let mut answered = 0;
+        while answered < WRITES {
+            tokens.resize_with(IN_FLIGHT, || group.send(follower, write(400_000)));
+            group.turn();
+            tokens.retain(|token| !group.answers.contains_key(token));
+            answered += IN_FLIGHT - tokens.len();
+        }
+    });
+    // A write crosses the link twice. Waiting for the other client's block would make that three times.
+    assert!(took < (WRITES / IN_FLIGHT) as u64 * 3 * TRANSFER_MS, "{took} ms");
+}
+
+#[test]
 fn reads_do_not_wait_behind_blocks() {
     let (mut group, leader) = crash(40, 2);
     let large = group.send(leader, write(MB));
