@@ -53,7 +53,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn act_on_health(&mut self, now: Moment) {
         let declines = self.health.should_decline(self.model.config());
         match &mut self.model {
-            Model::Crash(crash) => crash.follow_pace(now, self.health.peers()),
+            Model::Crash(crash) => crash.follow_pace(now, &self.health),
             Model::Byzantine(byzantine) => byzantine.set_health(declines, self.health.peers()),
         }
         if let Some(successor) = self.health.take_successor(now, self.model.config()) {

@@ -13,15 +13,13 @@ mod propose;
 mod step;
 mod throttle;
 
-use std::collections::BTreeMap;
-
 use lockstep_consensus::{Input, Moment, Reject, Timing};
 use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot, View};
 use lockstep_wal::Disk;
 
 use super::Context;
 use crate::consensus::{ConsensusView, CrashConsensus};
-use crate::health::HealthReport;
+use crate::health::Health;
 use crate::links::RequestTiming;
 use crate::message::PeerMessage;
 use crate::output::NEVER;
@@ -30,7 +28,7 @@ use crate::rollback::{BootReport, Rollback, RollbackDetector};
 use crate::ticker::Ticker;
 use pacer::Pacer;
 use step::HeldMessages;
-use throttle::Throttle;
+use throttle::{OwnPace, Throttle};
 
 /// The state that only the crash model has.
 pub(crate) struct Crash {
@@ -77,8 +75,10 @@ impl Crash {
     }
 
     /// Limits proposals to what the other voters can execute, given their reports.
-    pub fn follow_pace(&mut self, now: Moment, peers: &BTreeMap<Slot, Option<HealthReport>>) {
-        self.throttle.update(now, self.consensus.chain().head().height, peers, self.pacer.timing.distance);
+    pub fn follow_pace(&mut self, now: Moment, health: &Health) {
+        let block_time = health.report().block_time.unwrap_or(0);
+        let own = OwnPace { block_time, round_trip: self.pacer.timing.distance };
+        self.throttle.update(now, self.consensus.chain().head().height, health.peers(), own);
     }
 
     /// Dispatches requests and then proposes, so that they make it into this poll's block.

@@ -16,11 +16,17 @@ use crate::health::HealthReport;
 
 /// The microseconds of execution that the quickest follower may have ahead of it.
 const BACKLOG_TIME: u64 = 500_000;
-/// The blocks that it may have ahead of it besides, so that it never waits for work.
-const BACKLOG_BLOCKS: u64 = 2;
 /// The microseconds after which the leader proposes one block anyway, unless two blocks take longer. A large backlog
 /// then shrinks while the service keeps answering.
 const HOLD_MAX: u64 = 1_000_000;
+
+/// The leader's own figures, in microseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct OwnPace {
+    pub block_time: u64,
+    /// The round trip to a quorum.
+    pub round_trip: u64,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
@@ -32,13 +38,13 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Updates the limit from the reports of the other voters. `round_trip` is that to a quorum, in microseconds.
-    pub fn update(&mut self, now: Moment, head: Height, peers: &BTreeMap<Slot, Option<HealthReport>>, round_trip: u64) {
+    /// Updates the limit from the reports of the other voters.
+    pub fn update(&mut self, now: Moment, head: Height, peers: &BTreeMap<Slot, Option<HealthReport>>, own: OwnPace) {
         if head != self.head {
             self.head = head;
             self.head_since = now;
         }
-        self.limit = quickest_follower(peers, round_trip).map(|(limit, block_time)| {
+        self.limit = quickest_follower(peers, own).map(|(limit, block_time)| {
             let is_overdue = now.since(self.head_since) >= HOLD_MAX.max(block_time.saturating_mul(2));
             if is_overdue { limit.max(head.next()) } else { limit }
         });
@@ -52,14 +58,17 @@ impl Throttle {
 }
 
 /// Returns the limit that the quickest follower sets, and the time that it needs for a block.
-fn quickest_follower(peers: &BTreeMap<Slot, Option<HealthReport>>, round_trip: u64) -> Option<(Height, u64)> {
+fn quickest_follower(peers: &BTreeMap<Slot, Option<HealthReport>>, own: OwnPace) -> Option<(Height, u64)> {
     let mut limits = Vec::new();
     for report in peers.values() {
         // A voter of an earlier release may be quick.
         let report = report.as_ref()?;
         let Some(block_time) = report.block_time else { continue };
         // The report is half a round trip old, and a new block needs the other half. A time of zero sets no limit.
-        let blocks = (BACKLOG_TIME + round_trip).checked_div(block_time)? + BACKLOG_BLOCKS;
+        let waiting = (BACKLOG_TIME + own.round_trip).checked_div(block_time)?;
+        // One more block is running. Where blocks are slow everywhere, a spare one bridges the time until the next report.
+        let keeps_up = block_time <= own.block_time.saturating_add(own.block_time / 2);
+        let blocks = waiting + 1 + u64::from(keeps_up);
         limits.push((Height::new(report.applied.get().saturating_add(blocks)), block_time));
     }
     if limits.len() < 2 {
@@ -80,7 +89,7 @@ mod tests {
         let peers = (1..).map(Slot::new).zip(reports.iter().copied()).collect();
         let mut throttle = Throttle::default();
         for now in [0, seconds * 1_000_000] {
-            throttle.update(Moment::from_micros(now), Height::new(head), &peers, 0);
+            throttle.update(Moment::from_micros(now), Height::new(head), &peers, OwnPace::default());
         }
         throttle
     }
@@ -88,7 +97,14 @@ mod tests {
     #[test]
     fn quickest_follower_sets_the_limit() {
         let reports = [follower(10, Some(100_000)), follower(3, Some(100_000))];
-        assert_eq!(throttle(0, 10, &reports).limit, Some(Height::new(17)));
+        assert_eq!(throttle(0, 10, &reports).limit, Some(Height::new(16)));
+    }
+
+    #[test]
+    fn followers_that_keep_up_with_slow_blocks_always_have_one_waiting() {
+        let peers = [1, 2].map(|slot| (Slot::new(slot), follower(10, Some(3_000_000)))).into();
+        let limit = |block_time| quickest_follower(&peers, OwnPace { block_time, round_trip: 0 });
+        assert_eq!([1_000_000, 2_500_000].map(|time| limit(time).map(|(limit, _)| limit.get())), [Some(11), Some(12)]);
     }
 
     #[test]
