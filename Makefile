@@ -145,7 +145,7 @@ bench-byzantine: ## compares four Byzantine replicas with four CometBFT validato
 bench-backup: ## measures the cost of a backup under load and the size of the next one; option: MIB=1024
 	@QUICK=$(QUICK) MIB=$(MIB) tests/bench/backup
 
-bench-failover: ## measures leader kills and freezes and updates tests/bench/RESULTS.md; QUICK=1 measures 10 of each
+bench-failover: ## measures leader kills, freezes and degraded replicas and updates tests/bench/RESULTS.md; QUICK=1 measures 10 of each
 	@QUICK=$(QUICK) tests/bench/run failover
 
 bench-operator: ## measures the operator with 10, 100 and 1,000 services on a real Kubernetes

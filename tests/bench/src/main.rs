@@ -12,6 +12,7 @@
 //! | [`messages`], [`api`], [`workload`] | Requests, responses, keys and values |
 //! | [`systems`] | Starting and observing the two systems |
 //! | [`floor`], [`grpc_floor`] | Lower bounds on latency on this machine |
+//! | [`degraded`] | The time for which a slow replica delays the others |
 //! | [`failover`] | The write outage after the leader is killed or frozen |
 //! | [`machines`] | WebAssembly machines against the built-in one, and that against the released version |
 //! | [`delivery`] | The latency and the rate of the delivery worker |
@@ -30,6 +31,7 @@ mod backup;
 mod byzantine;
 mod chart;
 mod command;
+mod degraded;
 mod delivery;
 mod etcd;
 mod failover;
@@ -104,6 +106,10 @@ struct Cli {
     /// After the kills, freeze the leader this many times and time each outage
     #[arg(long, value_name = "COUNT", default_value_t = 0, requires = "kills", conflicts_with = "cometbft")]
     freezes: u32,
+
+    /// After those, degrade one replica in several ways and time the return of normal latency
+    #[arg(long, requires = "kills", conflicts_with = "cometbft")]
+    degraded: bool,
 
     /// Measure state machines instead; the directory holds the guests bench-LANGUAGE.wasm
     #[arg(long, value_name = "DIR", requires_all = ["released", "earlier"])]
@@ -219,7 +225,14 @@ fn run(cli: &Cli) -> Result<(), BenchError> {
             let start = |runtime: &_| System::lockstep(&cli.replica, folder.path(), runtime, &interrupted);
             let faults = [(failover::Fault::Kill, kills), (failover::Fault::Freeze, cli.freezes)];
             let found = failover::measure(start, &faults, &interrupted)?;
-            (Part::FailOver, found.text(&[machine_of(folder.path()), versions(&[&cli.replica])]))
+            let mut text = found.text(&[machine_of(folder.path()), versions(&[&cli.replica])]);
+            if cli.degraded {
+                // The outages above took long to measure, so they are shown even if a case fails.
+                let table =
+                    degraded::measure(&cli.replica, folder.path(), &interrupted).inspect_err(|_| print!("{text}"))?;
+                text = format!("{text}\n{table}");
+            }
+            (Part::FailOver, text)
         }
         (None, None, Some(etcd), _) => (Part::Speed, compare_with_etcd(cli, etcd, folder.path(), &interrupted)?),
         (None, None, None, Some((guests, released))) => {

@@ -155,6 +155,23 @@ impl System {
         )
     }
 
+    /// Returns the addresses on which the replicas of [`Self::with_peers`] listen for their peers.
+    pub(crate) fn peer_addresses() -> Vec<SocketAddr> {
+        (1..=MEMBERS).map(|number| SocketAddr::from((loopback(number), limits::PEER_PORT))).collect()
+    }
+
+    /// Starts Lockstep with the named state machine. Each replica reaches the others at its list in `peers`.
+    pub(crate) fn with_peers(
+        program: &Path,
+        machine: &str,
+        peers: &[Vec<SocketAddr>],
+        folder: &Path,
+        runtime: &Runtime,
+        interrupted: &AtomicBool,
+    ) -> Result<Self, BenchError> {
+        System::bootstrap(System::replicas_with_peers(program, 0, peers, &[], folder)?, machine, runtime, interrupted)
+    }
+
     fn bootstrap(
         (mut system, token): (Self, String),
         machine: &str,
@@ -216,14 +233,26 @@ impl System {
         more_options: &[String],
         folder: &Path,
     ) -> Result<(Self, String), BenchError> {
+        let all = (1..=count).map(|number| SocketAddr::from((loopback(base + number), limits::PEER_PORT))).collect();
+        System::replicas_with_peers(program, base, &vec![all; count.into()], more_options, folder)
+    }
+
+    /// Like [`Self::replicas`], with one replica for each list of `peers`.
+    fn replicas_with_peers(
+        program: &Path,
+        base: u8,
+        peers: &[Vec<SocketAddr>],
+        more_options: &[String],
+        folder: &Path,
+    ) -> Result<(Self, String), BenchError> {
         let token = format!("{:032x}", rand::random::<u128>());
         let token_file = folder.join("admin-token");
         fs::write(&token_file, &token)
             .map_err(|error| BenchError::Failed(format!("failed to write the admin token: {error}")))?;
         let address = |number: u8, port: u16| SocketAddr::from((loopback(base + number), port));
-        let peers: Vec<String> = (1..=count).map(|number| address(number, limits::PEER_PORT).to_string()).collect();
         let mut members = Vec::new();
-        for number in 1..=count {
+        for (number, peers) in (1..).zip(peers) {
+            let peers: Vec<String> = peers.iter().map(SocketAddr::to_string).collect();
             let name = format!("r{number}");
             let (client, metrics) = (address(number, limits::CLIENT_PORT), address(number, limits::METRICS_PORT));
             let options = [
