@@ -30,6 +30,8 @@ pub(super) enum Case {
     OverloadedLeaders,
     /// Two links of a Byzantine service are cut: one of the leader, and one between two other voters.
     TwoCutLinks,
+    /// Nothing fails, and each block takes this long on every replica.
+    SlowBlocks(Micros),
     /// Nothing fails, and all links have this round trip.
     Distant(Micros),
     /// Nothing fails, and the links of the first leader have this round trip.
@@ -93,13 +95,14 @@ impl Plan {
             (FaultModel::Crash, 5),
             (FaultModel::Byzantine, 4),
         ]);
-        let case = match random.below(20) {
+        let case = match random.below(22) {
             0 if model == FaultModel::Crash => Case::SlowFollowers,
             0 => Case::TwoCutLinks,
             1 => Case::RepeatedFreezes,
             2 => Case::OverloadedLeaders,
             3 => Case::Distant(random.pick(&[60, 300, 600]) * MILLISECOND),
             4 => Case::LeaderInDistantSite(random.pick(&[70, 150, 300]) * MILLISECOND),
+            5 => Case::SlowBlocks(random.pick(&[120, 700]) * MILLISECOND),
             _ => {
                 let fault = Fault::draw(random);
                 // Without the leader, the degraded replica may be part of every quorum.

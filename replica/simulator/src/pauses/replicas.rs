@@ -51,7 +51,7 @@ pub(super) struct Host {
     running: Option<Process>,
     pub fault: Option<Fault>,
     pub frozen_until: Micros,
-    /// The time that each block adds in [`Case::SlowFollowers`].
+    /// The time that each block adds in [`Case::SlowFollowers`] and [`Case::SlowBlocks`].
     pub slow_block_time: Micros,
     /// The round trip that distance adds to its links.
     pub round_trip: Micros,
@@ -298,14 +298,16 @@ impl World {
         self.in_process(arrival - self.now, to, event);
     }
 
-    /// Returns the latency that the network and the disks explain without a fault.
+    /// Returns the latency that the case explains without a fault.
     pub(super) fn normal_latency(&self) -> Micros {
-        let round_trip = match self.plan.case {
-            Case::Distant(round_trip) | Case::LeaderInDistantSite(round_trip) => round_trip,
+        let explained = match self.plan.case {
+            Case::Distant(round_trip) | Case::LeaderInDistantSite(round_trip) => 5 * round_trip,
+            // A few blocks wait for the machine, and a task answers only after its last one.
+            Case::SlowBlocks(time) => 8 * time,
             _ => 0,
         };
         // A read on a follower may wait for the heartbeat that carries the commit pointer.
-        80 * MILLISECOND + 5 * round_trip
+        80 * MILLISECOND + explained
     }
 
     pub(super) fn describe_host(&self, host: usize) -> String {

@@ -115,6 +115,10 @@ impl World {
                 self.diagnosed_by = self.now + recovery_time;
                 self.excuse(recovery_time, 2);
             }
+            Case::SlowBlocks(time) => {
+                self.hosts.iter_mut().for_each(|host| host.slow_block_time = time);
+                self.ends_at = self.now + LONG_CASE / 2;
+            }
             Case::Distant(_) => self.ends_at = self.now + LONG_CASE / 2,
             Case::LeaderInDistantSite(round_trip) => {
                 if leader != 0 && self.plan.model == FaultModel::Crash {
