@@ -22,6 +22,7 @@
 //! | `mandate` | Knows whether the admin key or a council may change the members |
 //! | `time`, `level` | State and check a block's timestamp and tick, and decide when blocks start to have ticks |
 //! | `pacemaker` | Runs timeouts only while there is work, and retransmits |
+//! | `relay` | Passes ballots on over a broken link |
 //! | `mempool` | Holds signed frames until a block includes them, and notices censorship |
 //! | `barrier` | Finds a height above everything that was decided before this process started |
 //! | `space` | Holds blocks back while the local disk has no space for them |
@@ -50,6 +51,7 @@ mod message;
 mod pacemaker;
 mod peers;
 mod proposer;
+mod relay;
 mod replica;
 mod space;
 mod status;

@@ -85,6 +85,8 @@ pub struct Replica {
     pub(crate) barrier: Barrier,
     pub(crate) demand: Demand,
     pub(crate) peers: Peers,
+    /// For each voter, the others that do not hear it.
+    pub(crate) unheard_by: BTreeMap<Slot, Vec<Slot>>,
     pub(crate) catch_up: CatchUp,
     pub(crate) writes: WriteQueue,
     pub(crate) space: Space,
@@ -152,6 +154,7 @@ impl Replica {
             barrier: Barrier::default(),
             demand: Demand::new(now),
             peers: Peers::new(options.timeout),
+            unheard_by: BTreeMap::new(),
             catch_up: CatchUp::default(),
             writes: WriteQueue::new(head),
             space: Space::default(),

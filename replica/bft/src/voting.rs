@@ -151,6 +151,7 @@ impl Replica {
         }
         self.add_candidate(block, body);
         self.feed(Entry::Counted(signed));
+        self.relay(from, proposer, signed);
         Ok(())
     }
 
@@ -178,7 +179,12 @@ impl Replica {
                 return Ok(());
             }
         }
-        votes.into_iter().for_each(|(voter, signed)| self.count(voter, signed));
+        for (voter, signed) in votes {
+            if self.voting.ballots.get(signed.ballot.round, signed.ballot.step, voter).is_none() {
+                self.relay(from, voter, signed);
+            }
+            self.count(voter, signed);
+        }
         Ok(())
     }
 

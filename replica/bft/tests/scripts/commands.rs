@@ -9,6 +9,7 @@
 //! | `submit FRAME …` | A client sends frames. `add`, `forged-add` and `remove` change members. `big…` is most of a block. |
 //! | `time MS` | Advances the clock. The peers keep sending their status. |
 //! | `peer rX STATE` | X is `silent` or `closed`, or its status says `declines` or `recovers`. |
+//! | `deaf rX rY` | X reports that it does not hear Y. |
 //! | `announce LEVEL rX …` | These peers connect, and support the feature levels up to this one. |
 //! | `fetch rX` | X asks for the last block. |
 //! | `pause WHAT`, `resume WHAT` | Holds back the `disk` or the `execution`. |
@@ -131,6 +132,7 @@ impl Host {
             }
             ("time", [milliseconds]) => self.wait(milliseconds.parse()?),
             ("peer", [peer, state]) => self.set_peer(slot(peer), state),
+            ("deaf", [peer, voter]) => self.replica.set_broken_links([(slot(voter), vec![slot(peer)])].into()),
             ("announce", [level, peers @ ..]) => {
                 let level = FeatureLevel::new(level.parse()?);
                 peers.iter().for_each(|peer| self.replica.on_connected(self.now, slot(peer), level));

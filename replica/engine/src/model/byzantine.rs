@@ -17,7 +17,6 @@ use lockstep_proof::{CertifiedBlock, EpochChange, Frame, ProofError, Replies, Re
 use lockstep_types::{Block, Capacity, Digest, FeatureLevel, Slot};
 use lockstep_wal::Disk;
 
-use super::relay::Relay;
 use super::{Context, Notice};
 use crate::client::{FrameRefusal, Token};
 use crate::consensus::ByzantineConsensus;
@@ -35,7 +34,6 @@ const NORMAL_LAG: u64 = 2;
 pub(crate) struct Byzantine {
     pub(super) consensus: ByzantineConsensus,
     receipts: Receipts,
-    relay: Relay,
     boot_report: BootReport,
     /// The revision of the client keys that consensus has.
     keys_revision: (u64, u64),
@@ -47,15 +45,7 @@ pub(crate) struct Byzantine {
 
 impl Byzantine {
     pub fn new(consensus: ByzantineConsensus, receipts: Receipts, boot_report: BootReport) -> Self {
-        Byzantine {
-            consensus,
-            receipts,
-            relay: Relay::default(),
-            boot_report,
-            keys_revision: (0, 0),
-            capacity: None,
-            awaited: None,
-        }
+        Byzantine { consensus, receipts, boot_report, keys_revision: (0, 0), capacity: None, awaited: None }
     }
 
     pub fn replica(&self) -> &Replica {
@@ -130,8 +120,16 @@ impl Byzantine {
 
     /// Notes whether this replica should decline to lead, and what the other voters report.
     pub fn set_health(&mut self, declines: bool, peers: &BTreeMap<Slot, Option<HealthReport>>) {
-        self.consensus.replica.set_degraded(declines);
-        self.relay.update(self.consensus.replica.config(), peers);
+        let bft = &mut self.consensus.replica;
+        let mut unheard_by: BTreeMap<Slot, Vec<Slot>> = BTreeMap::new();
+        for (peer, report) in peers {
+            let unheard = report.iter().flat_map(|report| report.unheard.among(bft.config()));
+            for voter in unheard.filter(|voter| voter != peer) {
+                unheard_by.entry(voter).or_default().push(*peer);
+            }
+        }
+        bft.set_broken_links(unheard_by);
+        bft.set_degraded(declines);
     }
 
     pub fn on_connected(&mut self, now: Moment, peer: Slot, supported: FeatureLevel) {
@@ -218,7 +216,6 @@ impl Byzantine {
         cx: &mut Context<'_, impl Disk>,
     ) {
         let bft = &mut self.consensus.replica;
-        self.relay.on_message(from, &message, bft.config(), cx.outbox);
         match &*message {
             Message::Statement(statement) => self.receipts.on_statement(from, **statement, bft, cx.outbox),
             _ => bft.receive(now, from, message),

@@ -3,14 +3,13 @@
 //! | Model | Owns | Believes |
 //! |---|---|---|
 //! | [`Crash`] | Its consensus, `requests`, `rollback` and `ticker` | Any one member |
-//! | [`Byzantine`] | Its consensus, `receipts` and `relay` | Certificates, and f+1 matching statements |
+//! | [`Byzantine`] | Its consensus and `receipts` | Certificates, and f+1 matching statements |
 //!
 //! The engine gives both the same [`Notice`]s about its disk and its state, and reads both through
 //! [`ConsensusView`]. For each call, it lends the model the shared components as a [`Context`].
 
 mod byzantine;
 mod crash;
-mod relay;
 
 use std::collections::{BTreeSet, VecDeque};
 
