@@ -53,7 +53,13 @@ impl<D: Disk> Engine<D> {
     pub(super) fn act_on_health(&mut self, now: Moment) {
         let declines = self.health.should_decline(self.model.config());
         match &mut self.model {
-            Model::Crash(crash) => crash.follow_pace(now, &self.health),
+            Model::Crash(crash) => {
+                crash.follow_pace(now, &self.health);
+                // The clients of a former leader would otherwise wait until it has executed their blocks.
+                if self.health.executes_too_late() && !crash.consensus.is_leader() {
+                    crash.requests.on_outcomes_lost(crash.consensus.committed().height, &mut self.outbox);
+                }
+            }
             Model::Byzantine(byzantine) => byzantine.set_health(declines, self.health.peers()),
         }
         if let Some(successor) = self.health.take_successor(now, self.model.config()) {

@@ -1,7 +1,7 @@
 //! Degraded replicas in situations that the simulator's runs with `--pauses` do not have. All times are simulated.
 
 use lockstep_consensus::RoleName;
-use lockstep_engine::{Bottleneck, EngineOptions, Event, Operation, Token};
+use lockstep_engine::{Answer, Bottleneck, EngineOptions, Event, Operation, Refusal, Token};
 use lockstep_types::kv::KvRequest;
 use lockstep_types::{Command, NotReadyCode};
 
@@ -68,6 +68,21 @@ fn follower_whose_execution_hangs_is_not_ready_until_it_resumes() {
     group.deliver(leader, Event::HandOver(Some(slot(follower))));
     group.run_for_ms(3_000);
     assert_eq!((group.leader(), bottleneck(&group, follower)), (Some(follower), None));
+}
+
+#[test]
+fn former_leader_whose_execution_hangs_keeps_no_client_waiting() {
+    let (mut group, leader) = start();
+    let follower = group.follower();
+    group.pause_task(leader, true);
+    let tokens = [leader, follower].map(|at| group.send(at, write(10)));
+    group.run_for_ms(4_000);
+    assert!(group.leader().is_some_and(|new| new != leader));
+    // Without a session, the writes cannot be sent again.
+    for token in tokens {
+        let answer = group.answers.get(&token);
+        assert!(matches!(answer, Some(Answer::Refused(Refusal::LeaderLost))), "{answer:?}");
+    }
 }
 
 #[test]
