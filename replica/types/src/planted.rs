@@ -122,6 +122,8 @@ pub const BUGS: &[Bug] = &[
     // Divergence.
     bug("difference-ignored", "a replica that differs from a quorum keeps running", "cockroach#114421"),
     bug("doubted-state-read", "reads are served from a suspect state", "counterexample wiped-replica"),
+    bug("snapshot-conflict-ignored", "replicas serve although their snapshots differ", "an earlier Lockstep bug"),
+    bug("digests-confirm-snapshot", "equal execution digests settle a dispute about a snapshot", "rule: divergence"),
     bug("snapshot-unagreed", "a snapshot is offered before a quorum agrees on it", "counterexample wiped-replica"),
     // Sessions.
     bug("retry-executed", "a retried request is executed again", "Raft §8"),

@@ -135,6 +135,12 @@ impl Exchange {
         self.peers.iter().filter(move |(_, peer)| is_suspect(peer)).map(|(slot, _)| *slot)
     }
 
+    /// The peers whose execution is known to differ from the local one.
+    pub fn differing(&self) -> BTreeSet<Slot> {
+        let differs = |peer: &Peer| self.local.first_difference(&peer.digests).is_some();
+        self.peers.iter().filter(|(_, peer)| differs(peer)).map(|(slot, _)| *slot).collect()
+    }
+
     /// The lowest height at which a peer's digests begin, among the peers that are entirely ahead of the local digests.
     /// Zero if there is no such peer.
     pub fn next_comparable_height(&self) -> Height {

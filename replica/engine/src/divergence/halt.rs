@@ -22,10 +22,23 @@ pub(super) enum Halt {
 #[derive(Debug)]
 pub(super) struct Dispute {
     pub mismatch: Mismatch,
+    pub subject: Subject,
     /// A quorum disagrees with this replica. Otherwise neither side has a quorum.
     pub fenced: bool,
     pub stage: Stage,
     pub key_search: KeySearch,
+}
+
+/// What two replicas disagree on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    /// Their execution digests differ, or this replica is fenced. Matching digests settle the dispute.
+    Execution,
+    /// Only their snapshots differ, and neither has a quorum. Only an agreed snapshot settles the dispute.
+    Snapshot {
+        /// A snapshot has differed after the rebuild too.
+        differs_again: bool,
+    },
 }
 
 /// The progress of a dispute. A rebuild passes through the stages in this order, and `Fetching` is the alternative to
@@ -43,7 +56,7 @@ pub(super) enum Stage {
     Fetching { fetch_at: Moment },
     /// The log is being replayed up to the disputed block.
     Replaying,
-    /// The replay did not resolve the dispute.
+    /// The replay did not resolve the dispute. One about a snapshot now waits for the next snapshot.
     Replayed,
 }
 
@@ -87,6 +100,18 @@ impl Halt {
         }
     }
 
+    /// Returns whether the replica applies blocks and takes snapshots, only to compare those with the peers'.
+    pub fn awaits_snapshot(&self) -> bool {
+        matches!(
+            self,
+            Halt::Disputed(Dispute {
+                subject: Subject::Snapshot { .. },
+                stage: Stage::Replayed | Stage::Fetching { .. },
+                ..
+            })
+        )
+    }
+
     /// The contents of the fence file, if this halt requires one.
     pub fn fence(&self) -> Option<Fence> {
         match *self {
@@ -114,10 +139,12 @@ impl Halt {
                 state: StateDoubt::Fenced,
                 cause: Cause::Unreadable { base: *log_base, why: why.clone() },
             },
-            Halt::Disputed(Dispute { mismatch, fenced, stage, key_search }) => {
+            Halt::Disputed(Dispute { mismatch, subject, fenced, stage, key_search }) => {
+                let is_first_comparison = *subject == Subject::Snapshot { differs_again: false };
                 let state = match (fenced, stage) {
                     (true, Stage::Replayed) => StateDoubt::FencedAgain,
                     (true, _) => StateDoubt::Fenced,
+                    (false, Stage::Replayed) if is_first_comparison => StateDoubt::Open,
                     (false, Stage::Replayed | Stage::Fetching { .. }) => StateDoubt::OpenAgain,
                     (false, _) => StateDoubt::Open,
                 };

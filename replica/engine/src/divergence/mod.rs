@@ -17,6 +17,10 @@
 //! would not help, so the replica stays as it is and reports that. Without a suitable local snapshot, it fetches one
 //! from its peers.
 //!
+//! Corruption of a value that no block touches shows only in the snapshots. A snapshot that differs has the same three
+//! outcomes. But matching execution digests cannot end such a halt. After their rebuilds, the replicas therefore ask for
+//! a new snapshot, and each resumes once a quorum agrees with its own.
+//!
 //! A replica that starts without any readable snapshot for its log has no state at all. It is fenced in the same way
 //! and fetches the state. See `docs/internals/protocol.md#divergence` and counterexample "wiped-replica".
 //!
@@ -42,16 +46,17 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use lockstep_consensus::Moment;
 use lockstep_machine::Executor;
-use lockstep_types::{Digest, Height, Slot};
+use lockstep_types::{Digest, Height, Slot, planted};
 
 use crate::consensus::ConsensusView;
 use crate::jobs::Job;
 use crate::message::PeerMessage;
 use crate::output::Outbox;
+use crate::snapshot_files::manifest::Manifest;
 use crate::snapshots::{Snapshots, StateHealth, SuspectRange};
 
 use exchange::Exchange;
-use halt::{Dispute, Halt, Stage};
+use halt::{Dispute, Halt, Stage, Subject};
 pub(crate) use rebuild::LoadPurpose;
 pub use status::{Cause, DivergenceCounters, DivergenceStatus, StateDoubt};
 use verdict::{Mismatch, Verdict};
@@ -124,10 +129,16 @@ impl Divergence {
         self.halt.as_ref().map_or_else(StateHealth::default, Halt::health)
     }
 
+    /// Returns whether a halted replica needs a new snapshot to find out whether its state is correct.
+    pub fn awaits_snapshot(&self) -> bool {
+        self.halt.as_ref().is_some_and(Halt::awaits_snapshot)
+    }
+
     /// The highest block that may be applied. `None` means no limit.
     #[inline]
     pub fn apply_limit(&self) -> Option<Height> {
         Some(match self.halt.as_ref()? {
+            halt if halt.awaits_snapshot() => return None,
             Halt::Disputed(Dispute { stage: Stage::Replaying, mismatch, .. }) => mismatch.block,
             // The peers may have advanced so far that they have no digest as old as the local ones.
             Halt::Disputed(Dispute { stage: Stage::Replayed | Stage::Fetching { .. }, fenced: false, .. }) => {
@@ -251,8 +262,8 @@ impl Divergence {
         self.judge(now, applied, consensus, snapshots, out)
     }
 
-    /// Fences this replica if a quorum has the same execution digests but a different snapshot. That reveals corruption
-    /// in a part of the state that no block has touched.
+    /// Compares the local snapshots with those of the peers, which reveals corruption in a part of the state that no
+    /// block has touched. Fences this replica if a quorum has another snapshot, and halts it if no side has a quorum.
     #[must_use]
     pub fn check_snapshots(
         &mut self,
@@ -261,10 +272,35 @@ impl Divergence {
         snapshots: &Snapshots,
         out: &mut Outbox,
     ) -> Option<Action> {
-        let (manifest, peer) = snapshots.outvoted(consensus)?;
-        let mismatch = Mismatch { block: manifest.block.height, exact: false, peer, digest: manifest.digest };
-        let is_new = self.halt.is_none() && self.exchange.is_upheld(mismatch.block, consensus);
-        is_new.then(|| self.fence(now, mismatch, false, out))
+        let may_compare = match &self.halt {
+            None => true,
+            Some(halt @ Halt::Disputed(dispute)) => dispute.subject != Subject::Execution && halt.is_comparable(),
+            Some(Halt::NoState(_)) => false,
+        };
+        if !may_compare {
+            return None;
+        }
+        let mismatch_of = |(manifest, peer): (&Manifest, Slot)| Mismatch {
+            block: manifest.block.height,
+            exact: false,
+            peer,
+            digest: manifest.digest,
+        };
+        // If the executions differ too, their digests decide, because they name the exact block.
+        if let Some(mismatch) = snapshots.outvoted(consensus).map(mismatch_of)
+            && self.exchange.is_upheld(mismatch.block, consensus)
+        {
+            return Some(self.fence(now, mismatch, false, out));
+        }
+        let mismatch = snapshots.contested(&self.exchange.differing(), consensus).map(mismatch_of)?;
+        match self.dispute() {
+            None if planted!("snapshot-conflict-ignored") => {}
+            None => self.suspect(now, mismatch, Subject::Snapshot { differs_again: false }),
+            Some(dispute) => {
+                dispute.subject = Subject::Snapshot { differs_again: dispute.stage == Stage::Replayed };
+            }
+        }
+        None
     }
 
     /// Computes the verdict and halts, fences or resumes accordingly.
@@ -282,7 +318,7 @@ impl Divergence {
         match self.halt {
             None => match self.exchange.verdict(consensus) {
                 Verdict::Against(mismatch) => return Some(self.fence(now, mismatch, false, out)),
-                Verdict::Open(mismatch) => self.suspect(now, mismatch),
+                Verdict::Open(mismatch) => self.suspect(now, mismatch, Subject::Execution),
                 Verdict::Unopposed | Verdict::Upheld => {}
             },
             // The quorum against this replica may have been wrong itself and rebuilt its states since.
@@ -299,6 +335,19 @@ impl Divergence {
             Some(Halt::NoState(_))
             | Some(Halt::Disputed(Dispute { fenced: true, .. }))
             | Some(Halt::Disputed(Dispute { stage: Stage::Discarding | Stage::Loading | Stage::Replaying, .. })) => {}
+            Some(Halt::Disputed(Dispute { subject: Subject::Snapshot { .. }, mismatch: disputed, .. })) => {
+                match self.exchange.verdict(consensus) {
+                    Verdict::Against(mismatch) => return Some(self.fence(now, mismatch, false, out)),
+                    // The snapshots are compared again after this dispute.
+                    Verdict::Open(mismatch) => self.suspect(now, mismatch, Subject::Execution),
+                    Verdict::Unopposed | Verdict::Upheld => {
+                        let is_confirmed = snapshots.newest_agreed() >= Some(disputed.block);
+                        if is_confirmed || planted!("digests-confirm-snapshot") {
+                            return self.resume(now, out);
+                        }
+                    }
+                }
+            }
             Some(Halt::Disputed(Dispute { mismatch: Mismatch { block, .. }, stage, .. })) => {
                 // The absence of a mismatch is not enough to resume, because the other side sends no digests while it
                 // rebuilds.
@@ -308,7 +357,7 @@ impl Divergence {
                         return Some(self.fence(now, mismatch, stage == Stage::Replayed, out));
                     }
                     Verdict::Unopposed | Verdict::Upheld if is_confirmed => return self.resume(now, out),
-                    Verdict::Open(next) if is_confirmed => self.suspect(now, next),
+                    Verdict::Open(next) if is_confirmed => self.suspect(now, next, Subject::Execution),
                     Verdict::Unopposed | Verdict::Upheld | Verdict::Open(_) => {}
                 }
             }
@@ -317,11 +366,11 @@ impl Divergence {
     }
 
     /// Halts because a peer differs and neither side has a quorum.
-    fn suspect(&mut self, now: Moment, mismatch: Mismatch) {
+    fn suspect(&mut self, now: Moment, mismatch: Mismatch, subject: Subject) {
         self.counters.halts += 1;
         let stage = Stage::Waiting { until: now.plus(self.grace_period) };
         let key_search = KeySearch::new(now, self.writes.get(mismatch.block));
-        self.halt = Some(Halt::Disputed(Dispute { mismatch, fenced: false, stage, key_search }));
+        self.halt = Some(Halt::Disputed(Dispute { mismatch, subject, fenced: false, stage, key_search }));
         // The peers should see the mismatch and reply with their digests.
         self.exchange.send_soon(now);
     }
@@ -335,7 +384,9 @@ impl Divergence {
             Some(earlier) => earlier.key_search.restarted(now, writes),
             None => KeySearch::new(now, writes),
         };
-        self.halt = Some(Halt::Disputed(Dispute { mismatch, fenced: true, stage: Stage::Replayed, key_search }));
+        let dispute =
+            Dispute { mismatch, subject: Subject::Execution, fenced: true, stage: Stage::Replayed, key_search };
+        self.halt = Some(Halt::Disputed(dispute));
         self.rewrite_fence(out);
         Action::Fence { discard: if already_rebuilt { None } else { self.start_rebuild() } }
     }

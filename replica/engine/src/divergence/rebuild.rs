@@ -4,7 +4,7 @@ use lockstep_consensus::Moment;
 use lockstep_machine::Executor;
 use lockstep_types::{BlockRef, Height, Slot};
 
-use super::halt::{Dispute, Halt, NoState, Stage};
+use super::halt::{Dispute, Halt, NoState, Stage, Subject};
 use super::verdict::Mismatch;
 use super::writes::KeySearch;
 use super::{Action, Divergence};
@@ -37,7 +37,9 @@ impl Divergence {
         // The file does not name the peer that differed.
         let mismatch = Mismatch { block, exact, peer: me, digest };
         let key_search = KeySearch::new(now, None);
-        self.halt = Some(Halt::Disputed(Dispute { mismatch, fenced: true, stage: Stage::Discarding, key_search }));
+        let dispute =
+            Dispute { mismatch, subject: Subject::Execution, fenced: true, stage: Stage::Discarding, key_search };
+        self.halt = Some(Halt::Disputed(dispute));
         Action::Fence { discard: self.start_rebuild() }
     }
 
@@ -191,11 +193,17 @@ impl Divergence {
         self.exchange.next_generation();
         self.exchange.restart_local(state.applied, state.digest);
         match self.halt.as_mut()? {
-            Halt::Disputed(dispute) if state.applied < dispute.mismatch.block => {
-                dispute.stage = Stage::Replaying;
-                None
+            Halt::Disputed(dispute) => {
+                let Mismatch { block, exact, .. } = dispute.mismatch;
+                // A replica that was not fenced has kept the snapshots of its old state, and a restart could load one.
+                let discard =
+                    (!dispute.fenced).then_some(Action::DiscardSnapshots(SuspectRange { from: block, exact }));
+                if state.applied < block {
+                    dispute.stage = Stage::Replaying;
+                    return discard;
+                }
+                self.resume(now, out).or(discard)
             }
-            Halt::Disputed(_) => self.resume(now, out),
             Halt::NoState(_) => {
                 self.counters.rebuilds += 1;
                 self.resume(now, out)

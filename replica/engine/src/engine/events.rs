@@ -142,6 +142,10 @@ impl<D: Disk> Engine<D> {
             Event::PeerConnected(peer, supported) => {
                 self.features.on_peer_connected(peer, supported);
                 self.clock.report_now();
+                if self.divergence.is_halted() {
+                    // The peer may have restarted from a snapshot that differs, and must not serve it.
+                    self.announce_snapshots(now, Audience::All);
+                }
                 match &mut self.model {
                     Model::Crash(crash) => crash.requests.on_peer_connected(peer, supported),
                     Model::Byzantine(byzantine) => byzantine.on_connected(now, peer, supported),
@@ -227,6 +231,7 @@ impl<D: Disk> Engine<D> {
                 if self.snapshots.on_taken(snapshot) {
                     self.spill.on_snapshot_taken(bases);
                     self.announce_snapshots(now, Audience::All);
+                    self.check_snapshots(now);
                 }
             }
             JobDone::NotTaken(error) => self.snapshots.on_write_failed(&error),

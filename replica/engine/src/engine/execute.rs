@@ -1,7 +1,7 @@
 //! Starts the state machine's tasks and distributes their results.
 
 use lockstep_consensus::Moment;
-use lockstep_machine::Executor;
+use lockstep_machine::{Executor, Frozen};
 use lockstep_types::{Block, FeatureLevel, Height, Outcome, planted};
 use lockstep_wal::Disk;
 
@@ -232,7 +232,11 @@ impl<D: Disk> Engine<D> {
         self.divergence.on_applied(reference.height, digest, writes);
 
         if self.divergence.is_halted() {
-            // The block ran only for its digest. A suspect state yields neither replies nor snapshots.
+            // The block ran only for a comparison. A suspect state yields no replies, and no peer uses its snapshots
+            // unless a quorum agrees with them.
+            if let Some(state) = frozen.filter(|_| self.divergence.awaits_snapshot()) {
+                self.on_snapshot_point(now, &block, &applied.outcomes, &state);
+            }
             if let Some(requests) = self.model.requests() {
                 requests.on_outcomes_lost(reference.height, &mut self.outbox);
             }
@@ -242,9 +246,7 @@ impl<D: Disk> Engine<D> {
         let has_older_member = self.features.is_known_to_lack(FeatureLevel::QUOTAS, &self.model);
         self.snapshots.on_block_applied(block.body().len(), applied.steps, has_older_member);
         if let Some(state) = frozen {
-            self.before_snapshot_point(now, &block, &applied.outcomes, state.interval());
-            let requested = applied.outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
-            self.snapshots.on_snapshot_point(block.header(), reference, requested, self.model.chain(), &state);
+            self.on_snapshot_point(now, &block, &applied.outcomes, &state);
         }
         match (&mut self.model, replies) {
             (Model::Crash(crash), _) => {
@@ -255,6 +257,12 @@ impl<D: Disk> Engine<D> {
             }
             (Model::Byzantine(_), None) => {}
         }
+    }
+
+    fn on_snapshot_point(&mut self, now: Moment, block: &Block, outcomes: &[Outcome], state: &Frozen) {
+        self.before_snapshot_point(now, block, outcomes, state.interval());
+        let requested = outcomes.iter().any(|outcome| matches!(outcome, Outcome::SnapshotPoint { .. }));
+        self.snapshots.on_snapshot_point(block.header(), block.reference(), requested, self.model.chain(), state);
     }
 
     /// Reports the executor's height, digest and client keys to consensus.

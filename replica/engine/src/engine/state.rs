@@ -29,6 +29,8 @@ impl<D: Disk> Engine<D> {
             self.snapshots.fetch_vouched(&self.model);
         }
         if self.snapshots.is_announcement_due(now) {
+            // A difference may have appeared during another dispute, or on a peer that has since become a voter.
+            self.check_snapshots(now);
             if self.wants_snapshots(now) {
                 self.propose_snapshot(now);
             }
@@ -67,8 +69,11 @@ impl<D: Disk> Engine<D> {
     }
 
     /// Returns whether new snapshots are overdue, or needed to replace damaged files or to free space. A halted replica
-    /// takes no snapshots and does not compact its log, so they would not help it.
+    /// does not compact its log, so it wants them only for a comparison.
     pub(super) fn wants_snapshots(&self, now: Moment) -> bool {
+        if self.divergence.awaits_snapshot() {
+            return true;
+        }
         // In the crash model, the space report carries this wish.
         let needs_space = self.is_byzantine() && self.space.wants_snapshot();
         let is_overdue = self.snapshots.is_overdue(self.execution.summary());
@@ -85,11 +90,13 @@ impl<D: Disk> Engine<D> {
     /// On the leader, queues a command that makes all replicas take a snapshot. An idle service would otherwise never
     /// reach the next snapshot point.
     pub(super) fn propose_snapshot(&mut self, now: Moment) {
-        let may_propose = self.model.is_leader() && !self.divergence.is_halted();
+        let is_halted = self.divergence.is_halted();
+        let may_propose = self.model.is_leader() && (!is_halted || self.divergence.awaits_snapshot());
         if may_propose && (self.has_log_outgrown_snapshot() || self.snapshots.admit_proposal(now)) {
-            match &mut self.model {
-                Model::Byzantine(byzantine) => byzantine.request_snapshot(),
-                Model::Crash(crash) => crash.requests.queue_snapshot_command(),
+            match self.split() {
+                (Model::Byzantine(byzantine), _) => byzantine.request_snapshot(),
+                (Model::Crash(crash), mut cx) if is_halted => crash.propose_only_snapshot(now, &mut cx),
+                (Model::Crash(crash), _) => crash.requests.queue_snapshot_command(),
             }
         }
     }
@@ -181,7 +188,11 @@ impl<D: Disk> Engine<D> {
                 self.perform(now, discard.map(Action::DiscardSnapshots));
             }
             Action::Unfence => self.update_fence(now),
-            Action::DiscardSnapshots(suspect) => self.snapshots.discard(suspect, self.model.log_base()),
+            Action::DiscardSnapshots(suspect) => {
+                self.snapshots.discard(suspect, self.model.log_base());
+                // The peers would otherwise keep comparing their snapshots with the discarded ones.
+                self.announce_snapshots(now, Audience::All);
+            }
             Action::FetchSnapshot => self.snapshots.fetch_agreed(&self.model),
             Action::ResetState(executor) => {
                 self.execution.replace(now, *executor);
@@ -260,6 +271,16 @@ impl<D: Disk> Engine<D> {
         if let Some(requests) = self.model.requests() {
             requests.on_outcomes_lost(self.execution.applied(), &mut self.outbox);
         }
+    }
+
+    /// Changes a stored value without executing a request, as a flipped bit in memory would. This is for tests of
+    /// divergence detection. It does nothing while a task has the state.
+    #[doc(hidden)]
+    pub fn corrupt_value(&mut self, key: &[u8], value: &[u8]) {
+        self.execution.rearrange(|executor| {
+            executor.corrupt_value(key, value);
+            true
+        });
     }
 
     /// Restarts digest comparison from a replaced state, which may end a halt.

@@ -59,6 +59,11 @@ impl Announcements {
         self.history.get(&snapshot).into_iter().flatten().copied()
     }
 
+    /// The last announcement of each peer.
+    pub fn latest(&self) -> impl Iterator<Item = (Slot, &[SnapshotRef])> {
+        self.latest.iter().map(|(peer, snapshots)| (*peer, &snapshots[..]))
+    }
+
     /// The peers whose last announcement includes the snapshot.
     pub fn holders(&self, snapshot: SnapshotRef) -> impl Iterator<Item = Slot> {
         self.latest.iter().filter(move |(_, snapshots)| snapshots.contains(&snapshot)).map(|(slot, _)| *slot)

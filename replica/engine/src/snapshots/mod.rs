@@ -20,6 +20,7 @@
 //! |---|---|
 //! | `catalog` | The snapshots and chunks on the local disk |
 //! | `agreement` | The snapshots that peers have announced, and the pacing of snapshot commands |
+//! | `conflicts` | The snapshots that differ between replicas |
 //! | `schedule` | The interval between the snapshots of a large state |
 //! | `writer`, `backoff` | The snapshot that is being written, and which points to take |
 //! | `pace` | The pauses between the steps of that write |
@@ -35,6 +36,7 @@ mod agreement;
 mod backoff;
 mod base_fetch;
 mod catalog;
+mod conflicts;
 mod events;
 mod fetcher;
 mod holds;

@@ -206,15 +206,18 @@ fn divergence_at_unknown_block_discards_suspect_snapshots() {
         let all = manifests(group, diverged).into_values().map(|bytes| Manifest::from_file(bytes).unwrap());
         all.filter(|manifest| manifest.block.height >= block).count()
     };
+    // The others write no snapshots yet, which would reveal the difference too.
+    let others: Vec<u32> = (1..=3).filter(|number| *number != diverged).collect();
+    others.iter().for_each(|number| group.pause_jobs(*number, true));
     while above(&group) < 2 {
         group.write(1);
     }
     // A restart discards the digests below the newest snapshot, so the first diverged block can no longer be found.
     group.down(diverged);
     group.up(diverged);
-    let others: Vec<u32> = (1..=3).filter(|number| *number != diverged).collect();
     for number in &others {
         group.down(*number);
+        group.pause_jobs(*number, false);
         group.up(*number);
     }
     group.until("the state is rebuilt", |group| has_state(group, diverged, StateDoubt::Over));

@@ -73,6 +73,8 @@ fn state_confirmed_by_agreed_snapshot_is_not_suspect() {
     group.write(3);
     let diverged = group.follower();
     let (leader, gone) = group.leader_and_other(diverged);
+    // A snapshot of the diverged state would reveal the difference earlier.
+    group.pause_jobs(diverged, true);
     let (block, _) = diverge(&mut group, diverged, false);
     // Compact the block away, so that the leader could not execute it again.
     while group.status(leader).snapshots.log_begins_above <= block {
@@ -80,6 +82,7 @@ fn state_confirmed_by_agreed_snapshot_is_not_suspect() {
     }
     group.down(gone);
     assert_eq!(state(&group, diverged), None);
+    group.pause_jobs(diverged, false);
     group.until("the diverged replica is rebuilt", |group| has_state(group, diverged, StateDoubt::Over));
     assert_eq!(state(&group, leader), None);
     group.write(1);

@@ -31,6 +31,7 @@ mod salvage;
 mod scripted;
 mod single_voter;
 mod slow_links;
+mod snapshot_conflicts;
 mod snapshot_corruption;
 mod snapshot_disk_full;
 mod snapshot_restart;

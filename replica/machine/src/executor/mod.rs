@@ -575,6 +575,14 @@ impl Executor {
         &self.store
     }
 
+    /// Changes a stored value between two blocks, without a trace in the digest. This is for tests of divergence
+    /// detection.
+    #[doc(hidden)]
+    pub fn corrupt_value(&mut self, key: &[u8], value: &[u8]) {
+        self.store.put(key, value);
+        self.store.commit();
+    }
+
     /// Returns the current sizes and totals.
     pub fn stats(&self) -> Stats {
         Stats {

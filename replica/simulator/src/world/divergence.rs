@@ -2,8 +2,22 @@
 //!
 //! The replica must detect the divergence at the exact block and rebuild its state. No other replica may be fenced, and
 //! no read may be answered from a suspect or fenced state.
+//!
+//! Some flips are *latent*: they hit a value that no request touches, so that only the snapshots differ. The replica
+//! must not serve that value once it has seen a correct voter's snapshot, and the value must never reach another one.
 
 use super::*;
+
+/// The key of a latent flip. No client uses it.
+const LATENT_KEY: &[u8] = b"latent";
+/// The percentage of flips that are latent.
+const LATENT_PERCENT: u64 = 40;
+
+/// Returns whether an engine offers a state with a latent flip to clients.
+fn serves_latent_flip(engine: &Engine<SimDisk>) -> bool {
+    // Reading a state that has spilled would use up the faults that are planned for the disk.
+    engine.state().is_some_and(|state| !state.has_spilled() && state.store().get(LATENT_KEY).is_some())
+}
 
 impl World {
     /// Submits a request that the victim executes incorrectly, once. Only one replica is tainted at a time, and each at
@@ -30,10 +44,60 @@ impl World {
         if !self.checkers.taint(victim) {
             return Ok(());
         }
+        if self.random.percent(LATENT_PERCENT) && self.flip_latent_bit(victim) {
+            return Ok(());
+        }
         self.trace.line(self.now, format_args!("a bit of {} flips", slot(victim)));
         let key = KeyValueWithFaults::key(&slot(victim).to_string(), false);
         let value = Bytes::from(format!("{client} flips {victim} at {}", self.now));
         self.submit(client, RequestKind::Write { body: KvRequest::Put { key, value }.encode() }, false)
+    }
+
+    /// Copies a value of the victim's state to [`LATENT_KEY`]. Returns false if that is not possible now.
+    fn flip_latent_bit(&mut self, victim: usize) -> bool {
+        let host = &mut self.hosts[victim];
+        let State::Up { engine, .. } = &mut host.state else { return false };
+        // The other workloads compare the whole state with their models.
+        let is_key_value = self.plan.machine.is_none() && self.plan.etcd.is_none();
+        let Some(state) = engine.state().filter(|state| is_key_value && !state.has_spilled()) else { return false };
+        let Some(value) = state.store().iter().next().map(|(_, value)| value.to_vec()) else { return false };
+        host.latent_flip = Some(state.applied());
+        engine.corrupt_value(LATENT_KEY, &value);
+        self.counters.add(Kind::LatentFlip);
+        self.trace.line(self.now, format_args!("a bit of {} flips in a value that no request touches", slot(victim)));
+        true
+    }
+
+    /// Notes that `to` is about to receive a message. An announcement may show it that its newest snapshot is wrong.
+    pub(super) fn observe_announcement(&mut self, from: usize, to: usize, message: &PeerMessage) {
+        let PeerMessage::Snapshots { kept, .. } = message else { return };
+        let host = &self.hosts[to];
+        let (Some(flipped_after), State::Up { engine, .. }) = (host.latent_flip, &host.state) else { return };
+        let status = engine.status(self.local(to));
+        let is_contradicted = status.snapshots.newest.is_some_and(|newest| {
+            newest > flipped_after && kept.iter().any(|snapshot| snapshot.block.height == newest)
+        });
+        let is_correct_voter = status.membership.newest.voter(slot(from)).is_some()
+            && !self.checkers.was_tainted(from)
+            && self.hosts[from].rolled_back.is_none();
+        if is_contradicted && is_correct_voter && serves_latent_flip(engine) {
+            self.counters.add(Kind::SnapshotsDiffer);
+            self.hosts[to].knows_latent_flip = true;
+        }
+    }
+
+    /// Checks that a latent flip is served only by its own replica, and only until that replica can know of it.
+    fn check_latent_flip(&self, replica: usize) -> Result<(), Violation> {
+        let host = &self.hosts[replica];
+        let State::Up { engine, .. } = &host.state else { return Ok(()) };
+        let may_serve = host.latent_flip.is_some() && !host.knows_latent_flip;
+        require!(
+            may_serve || !serves_latent_flip(engine),
+            "a state whose snapshot differs is not served",
+            "{} serves the flipped value",
+            slot(replica)
+        );
+        Ok(())
     }
 
     /// Checks a replica's divergence status and its replies after a step. `before` is its role before the step.
@@ -45,6 +109,7 @@ impl World {
         divergence: Option<DivergenceStatus>,
         replies: &[(Token, Answer)],
     ) -> Result<(), Violation> {
+        self.check_latent_flip(replica)?;
         let me = slot(replica);
         let counters = std::mem::replace(&mut self.hosts[replica].divergences, progress.divergences);
         let DivergenceCounters { halts, fences, rebuilds } = progress.divergences;

@@ -42,6 +42,10 @@ pub(super) struct Host {
     pub(super) divergences: DivergenceCounters,
     /// Its divergence state after the last step.
     pub(super) divergence_state: Option<StateDoubt>,
+    /// The applied height at which a value in its state was corrupted without a request.
+    pub(super) latent_flip: Option<Height>,
+    /// Whether the current process has received the proof that this state differs from a voter's.
+    pub(super) knows_latent_flip: bool,
     pub(super) hangs_until: Micros,
     /// Whether a log write is in progress.
     pub(super) writes: bool,
@@ -102,6 +106,8 @@ impl Host {
             watch_hub: None,
             divergences: DivergenceCounters::default(),
             divergence_state: None,
+            latent_flip: None,
+            knows_latent_flip: false,
             hangs_until: 0,
             writes: false,
             written_at: 0,

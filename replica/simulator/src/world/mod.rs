@@ -351,6 +351,7 @@ impl World {
                 }
                 if self.accepts(to, from)? {
                     self.trace.line(self.now, format_args!("{}→{} {message}", slot(from), slot(to)));
+                    self.observe_announcement(from, to, &message);
                     self.handle(to, EngineEvent::Peer { from: slot(from), epoch, message: *message })?;
                 }
                 Ok(())

@@ -404,6 +404,7 @@ impl World {
         host.scrubbing = ScrubbingCounters::default();
         host.divergences = DivergenceCounters::default();
         host.divergence_state = None;
+        host.knows_latent_flip = false;
         host.paused_until = [0; SOURCES];
         host.stale_clock = (0, Moment::default());
         host.role = RoleName::Follower;

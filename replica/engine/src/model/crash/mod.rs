@@ -155,7 +155,8 @@ impl Crash {
         expected: Epoch,
         cx: &mut Context<'_, impl Disk>,
     ) -> Result<Height, Reject> {
-        let suspects = cx.divergence.suspects(self.consensus.me());
+        let mut suspects = cx.divergence.suspects(self.consensus.me());
+        suspects.extend(cx.snapshots.unconfirmed_peers(&self.consensus));
         let stepped = self.step(now, Input::Change { change, expected, suspects }, cx);
         match stepped.rejected {
             Some(reject) => Err(reject),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use lockstep_consensus::{Input, Moment};
+use lockstep_types::block::encode_body;
 use lockstep_types::command::has_lane;
 use lockstep_types::{Command, FeatureLevel, ImportState, planted};
 use lockstep_wal::Disk;
@@ -70,6 +71,16 @@ impl Crash {
             self.announced = self.announced.map(|announced| announced.max(committed));
             cx.space.on_proposed(now, block.height, body_bytes, &plan);
             self.requests.on_proposed(proposal, block, cx.outbox);
+        }
+    }
+
+    /// Proposes a block that asks for a snapshot, and leaves the queued commands waiting. A halted leader could not
+    /// answer those.
+    pub fn propose_only_snapshot(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
+        if self.consensus.can_propose() {
+            let body = encode_body(&[Command::Snapshot.encode()]);
+            let Reading { time: wall, is_confirmed, .. } = cx.clock.read(now);
+            self.step(now, Input::Propose { body, wall, is_confirmed }, cx);
         }
     }
 

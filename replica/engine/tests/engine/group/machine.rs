@@ -144,6 +144,10 @@ impl Group {
         self.hosts.get_mut(&slot(number)).unwrap().task_paused = paused;
     }
 
+    pub fn pause_jobs(&mut self, number: u32, paused: bool) {
+        self.hosts.get_mut(&slot(number)).unwrap().jobs_paused = paused;
+    }
+
     pub fn pause_reads(&mut self, number: u32, paused: bool) {
         self.hosts.get_mut(&slot(number)).unwrap().reads_paused = paused;
     }
