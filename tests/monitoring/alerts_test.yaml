@@ -366,6 +366,21 @@ tests:
         exp_samples:
           - { labels: '{alertname="LockstepLimitReached"}', value: 2 }
 
+  - name: a copied volume that keeps waiting, and lost blocks until their file is deleted
+    interval: 1m
+    input_series:
+      - { series: 'lockstep_warning{namespace="apps",service="kv",pod="kv-0",kind="copied_volume"}', values: "2x20" }
+      - { series: 'lockstep_warning{namespace="apps",service="kv",pod="kv-1",kind="lost_blocks"}', values: "2x9 0x10" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing",kind!=""})'
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="LockstepBlocksLost"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing",kind!=""})'
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="LockstepVolumeCopied"}', value: 1 }
+
   - name: a state that nears its quota, and a full volume
     interval: 1m
     input_series:

@@ -226,7 +226,8 @@ groups:
             Pod {{ $labels.pod }} has warned for five minutes that something is about to expire, fill up or drift too far.
           runbook_url: docs/reference/runbooks.md#locksteplimitnear
       - alert: LockstepLimitReached
-        expr: lockstep_warning{namespace=~".*"} == 2
+        # Copied volumes and lost blocks have alerts of their own.
+        expr: lockstep_warning{namespace=~".*",kind!~"copied_volume|lost_blocks"} == 2
         for: 1m
         labels:
           severity: critical
@@ -305,6 +306,25 @@ groups:
             Within the last hour, pod {{ $labels.pod }} found a corrupted, missing or unreadable data file, which its
             log output names. The replica repairs the file automatically, but the cause remains.
           runbook_url: docs/reference/runbooks.md#lockstepfiledamaged
+      - alert: LockstepBlocksLost
+        expr: lockstep_warning{namespace=~".*",kind="lost_blocks"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Service {{ $labels.namespace }}/{{ $labels.service }} may have lost acknowledged writes"
+          description: >-
+            Pod {{ $labels.pod }} had blocks that the other replicas have continued without. It keeps them on its volume.
+          runbook_url: docs/reference/runbooks.md#lockstepblockslost
+      - alert: LockstepVolumeCopied
+        expr: lockstep_warning{namespace=~".*",kind="copied_volume"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replica {{ $labels.namespace }}/{{ $labels.pod }} runs on a copied volume and does not vote"
+          description: >-
+            For five minutes, pod {{ $labels.pod }} could not find out whether its volume lacks acknowledged writes.
+          runbook_url: docs/reference/runbooks.md#lockstepvolumecopied
       - alert: LockstepReplicaReplaced
         # A replica generates a new identity on an empty data directory, so a pod with two identities has lost its data.
         expr: >-

@@ -55,7 +55,7 @@ fn describe(code: NotReadyCode) -> &'static str {
         NotReadyCode::Joining => "is joining the service",
         NotReadyCode::Removed => "was removed from the service",
         NotReadyCode::Diverged => "stopped applying blocks because its state may be wrong",
-        NotReadyCode::RecoveringLog => "its log was damaged and is being recovered",
+        NotReadyCode::RecoveringLog => "its log was damaged or copied, and is being recovered",
         NotReadyCode::DiskStalled => "a write to its disk is stalled",
         NotReadyCode::ViewStarting => "is the leader but has not committed a block in its view yet",
         NotReadyCode::NoLeader => "has no leader",

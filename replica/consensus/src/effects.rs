@@ -133,6 +133,13 @@ pub enum Input {
         /// The highest of them that is known to be committed, or the genesis.
         committed: BlockRef,
     },
+    /// Lets a [suspended](crate::Replica::suspend) replica vote again.
+    Resume {
+        /// The target of a log recovery that is still in progress.
+        target: Option<(View, Height)>,
+        /// A view at least as high as any that the replica may have led and forgotten.
+        voted: View,
+    },
     /// Fences or unfences the replica. The host fences it while its state may have diverged
     /// (`docs/internals/protocol.md#divergence`).
     ///

@@ -93,6 +93,7 @@ mod slow_disk;
 mod snapshot;
 mod staging;
 mod status;
+mod suspension;
 mod transfer;
 mod view_change;
 

@@ -135,6 +135,10 @@ impl Replica {
             // The view continues without this replica. It cannot hear the leader, but can fetch committed blocks from
             // this peer.
             self.learn_committed(now, from, ahead, current, committed, out);
+            if self.is_suspended() {
+                // This replica needs the highest chain of all, whose holder may deny because it is recovering too.
+                self.fetch_higher_chain(now, from, head, out);
+            }
         }
         Ok(())
     }

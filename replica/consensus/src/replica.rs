@@ -270,6 +270,10 @@ impl Replica {
                 self.restore(now, *blocks, committed, &mut out);
                 Ok(())
             }
+            Input::Resume { target, voted } => {
+                self.resume(now, target, voted, &mut out);
+                Ok(())
+            }
             Input::Fence(fenced) => {
                 self.fenced = fenced;
                 Ok(())

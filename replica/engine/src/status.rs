@@ -10,6 +10,7 @@ use crate::clock::ClockStatus;
 use crate::divergence::{DivergenceCounters, DivergenceStatus};
 use crate::health::Degradation;
 use crate::links::LinkStatus;
+use crate::rollback::RollbackStatus;
 use crate::scrubbing::ScrubbingCounters;
 use crate::snapshots::{SnapshotCounters, SnapshotStatus};
 use crate::space::Usage;
@@ -55,6 +56,8 @@ pub struct Status {
     pub not_ready: Option<String>,
     /// The machine-readable form of `not_ready`. Set exactly when that is.
     pub not_ready_code: Option<NotReadyCode>,
+    /// What a copied directory or a rollback has caused.
+    pub rollback: RollbackStatus,
     /// The number of pending client requests.
     pub requests: usize,
     /// The bytes of blocks that wait for a log batch.

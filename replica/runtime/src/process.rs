@@ -280,6 +280,7 @@ impl Process {
                 metrics.observe_damaged_log();
                 tracing::warn!("the log was damaged; not voting until the missing blocks are fetched from peers");
             }
+            core::rollback::log_changes(&Default::default(), &status.rollback);
             if let Some(error) = &status.snapshots.last_error {
                 tracing::warn!(%error, "snapshot or storage operation failed");
             }

@@ -78,7 +78,7 @@
 //!   streams are simulated.
 //! - Some behaviour of disks. Only logs and snapshot chunks are corrupted, and misdirected writes stay within one file.
 //!   A full disk refuses new files, but never an overwrite or a sync, as a copy-on-write file system may.
-//! - Clones of a volume, and restored volumes that the other replicas cannot detect.
+//! - Clones of a volume, and restored devices that the other replicas cannot detect.
 //! - Memory. The checks bound only queues.
 //! - In runs with applications: the HTTP client, the quota, restores and the Byzantine model.
 //!

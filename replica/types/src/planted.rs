@@ -115,6 +115,9 @@ pub const BUGS: &[Bug] = &[
         .directed("compaction_waits_for_durable_base_record"),
     bug("manifest-first", "a snapshot's manifest is written before its chunks", "ALICE 2014"),
     bug("forgetful-heard", "a rolled-back replica is not rejected", "KAFKA-14077, counterexample restored-volume"),
+    bug("copy-votes", "a replica on a copied directory votes at once", "counterexample restored-volume"),
+    bug("copy-asks-too-few", "a copy votes before it has heard every other voter", "counterexample restored-volume"),
+    bug("every-replacement-reported", "uncommitted blocks are reported as lost writes", "rule: lost blocks"),
     // A state that has spilled.
     bug("page-unchecked", "a page of the state is used without verifying its checksum", "Ganesan et al., 2017"),
     bug("base-replaces-later-run", "a snapshot replaces a run that has later writes", "rule: layers"),

@@ -16,6 +16,26 @@ pub fn is_unreadable(error: &io::Error) -> bool {
     errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
+/// What tells a file from a copy of it. The device number is no part of it, because it can change with each mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileId {
+    /// The inode number.
+    pub inode: u64,
+    /// The creation time in nanoseconds since 1970, if the file system reports it.
+    pub created: Option<u64>,
+}
+
+impl FileId {
+    /// Returns false if the two ids cannot belong to one file.
+    pub fn may_equal(self, other: FileId) -> bool {
+        match self.created.zip(other.created) {
+            // A file system may reuse an inode number at once.
+            Some((created, other_created)) => created == other_created && self.inode == other.inode,
+            None => self.inode == other.inode,
+        }
+    }
+}
+
 /// A flat directory of files.
 ///
 /// - Names are plain file names such as `wal-000000000001.log`, never paths.
@@ -80,6 +100,12 @@ pub trait Disk: Send + Sync + 'static {
         let mut bytes = vec![0; length];
         self.read_at(name, 0, &mut bytes)?;
         Ok(bytes)
+    }
+
+    /// Returns the id of a file, which survives writes, renames and mounts. Returns `None` if the disk has no such ids,
+    /// as the default implementation does.
+    fn file_id(&self, _name: &str) -> io::Result<Option<FileId>> {
+        Ok(None)
     }
 
     /// Returns true if one operation, such as loading a snapshot, may use the disk from several threads. A simulated

@@ -8,11 +8,11 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use crate::Disk;
 use crate::disk::is_isolated_read_error;
 use crate::error::DiskError;
+use crate::{Disk, FileId};
 
 /// The name of the lock file.
 const LOCK: &str = "LOCK";
@@ -268,6 +268,16 @@ impl Disk for FileDisk {
         fs::read(self.path(name))
     }
 
+    fn file_id(&self, name: &str) -> io::Result<Option<FileId>> {
+        if !has_stable_inodes(&self.dir)? {
+            return Ok(None);
+        }
+        let metadata = fs::metadata(self.path(name))?;
+        let since_1970 = metadata.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+        let created = since_1970.and_then(|time| u64::try_from(time.as_nanos()).ok()).filter(|nanos| *nanos > 0);
+        Ok(Some(FileId { inode: metadata.ino(), created }))
+    }
+
     fn allows_threads(&self) -> bool {
         true
     }
@@ -386,6 +396,19 @@ fn create_dir(dir: &Path) -> io::Result<()> {
         result => result?,
     }
     File::open(parent)?.sync_all()
+}
+
+/// Returns false for the file systems that may number their files again at each mount.
+#[cfg(target_os = "linux")]
+fn has_stable_inodes(dir: &Path) -> io::Result<bool> {
+    // FUSE and virtiofs, 9p, CIFS, SMB2, FAT and exFAT, as `statfs` names them.
+    const UNSTABLE: [u32; 6] = [0x6573_5546, 0x0102_1997, 0xff53_4d42, 0xfe53_4d42, 0x4d44, 0x2011_bab0];
+    Ok(!UNSTABLE.contains(&(rustix::fs::statfs(dir)?.f_type as u32)))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn has_stable_inodes(_dir: &Path) -> io::Result<bool> {
+    Ok(true)
 }
 
 fn remove_temporaries(dir: &Path) -> io::Result<()> {

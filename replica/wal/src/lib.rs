@@ -153,7 +153,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use disk::{Disk, is_unreadable};
+pub use disk::{Disk, FileId, is_unreadable};
 pub use error::{CommitError, DiskError, Fault, IoFailure, OpenError, PrepareError, ReadError};
 pub use file::FileDisk;
 pub use metadata_corruption::MetadataCorruption;

@@ -58,6 +58,10 @@ pub enum WarningKind {
     SlowLink,
     /// The replica hears the leader, but its own messages do not arrive.
     OneWayLink,
+    /// The data directory is a copy, and the replica does not vote until it is known to lack nothing.
+    CopiedVolume,
+    /// The replica has blocks that the service has lost, and that may have been acknowledged.
+    LostBlocks,
 }
 
 impl WarningKind {
@@ -83,6 +87,8 @@ impl WarningKind {
         Self::SlowProcess,
         Self::SlowLink,
         Self::OneWayLink,
+        Self::CopiedVolume,
+        Self::LostBlocks,
     ];
 
     /// Returns whether the replica is slower than other voters, and should not lead.
@@ -181,6 +187,19 @@ impl WarningKind {
                 "one_way_link",
                 "hears the leader but cannot reach it",
                 "check that it can connect to the leader's peer port: firewalls, network policies and peer addresses",
+            ),
+            Self::CopiedVolume => (
+                "copied_volume",
+                "does not vote, because its data directory is a copy",
+                "start all other voters; if one is lost, and you accept that its latest writes may be lost too, delete \
+                 the file `origin` in this replica's data directory and restart it (see LockstepVolumeCopied in \
+                 docs/reference/runbooks.md)",
+            ),
+            Self::LostBlocks => (
+                "lost_blocks",
+                "has writes that the service has lost",
+                "read the files lost-blocks-*.txt in its data directory, repeat the writes that you need, and delete \
+                 the files (see LockstepBlocksLost in docs/reference/runbooks.md)",
             ),
             Self::ClientCertificate => (
                 "client_certificate",

@@ -6,18 +6,25 @@ use lockstep_consensus::{Chain, Effects, Input, Membership, Moment, Options, Rec
 use lockstep_types::{BlockRef, Epoch, Height, ServiceId, Slot, SnapshotRef, View};
 
 use super::{ConsensusView, Diagnostics};
+use crate::rollback::{CopyCheck, HeadReport};
 
 /// The crash-tolerant protocol of `lockstep-consensus`.
 #[derive(Debug)]
 pub struct CrashConsensus {
     replica: Replica,
     election_timeout: u64,
+    /// Set while this replica must not count toward a quorum, because its data directory is a copy.
+    copy_check: Option<CopyCheck>,
 }
 
 impl CrashConsensus {
     pub fn start(service: ServiceId, me: Slot, options: Options, recovered: Recovered, now: Moment) -> Self {
         let election_timeout = options.election;
-        CrashConsensus { replica: Replica::start(service, me, options, recovered, now), election_timeout }
+        CrashConsensus {
+            replica: Replica::start(service, me, options, recovered, now),
+            election_timeout,
+            copy_check: None,
+        }
     }
 
     pub fn set_timing(&mut self, timing: Timing) {
@@ -38,7 +45,43 @@ impl CrashConsensus {
     /// Processes one input. Inputs must arrive in the order in which they happened, and `now` must never decrease.
     #[inline]
     pub fn step(&mut self, now: Moment, input: Input) -> Effects {
-        self.replica.step(now, input)
+        let Some(check) = &mut self.copy_check else { return self.replica.step(now, input) };
+        let report = HeadReport::of(&input);
+        let mut effects = self.replica.step(now, input);
+        // Consensus rejects the reply to another pre-vote, which an earlier process may have sent.
+        if let Some(report) = report.filter(|_| effects.rejected.is_none()) {
+            check.on_head(report);
+        }
+        CopyCheck::withhold(&mut effects);
+        effects
+    }
+
+    pub(crate) fn copy_check(&self) -> Option<&CopyCheck> {
+        self.copy_check.as_ref()
+    }
+
+    pub(crate) fn copy_check_mut(&mut self) -> Option<&mut CopyCheck> {
+        self.copy_check.as_mut()
+    }
+
+    /// Keeps this replica out of all quorums. This must precede the first step.
+    pub(crate) fn start_copy_check(&mut self) {
+        self.copy_check = Some(CopyCheck::new(self.replica.suspend()));
+    }
+
+    /// Returns the input with which this replica counts again. `voted` is the result of [`CopyCheck::conclude`].
+    pub(crate) fn end_copy_check(&mut self, voted: View) -> Input {
+        let target = self.log_recovery_target();
+        self.copy_check = None;
+        Input::Resume { target, voted }
+    }
+
+    /// The rank that the log must reach again after it was damaged.
+    fn log_recovery_target(&self) -> Option<(View, Height)> {
+        match &self.copy_check {
+            Some(check) => check.recovery_target.filter(|target| self.chain().head().rank() < *target),
+            None => self.replica.recovery_target(),
+        }
     }
 }
 
@@ -108,7 +151,7 @@ impl ConsensusView for CrashConsensus {
     }
 
     fn is_recovering(&self) -> bool {
-        self.replica.recovery_target().is_some()
+        self.log_recovery_target().is_some()
     }
 
     fn is_dispensable(&self) -> bool {

@@ -302,6 +302,13 @@ impl<D: Disk> Engine<D> {
                     self.recovery.on_cleanup_failed(now, &self.log);
                 }
             }
+            JobDone::OriginRecorded => {}
+            JobDone::LostBlocksUpdated(result) => {
+                let files = result.inspect_err(|error| self.snapshots.record_error(error)).ok();
+                if let Model::Crash(crash) = &mut self.model {
+                    crash.lost_blocks.on_job_done(now, files);
+                }
+            }
             JobDone::RoundsReserved(result) => {
                 let failed = self.record_failure(result);
                 self.log.reserver.done(now, !failed);

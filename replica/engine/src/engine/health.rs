@@ -27,6 +27,7 @@ impl<D: Disk> Engine<D> {
     pub(super) fn assess_health(&mut self, now: Moment) {
         let is_unable =
             self.cannot_execute() || self.model.is_recovering() || self.lag.is_lasting() || self.has_failed_disk_test;
+        let is_unable = is_unable || self.rollback_status().not_ready().is_some();
         let is_rebuilding = self.is_rebuilding();
         // The commit pointer is not durable, so after a restart only the head shows how much there is to execute.
         let last_block = if is_rebuilding { self.model.chain().head() } else { self.model.committed() };

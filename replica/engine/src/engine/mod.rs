@@ -270,7 +270,10 @@ impl<D: Disk> Engine<D> {
         // quorum without it, so it stays dispensable until it has caught up.
         let is_dispensable = || self.recovery.is_fetching() || self.model.is_dispensable();
         let records = self.model.rollback().map_or(PeerRecords::NONE, RollbackDetector::records);
-        output.write = self.log.next_batch(records, is_dispensable);
+        let must_wait = matches!(&self.model, Model::Crash(crash) if crash.lost_blocks.holds_log());
+        if !must_wait {
+            output.write = self.log.next_batch(records, is_dispensable);
+        }
         if output.write.is_some() {
             self.snapshots.pace.on_sync_started(now);
         }

@@ -164,7 +164,7 @@ impl<D: Disk> Engine<D> {
 
         let (election_timeout, window) = (options.consensus.election, options.consensus.window);
         let boot_report = BootReport { boot: identity.boot, nonce: identity.start, at_boot: log.watermark() };
-        let model = match signer {
+        let mut model = match signer {
             Some(signer) => {
                 let chain = recovered.chain().clone();
                 let receipts = Receipts::new(genesis.service, Arc::clone(&signer), chain.head().height);
@@ -187,6 +187,9 @@ impl<D: Disk> Engine<D> {
             LogError::from(RecoveryError::Disk { action: "write", file: reservation::FILE, source })
         })?;
         snapshots.complete_inventory(&*disk);
+        if let Model::Crash(crash) = &mut model {
+            damage.extend(crash.examine_directory(&*disk, &listed, genesis, log.watermark()));
+        }
         // This write comes last. From now on, the absence of any file that startup creates counts as damage.
         identity.record_log_created(&*disk)?;
 

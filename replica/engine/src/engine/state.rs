@@ -216,6 +216,9 @@ impl<D: Disk> Engine<D> {
         }
         let keeps_log = self.model.chain().holds(block) || self.model.log_base() >= block.height;
         if !keeps_log {
+            if let Model::Crash(crash) = &mut self.model {
+                crash.check_dropped(block, &self.log);
+            }
             self.log.start_above(block.height);
         }
         self.notify(now, Notice::Installed { snapshot, log_time, configuration });

@@ -10,7 +10,7 @@ use crate::consensus::{ConsensusView, Diagnostics};
 use crate::divergence::DivergenceStatus;
 use crate::health::Bottleneck;
 use crate::model::{Crash, Model};
-use crate::rollback::{BootReport, PeerRecord, Watermark};
+use crate::rollback::{BootReport, PeerRecord, RollbackStatus, Watermark};
 use crate::snapshots::SnapshotStatus;
 use crate::status::{ByzantineStatus, MemberStatus, MembershipStatus, Progress, Status};
 
@@ -80,6 +80,7 @@ impl<D: Disk> Engine<D> {
             snapshots: self.snapshot_status(),
             divergence: self.divergence.status(),
             divergences,
+            rollback: self.rollback_status(),
             byzantine,
         }
     }
@@ -183,6 +184,14 @@ impl<D: Disk> Engine<D> {
         self.model.rollback()?.records().get(replica)
     }
 
+    /// Returns what a copied directory or a rollback has caused on this replica.
+    pub fn rollback_status(&self) -> RollbackStatus {
+        match &self.model {
+            Model::Crash(crash) => crash.rollback_status(),
+            Model::Byzantine(_) => RollbackStatus::default(),
+        }
+    }
+
     /// Notes whether anything waits for a commit.
     pub(super) fn observe_progress(&mut self, now: Moment) {
         let committed = self.model.committed().height;
@@ -237,6 +246,9 @@ impl<D: Disk> Engine<D> {
                 return reason(NotReadyCode::Joining, "is joining and has not yet fetched the change that added it");
             }
             Standing::Removed => return reason(NotReadyCode::Removed, "was permanently removed from the service"),
+        }
+        if let Some(reason) = self.rollback_status().not_ready() {
+            return Some(reason);
         }
         if self.divergence.is_halted() {
             return self.divergence.status().map(|status| (NotReadyCode::Diverged, status.to_string()));

@@ -28,6 +28,8 @@ use crate::log::index::{self, Indexing};
 use crate::log::recovery::RecoveryTarget;
 use crate::log::reservation::{self, Rounds};
 use crate::parallel::join;
+use crate::rollback::lost_blocks::file::LostBlocksFile;
+use crate::rollback::{lost_blocks, origin};
 use crate::snapshot_files::manifest::{Chunk, Manifest, Snapshot};
 use crate::snapshot_files::{
     Loading, MachineSpec, SnapshotError, disk_remedy, load, packs, read_chunk, with_context, write_chunks,
@@ -102,6 +104,10 @@ pub enum Job {
     FinishRecovery,
     /// Writes the round reservation.
     ReserveRounds(Rounds),
+    /// Records that the data directory no longer counts as a copy.
+    RecordOrigin,
+    /// Writes a file with lost blocks, if there is one, and lists all such files.
+    UpdateLostBlocks(Option<Arc<LostBlocksFile>>),
 }
 
 /// A value that is only there to be dropped.
@@ -168,6 +174,10 @@ pub enum JobDone {
     RecoveryFinished(Result<(), FileError>),
     /// The result of writing the round reservation.
     RoundsReserved(Result<(), FileError>),
+    /// The origin is recorded. If that has failed, the next start only repeats the check of the copy.
+    OriginRecorded,
+    /// The names of the files with lost blocks.
+    LostBlocksUpdated(Result<Vec<String>, FileError>),
 }
 
 /// A failed update of a file that is not part of a snapshot. The engine retries it.
@@ -232,6 +242,14 @@ impl Job {
             Job::FinishRecovery => JobDone::RecoveryFinished(
                 RecoveryTarget::finish(disk).map_err(failed_to("remove", "the files of log recovery")),
             ),
+            Job::RecordOrigin => {
+                let _ = origin::record(disk);
+                JobDone::OriginRecorded
+            }
+            Job::UpdateLostBlocks(file) => {
+                let files = lost_blocks::file::update(disk, file.as_deref());
+                JobDone::LostBlocksUpdated(files.map_err(failed_to("write or list", "the files with lost blocks")))
+            }
             Job::ReserveRounds(reservation) => {
                 JobDone::RoundsReserved(reservation.store(disk).map_err(failed_to("write", reservation::FILE)))
             }

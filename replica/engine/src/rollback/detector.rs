@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use lockstep_consensus::Moment;
 use lockstep_types::{ReplicaId, Slot};
 
-use super::{BootReport, PeerRecord, PeerRecords, Rollback, Watermark};
+use super::lost_blocks::Doubt;
+use super::{BootId, BootReport, PeerRecord, PeerRecords, Rank, Rollback, Watermark};
 use crate::consensus::{ConsensusView, CrashConsensus};
 
 /// Microseconds between two gossip rounds, if the records have changed.
@@ -34,6 +35,10 @@ pub(crate) struct RollbackDetector {
     admitted: BTreeMap<ReplicaId, BootReport>,
     /// The members whose admitted process has since been rejected or superseded.
     distrusted: BTreeSet<Slot>,
+    /// The members whose last boot report this process has refused.
+    refused: BTreeMap<ReplicaId, BootId>,
+    /// The blocks that are in doubt because of the rollbacks that this process has learned of.
+    doubt: Option<Doubt>,
     observe_at: Moment,
     gossip_at: Moment,
     /// The records in the last gossip round, and its time.
@@ -50,6 +55,8 @@ impl RollbackDetector {
             records,
             admitted: BTreeMap::new(),
             distrusted: BTreeSet::new(),
+            refused: BTreeMap::new(),
+            doubt: None,
             observe_at: Moment::default(),
             gossip_at: Moment::default(),
             last_gossip: Vec::new(),
@@ -71,6 +78,20 @@ impl RollbackDetector {
         self.distrusted.contains(&slot)
     }
 
+    #[inline]
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.doubt
+    }
+
+    /// Returns the members whose newest process is known to be rolled back.
+    pub fn rolled_back(&self, consensus: &CrashConsensus) -> BTreeSet<Slot> {
+        let is_rolled_back = |replica: &ReplicaId| {
+            let is_rejected = |record: PeerRecord| record.rejected.is_some_and(|(boot, _)| boot >= record.report.boot);
+            self.refused.contains_key(replica) || self.records.get(*replica).is_some_and(is_rejected)
+        };
+        other_members(consensus).filter(|(_, replica)| is_rolled_back(replica)).map(|(slot, _)| slot).collect()
+    }
+
     pub fn deadline(&self) -> Moment {
         self.gossip_at
     }
@@ -84,9 +105,16 @@ impl RollbackDetector {
         consensus: &CrashConsensus,
     ) -> (Result<(), Rollback>, Vec<Slot>) {
         self.observe(now, consensus);
+        let was_rejected = self.records.get(replica).is_some_and(|record| record.rejects(report));
         let admitted = self.records.admit(replica, report);
         if admitted.is_ok() {
             self.admitted.insert(replica, report);
+            self.refused.remove(&replica);
+        } else if members(consensus).any(|(_, member)| member == replica) {
+            let was_refused = self.refused.insert(replica, report.id()) == Some(report.id());
+            if !was_rejected && !was_refused {
+                self.add_doubt(report.at_boot.rank, consensus);
+            }
         }
         // The peer may have been cut off from all gossip, and other replicas may have admitted it without these
         // records.
@@ -112,10 +140,32 @@ impl RollbackDetector {
                 let own = PeerRecord::new(self.own_report, own_watermark);
                 self.own_rollback = self.own_rollback.or(own.rollback_shown_by(&record));
             } else if members(consensus).any(|(_, member)| member == replica) {
-                self.records.merge(replica, record);
+                self.merge_gossip(replica, record, consensus);
             }
         }
         self.update_distrusted(now, consensus)
+    }
+
+    /// Merges a peer's record of a member, and notes a rollback that is new to this replica.
+    fn merge_gossip(&mut self, replica: ReplicaId, record: PeerRecord, consensus: &CrashConsensus) {
+        let before = self.records.get(replica);
+        self.records.merge(replica, record);
+        let rejected = self.records.get(replica).and_then(|merged| merged.rejected);
+        if rejected == before.and_then(|before| before.rejected) {
+            return;
+        }
+        // A record names only the id of a rejected boot, so what that boot had may be unknown.
+        let mut reports = before.into_iter().chain([record]).map(|record| record.report);
+        let report = reports.find(|report| Some(report.id()) == rejected);
+        self.add_doubt(report.map(|report| report.at_boot.rank).unwrap_or_default(), consensus);
+    }
+
+    /// Records that a member has lost what it had acknowledged `above` this rank.
+    fn add_doubt(&mut self, above: Rank, consensus: &CrashConsensus) {
+        // No election can replace the blocks of an earlier doubt once they are committed.
+        let earlier = self.doubt.filter(|earlier| earlier.upto > consensus.committed().rank());
+        let above = earlier.map_or(above, |earlier| earlier.above.min(above));
+        self.doubt = Some(Doubt { above, upto: consensus.chain().head().rank() });
     }
 
     /// Observes the peers and returns gossip if it is due. The gossip includes this replica's `durable` watermark,
@@ -131,6 +181,7 @@ impl RollbackDetector {
         self.gossip_at = now.plus(GOSSIP_INTERVAL);
         self.records.retain(|replica| members(consensus).any(|(_, member)| member == replica));
 
+        // A replica on a copied directory relies on the sender's own record being the first.
         let own = (self.me, PeerRecord::new(self.own_report, durable));
         let records: Vec<_> = [own].into_iter().chain(self.records.iter()).collect();
         if records == self.last_gossip && now < self.last_gossip_at.plus(GOSSIP_REPEAT) {

@@ -2,8 +2,8 @@
 //!
 //! Consensus assumes that a replica never loses what it has reported as durable. That assumption fails if a volume is
 //! restored from an old copy, is cloned, or drops synced writes. Such a replica could contradict its own votes and
-//! cause the loss of a committed block (counterexample "restored-volume"). It cannot notice this by itself, so its
-//! peers do:
+//! cause the loss of a committed block (counterexample "restored-volume"). It cannot always notice this by itself, so
+//! its peers do:
 //!
 //! 1. At startup, a replica creates a *boot report* ([`BootReport`]) with its boot count and a *watermark*
 //!    ([`Watermark`]) of what its disk holds. It presents the report on every connection.
@@ -22,16 +22,28 @@
 //! removed replica that is unaware of its removal can form a quorum of the old membership. A complete copy cannot be
 //! told from its original, so the one that started last stays. If each lacks something that the other sent, both
 //! retire.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `detector`, `records` | The detection by peers |
+//! | [`origin`], `copy` | Prevention, for a copy of the files: noticing it, and keeping its replica out of quorums |
+//! | [`lost_blocks`] | Keeping and reporting the blocks that a rollback has cost after all |
 
+mod copy;
 mod detector;
+pub mod lost_blocks;
+pub mod origin;
 mod records;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use lockstep_types::{Height, View};
+use lockstep_types::{Height, NotReadyCode, Slot, View};
 use thiserror::Error;
 
+pub(crate) use copy::{CopyCheck, HeadReport};
 pub(crate) use detector::RollbackDetector;
+pub(crate) use lost_blocks::LostBlocks;
 pub use records::PeerRecords;
 pub(crate) use records::{ENCODED_BYTES_MAX, decode_watermark, encode_watermark};
 
@@ -180,6 +192,40 @@ impl PeerRecord {
         merged.reject(self.report);
         merged.reject(other.report);
         merged
+    }
+}
+
+/// What a replica reports about copied directories and their consequences.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RollbackStatus {
+    /// Set while the replica does not vote because its directory is a copy: the voters that it has not heard from.
+    pub copy_awaits: Option<BTreeSet<Slot>>,
+    /// The files with blocks that the service has lost, and that may have been acknowledged.
+    pub lost_block_files: Vec<String>,
+    /// The replica has committed blocks that the others lack, and ignores its peers.
+    pub has_forked: bool,
+}
+
+impl RollbackStatus {
+    /// Describes why a replica on a copied directory waits, in words that follow its name.
+    pub fn describe_copy(&self) -> Option<String> {
+        let unheard: Vec<String> = self.copy_awaits.as_ref()?.iter().map(Slot::to_string).collect();
+        let until = match unheard.is_empty() {
+            true => "it has fetched the blocks of the other voters".to_owned(),
+            false => format!("it has heard from {}, or the others have a leader without it", unheard.join(", ")),
+        };
+        Some(format!(
+            "its data directory is a copy that may lack acknowledged writes, so it does not vote until {until}"
+        ))
+    }
+
+    /// Returns why the replica is not ready, if the cause is here.
+    pub(crate) fn not_ready(&self) -> Option<(NotReadyCode, String)> {
+        if self.has_forked {
+            let text = "has committed blocks that the other replicas have lost; it keeps its data and ignores them";
+            return Some((NotReadyCode::Diverged, text.to_owned()));
+        }
+        self.describe_copy().map(|text| (NotReadyCode::RecoveringLog, text))
     }
 }
 

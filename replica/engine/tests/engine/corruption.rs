@@ -196,7 +196,9 @@ fn damage_to_any_file_is_reported_and_repaired() {
         group.until_quiescent();
         group.until("the victim has no unreferenced chunks", |group| is_at_rest(group, victim));
         group.down(victim);
-        let files = group.files(victim, |file| file != "LOCK" && !is_spare(group.folder(victim), file));
+        // These two may be missing.
+        let is_optional = |file: &str| file == "LOCK" || file == lockstep_engine::rollback::origin::FILE;
+        let files = group.files(victim, |file| !is_optional(file) && !is_spare(group.folder(victim), file));
         let file = &files[random.random_range(0..files.len())];
         let how = DAMAGES[random.random_range(0..DAMAGES.len())];
         let path = group.folder(victim).join(file);

@@ -8,6 +8,7 @@ mod byzantine_damage;
 mod byzantine_space;
 mod catch_up;
 mod clocks;
+mod copied_directories;
 mod corruption;
 mod degraded;
 mod divergence;

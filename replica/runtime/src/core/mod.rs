@@ -18,6 +18,7 @@ mod machine;
 mod queues;
 mod rate_limit;
 mod rejections;
+pub(crate) mod rollback;
 mod usage;
 
 use std::ops::ControlFlow;
@@ -480,6 +481,7 @@ impl<D: Disk> Core<D> {
             self.recovering = false;
             tracing::info!("log recovery finished");
         }
+        rollback::log_changes(&self.publish.borrow().rollback, &status.rollback);
         usage::log_changes(&self.publish.borrow(), &status);
         byzantine::log_evidence(&self.publish.borrow(), &status);
         self.machine.observe_stall(status.stall.as_deref());

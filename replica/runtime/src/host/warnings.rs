@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use lockstep_engine::rollback::RollbackStatus;
 use lockstep_engine::{Bottleneck, ClockStatus, Degradation, Resources, Symptoms};
 use lockstep_machine::{MachineKind, TIMERS_MAX, Tables};
 use lockstep_replica_ingress::observe::ClientLoad;
@@ -53,6 +54,7 @@ pub(super) fn current(process: &Process, load: &ClientLoad) -> Vec<Warning> {
         found.push(retention(&symptoms.tables));
         found.push(status.degradation.map(degraded));
         found.push(status.is_leader_unreachable.then(one_way_link));
+        found.extend([copied_volume(&status.rollback), lost_blocks(&status.rollback)]);
         let (what, limit) = match running.shared.machine {
             MachineKind::Etcd => ("leases", lockstep_etcd::limits::LEASES_MAX.into()),
             _ if running.core.published.summary.borrow().feature_level >= FeatureLevel::DEADLINES => {
@@ -106,6 +108,17 @@ fn degraded(degradation: Degradation) -> Warning {
 
 fn one_way_link() -> Warning {
     Warning::new(WarningKind::OneWayLink, true, "hears the leader, but cannot reach it".to_owned())
+}
+
+fn copied_volume(status: &RollbackStatus) -> Option<Warning> {
+    Some(Warning::new(WarningKind::CopiedVolume, true, status.describe_copy()?))
+}
+
+fn lost_blocks(status: &RollbackStatus) -> Option<Warning> {
+    let (first, others) = status.lost_block_files.split_first()?;
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    let message = format!("the service has lost writes that may have been acknowledged; see the file {first}{more}");
+    Some(Warning::new(WarningKind::LostBlocks, true, message))
 }
 
 fn sessions(&Symptoms { has_lost_session, tables, .. }: &Symptoms) -> Option<Warning> {

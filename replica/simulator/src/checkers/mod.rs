@@ -208,6 +208,33 @@ impl Checkers {
         Ok(())
     }
 
+    /// Checks a replica that counts toward quorums again after its files were copied. Its `disk` must hold the block
+    /// that was `committed` when they were restored. From now on it is bound only by what it sends.
+    pub fn on_copy_trusted(
+        &mut self,
+        replica: usize,
+        committed: Option<BlockRef>,
+        disk: SimDisk,
+        counters: &mut Counters,
+    ) -> Result<(), Violation> {
+        let history = &mut self.replicas[replica];
+        if history.lost.take().is_none() {
+            return Ok(());
+        }
+        history.acknowledged.clear();
+        history.voted_view = View::ZERO;
+        history.sent_view = View::ZERO;
+        let durable = self.replay(replica, disk, counters)?;
+        require!(
+            committed.is_none_or(|block| durable.blocks.contains(&block)),
+            "a restored replica votes only with all committed blocks",
+            "{} votes again with a log that ends at {}, but {committed:?} was committed",
+            slot(replica),
+            durable.head()
+        );
+        Ok(())
+    }
+
     /// Checks a message that a replica sends. Returns what must be durable on the sender's disk by now, if anything.
     pub fn on_send(
         &mut self,

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use lockstep_wal::Disk;
+use lockstep_wal::{Disk, FileId};
 
 use crate::random::Random;
 pub use crash::Lost;
@@ -87,6 +87,8 @@ struct Layers {
     /// The thread that is currently calling.
     thread: Thread,
     allocated: u64,
+    /// How often the files were copied to another disk. It serves as the id of each file.
+    copies: u64,
     /// The number of misdirected reads over all processes.
     misreads: u64,
     /// The pending error, and the generator that decides its effects.
@@ -292,8 +294,16 @@ impl SimDisk {
 
     /// Returns a disk with the contents that would remain if all unsynced data were lost.
     pub fn synced_copy(&self) -> SimDisk {
-        let synced = Arc::clone(&self.layers().synced);
-        SimDisk(Mutex::new(Layers { cache: Arc::clone(&synced), synced, ..Layers::default() }))
+        let layers = self.layers();
+        let synced = Arc::clone(&layers.synced);
+        SimDisk(Mutex::new(Layers { cache: Arc::clone(&synced), synced, copies: layers.copies, ..Layers::default() }))
+    }
+
+    /// Like [`Self::synced_copy`], but the files get new ids, as they do when a tool copies them one by one.
+    pub fn copy_of_files(&self) -> SimDisk {
+        let copy = self.synced_copy();
+        copy.layers().copies += 1;
+        copy
     }
 
     /// Returns a disk with the contents that the next process would see.
@@ -359,6 +369,10 @@ impl Disk for SimDisk {
         file.read(start, buf);
         layers.misdirect(name, start, buf);
         Ok(())
+    }
+
+    fn file_id(&self, _name: &str) -> io::Result<Option<FileId>> {
+        Ok(Some(FileId { inode: self.layers().copies, created: None }))
     }
 
     fn allocate(&self, name: &str, len: u64) -> io::Result<()> {

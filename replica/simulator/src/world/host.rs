@@ -1,5 +1,7 @@
 //! A simulated machine: its disk, its clocks and the replica process that runs on it.
 
+use lockstep_types::BlockRef;
+
 use super::*;
 
 pub(super) struct Host {
@@ -70,6 +72,12 @@ pub(super) struct Host {
     pub(super) copy: Option<rollback::VolumeCopy>,
     /// If its volume was rolled back, the replicas that are able to detect that.
     pub(super) rolled_back: Option<Vec<usize>>,
+    /// Whether its volume was ever restored.
+    pub(super) was_restored: bool,
+    /// Whether its files were copied, and it has not yet recorded that they lack nothing.
+    pub(super) runs_on_copy: bool,
+    /// The last committed block at the time when its files were restored, until it votes again.
+    pub(super) committed_at_restore: Option<BlockRef>,
 }
 
 impl Host {
@@ -121,6 +129,9 @@ impl Host {
             handshakes: BTreeMap::new(),
             copy: None,
             rolled_back: None,
+            was_restored: false,
+            runs_on_copy: false,
+            committed_at_restore: None,
         }
     }
 }

@@ -12,7 +12,7 @@
 //! | `machine` | the workload of code, timers, events and idempotency keys |
 //! | `etcd` | the watch hubs and the watchers of the etcd machine |
 //! | `faults` | fault scheduling, partitions and pauses |
-//! | `rollback` | volumes restored from an old copy |
+//! | `rollback` | volumes that are moved, or restored from an old copy |
 //! | `corruption` | corrupted logs and snapshot chunks |
 //! | `quorum_damage` | corruption that leaves no intact quorum |
 //! | `disk_errors` | I/O errors and full disks |

@@ -98,6 +98,7 @@ impl World {
         if let Some(rollback) = retired {
             return self.retire(replica, rollback);
         }
+        self.check_rollback_status(replica)?;
         let host = &mut self.hosts[replica];
 
         let hands_over =

@@ -1,9 +1,24 @@
-//! Volume rollback: a replica's disk is restored from an old copy.
+//! Volume rollback: a replica's disk is restored from an old copy, or its files move to another disk.
 //!
-//! The replica has lost the votes and acknowledgements that it sent after the copy was taken, so its peers must refuse
-//! its messages (counterexample "restored-volume"). It retires and is replaced like a replica whose disk was lost.
+//! A restored replica has lost the votes and acknowledgements that it sent after the copy was taken
+//! (counterexample "restored-volume").
+//!
+//! - The restore of a *device* keeps the ids of the files. It is within the fault model only if all peers can detect it.
+//!   They must then refuse the replica, which retires and is replaced like one whose disk was lost.
+//! - The restore of the *files* may happen whatever the peers remember. The replica must retire, or stay out of all
+//!   quorums until it has the committed blocks again.
+//! - A *move* copies the current files of some or all replicas. None may retire.
+//!
+//! No run loses an acknowledged block, and a run without a restore must not report one as lost.
+
+use lockstep_engine::rollback::origin;
 
 use super::*;
+
+/// The percentage of these faults that move files.
+const MOVE_PERCENT: u64 = 15;
+/// The percentage of restores that copy files.
+const FILES_PERCENT: u64 = 50;
 
 /// A copy of a volume.
 pub(super) struct VolumeCopy {
@@ -19,6 +34,12 @@ impl World {
         let voters = self.config().voters().len();
         if self.is_busy() || self.hosts[victim].stage != Stage::Member || voters < 3 || !self.is_voter(victim) {
             return Ok(());
+        }
+        if self.may_copy_files() && self.random.percent(MOVE_PERCENT) {
+            return self.move_files(victim);
+        }
+        if self.may_copy_files() && self.hosts[victim].copy.is_some() && self.random.percent(FILES_PERCENT) {
+            return self.restore_files(victim);
         }
         let host = &self.hosts[victim];
         let State::Up { engine, .. } = &host.state else { return Ok(()) };
@@ -58,6 +79,92 @@ impl World {
         let VolumeCopy { disk, .. } = host.copy.take().expect("the volume was copied");
         host.disk = Arc::new(disk);
         host.rolled_back = Some(others);
+        host.was_restored = true;
+        Ok(())
+    }
+
+    /// Returns whether a replica can be expected to notice a copy of its files.
+    fn may_copy_files(&self) -> bool {
+        // A replica that cannot read or write the file `origin` takes its directory for the original.
+        self.plan.faults.disk_errors.is_none() && self.plan.faults.misread.is_none()
+    }
+
+    /// Moves the files of the victim, and of any number of other members, to new disks.
+    fn move_files(&mut self, victim: usize) -> Result<(), Violation> {
+        let percent = self.random.pick(&[0, 50, 100]);
+        for replica in 0..self.hosts.len() {
+            let is_chosen = replica == victim || self.random.percent(percent);
+            if !is_chosen || !self.is_member(replica) || !matches!(self.hosts[replica].state, State::Up { .. }) {
+                continue;
+            }
+            self.counters.add(Kind::FilesMoved);
+            self.trace.line(self.now, format_args!("the files of {} move to another disk", slot(replica)));
+            self.end(replica, true)?;
+            let host = &mut self.hosts[replica];
+            host.disk = Arc::new(host.disk.copy_of_files());
+            host.rolled_back = Some(Vec::new());
+            host.runs_on_copy = true;
+        }
+        Ok(())
+    }
+
+    /// Restores the victim's files from its copy.
+    fn restore_files(&mut self, victim: usize) -> Result<(), Violation> {
+        // A real connection delivers no message of an earlier process after the next one has connected. The copy may
+        // also hold a state that has since been repaired.
+        if self.plan.very_old > 0 || self.checkers.was_tainted(victim) {
+            return Ok(());
+        }
+        self.counters.add(Kind::FilesRestored);
+        self.trace.line(self.now, format_args!("the files of {} are restored from an old copy", slot(victim)));
+        self.end(victim, true)?;
+        for other in 0..self.hosts.len() {
+            let broken = StreamBreak { at: self.now + 1, until: self.now + 1 };
+            self.streams[victim][other] = broken;
+            self.streams[other][victim] = broken;
+        }
+        let host = &mut self.hosts[victim];
+        self.checkers.on_disk_lost(victim, &host.disk, &mut self.counters)?;
+        let VolumeCopy { disk, .. } = host.copy.take().expect("the volume was copied");
+        host.disk = Arc::new(disk.copy_of_files());
+        host.rolled_back = Some(Vec::new());
+        host.runs_on_copy = true;
+        host.was_restored = true;
+        host.committed_at_restore = self.checkers.last_applied();
+        Ok(())
+    }
+
+    /// Checks what a replica reports about copies and lost blocks after a step.
+    pub(super) fn check_rollback_status(&mut self, replica: usize) -> Result<(), Violation> {
+        let host = &self.hosts[replica];
+        let State::Up { engine, .. } = &host.state else { return Ok(()) };
+        let me = slot(replica);
+        let status = engine.rollback_status();
+        let is_any_restored = || self.hosts.iter().any(|host| host.was_restored);
+        require!(
+            !status.has_forked && (status.lost_block_files.is_empty() || is_any_restored()),
+            "only lost writes are reported as lost",
+            "{me} reports {status:?}"
+        );
+        require!(
+            status.copy_awaits.is_none() || host.runs_on_copy,
+            "no false rollback detection",
+            "{me} takes its own directory for a copy"
+        );
+        if !host.runs_on_copy || status.copy_awaits.is_some() {
+            return Ok(());
+        }
+        // The replica counts toward quorums again. It is healthy once a restart would not change that.
+        let disk = host.disk.synced_copy();
+        let is_recorded = origin::is_copy(&disk) == Ok(false);
+        let committed = self.hosts[replica].committed_at_restore.take();
+        self.checkers.on_copy_trusted(replica, committed, disk, &mut self.counters)?;
+        if is_recorded {
+            self.trace.line(self.now, format_args!("{me} trusts its copied files"));
+            self.counters.add(Kind::CopyTrusted);
+            self.hosts[replica].runs_on_copy = false;
+            self.hosts[replica].rolled_back = None;
+        }
         Ok(())
     }
 
@@ -132,7 +239,7 @@ impl World {
     /// Retires a replica that has learned of its rollback, and schedules its replacement.
     pub(super) fn retire(&mut self, replica: usize, rollback: Rollback) -> Result<(), Violation> {
         require!(
-            self.hosts[replica].rolled_back.is_some(),
+            self.hosts[replica].was_restored,
             "no false rollback detection",
             "{} is refused: {rollback}",
             slot(replica)

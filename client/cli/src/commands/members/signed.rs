@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use lockstep_client::proof::Request;
-use lockstep_client::{AdminClient, Membership, ReplicaStatus, SignedAdmin};
+use lockstep_client::{AdminClient, Membership, NotReadyCode, ReplicaStatus, SignedAdmin};
 use lockstep_types::{Change, ChangeError, Configuration, Epoch, Genesis, Height, ReplicaId, Slot};
 use tokio::time::{Instant, sleep};
 
@@ -185,11 +185,15 @@ impl Changer<'_> {
     }
 }
 
-/// Returns the members that f+1 voters have seen at `head`.
+/// Returns the members that f+1 voters have seen at `head`, except those that doubt their own state.
 fn caught_up(rows: &[Row], head: Height) -> Vec<Slot> {
     let members = rows.iter().filter_map(Row::status).map(|status| &status.members).find(|list| !list.is_empty());
     let members = members.into_iter().flatten();
-    members.filter(|member| member.connected && member.acknowledged >= head).map(|member| member.slot).collect()
+    let is_diverged = |replica: ReplicaId| {
+        rows.iter().any(|row| row.replica == Some(replica) && row.not_ready_code == Some(NotReadyCode::Diverged))
+    };
+    let current = members.filter(|member| member.connected && member.acknowledged >= head);
+    current.filter(|member| !is_diverged(member.replica)).map(|member| member.slot).collect()
 }
 
 /// Checks that the service can go on with the configuration `next`, in which the `heir` of a removed voter votes.
@@ -243,6 +247,16 @@ mod tests {
         let check = |slots: [u32; 3]| check_safe(remove, Some(Slot::new(5)), &succeeded, &slots.map(Slot::new));
         assert!(check([2, 3, 5]).is_ok());
         assert!(check([2, 3, 4]).is_err_and(|error| error.to_string().contains("r5 would take its vote")));
+    }
+
+    #[test]
+    fn member_that_doubts_its_state_is_not_caught_up() {
+        let mut rows = with_liar(|_| {});
+        let before = caught_up(&rows, Height::ZERO);
+        rows[1].not_ready_code = Some(NotReadyCode::Diverged);
+        let doubting = rows[1].status().and_then(|status| status.slot).expect("a member");
+        assert!(before.contains(&doubting));
+        assert_eq!(caught_up(&rows, Height::ZERO), Vec::from_iter(before.into_iter().filter(|slot| *slot != doubting)));
     }
 
     #[test]

@@ -37,6 +37,10 @@ pub enum Reason {
     NoProgress,
     /// The replicas' states differ, and no quorum agrees on one.
     StateInDoubt,
+    /// A replica has writes that the service has lost.
+    BlocksLost,
+    /// A replica does not vote, because its data directory is a copy.
+    CopiedVolume,
     /// A member of a Byzantine service signed conflicting ballots.
     Equivocated,
     /// The service waits for a restore, or is being restored.

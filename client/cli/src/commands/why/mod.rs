@@ -29,6 +29,7 @@ mod redundancy;
 mod replacing;
 mod replicas;
 mod resources;
+mod rollback;
 mod tls;
 
 use crate::view::Row;

@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockstep_client::{Membership, NotReadyCode, ReplicaStatus, Role, StateDoubt, Warning};
+use lockstep_client::{Membership, NotReadyCode, ReplicaStatus, Role, StateDoubt, Warning, WarningKind};
 use lockstep_types::Configuration;
 
 use super::context::Context;
 use super::finding::{Finding, Reason, Severity};
 use super::redundancy::Redundancy;
-use super::{byzantine, machine, replacing, resources, tls};
+use super::{byzantine, machine, replacing, resources, rollback, tls};
 use crate::view::replica_messages::{describe_storage_error, is_disk_full, is_log_recovery};
 use crate::view::{self, Row, agreement, availability, is_voter};
 
@@ -142,6 +142,13 @@ fn no_leader(
         |message: String, next: &str| Finding::new(Severity::Down, Reason::NoLeader, &context.service, message, next);
     let voters = configuration.voters().len();
     let message = format!("{reachable_voters} of {voters} voters are reachable, but there is no leader");
+    let copies: Vec<String> =
+        reachable.iter().filter(|(row, _)| rollback::is_copy(row)).map(|(row, _)| context.name(row)).collect();
+    if !copies.is_empty() && reachable_voters.saturating_sub(copies.len()) < configuration.quorum() {
+        let message =
+            format!("{message}: a replica on a copied data directory does not vote yet ({})", copies.join(", "));
+        return finding(message, WarningKind::CopiedVolume.remedy());
+    }
     let damaged: Vec<String> = reachable
         .iter()
         .filter(|(_, status)| status.not_ready.as_deref().is_some_and(is_log_recovery))

@@ -17,6 +17,9 @@ pub fn findings(rows: &[Row], context: &Context) -> Vec<Finding> {
 }
 
 fn warning(warning: &Warning, row: &Row, context: &Context) -> Option<Finding> {
+    if let Some(finding) = super::rollback::finding(warning, row, context) {
+        return Some(finding);
+    }
     let reason = match warning.kind {
         WarningKind::Connections if connections(row, context).is_some() => return None,
         // The verdict on the service covers a stall. If the others commit, this replica shows as lagging.

@@ -10,10 +10,11 @@
 
 mod pacer;
 mod propose;
+mod rollback;
 mod step;
 mod throttle;
 
-use lockstep_consensus::{Input, Moment, Reject, Timing};
+use lockstep_consensus::{Input, Moment, RecordSeq, Reject, Timing};
 use lockstep_types::{Change, Epoch, Height, ReplicaId, Slot, View};
 use lockstep_wal::Disk;
 
@@ -24,7 +25,7 @@ use crate::links::RequestTiming;
 use crate::message::PeerMessage;
 use crate::output::NEVER;
 use crate::requests::Requests;
-use crate::rollback::{BootReport, Rollback, RollbackDetector};
+use crate::rollback::{BootReport, LostBlocks, Rollback, RollbackDetector};
 use crate::ticker::Ticker;
 use pacer::Pacer;
 use step::HeldMessages;
@@ -35,6 +36,9 @@ pub(crate) struct Crash {
     pub consensus: CrashConsensus,
     pub requests: Requests,
     pub(super) rollback: RollbackDetector,
+    pub lost_blocks: LostBlocks,
+    /// The log record after which a copied directory can be recorded as the original.
+    origin_due: Option<RecordSeq>,
     ticker: Ticker,
     pacer: Pacer,
     throttle: Throttle,
@@ -62,6 +66,8 @@ impl Crash {
             ticker,
             pacer,
             throttle: Throttle::default(),
+            lost_blocks: LostBlocks::default(),
+            origin_due: None,
             held,
             announced,
             last_raise: Default::default(),
@@ -97,11 +103,12 @@ impl Crash {
         self.consensus.deadline().min(self.requests.deadline()).min(self.rollback.deadline()).min(block)
     }
 
-    /// Notes that a peer has sent a message. Returns false if its data was rolled back.
+    /// Notes that a peer has sent a message. Returns false if its data was rolled back, or its chain is not the
+    /// one that this replica has committed.
     #[inline]
     pub(super) fn hears(&mut self, now: Moment, from: Slot) -> bool {
         self.requests.on_heard(now, from);
-        !self.rollback.distrusts(from)
+        !self.rollback.distrusts(from) && !self.lost_blocks.has_forked()
     }
 
     /// Handles a message that is believed on its sender's word.
@@ -115,6 +122,7 @@ impl Crash {
     ) {
         match message {
             _ if !self.hears(now, from) => {}
+            PeerMessage::Consensus(message) if self.is_of_another_chain(from, epoch, &message) => {}
             PeerMessage::Consensus(message) => {
                 if let Some(reject) = self.step(now, Input::Receive { from, epoch, message }, cx).rejected {
                     cx.outbox.report_rejected(from, reject);
@@ -137,6 +145,9 @@ impl Crash {
             }
 
             PeerMessage::PeerRecords(records) => {
+                if let Some(check) = self.consensus.copy_check_mut() {
+                    check.on_gossip(from, &records);
+                }
                 let distrusted = self.rollback.on_gossip(now, records, cx.log.watermark(), &self.consensus);
                 self.discard_votes(now, distrusted, cx);
             }
@@ -178,6 +189,8 @@ impl Crash {
     }
 
     pub fn poll_rollback(&mut self, now: Moment, cx: &mut Context<'_, impl Disk>) {
+        self.poll_copy_check(now, cx);
+        self.lost_blocks.poll(now, self.rollback.doubt(), cx.outbox);
         let Some(gossip) = self.rollback.poll(now, cx.log.durable_watermark(), &self.consensus) else { return };
         for to in gossip.recipients {
             cx.outbox.send(to, PeerMessage::PeerRecords(gossip.records.clone()));

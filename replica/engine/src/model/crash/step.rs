@@ -50,6 +50,9 @@ impl Crash {
 
     /// Gives one input to consensus and applies the effects. Nothing else calls `CrashConsensus::step`.
     pub(super) fn step(&mut self, now: Moment, input: Input, cx: &mut Context<'_, impl Disk>) -> Stepped {
+        let old_head = self.consensus.chain().head();
+        // Repaired blocks are this replica's own, and the log has already taken them back.
+        let is_repair = matches!(input, Input::Restored { .. });
         // `committed` reports only that the commit pointer moved. Blocks are applied later, in bounded batches, and
         // again from a lower height after a rebuild, so `poll_execution` reads the current pointer instead.
         let Effects { send, persist, send_after, serve, install, proposed, committed: _, reads, rejected } =
@@ -58,6 +61,9 @@ impl Crash {
 
         for envelope in send {
             cx.outbox.send_envelope(envelope);
+        }
+        if !is_repair {
+            self.check_replaced(now, old_head, &persist, cx.log);
         }
         for (seq, record) in persist {
             cx.log.push(seq, record);

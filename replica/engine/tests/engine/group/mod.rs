@@ -185,7 +185,7 @@ impl Group {
         self.try_up(number).unwrap_or_else(|reason| panic!("r{number} does not start: {reason}"));
     }
 
-    /// Starts a replica and exchanges boot reports with the running ones.
+    /// Starts a replica and exchanges boot reports with the running ones. One that is refused retires and stops.
     pub fn try_up(&mut self, number: u32) -> Result<(), StartError> {
         let host = self.hosts.get_mut(&slot(number)).unwrap();
         let disk =
@@ -202,11 +202,19 @@ impl Group {
         let mut engine = Engine::start(Arc::clone(&disk), &identity, options, self.now)?;
         let writer = engine.take_writer();
         let (me, report) = (identity.replica, engine.boot_report());
+        let mut retired = None;
         for (slot, other) in &mut self.hosts {
-            let Some(other) = &mut other.up else { continue };
+            let Some(running) = &mut other.up else { continue };
             let id = ReplicaId::from_bytes([slot.get() as u8; 16]);
-            engine.admit_peer(self.now, id, other.engine.boot_report()).unwrap();
-            other.engine.admit_peer(self.now, me, report).unwrap();
+            retired = retired.or(running.engine.admit_peer(self.now, me, report).err());
+            if let Err(rollback) = engine.admit_peer(self.now, id, running.engine.boot_report()) {
+                other.up = None;
+                other.retired = Some(rollback);
+            }
+        }
+        if retired.is_some() {
+            self.hosts.get_mut(&slot(number)).unwrap().retired = retired;
+            return Ok(());
         }
         let (writes, jobs, view) = (VecDeque::new(), VecDeque::new(), MachineView::default());
         let up =

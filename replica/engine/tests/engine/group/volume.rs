@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use lockstep_wal::{Disk, FileDisk};
+use lockstep_wal::{Disk, FileDisk, FileId};
 
 #[derive(Clone, Copy, Default)]
 pub enum Condition {
@@ -65,6 +65,9 @@ impl Disk for Volume {
     fn remove_all(&self, names: &[String]) -> io::Result<()> {
         names.iter().try_for_each(|name| self.check_modify(name))?;
         self.inner.remove_all(names)
+    }
+    fn file_id(&self, name: &str) -> io::Result<Option<FileId>> {
+        self.inner.file_id(name)
     }
     fn list(&self) -> io::Result<Vec<String>> {
         self.inner.list()

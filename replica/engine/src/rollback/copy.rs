@@ -1,0 +1,108 @@
+//! Keeps a replica that runs on a [copied directory](super::origin) out of every quorum, until it has all that it may
+//! have acknowledged.
+//!
+//! The copy may be old. Its replica therefore fetches blocks, but sends no vote, no acknowledgement and no reply to a
+//! heartbeat. Either of two facts ends that:
+//!
+//! - **It has the blocks up to a read index that it obtained after its start.** A quorum without any such copy has then
+//!   confirmed the leader, so those blocks include all that were committed with this replica's help. This is the usual
+//!   case, and takes a few round trips.
+//! - **It has heard the head and the vote of every other voter, and its own log ranks at least as high.** Then no voter
+//!   has a block that it could have acknowledged and lost. It also votes above any view that it could have led. This
+//!   lets a service start whose volumes were all copied.
+//!
+//! A quorum of answers would not be enough for the second fact. A block may have been only on the original of this
+//! directory and on the voter that has not answered.
+//!
+//! A peer that still holds a lost vote or acknowledgement in its memory has refused this replica before it answered.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockstep_consensus::{Effects, Input, Message};
+use lockstep_types::{Height, ReplicaId, Slot, View, planted};
+
+use super::{PeerRecord, Rank};
+use crate::consensus::ConsensusView;
+
+/// What a replica on a copied directory has learned from its peers.
+#[derive(Debug)]
+pub(crate) struct CopyCheck {
+    /// The target of a log recovery that is in progress as well.
+    pub recovery_target: Option<Rank>,
+    /// The highest head that each peer has reported.
+    heads: BTreeMap<Slot, Rank>,
+    /// The highest view that each peer has reported a vote for.
+    votes: BTreeMap<Slot, View>,
+}
+
+/// A peer's head, from its reply to a pre-vote.
+pub(crate) struct HeadReport {
+    from: Slot,
+    head: Rank,
+}
+
+impl HeadReport {
+    pub fn of(input: &Input) -> Option<HeadReport> {
+        match input {
+            Input::Receive { from, message: Message::PreCheckReply { head, .. }, .. } => {
+                Some(HeadReport { from: *from, head: head.rank() })
+            }
+            _ => None,
+        }
+    }
+}
+
+impl CopyCheck {
+    pub fn new(recovery_target: Option<Rank>) -> Self {
+        CopyCheck { recovery_target, heads: BTreeMap::new(), votes: BTreeMap::new() }
+    }
+
+    pub fn on_head(&mut self, report: HeadReport) {
+        let highest = self.heads.entry(report.from).or_default();
+        *highest = report.head.max(*highest);
+    }
+
+    /// Records a peer's vote from its gossip, which starts with its record of itself.
+    pub fn on_gossip(&mut self, from: Slot, records: &[(ReplicaId, PeerRecord)]) {
+        if let Some((_, own_record)) = records.first() {
+            let highest = self.votes.entry(from).or_default();
+            *highest = own_record.observed.voted.max(*highest);
+        }
+    }
+
+    /// Removes the messages by which this replica would count toward a quorum. Consensus itself casts no vote.
+    pub fn withhold(effects: &mut Effects) {
+        let counts = |message: &Message| matches!(message, Message::Ack { .. } | Message::HeartbeatReply { .. });
+        effects.send.retain(|envelope| !counts(&envelope.message));
+        effects.send_after.retain(|(_, envelope)| !counts(&envelope.message));
+    }
+
+    /// Returns the other voters whose heads or votes are unknown. One that was `rolled_back` will never answer.
+    pub fn unheard(&self, rolled_back: &BTreeSet<Slot>, consensus: &impl ConsensusView) -> BTreeSet<Slot> {
+        let is_heard = |peer: &Slot| self.heads.contains_key(peer) && self.votes.contains_key(peer);
+        let mut voters = consensus.peers();
+        voters.retain(|peer| consensus.is_voter(*peer) && !is_heard(peer) && !rolled_back.contains(peer));
+        voters
+    }
+
+    /// Returns `None` while the disk may lack a block that the original has helped to commit. After that, returns a
+    /// view above which the original has led none.
+    pub fn conclude(
+        &self,
+        read_index: Option<Height>,
+        rolled_back: &BTreeSet<Slot>,
+        consensus: &impl ConsensusView,
+    ) -> Option<View> {
+        let durable = consensus.durable_height();
+        if read_index.is_some_and(|index| index <= durable.min(consensus.committed().height)) {
+            return Some(consensus.view());
+        }
+        if !self.unheard(rolled_back, consensus).is_empty() && !planted!("copy-asks-too-few") {
+            return None;
+        }
+        let own_head = consensus.chain().at(durable)?.rank();
+        let mut heads = self.heads.iter().filter(|(peer, _)| !rolled_back.contains(peer));
+        let highest_vote = self.votes.values().copied().max().unwrap_or_default();
+        heads.all(|(_, head)| *head <= own_head).then_some(highest_vote)
+    }
+}
