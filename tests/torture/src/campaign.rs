@@ -52,7 +52,7 @@ impl Campaign {
                 result
             }
         };
-        let result = result.and_then(|()| group.check_for_panics()).and_then(|()| tally.check());
+        let result = result.and_then(|()| group.check_logs()).and_then(|()| tally.check());
         if result.is_err()
             && let Err(error) = group.save()
         {

@@ -31,6 +31,13 @@ const REPLICAS_MAX: usize = 4;
 const GATEWAY_PORT: u16 = 7300;
 /// The time that a group may take to recover after a fault. It is generous for busy machines, and still detects a hang.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Parts of log lines that no injected fault explains. A replica may repair such a problem before a client notices it.
+const ALARMS: [&str; 4] = [
+    "suspected state divergence",
+    "differs from that of a quorum",
+    "the data directory is a copy",
+    "the service has lost blocks",
+];
 /// The interval between two status polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout of a status call.
@@ -174,15 +181,15 @@ impl Group {
         self.replicas.iter_mut().try_for_each(|replica| replica.process.check())
     }
 
-    /// Returns an error if any log contains a panic, even one that its process survived.
-    pub(crate) fn check_for_panics(&self) -> Result<(), BenchError> {
+    /// Returns an error if any log contains a panic, even one that its process survived, or one of the [`ALARMS`].
+    pub(crate) fn check_logs(&self) -> Result<(), BenchError> {
         let gateway = self.gateway.as_ref().map(|_| self.admin.gateway_log());
         for log in self.replicas.iter().map(|replica| &replica.log).chain(&gateway) {
             let text = fs::read(log).map_err(|error| BenchError::Failed(format!("failed to read a log: {error}")))?;
             let text = String::from_utf8_lossy(&text);
-            if let Some(line) =
-                text.lines().find(|line| line.contains("panicked at") && !line.contains(REQUESTED_FAILURE))
-            {
+            let is_panic = |line: &str| line.contains("panicked at") && !line.contains(REQUESTED_FAILURE);
+            let is_alarm = |line: &str| ALARMS.iter().any(|alarm| line.contains(alarm));
+            if let Some(line) = text.lines().find(|line| is_panic(line) || is_alarm(line)) {
                 return Err(BenchError::Failed(format!("{}: {line}", log.display())));
             }
         }

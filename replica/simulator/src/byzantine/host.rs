@@ -22,6 +22,8 @@ pub(super) struct Host {
     pub copy: Option<SimDisk>,
     /// Whether its log was ever corrupted.
     pub is_damaged: bool,
+    /// The highest height at which any of its processes has offered its state to the front ends.
+    pub served: Height,
     /// Whether it stays down.
     pub is_gone: bool,
     pub hangs_until: Micros,
@@ -125,6 +127,7 @@ impl World {
                 disk,
                 copy: None,
                 is_damaged: false,
+                served: Height::ZERO,
                 is_gone: false,
                 hangs_until: 0,
                 rate: self.random.between(1_000 - self.plan.drift, 1_000 + self.plan.drift),

@@ -1,8 +1,10 @@
 //! The checks after the fault phase. The network is stable, but the faulty replicas carry on.
 
 use lockstep_bft::Message;
+use lockstep_engine::{Engine, StateDoubt};
 
 use super::*;
+use crate::disk::SimDisk;
 
 /// The time within which each phase must end. Timeouts grow with every round that a fault or a faulty proposer spoils.
 const PHASE_TIMEOUT: Micros = 60 * SECOND;
@@ -25,7 +27,7 @@ pub(super) enum Phase {
     Probing {
         until: Micros,
     },
-    /// All timers must fire, and all correct members must apply the blocks up to `height` and be able to vote.
+    /// All timers must fire, and all correct members must apply the blocks up to `height`, vote and serve.
     Converging {
         until: Micros,
         height: Height,
@@ -97,7 +99,11 @@ impl World {
 
     fn have_all_reached(&self, height: Height) -> bool {
         let mut correct = self.member_hosts().into_iter().map(|host| &self.hosts[host]).filter(|it| it.is_correct());
-        correct.all(|host| host.engine().is_some_and(|it| it.progress().applied >= height && !it.is_recovering()))
+        let has_reached = |engine: &Engine<SimDisk>| {
+            let has_state = engine.divergence().is_none_or(|found| found.state == StateDoubt::Over);
+            engine.progress().applied >= height && has_state && !engine.is_recovering() && !engine.is_rebuilding()
+        };
+        correct.all(|host| host.engine().is_some_and(has_reached))
     }
 
     /// Stops the faulty replicas, because they can always give the others work.

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use lockstep_engine::{Engine, EngineOptions, Identity, Output, StartError};
+use lockstep_engine::{Cause, DivergenceStatus, Engine, EngineOptions, Identity, Output, StartError};
 use lockstep_faulty::{Faulty, Setup};
 use lockstep_types::LogTime;
 
@@ -176,8 +176,18 @@ impl World {
         }
         if !is_damaged {
             require!(output.damage.is_empty(), "no errors on a healthy disk", "{name} reports a {}", output.damage[0]);
-            let divergence = self.hosts[host].engine().and_then(Engine::divergence);
-            require!(divergence.is_none(), "a correct replica keeps running", "{name} halts: {divergence:?}");
+        }
+        // Damage may cost a replica its state, but never gives it a wrong one.
+        let divergence = self.hosts[host].engine().and_then(Engine::divergence);
+        let is_explained = |found: &DivergenceStatus| is_damaged && matches!(found.cause, Cause::Unreadable { .. });
+        require!(
+            divergence.as_ref().is_none_or(is_explained),
+            "a correct replica keeps running",
+            "{name} halts: {divergence:?}"
+        );
+        if let Some(applied) = self.hosts[host].engine().and_then(Engine::state).map(|state| state.applied()) {
+            let before = std::mem::replace(&mut self.hosts[host].served, applied);
+            require!(applied >= before, "a replica never goes back", "{name} serves height {applied} after {before}");
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ impl World {
         let client = self.random.below(self.clients.len() as u64) as usize;
         let none_tainted =
             (0..self.hosts.len()).all(|replica| !self.is_member(replica) || !self.checkers.is_tainted(replica));
-        let enough = self.config().voters().len() > 2;
+        let enough = self.config().voters().len() > 1;
         // Skip a replica that is down or in a divergence. One that crashed during a rebuild repeats the rebuild, which
         // would be mistaken for a reaction to this flip.
         let host = &self.hosts[victim];
@@ -90,9 +90,14 @@ impl World {
     fn check_latent_flip(&self, replica: usize) -> Result<(), Violation> {
         let host = &self.hosts[replica];
         let State::Up { engine, .. } = &host.state else { return Ok(()) };
-        let may_serve = host.latent_flip.is_some() && !host.knows_latent_flip;
+        if !serves_latent_flip(engine) {
+            return Ok(());
+        }
+        // A quorum cannot have agreed on a snapshot of the wrong state.
+        let agreed = engine.status(self.local(replica)).snapshots.agreed;
+        let is_undetectable = host.latent_flip.is_some_and(|flipped_after| agreed <= Some(flipped_after));
         require!(
-            may_serve || !serves_latent_flip(engine),
+            is_undetectable && !host.knows_latent_flip,
             "a state whose snapshot differs is not served",
             "{} serves the flipped value",
             slot(replica)
@@ -134,6 +139,8 @@ impl World {
                 return Ok(());
             }
             StateDoubt::Open | StateDoubt::OpenAgain => {
+                let is_any_wrong = (0..self.hosts.len()).any(|replica| self.checkers.was_tainted(replica));
+                require!(is_any_wrong, "only a wrong state causes a halt", "{me} {found}");
                 require!(!reads, "no reads from a suspect state", "{me} answers a read in this state: {found}");
                 return Ok(());
             }
