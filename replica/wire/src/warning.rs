@@ -192,7 +192,7 @@ impl WarningKind {
                 "copied_volume",
                 "does not vote, because its data directory is a copy",
                 "start all other voters; if one is lost, and you accept that its latest writes may be lost too, delete \
-                 the file `origin` in this replica's data directory and restart it (see LockstepVolumeCopied in \
+                 the file `origin` in the copied directory and restart its replica (see LockstepVolumeCopied in \
                  docs/reference/runbooks.md)",
             ),
             Self::LostBlocks => (

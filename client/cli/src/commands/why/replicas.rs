@@ -145,8 +145,7 @@ fn no_leader(
     let copies: Vec<String> =
         reachable.iter().filter(|(row, _)| rollback::is_copy(row)).map(|(row, _)| context.name(row)).collect();
     if !copies.is_empty() && reachable_voters.saturating_sub(copies.len()) < configuration.quorum() {
-        let message =
-            format!("{message}: a replica on a copied data directory does not vote yet ({})", copies.join(", "));
+        let message = format!("{message}; on a copied data directory, and not voting yet: {}", copies.join(", "));
         return finding(message, WarningKind::CopiedVolume.remedy());
     }
     let damaged: Vec<String> = reachable

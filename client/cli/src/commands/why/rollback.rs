@@ -44,7 +44,7 @@ mod tests {
         let no_leader = first(&diagnosis, Severity::Down, Reason::NoLeader);
         assert!(no_leader.message.contains("copied data directory"), "{}", no_leader.message);
         assert_eq!(no_leader.next, WarningKind::CopiedVolume.remedy());
-        first(&diagnosis, Severity::Wrong, Reason::CopiedVolume);
+        assert_eq!(diagnosis.findings[1].reason, Reason::CopiedVolume);
     }
 
     #[test]
