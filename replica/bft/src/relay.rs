@@ -1,10 +1,10 @@
 //! Passes a voter's ballots on to the voters that do not hear it.
 //!
-//! Every voter needs the ballots of a quorum. With a broken link, some voter often lacks one, and the height waits for a
-//! retransmission. Ballots are signed, so any voter can deliver them.
+//! Every voter needs the ballots of a quorum. With a broken link, some voter often lacks one, and the height waits for
+//! a retransmission. Ballots are signed, so any voter can deliver them.
 //!
-//! A replica passes on only what it has checked and counted, because the recipient blames it for anything else. A faulty
-//! voter that claims to hear nobody gets one copy of each ballot and proposal from each peer.
+//! A replica passes on only what it has checked and counted, because the recipient blames it for anything else. A
+//! faulty voter that claims to hear nobody gets one copy of each ballot and proposal from each peer.
 
 use std::collections::BTreeMap;
 

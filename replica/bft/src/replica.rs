@@ -303,7 +303,8 @@ impl Replica {
         (self.is_fenced, self.status_at) = (is_fenced, self.now);
     }
 
-    /// Sets whether this replica declines to lead because it is slow. The host must know of a correct voter that does not.
+    /// Sets whether this replica declines to lead because it is slow. The host must know of a correct voter that does
+    /// not.
     pub fn set_degraded(&mut self, is_degraded: bool) {
         self.is_degraded = is_degraded;
     }

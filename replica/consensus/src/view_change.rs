@@ -324,8 +324,8 @@ impl Replica {
             .find(|slot| *slot != self.me && is_close(slot) && !self.fenced_peers.contains(slot))
     }
 
-    /// Returns a voter that is known to be able to serve, if this nominee is not. Each is tried only once, because it may
-    /// be unable to reach a quorum.
+    /// Returns a voter that is known to be able to serve, if this nominee is not. Each is tried only once, because it
+    /// may be unable to reach a quorum.
     fn abler_voter(&self) -> Option<Slot> {
         let Role::Candidate(candidate) = &self.role else { return None };
         if self.timing.handicap(self.me) < SEVERE_HANDICAP {

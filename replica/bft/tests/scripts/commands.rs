@@ -18,7 +18,7 @@
 //! | `roll-back` | Restarts without the journal, and without a sign of that. |
 //! | `compact` | Drops the notes and the candidates that were written before. |
 //! | `space LARGE SMALL FREEING [low] [snapshot] [writing]` | Sets the bytes for `big…`, other and `delete…` frames. |
-//! | `timer MS`, `snapshot`, `fence`, `degrade`, `hand-over`, `dispute` | Make the corresponding call of the host. |
+//! | `timer MS`, `snapshot`, `fence`, `degrade`, `hand-over`, `dispute` | Make that call of the host. |
 //! | `council` | From now on, execution reports a council that permits nothing. The frame `council` asks for that. |
 //! | `resends` | Also prints the ballots that go to a single peer. |
 //! | `status` | Prints the height, the round and the leader. |

@@ -1,8 +1,8 @@
 //! Notices that this replica is much slower than other voters (`docs/internals/protocol.md#degraded-replicas`).
 //!
-//! A replica that is slow but alive sends its heartbeats, so no timeout replaces it. Each replica therefore measures its
-//! own delays, and sends them to its peers with the probes of the links. It is *degraded* while one of its delays lasts
-//! and is several times that of other voters. A service that is slow everywhere has no degraded replica.
+//! A replica that is slow but alive sends its heartbeats, so no timeout replaces it. Each replica therefore measures
+//! its own delays, and sends them to its peers with the probes of the links. It is *degraded* while one of its delays
+//! lasts and is several times that of other voters. A service that is slow everywhere has no degraded replica.
 //!
 //! A replica judges only itself. In the Byzantine model, f+1 voters must report that they are quicker, so false reports
 //! alone depose nobody. No measurement affects safety.
@@ -89,6 +89,7 @@ pub(crate) struct Health {
 
     peers: BTreeMap<Slot, Option<HealthReport>>,
     degradation: Option<Degradation>,
+    obstacle: Option<Degradation>,
     report: HealthReport,
 }
 
@@ -107,6 +108,7 @@ impl Health {
             applied_sample_at: Moment::default(),
             peers: BTreeMap::new(),
             degradation: None,
+            obstacle: None,
             report: HealthReport::default(),
         }
     }
@@ -141,6 +143,8 @@ impl Health {
             bottlenecks.into_iter().filter_map(|bottleneck| self.compare(now, bottleneck, config)).collect();
         let delays_clients = |degradation: &&Degradation| delays_clients(degradation, config);
         self.degradation = found.iter().find(delays_clients).or(found.first()).copied();
+        // A replica answers without waiting for its own disk.
+        self.obstacle = found.into_iter().find(|found| found.is_severe && found.bottleneck != Bottleneck::Disk);
 
         if self.terms.observe(now, leads) {
             self.distance.withdraw_acceptance();
@@ -210,6 +214,7 @@ impl Health {
             Some(Degradation { delay, .. }) => delay.min(SEVERE - 1),
             None => 0,
         };
+        let is_unable = is_unable || self.obstacle.is_some();
         longest_wait.max(lasting).max(if is_unable { SEVERE } else { 0 })
     }
 
@@ -231,11 +236,10 @@ impl Health {
         self.degradation
     }
 
-    /// Returns the degradation if it keeps this replica from serving. It answers without waiting for its own disk.
+    /// Returns a degradation that keeps this replica from serving.
     #[inline]
     pub fn obstacle(&self) -> Option<Degradation> {
-        let is_obstacle = |found: &Degradation| found.is_severe && found.bottleneck != Bottleneck::Disk;
-        self.degradation.filter(|found| is_obstacle(found) && !planted!("degraded-replica-ready"))
+        self.obstacle.filter(|_| !planted!("degraded-replica-ready"))
     }
 
     /// Returns whether reads would wait for long here, and not on another voter.

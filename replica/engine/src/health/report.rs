@@ -26,8 +26,8 @@ pub struct HealthReport {
     pub unheard: VoterSet,
 }
 
-/// A set of voters, with one bit for each in the order of their slots. Around a membership change, two replicas may read
-/// it differently for a moment.
+/// A set of voters, with one bit for each in the order of their slots. Around a membership change, two replicas may
+/// read it differently for a moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VoterSet(pub u32);
 

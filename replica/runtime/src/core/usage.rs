@@ -1,4 +1,4 @@
-//! Logs changes of the quota and of the space on the volume.
+//! Logs changes of the quota, of the space on the volume and of the replica's speed.
 
 use lockstep_engine::Status;
 
@@ -14,6 +14,11 @@ pub(super) fn log_changes(before: &Status, status: &Status) {
     match (before.usage.disk_low, usage.disk_low) {
         (false, true) => tracing::warn!(free_bytes, "low on disk space; writes other than deletes may be refused"),
         (true, false) => tracing::info!(free_bytes, "disk space recovered"),
+        _ => {}
+    }
+    match (before.degradation, status.degradation) {
+        (None, Some(degradation)) => tracing::info!(detail = %degradation, "slower than other voters"),
+        (Some(_), None) => tracing::info!("no longer slower than other voters"),
         _ => {}
     }
 }

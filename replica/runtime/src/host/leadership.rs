@@ -70,8 +70,8 @@ pub(super) async fn transfer(
         Err(_) => {
             let subject = slot.map_or_else(|| "no voter took".to_owned(), |slot| format!("{slot} did not take"));
             Err(Status::deadline_exceeded(format!(
-                "{subject} over within {TRANSFER_TIMEOUT:?}; a voter that lags or cannot serve does not take over, so check \
-                 `lockstep status` and `lockstep why`"
+                "{subject} over within {TRANSFER_TIMEOUT:?}; a voter that lags or cannot serve does not take over, so \
+                 check `lockstep status` and `lockstep why`"
             )))
         }
     }

@@ -66,7 +66,8 @@ fn quickest_follower(peers: &BTreeMap<Slot, Option<HealthReport>>, own: OwnPace)
         let Some(block_time) = report.block_time else { continue };
         // The report is half a round trip old, and a new block needs the other half. A time of zero sets no limit.
         let waiting = (BACKLOG_TIME + own.round_trip).checked_div(block_time)?;
-        // One more block is running. Where blocks are slow everywhere, a spare one bridges the time until the next report.
+        // One more block is running. Where blocks are slow everywhere, a spare one bridges the time until the next
+        // report.
         let keeps_up = block_time <= own.block_time.saturating_add(own.block_time / 2);
         let blocks = waiting + 1 + u64::from(keeps_up);
         limits.push((Height::new(report.applied.get().saturating_add(blocks)), block_time));
